@@ -30,7 +30,7 @@ pub const HEAD_BYTES_FREE: usize = 2 << 10;
 /// All open streams together may have this many more. A few compressed bytes can stand for a large list.
 pub const HEADS_BYTES_MAX: usize = 16 << 20;
 
-/// Data of responses is put into frames until this much waits for the socket.
+/// Data of responses is put into frames until this much waits for the socket, unless the owner sets a higher limit.
 pub const OUTPUT_BYTES: usize = 128 << 10;
 /// While this much waits for the socket, the connection takes no input.
 pub const OUTPUT_BYTES_MAX: usize = 1 << 20;

@@ -3,9 +3,10 @@
 
 mod client;
 
+use bytes::Bytes;
 use cairn_http2::{
-    Connection, ErrorCode, KeepAlive, PREFACE, PingPolicy, Settings, StallPolicy, frame::*,
-    hpack::HpackDecoder, limits::*,
+    AfterData, Connection, ErrorCode, HeaderBlock, KeepAlive, PREFACE, PingPolicy, Settings, StallPolicy,
+    frame::*, hpack::HpackDecoder, limits::*,
 };
 use client::{Client, Seen, USUAL, frame, note, request, setting, window};
 use std::{
@@ -425,4 +426,88 @@ fn a_window_grows_at_once_and_shrinks_only_as_the_client_uses_it() {
         (client.numbers(WINDOW_UPDATE), client.server.promised_bytes()),
         (vec![], (1 << 20) - 2 * 16_383)
     );
+}
+
+/// The ping by which grpc-go measures its bandwidth.
+fn probe() -> Vec<u8> {
+    frame(PING, 0, 0, &[2, 4, 16, 16, 9, 14, 7, 7])
+}
+
+fn kinds(client: &mut Client) -> Vec<u8> {
+    client.read().into_iter().map(|(header, _)| header.kind).filter(|kind| *kind != HEADERS).collect()
+}
+
+#[test]
+fn a_probe_of_the_bandwidth_is_acknowledged_before_half_the_window_is_sent() {
+    let mut client = Client::usual();
+    client.say(&probe());
+    for id in [1, 3, 5, 7] {
+        client.say(&request(id, END_STREAM, &[]));
+        client.answer(id, 10_000, StallPolicy::Endless);
+    }
+    assert_eq!(kinds(&mut client), [DATA, DATA, DATA, PING, DATA]);
+    client.say(&[window(0, 1 << 20), request(9, END_STREAM, &[])].concat());
+    client.answer(9, 30_000, StallPolicy::Endless);
+    client.say(&probe());
+    assert_eq!(kinds(&mut client), [DATA, DATA, PING], "the window may have to grow, so nothing waits");
+}
+
+#[test]
+fn a_probe_waits_for_at_most_a_second_and_never_behind_another_ping() {
+    let mut client = Client::usual();
+    client.say(&probe());
+    assert_eq!((client.read().len(), client.server.deadline()), (0, Some(client.now + SECOND)));
+    client.wait(SECOND).expect("it stays");
+    assert_eq!((client.numbers(PING), client.server.deadline()), (vec![(0, 0x0204_1010)], None));
+    client.say(&[probe(), ping()].concat());
+    assert_eq!(client.numbers(PING), [(0, 0x0204_1010), (0, 0)]);
+}
+
+/// Sends `data` in parts on several streams. The socket takes `step` bytes at a time, and the owner copies the
+/// payloads before every `copy_every`-th write. Returns all output, and how much of it the socket read from `data`.
+fn written(data: &Bytes, is_shared: bool, step: usize, copy_every: usize) -> (Vec<u8>, usize) {
+    let mut client = Client::usual();
+    client.say(&[setting(INITIAL_WINDOW_SIZE, 1 << 30), window(0, 1 << 30)].concat());
+    if is_shared {
+        client.server.share_payloads();
+    }
+    for (id, part) in [(1, 0..100), (3, 100..40_000), (5, 40_000..45_000), (7, 45_000..data.len())] {
+        client.say(&request(id, END_STREAM, &[]));
+        client.server.respond(id, &HeaderBlock::GrpcHead, false);
+        client.server.send(id, data.slice(part), AfterData::End, StallPolicy::Endless);
+    }
+    let (mut output, mut uncopied) = (Vec::new(), 0);
+    for writes in 1.. {
+        client.server.fill(&mut note(&mut client.seen));
+        if writes % copy_every == 0 {
+            client.server.copy_payloads();
+        }
+        let before = output.len();
+        for slice in client.server.output_slices() {
+            let part = &slice[..slice.len().min(before + step - output.len())];
+            uncopied += if data.as_ptr_range().contains(&part.as_ptr()) { part.len() } else { 0 };
+            output.extend_from_slice(part);
+            if output.len() == before + step {
+                break;
+            }
+        }
+        if output.len() == before {
+            break;
+        }
+        client.server.wrote(output.len() - before);
+    }
+    assert_eq!((client.server.output_bytes(), client.server.open_streams()), (0, 0));
+    (output, uncopied)
+}
+
+#[test]
+fn frames_that_refer_to_their_payloads_have_the_same_bytes_and_copy_only_small_ones() {
+    let data: Bytes = (0..45_000 + 20 * FRAME_BYTES_MAX).map(|n| (n % 251) as u8).collect();
+    let (copied, uncopied) = written(&data, false, 1 << 20, usize::MAX);
+    assert_eq!(uncopied, 0);
+    for step in [7, 4096, FRAME_BYTES_MAX + HEADER_BYTES, 50_000, 1 << 20] {
+        let (output, uncopied) = written(&data, true, step, usize::MAX);
+        assert!(output == copied && uncopied == data.len() - 100, "{uncopied} in steps of {step}");
+        assert!(written(&data, true, step, 3).0 == copied, "in steps of {step}");
+    }
 }

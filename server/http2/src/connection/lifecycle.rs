@@ -66,7 +66,7 @@ impl Connection {
 
     /// Returns when [`Connection::expire`] has something to do.
     pub fn deadline(&self) -> Option<Instant> {
-        [self.lifecycle.greeting_due, self.lifecycle.notice_due(), self.silence_due()]
+        [self.lifecycle.greeting_due, self.lifecycle.notice_due(), self.silence_due(), self.probe.due]
             .into_iter()
             .flatten()
             .min()
@@ -84,6 +84,9 @@ impl Connection {
         }
         if is_due(self.lifecycle.notice_due()) {
             self.drain();
+        }
+        if is_due(self.probe.due) {
+            self.probe.acknowledge(&mut self.output);
         }
         if is_due(self.silence_due()) {
             if self.lifecycle.has_pinged {
@@ -115,7 +118,7 @@ impl Connection {
 
     /// Returns true once a shutdown is complete, and all output is written.
     pub fn is_finished(&self) -> bool {
-        self.lifecycle.is_draining() && self.streams.is_empty() && self.output().is_empty()
+        self.lifecycle.is_draining() && self.streams.is_empty() && self.output_bytes() == 0
     }
 
     pub(super) fn on_pong(&mut self, payload: [u8; 8]) {

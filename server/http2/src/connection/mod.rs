@@ -2,13 +2,15 @@
 //! One connection of a server.
 //!
 //! Owns      the open streams, and how a stream closes. `receive` handles frames, `requests` opens streams, `send`
-//!           takes responses, `inflow` has the windows for requests, and `lifecycle` has the timers.
+//!           takes responses, `inflow` has the windows for requests, `pings` answers pings, and `lifecycle` has
+//!           the timers.
 //! Holds     1. a closed stream keeps nothing: its data is dropped, and its part of the window is free again;
 //!           2. a call for a stream that has closed does nothing, so the owner need not ask first.
 //! Never     keeps the body of a request: the owner does, and says when it has used it.
 
 mod inflow;
 mod lifecycle;
+mod pings;
 mod receive;
 mod requests;
 mod send;
@@ -21,8 +23,8 @@ use crate::{
     head::RequestHead,
     hpack::{HeaderBlock, HpackDecoder},
     limits::{
-        CONNECTION_WINDOW_BYTES, FIRST_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, RESET_HISTORY_MAX,
-        STREAM_WINDOW_BYTES, Settings,
+        CONNECTION_WINDOW_BYTES, FIRST_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, OUTPUT_BYTES,
+        RESET_HISTORY_MAX, STREAM_WINDOW_BYTES, Settings,
     },
     output::OutputBuffer,
     resets::ResetLimiter,
@@ -31,6 +33,7 @@ use crate::{
 use bytes::Bytes;
 use inflow::ReceiveFlow;
 use lifecycle::Lifecycle;
+use pings::BandwidthProbe;
 use requests::HeaderFragments;
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -124,6 +127,7 @@ pub struct Connection {
     now: Instant,
     lifecycle: Lifecycle,
     guard: FloodGuard,
+    probe: BandwidthProbe,
     resets: ResetLimiter,
     budget: Option<FrameBudget>,
     /// True once the client has begun a gRPC call. The connection then forgives the frames that grpc-go forgives.
@@ -149,6 +153,7 @@ pub struct Connection {
     head_bytes: usize,
 
     output: OutputBuffer,
+    output_limit: usize,
     /// The output up to here has parts of responses.
     response_bytes: usize,
     has_answered: bool,
@@ -181,6 +186,7 @@ impl Connection {
             now,
             lifecycle: Lifecycle::new(now),
             guard: FloodGuard::new(settings.pings, now),
+            probe: BandwidthProbe::default(),
             resets: ResetLimiter::new(now),
             budget: debts.map(|debts| FrameBudget::new(debts, now)),
             has_grpc: false,
@@ -197,6 +203,7 @@ impl Connection {
             stream_errors: 0,
             head_bytes: 0,
             output: greeting(settings, window_bytes),
+            output_limit: OUTPUT_BYTES,
             response_bytes: 0,
             has_answered: false,
             queue: VecDeque::new(),

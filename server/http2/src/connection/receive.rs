@@ -9,7 +9,7 @@ use super::{Connection, Events, InputAction, StreamEvent};
 use crate::{
     budget::{FrameCost, ReadAllowance},
     error::{ConnectionError, ErrorCode},
-    frame::{self, ACK, END_STREAM, Frame, FrameHeader, PING, SETTINGS, StreamId, U31_MAX},
+    frame::{self, ACK, END_STREAM, Frame, FrameHeader, SETTINGS, StreamId, U31_MAX},
     guard::one_more,
     limits::{FRAME_BYTES_MAX, OUTPUT_BYTES_MAX, RAPID_RESET, STREAM_ERRORS_MAX, TURN_BYTES},
 };
@@ -31,7 +31,7 @@ impl Connection {
     }
 
     fn units_of_turn(&mut self) -> Result<f64, InputAction> {
-        if self.output().len() >= OUTPUT_BYTES_MAX {
+        if self.output_bytes() >= OUTPUT_BYTES_MAX {
             return Err(InputAction::Write);
         }
         if let Some(time) = self.resets.pause(self.now) {
@@ -139,7 +139,7 @@ impl Connection {
             Frame::WindowUpdate(bytes) => self.on_stream_window(id, bytes, events)?,
             Frame::Settings(settings) => self.on_settings(settings)?,
             Frame::Ping(payload) if header.has(ACK) => self.on_pong(payload),
-            Frame::Ping(payload) => self.output.frame(PING, ACK, 0, &payload),
+            Frame::Ping(payload) => self.on_ping(payload),
             Frame::Ignored if header.kind == SETTINGS => self.on_settings_confirmed(),
             Frame::Ignored => {}
         }

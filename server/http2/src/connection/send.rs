@@ -14,7 +14,7 @@ use crate::{
     hpack::HeaderBlock,
     limits::{OUTPUT_BYTES, OUTPUT_BYTES_MAX, PROGRESS_BYTES},
 };
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use std::{collections::VecDeque, time::Duration};
 
 impl Connection {
@@ -22,7 +22,7 @@ impl Connection {
     pub fn respond(&mut self, id: StreamId, head: &HeaderBlock, ends: bool) {
         if self.streams.contains_key(&id) {
             self.output.headers(id, head, if ends { END_STREAM } else { 0 });
-            self.response_bytes = self.output().len();
+            self.response_bytes = self.output_bytes();
             if ends {
                 self.finish(id);
             }
@@ -56,7 +56,17 @@ impl Connection {
 
     /// Returns true if [`Connection::fill`] has work.
     pub fn can_fill(&self) -> bool {
-        !self.queue.is_empty() && self.send_window > 0 && self.output().len() < OUTPUT_BYTES
+        !self.queue.is_empty() && self.send_window > 0 && !self.is_output_full()
+    }
+
+    /// Returns true if no more data is put into frames before the owner has written some.
+    pub fn is_output_full(&self) -> bool {
+        self.output_bytes() >= self.output_limit
+    }
+
+    /// Sets how many bytes make the output full, from [`OUTPUT_BYTES`] to half of [`OUTPUT_BYTES_MAX`].
+    pub fn set_output_limit(&mut self, bytes: usize) {
+        self.output_limit = bytes.clamp(OUTPUT_BYTES, OUTPUT_BYTES_MAX / 2);
     }
 
     /// Moves waiting data to the output, as far as the windows and the size of the output allow.
@@ -80,11 +90,11 @@ impl Connection {
         let len = stream.unsent.len().min(window).min(self.send_frame_bytes);
         let then = (len == stream.unsent.len()).then(|| std::mem::take(&mut stream.then));
         let flags = if let Some(AfterData::End) = then { END_STREAM } else { 0 };
-        self.output.frame(DATA, flags, id, &stream.unsent[..len]);
-        match then {
+        self.probe.count(len, self.first_send_window, &mut self.output);
+        self.output.data(flags, id, &mut stream.unsent, len);
+        if then.is_some() {
             // Even an empty view would keep the memory.
-            Some(_) => stream.unsent = Bytes::new(),
-            None => stream.unsent.advance(len),
+            stream.unsent = Bytes::new();
         }
         stream.send_window -= len as i64;
         stream.sent_bytes += len as u64;
@@ -94,7 +104,7 @@ impl Connection {
         stream.join(id, &mut self.queue);
         self.send_window -= len as i64;
         self.unsent_bytes -= len;
-        (self.response_bytes, self.has_answered) = (self.output().len(), true);
+        (self.response_bytes, self.has_answered) = (self.output_bytes(), true);
         self.resets.forgive_one(self.now);
         if let Some(budget) = &mut self.budget {
             budget.pay(len);
@@ -157,14 +167,40 @@ impl Connection {
         late.into_iter().rev().map(|(_, id)| id).collect()
     }
 
-    /// The bytes that wait for the socket.
+    /// The bytes that wait for the socket. After [`Connection::share_payloads`], only their first slice.
     pub fn output(&self) -> &[u8] {
-        self.output.unwritten()
+        self.output.slices().next().unwrap_or_default()
+    }
+
+    /// All bytes that wait for the socket, in their order. No slice is empty.
+    pub fn output_slices(&self) -> impl Iterator<Item = &[u8]> {
+        self.output.slices()
+    }
+
+    /// The number of bytes that wait for the socket.
+    pub fn output_bytes(&self) -> usize {
+        self.output.unwritten_bytes()
+    }
+
+    /// From now on, frames refer to large data instead of copying it. The owner writes
+    /// [`Connection::output_slices`], and calls [`Connection::copy_payloads`] if the socket does not take them soon.
+    pub fn share_payloads(&mut self) {
+        self.output.is_vectored = true;
+    }
+
+    /// Returns true if the output keeps data of a response alive, even of one that has ended.
+    pub fn has_shared_payloads(&self) -> bool {
+        self.output.has_payloads()
+    }
+
+    /// Replaces that data with a copy of the bytes that wait.
+    pub fn copy_payloads(&mut self) {
+        self.output.copy_payloads();
     }
 
     /// Records that the socket has taken the first `len` bytes of the output.
     pub fn wrote(&mut self, len: usize) {
-        if self.output().len() >= OUTPUT_BYTES_MAX {
+        if self.output_bytes() >= OUTPUT_BYTES_MAX {
             // The connection is not read now, so this is the only sign of life.
             self.lifecycle.record_activity(self.now);
         }

@@ -2,7 +2,8 @@
 //! Calls with one request and one response.
 //!
 //! Owns      the way of such a call: its message, its deadline, its stopwatch, and the form of its reply.
-//! Holds     1. a small request that arrived whole and uncompressed is decoded in place. `reader` collects any other;
+//! Holds     1. a request that arrived in one piece and uncompressed is decoded in place. `reader` collects any other,
+//!              and a large one that must wait for memory;
 //!           2. a request keeps its reservation until it is done, and a large response leaves only with one;
 //!           3. this code exists once, and not once for each method.
 //! Never     handles a method.
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     member::stages::{self, RequestStage, Stopwatch},
+    memory::{MemoryPool, Reservation},
     net::transport::{
         body::ResponseBody,
         reply::{ServiceResponse, one_message},
@@ -204,12 +206,15 @@ impl GrpcCall {
                 let reserved = reader::reserve(&self.account, self.message_cost(), message.len()).map(Ok);
                 (message, self.with_deadline(since, pin!(reserved)).await?, since)
             }
-            None => {
-                let mut reader = self.reader(upload);
-                let (message, reservation) = self.with_deadline(since, pin!(reader.only())).await?;
-                // The time begins afterwards, because the server is not responsible for a client that sends slowly.
-                (message, reservation, Instant::now())
-            }
+            None => match self.take_arrived(&mut upload) {
+                Some((message, reservation)) => (message, Some(reservation), since),
+                None => {
+                    let mut reader = self.reader(upload);
+                    let (message, reservation) = self.with_deadline(since, pin!(reader.only())).await?;
+                    // The time begins afterwards, because the server is not responsible for a client that sends slowly.
+                    (message, reservation, Instant::now())
+                }
+            },
         };
         if let (Some(reservation), Some(cost)) = (&mut reservation, self.message_cost()) {
             reservation.resize(cost.for_message(&message));
@@ -228,14 +233,28 @@ impl GrpcCall {
         result
     }
 
-    /// Takes the message from a body that is exactly one message, uncompressed and not too large.
-    fn only_message(&self, body: &mut Bytes) -> Option<Bytes> {
+    /// Returns the length of the message, if a body is exactly one message, uncompressed and not too large.
+    fn only_message_len(&self, body: &[u8]) -> Option<usize> {
         let (&[0, a, b, c, d], message) = body.split_first_chunk::<HEAD_BYTES>()? else { return None };
         let len = u32::from_be_bytes([a, b, c, d]) as usize;
-        (len == message.len() && len <= self.message_bytes_max()).then(|| {
-            body.advance(HEAD_BYTES);
-            std::mem::take(body)
-        })
+        (len == message.len() && len <= self.message_bytes_max()).then_some(len)
+    }
+
+    /// Takes the message from such a body.
+    fn only_message(&self, body: &mut Bytes) -> Option<Bytes> {
+        self.only_message_len(body)?;
+        body.advance(HEAD_BYTES);
+        Some(std::mem::take(body))
+    }
+
+    /// Does the same for a body that keeps its part of the connection's window, if it gets its reservation at once.
+    fn take_arrived(&self, upload: &mut IncomingBody) -> Option<(Bytes, Reservation)> {
+        let (mut body, reservation) = upload.take_arrived(|body| {
+            let bytes = self.message_cost()?.for_len(self.only_message_len(body)?);
+            self.account.try_reserve(MemoryPool::Requests, bytes)
+        })?;
+        body.advance(HEAD_BYTES);
+        Some((body, reservation))
     }
 
     async fn execute(

@@ -44,6 +44,8 @@ struct BodyPipe {
     /// Bytes that the reader waits for, and whether the connection has heard of them.
     wanted: usize,
     is_reported: bool,
+    /// True while the connection will ask for the progress without a wake-up, which would cost it a turn.
+    will_be_asked: bool,
     /// The rest of the length that the client has named.
     promised: Option<u64>,
     state: PipeState,
@@ -66,7 +68,8 @@ fn lock(pipe: &Mutex<BodyPipe>) -> MutexGuard<'_, BodyPipe> {
 }
 
 impl IncomingBody {
-    /// Makes a body that begins with `buffer`. It wakes `connection` when bytes were taken or are wanted.
+    /// Makes a body that begins with `buffer`. It wakes `connection` when bytes were taken or are wanted, from the
+    /// first call of [`PipeWriter::progress`] on.
     pub(super) fn arriving(
         buffer: Vec<u8>,
         promised: Option<u64>,
@@ -78,6 +81,7 @@ impl IncomingBody {
             taken: 0,
             wanted: 0,
             is_reported: true,
+            will_be_asked: true,
             promised,
             state: PipeState::Open,
             reader: None,
@@ -90,6 +94,20 @@ impl IncomingBody {
     /// Returns the bytes, if all of them had arrived when the request began.
     pub(crate) fn whole(&mut self) -> Option<&mut Bytes> {
         if let BodySource::Whole(bytes) = &mut self.0 { Some(bytes) } else { None }
+    }
+
+    /// Takes the buffer of a pipe, if all bytes have arrived and `reserve` finds the memory for them.
+    pub(crate) fn take_arrived<R>(&mut self, reserve: impl FnOnce(&[u8]) -> Option<R>) -> Option<(Bytes, R)> {
+        let BodySource::Arriving(pipe) = &self.0 else { return None };
+        let mut pipe = lock(pipe);
+        // A buffer that has grown in steps has spare memory, which no reservation would count.
+        if pipe.state != PipeState::Complete || pipe.unread().len() != pipe.buffer.capacity() {
+            return None;
+        }
+        let reserved = reserve(&pipe.buffer)?;
+        let body = std::mem::take(&mut pipe.buffer);
+        pipe.count_taken(body.len());
+        Some((body.into(), reserved))
     }
 
     /// Appends to `buffer` until it has `len` bytes, and reads nothing beyond them. Returns false if the body ends
@@ -160,9 +178,10 @@ impl PipeWriter {
     }
 
     /// Returns how many bytes the reader has taken since the last call, and how many more it waits for. Returns
-    /// `None` if nothing has changed.
-    pub fn progress(&self) -> Option<(usize, usize)> {
+    /// `None` if nothing has changed. With `asks_again`, no change wakes the connection before its next call.
+    pub fn progress(&self, asks_again: bool) -> Option<(usize, usize)> {
         let mut pipe = lock(&self.0);
+        pipe.will_be_asked = asks_again;
         let is_reported = std::mem::replace(&mut pipe.is_reported, true);
         (!is_reported).then(|| (std::mem::take(&mut pipe.taken), pipe.wanted))
     }
@@ -197,6 +216,10 @@ impl BodyPipe {
         if self.position >= self.unread().len() {
             (self.buffer, self.position) = (self.unread().to_vec(), 0);
         }
+        self.count_taken(len);
+    }
+
+    fn count_taken(&mut self, len: usize) {
         self.taken += len;
         self.wanted = self.wanted.saturating_sub(len);
         self.promised = self.promised.map(|rest| rest.saturating_sub(len as u64));
@@ -204,7 +227,7 @@ impl BodyPipe {
     }
 
     fn report(&mut self) {
-        if std::mem::take(&mut self.is_reported) {
+        if std::mem::take(&mut self.is_reported) && !self.will_be_asked {
             self.connection.wake_by_ref();
         }
     }

@@ -4,11 +4,14 @@
 //! Owns      the socket, the clock, and the turn: read what is there, work on each stream that is ready, and write
 //!           all responses with one call.
 //! Holds     1. a turn is short. After it the thread looks at its other sockets;
-//!           2. an idle connection has no buffer for reading.
+//!           2. an idle connection has no buffer for reading;
+//!           3. frames that the socket does not take keep the memory of their responses for at most a second, and
+//!              no longer than a turn while a response waits for memory.
 //! Never     parses a frame, or knows what a request means.
 
 mod adapter;
 mod flow;
+mod near_timer;
 mod ready;
 mod streams;
 #[cfg(test)]
@@ -24,15 +27,16 @@ use super::{
 };
 use crate::memory::Account;
 use cairn_http2::{
-    Connection, ErrorCode, InputAction, RequestHead, Settings, budget::ListenerDebt,
-    limits::FIRST_WINDOW_BYTES,
+    Connection, ErrorCode, InputAction, RequestHead, Settings,
+    budget::ListenerDebt,
+    limits::{FIRST_WINDOW_BYTES, OUTPUT_BYTES},
 };
 use flow::FlowController;
 use futures_util::future::BoxFuture;
 use std::{
     cell::RefCell,
     future::poll_fn,
-    io,
+    io::{self, IoSlice},
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
@@ -50,6 +54,11 @@ pub use crate::compat::aliases::net_transport_http2::*;
 
 /// A turn stops reading after this many bytes.
 const READ_BYTES: usize = 64 << 10;
+/// The only stream of a connection fills this much for one write, while little memory is reserved for responses. Longer
+/// writes wake the client less often, but the response of another stream would wait behind them.
+const LONE_OUTPUT_BYTES: usize = 512 << 10;
+/// One write has at most this many slices. That is enough for [`LONE_OUTPUT_BYTES`] in the frames of any client.
+const SLICES_MAX: usize = 72;
 /// A turn begins work on no further stream after this time.
 const TURN_TIME_MAX: Duration = Duration::from_micros(500);
 /// After its last frame, the server reads on until the client closes or is silent for `LINGER_SILENCE`, within the two
@@ -88,12 +97,15 @@ impl Http2Server {
     ) -> io::Result<()> {
         let (now, account) = (Instant::now(), self.room.account());
         let flow = account.is_limited().then(|| FlowController::new(account, now));
-        let machine = match flow {
+        let mut machine = match flow {
             Some(_) => {
                 Connection::with_window(self.settings, self.debts.clone(), now.into_std(), FIRST_WINDOW_BYTES)
             }
             None => Connection::new(self.settings, self.debts.clone(), now.into_std()),
         };
+        if socket.is_write_vectored() {
+            machine.share_payloads();
+        }
         let mut task = ConnectionTask {
             socket,
             machine,
@@ -103,16 +115,18 @@ impl Http2Server {
             closing: Some(closing),
             timer: Box::pin(sleep(CHECK_INTERVAL)),
             next_check: None,
+            near_wake: None,
         };
         let ended = match task.receive(first) {
             Ok(()) => poll_fn(|context| task.poll(context)).await,
             Err(end) => end,
         };
-        let ConnectionTask { socket, machine, streams, flow, .. } = task;
+        let ConnectionTask { socket, mut machine, streams, flow, .. } = task;
         drop((streams, flow));
         if machine.has_answered() {
             traffic.answered_with_message();
         }
+        machine.copy_payloads();
         // The client may be gone, or may not read.
         drop(timeout(LINGER, close(socket, machine.output())).await);
         match ended {
@@ -155,6 +169,8 @@ struct ConnectionTask<'s, S, H, F> {
     timer: Pin<Box<Sleep>>,
     /// When to look for streams whose client reads nothing.
     next_check: Option<Instant>,
+    /// Set while this connection keeps the near timer of its thread.
+    near_wake: Option<Instant>,
 }
 
 impl<S, H, F> ConnectionTask<'_, S, H, F>
@@ -181,24 +197,25 @@ where
         if self.closing.take_if(|closing| closing.as_mut().poll(context).is_ready()).is_some() {
             self.machine.shut_down();
         }
-        if !self.machine.output().is_empty() {
+        if self.machine.output_bytes() > 0 {
             // The streams may have used up tokio's budget for the last turn, so that its write was put off.
             self.write(context).map_err(CloseReason::Socket)?;
         }
-        let waits_for_bytes = self.read(context)?;
+        self.near_wake.take_if(|wake| *wake <= now);
+        let waits_for_bytes = self.read(context, now)?;
         self.machine.expire().map_err(CloseReason::Refused)?;
         self.refuse_excess_streams(now);
+        self.machine.set_output_limit(self.output_limit());
         self.streams.run(&mut self.machine, now + TURN_TIME_MAX);
         if self.next_check.take_if(|check| *check <= now).is_some() {
+            self.machine.copy_payloads();
             self.streams.end_unread(&mut self.machine, self.account);
         }
         if let Some(flow) = &mut self.flow {
             flow.adjust(&mut self.machine, now);
         }
-        if self.machine.unsent_bytes() > 0 {
-            self.next_check.get_or_insert(now + CHECK_INTERVAL);
-        }
         self.write(context).map_err(CloseReason::Socket)?;
+        self.watch_unread(now);
         if self.machine.is_finished() {
             return Err(CloseReason::Closed);
         }
@@ -209,6 +226,23 @@ where
             InputAction::Write => (false, None),
         };
         Ok(can_read || self.machine.can_fill() || self.is_timer_due(context, now, pause))
+    }
+
+    fn output_limit(&self) -> usize {
+        let is_lone = self.machine.open_streams() == 1 && self.socket.is_write_vectored();
+        if is_lone && self.account.may_read_ahead() { LONE_OUTPUT_BYTES } else { OUTPUT_BYTES }
+    }
+
+    /// Plans the next look at data that the client has not taken.
+    fn watch_unread(&mut self, now: Instant) {
+        if self.machine.has_shared_payloads()
+            && (self.account.is_congested() || self.account.blocks_responses())
+        {
+            self.machine.copy_payloads();
+        }
+        if self.machine.unsent_bytes() > 0 || self.machine.has_shared_payloads() {
+            self.next_check.get_or_insert(now + CHECK_INTERVAL);
+        }
     }
 
     /// Refuses the newest streams that have not begun, until the others have memory.
@@ -224,7 +258,7 @@ where
     }
 
     /// Returns true if the socket is empty, and will wake the task.
-    fn read(&mut self, context: &mut Context<'_>) -> Result<bool, CloseReason> {
+    fn read(&mut self, context: &mut Context<'_>, now: Instant) -> Result<bool, CloseReason> {
         self.receive(&[])?;
         READ.with_borrow_mut(|bytes| {
             let mut total = 0;
@@ -238,6 +272,7 @@ where
                     Poll::Ready(()) if buffer.filled().is_empty() => return Err(CloseReason::Closed),
                     Poll::Ready(()) => self.receive(buffer.filled())?,
                 }
+                self.near_wake = self.near_wake.or_else(|| near_timer::claim(now));
                 total += buffer.filled().len();
             }
             Ok(false)
@@ -246,8 +281,8 @@ where
 
     /// Writes until the output is empty, or until the socket will wake the task.
     fn write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        while !self.machine.output().is_empty() {
-            match Pin::new(&mut self.socket).poll_write(context, self.machine.output())? {
+        while self.machine.output_bytes() > 0 {
+            match self.poll_write(context)? {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(len) => self.machine.wrote(len),
@@ -258,10 +293,22 @@ where
         Ok(())
     }
 
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let socket = Pin::new(&mut self.socket);
+        if !self.machine.has_shared_payloads() {
+            return socket.poll_write(context, self.machine.output());
+        }
+        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        let filled = slices.iter_mut().zip(self.machine.output_slices());
+        let count = filled.map(|(slice, bytes)| *slice = IoSlice::new(bytes)).count();
+        socket.poll_write_vectored(context, &slices[..count])
+    }
+
     /// Makes sure that the timer wakes the task in time. Returns true if that time has come.
     fn is_timer_due(&mut self, context: &mut Context<'_>, now: Instant, pause: Option<Instant>) -> bool {
         let flow = self.flow.as_ref().and_then(FlowController::deadline);
-        let times = [self.machine.deadline().map(Instant::from), self.next_check, pause, flow];
+        let times =
+            [self.machine.deadline().map(Instant::from), self.next_check, self.near_wake, pause, flow];
         let Some(due) = times.into_iter().flatten().min() else { return false };
         // Each read moves the time of the next ping. An early wake-up costs less than moving the timer each time.
         if due < self.timer.deadline() || self.timer.deadline() <= now {

@@ -114,6 +114,22 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
 
     /// Works on the streams that are ready, until `end`, and fills the output.
     pub fn run(&mut self, machine: &mut Connection, end: Instant) {
+        loop {
+            self.work_until(machine, end);
+            let mut has_drained = false;
+            machine.fill(&mut |id, event| {
+                has_drained = true;
+                self.on(id, event);
+            });
+            // A stream whose data is in frames now adds its next data to the same write.
+            if !has_drained || machine.is_output_full() || !has_budget_remaining() || Instant::now() >= end {
+                break;
+            }
+        }
+        self.resume(machine);
+    }
+
+    fn work_until(&mut self, machine: &mut Connection, end: Instant) {
         self.ready.take(&mut self.due);
         while let Some(id) = self.due.pop_front() {
             match catch_unwind(AssertUnwindSafe(|| self.work(id, machine))) {
@@ -129,8 +145,6 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
                 break;
             }
         }
-        machine.fill(&mut |id, event| self.on(id, event));
-        self.resume(machine);
     }
 
     /// Refuses the newest stream that has not begun, so that its client may send it again. Returns false if there is
@@ -185,7 +199,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
         }
         let waker = stream.waker.arm();
         let context = &mut Context::from_waker(&waker);
-        stream.update_window(machine);
+        stream.update_window(machine, true);
         if let StreamStage::Arriving { head, body, is_whole } = &mut stream.stage {
             let body = std::mem::take(body);
             let upload = if *is_whole && body.len() <= self.whole_bytes_max {
@@ -209,7 +223,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
             return Poll::Ready(());
         }
         // Otherwise the window would look clogged until the next turn.
-        stream.update_window(machine);
+        stream.update_window(machine, false);
         Poll::Pending
     }
 
@@ -241,9 +255,10 @@ impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
         }
     }
 
-    /// Tells the machine how much the reader of the request has taken, and how much it has memory for.
-    fn update_window(&self, machine: &mut Connection) {
-        if let Some((taken, wanted)) = self.feed.as_ref().and_then(PipeWriter::progress) {
+    /// Tells the machine how much the reader of the request has taken, and how much it has memory for. With
+    /// `asks_again`, another call follows in this turn.
+    fn update_window(&self, machine: &mut Connection, asks_again: bool) {
+        if let Some((taken, wanted)) = self.feed.as_ref().and_then(|feed| feed.progress(asks_again)) {
             machine.release(self.id, taken);
             machine.allow(self.id, wanted);
         }

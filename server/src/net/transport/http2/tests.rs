@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cairn_http2::{
     PREFACE, PingPolicy, StreamId,
     frame::{self, DATA, END_HEADERS, END_STREAM, FrameHeader, HEADERS, RST_STREAM, SETTINGS},
+    limits::FRAME_BYTES_MAX,
 };
 use futures_util::{FutureExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -223,4 +224,129 @@ async fn an_unread_watch_ends_only_when_another_client_waits_for_its_memory() {
         timeout(2 * CHECK_INTERVAL, Account::new(&budget, "c").reserve(MemoryPool::Responses, 1 << 20)).await,
     );
     assert_eq!(client.exchange(RST_STREAM).await, [1]);
+}
+
+/// Passes on the lengths of the slices of each write, until it has taken `bytes_left`.
+struct VectoredWrites {
+    writes: mpsc::UnboundedSender<Vec<usize>>,
+    bytes_left: usize,
+}
+
+impl AsyncWrite for VectoredWrites {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let lens: Vec<_> = slices.iter().map(|slice| slice.len()).collect();
+        let len = lens.iter().sum::<usize>().min(self.bytes_left);
+        self.bytes_left -= len;
+        if len == 0 {
+            return Poll::Pending;
+        }
+        Poll::Ready(self.writes.send(lens).map(|()| len).map_err(io::Error::other))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Serves one request with `body` from a client with large windows, whose socket takes `bytes_left`. Returns the
+/// client's end, its writes so far, and the number of turns for the request.
+async fn serve_one(
+    account: Account,
+    body: &[u8],
+    bytes_left: usize,
+    handler: impl FnMut(&RequestHead, IncomingBody) -> BoxFuture<'static, ServiceResponse> + Send + 'static,
+) -> (DuplexStream, Vec<Vec<usize>>, usize) {
+    let ((mut socket, reader), (writes, mut written)) =
+        (tokio::io::duplex(1 << 20), mpsc::unbounded_channel());
+    let turns = Arc::new(AtomicUsize::new(0));
+    let counter = turns.clone();
+    // Each turn polls this once.
+    let closing = poll_fn(move |_| {
+        counter.fetch_add(1, Relaxed);
+        Poll::Pending
+    });
+    let mut first = PREFACE.to_vec();
+    frame::write(&mut first, SETTINGS, 0, 0, &[0, frame::INITIAL_WINDOW_SIZE as u8, 64, 0, 0, 0]);
+    frame::write(&mut first, frame::WINDOW_UPDATE, 0, 0, &[64, 0, 0, 0]);
+    tokio::spawn(async move {
+        let settings = Settings { streams_max: 1, pings: PingPolicy::Counted(1), keep_alive: None };
+        let server = Http2Server { settings, debts: None, room: Arc::new(Room::new(account)) };
+        let socket = tokio::io::join(reader, VectoredWrites { writes, bytes_left });
+        server.serve(socket, &first, &ConnectionState::default(), handler, Box::pin(closing)).await
+    });
+    written.recv().await.expect("its settings");
+    let (mut request, before) = (Vec::new(), turns.load(Relaxed));
+    frame::write(&mut request, HEADERS, END_HEADERS, 1, &[0x83, 0x84, 0x86]);
+    frame::write(&mut request, DATA, END_STREAM, 1, body);
+    socket.write_all(&request).await.expect("it reads");
+    let mut all = Vec::new();
+    while let Ok(Some(write)) = timeout(Duration::from_millis(1), written.recv()).await {
+        all.push(write);
+    }
+    (socket, all, turns.load(Relaxed) - before)
+}
+
+fn some_account() -> Account {
+    Account::new(&MemoryBudget::new(64 << 20), "a")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_request_of_some_kilobytes_takes_one_turn_and_one_write() {
+    let (_socket, writes, turns) = serve_one(some_account(), &[7; 5000], usize::MAX, |_, mut upload| {
+        let (body, ()) = upload.take_arrived(|_| Some(())).expect("it came in one piece");
+        ready(ServiceResponse::Message(body)).boxed()
+    })
+    .await;
+    assert!(matches!(&writes[..], [write] if write.len() == 3 && write[1] == 5000), "{writes:?}");
+    assert_eq!(turns, 1);
+    let (_socket, _, turns) = serve_one(some_account(), &[7; 5000], usize::MAX, |_, upload| {
+        upload.collect().then(|_| pending()).boxed()
+    })
+    .await;
+    assert_eq!(turns, 1, "reading the body does not wake the connection");
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_write_of_a_response_in_pieces_is_full_and_refers_to_them() {
+    const PIECE_BYTES: usize = 64 << 10;
+    let (_socket, writes, _) = serve_one(some_account(), b"", usize::MAX, |_, _| {
+        let piece = |_| Ok::<_, tonic::Status>(http_body::Frame::data(Bytes::from(vec![0; PIECE_BYTES])));
+        let body = tonic::body::Body::new(StreamBody::new(stream::iter((0..32).map(piece))));
+        ready(ServiceResponse::Messages(body.into())).boxed()
+    })
+    .await;
+    let payloads = |write: &Vec<usize>| write.iter().filter(|len| **len == FRAME_BYTES_MAX).sum::<usize>();
+    let payloads: Vec<_> = writes.iter().map(payloads).filter(|bytes| *bytes > 0).collect();
+    assert_eq!(payloads, [LONE_OUTPUT_BYTES; 32 * PIECE_BYTES / LONE_OUTPUT_BYTES]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn frames_that_nobody_reads_free_their_response_within_a_second_and_at_once_beyond_the_share() {
+    for (reserved, kept) in [(50_000, 50_000), (64 << 20, 0)] {
+        let account = some_account();
+        let mut response = Some(account.charge(MemoryPool::Responses, reserved).attach(vec![0; 50_000]));
+        let handler = move |_: &RequestHead, _| {
+            ready(ServiceResponse::Message(response.take().expect("one request"))).boxed()
+        };
+        let _client = serve_one(account.clone(), b"", 1000, handler).await;
+        assert_eq!(account.used(MemoryPool::Responses), kept);
+        sleep(CHECK_INTERVAL).await;
+        assert_eq!(account.used(MemoryPool::Responses), 0);
+    }
 }
