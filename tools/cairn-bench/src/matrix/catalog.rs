@@ -105,16 +105,16 @@ const fn flood_metrics(rate: Metric) -> [(Metric, MetricGoal); 6] {
 
 pub static WORKLOADS: &[Workload] = &[
     row(Writes, "put-1", "puts of 256 B, 1 client", &[(P50, Ratio(0.5)), (P99, Ratio(0.5))]),
-    row(Writes, "put-64", "the same, 64 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.25))]),
-    row(Writes, "put-1000", "the same, 1,000 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.25))]),
-    row(Writes, "put-1-conn", "the same, 64 clients on one connection", &[(Cpu, Ratio(0.25))]),
-    row(Writes, "put-256-conns", "the same, 256 clients with a connection each", &[(Cpu, Ratio(0.25))]),
+    row(Writes, "put-64", "the same, 64 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.15))]),
+    row(Writes, "put-1000", "the same, 1,000 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.15))]),
+    row(Writes, "put-1-conn", "the same, 64 clients on one connection", &[(Cpu, Ratio(0.15))]),
+    row(Writes, "put-256-conns", "the same, 256 clients with a connection each", &[(Cpu, Ratio(0.15))]),
     row(Writes, "delete-heavy", "half puts, half deletions, 64 clients", &[(Rate, Ratio(5.0))]),
     row(
         Writes,
         "txn-cas",
         "updates of 1 KB as Kubernetes makes them, 64 clients",
-        &[(Rate, Ratio(3.0)), (P99, NoGoal)],
+        &[(Rate, Ratio(3.0)), (P99, NoGoal), (Cpu, Ratio(0.15))],
     ),
     row(Writes, "put-1k", "puts of 1 KB, 64 clients", &[(Rate, Ratio(3.0))]),
     row(Writes, "put-10k", "puts of 10 KB, 64 clients", &[(Rate, Ratio(3.0))]),
@@ -135,7 +135,7 @@ pub static WORKLOADS: &[Workload] = &[
     row(Lists, "list", "lists of 10,000 pairs of 1 KB", &[(Cpu, Ratio(0.12)), (Speed, NoGoal)]),
     row(Lists, "list-keys", "the same, keys only", &[(Cpu, Ratio(0.15))]),
     row(Lists, "list-page", "pages of 500 of these pairs", &[(Cpu, Ratio(0.12))]),
-    row(Lists, "list-8", "whole lists, 8 clients", &[(Cpu, Ratio(0.25)), (Growth, Limit(64.0))]),
+    row(Lists, "list-8", "whole lists, 8 clients", &[(Cpu, Ratio(0.12)), (Growth, Limit(64.0))]),
     row(Lists, "watch-under-list", "10 watchers beside 4 clients that list", &[(Delivery, Ratio(0.1))]),
     row(
         Lists,
@@ -182,7 +182,7 @@ pub static WORKLOADS: &[Workload] = &[
         Large,
         "memory",
         "memory and data file after the load of many pairs of 64 + 64 B",
-        &[(Memory, Ratio(0.25)), (Resident, Ratio(0.5)), (Disk, Ratio(1.4))],
+        &[(Memory, Ratio(0.1)), (Resident, Ratio(0.5)), (Disk, Ratio(1.4))],
     ),
     row(Large, "count", "counts of all keys, 8 clients", &[(P50, Ratio(0.001))]),
     row(Large, "page", "pages of 500 pairs from any key on, 8 clients", &[(P50, Ratio(0.05))]),
@@ -197,7 +197,7 @@ pub static WORKLOADS: &[Workload] = &[
         Large,
         "snapshot",
         "a snapshot beside 64 writers",
-        &[(Speed, NoGoal), (PutP99, Ratio(0.2)), (Growth, Limit(64.0))],
+        &[(Speed, Ratio(2.0)), (PutP99, Ratio(0.2)), (Growth, Limit(64.0))],
     ),
     row(
         Large,
@@ -228,7 +228,7 @@ pub static WORKLOADS: &[Workload] = &[
         Cluster,
         "cluster-put-64",
         "the same, 64 clients",
-        &[(Rate, Ratio(4.0)), (P99, Ratio(0.33)), (Cpu, NoGoal)],
+        &[(Rate, Ratio(4.0)), (P99, Ratio(0.33)), (Cpu, Ratio(0.3))],
     ),
     row(Cluster, "cluster-put-1000", "the same, 1,000 clients", &[(Rate, Ratio(4.0)), (P99, Ratio(0.33))]),
     row(

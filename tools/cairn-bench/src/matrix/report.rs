@@ -244,8 +244,8 @@ mod tests {
 
             workload  figure                a          b  ratio      goal       verdict
             put-64    a second           10.0  30.0 ±33%   3.00       ≥ 3            ok
-                      server CPU, µs     8.00       9.00   1.12    ≤ 0.25  miss, behind
-            list-8    server CPU, µs        -       5.00      -    ≤ 0.25
+                      server CPU, µs     8.00       9.00   1.12    ≤ 0.15  miss, behind
+            list-8    server CPU, µs        -       5.00      -    ≤ 0.12
                       more memory, MiB  0.000       2.00      -  ≤ 64 MiB    ok, behind
 
             a failed in list-8: refused
@@ -260,8 +260,8 @@ mod tests {
             | workload | figure | a | b | ratio | goal | verdict |
             |---|---|--:|--:|--:|--:|--:|
             | `put-64`: the same, 64 clients | a second | 10.0 | 30.0 ±33% | 3.00 | ≥ 3 | ok |
-            |  | server CPU, µs | 8.00 | 9.00 | 1.12 | ≤ 0.25 | miss, behind |
-            | `list-8`: whole lists, 8 clients | server CPU, µs | - | 5.00 | - | ≤ 0.25 |  |
+            |  | server CPU, µs | 8.00 | 9.00 | 1.12 | ≤ 0.15 | miss, behind |
+            | `list-8`: whole lists, 8 clients | server CPU, µs | - | 5.00 | - | ≤ 0.12 |  |
             |  | more memory, MiB | 0.000 | 2.00 | - | ≤ 64 MiB | ok, behind |
         "#]]
         .assert_eq(&report.markdown());
