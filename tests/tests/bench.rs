@@ -205,6 +205,62 @@ fn every_workload_of_the_matrix_runs_on_the_newest_etcd_too() {
 }
 
 #[test]
+fn the_matrix_has_every_figure_of_kubernetes_in_each_round_on_one_store() {
+    let cairn = tools::cairn();
+    let server = cairn.to_str().expect("a plain path");
+    let report =
+        run_json(&["matrix", "--quick", "--only", "kubernetes", "--rounds", "2", "--server", server]);
+    let rows = report["rows"].as_array().expect("rows");
+    assert_eq!(rows.len(), 22);
+    // A file system without a block device has no count of written bytes.
+    for row in rows.iter().filter(|row| row["figure"] != "written_mib") {
+        assert_eq!(row["rounds"][0].as_array().map(Vec::len), Some(2), "{row}");
+        assert!(row["figure"] != "steady_failures" || row["met"] == true, "{row}");
+    }
+}
+
+/// Runs a command that must succeed, and returns its JSON.
+fn run_json(args: &[&str]) -> serde_json::Value {
+    let (output, text) = run(&[args, &["--json"]].concat());
+    assert_eq!(output.status.code(), Some(0), "no request and no check fails");
+    serde_json::from_str(&text).expect("JSON")
+}
+
+/// Runs `kubernetes` on a server that it starts.
+fn kubernetes(server: &std::path::Path, flags: &str) -> serde_json::Value {
+    let command = ["kubernetes", "--warmup", "0", "--server", server.to_str().expect("a plain path")];
+    run_json(&command.into_iter().chain(flags.split(' ')).collect::<Vec<_>>())
+}
+
+#[test]
+fn each_write_of_kubernetes_reaches_three_watchers_and_three_members() {
+    let flags = "--members 3 --nodes 300 --objects 250 --history-bytes 1MB --seconds 1 --compact-every 500ms --verify";
+    let report = kubernetes(&tools::cairn(), flags);
+    let (load, verify) = (&report["load"], &report["load"]["verify"]);
+    assert_eq!(report["fill"]["written"], 250);
+    assert!(verify["ok"] == true && verify["members"] == 3, "{verify}");
+    let writes = verify["acknowledged"].as_u64().expect("a count");
+    assert!(writes >= 34, "300 nodes write 34.5 times a second without a burst: {writes}");
+    assert!(load["watch"]["events"].as_u64() >= Some(3 * writes), "{load}");
+    assert!(load["server"]["wakeups_per_request"].as_f64() > Some(0.0), "{load}");
+}
+
+#[test]
+fn kubernetes_lists_in_pages_on_a_server_without_range_stream() {
+    let Some(etcd) = tools::etcd() else { return };
+    let report = kubernetes(&etcd.etcd, "--nodes 600 --seconds 0.2 --verify");
+    assert_eq!(report["load"]["verify"]["ok"], true);
+}
+
+#[test]
+fn the_search_for_nodes_begins_at_its_flag_and_a_compaction_has_a_cost() {
+    let search = kubernetes(&tools::cairn(), "--search --nodes 100 --nodes-max 100 --seconds 0.1");
+    assert_eq!(search["search"]["steps"][0]["nodes"], 100);
+    let cost = kubernetes(&tools::cairn(), "--compaction-cost --nodes 100 --seconds 0.1");
+    assert!(cost["compaction_cost"]["loss"].is_number(), "{cost}");
+}
+
+#[test]
 fn a_program_that_is_missing_or_ends_is_exit_code_2_and_a_wrong_flag_64() {
     let (output, _) = run(&["compare", "--left", "/nonexistent/etcd"]);
     assert_eq!(output.status.code(), Some(2));

@@ -10,6 +10,7 @@ use clap::{CommandFactory as _, Parser};
 
 use crate::error::Result;
 use crate::flags::within;
+use crate::kubernetes::{self, KubernetesArgs};
 use crate::matrix::{self, MatrixArgs};
 use crate::presets::catch_up::{self, CatchUpArgs};
 use crate::presets::cluster::{self, ClusterArgs};
@@ -22,11 +23,12 @@ use crate::request::Operation;
 
 const NOTES: &str = "\
 The first six commands need a running server. The others start their own, from a
-CMD of the form [NAME=]PROGRAM ARGUMENTS.
+CMD of the form [NAME=]PROGRAM ARGUMENTS. `kubernetes` can do either.
 
 Examples:
   cairn-bench put --endpoint 127.0.0.1:2379 --seconds 5
   cairn-bench matrix --vs etcd --server cairn --only writes,reads
+  cairn-bench kubernetes --server cairn --nodes 5000
 
 Exit codes:
   0   all went well
@@ -76,6 +78,8 @@ pub enum BenchCommand {
     CatchUp(CatchUpArgs),
     /// All workloads, on one server or on two in turn
     Matrix(MatrixArgs),
+    /// The load of a Kubernetes cluster, at fixed rates
+    Kubernetes(KubernetesArgs),
 }
 
 impl BenchCommand {
@@ -103,6 +107,7 @@ impl BenchCommand {
             Self::Cluster(args) => cluster::run(&args).await,
             Self::CatchUp(args) => catch_up::run(&args).await,
             Self::Matrix(args) => matrix::run(&args).await,
+            Self::Kubernetes(args) => kubernetes::run(&args).await,
         }
     }
 }
@@ -195,7 +200,9 @@ mod tests {
         for line in [
             "put --rate=2.5 --pid 7 --load --json --endpoint 127.0.0.1:1,127.0.0.1:2,",
             "matrix --vs etcd --only lists,put-1 --rounds 2 --seconds 1 --keys 1000 --html page --dir .",
-            "matrix --flood-seconds 1 --flood-mib 8",
+            "matrix --flood-seconds 1 --flood-mib 8 --kube-seconds 1 --kube-objects 100",
+            "kubernetes --endpoint a:1,b:2 --pid 1,2 --seconds 0 --objects 9 --history-bytes 15GiB --compact-every 0",
+            "kubernetes --members 3 --search --nodes-max 9 --timeout 90s",
         ] {
             assert_eq!(parse(line), "runs", "{line}");
         }

@@ -127,6 +127,14 @@ pub enum CallError {
     Lost(String),
 }
 
+impl CallError {
+    /// Returns the status of gRPC, if the server sent one.
+    pub fn code(&self) -> Option<tonic::Code> {
+        let CallError::Status { code, .. } = self else { return None };
+        code.parse().ok().map(tonic::Code::from_i32)
+    }
+}
+
 /// One HTTP/2 connection. A task of its own drives it until this value is dropped.
 pub struct Connection {
     connection: cairn_client::Connection,

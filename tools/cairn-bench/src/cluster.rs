@@ -22,6 +22,8 @@ pub const HEARTBEAT_INTERVAL_MS: u64 = 100;
 /// How long the members may take to agree on a leader after a change.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// A member that does not report its status in this time counts as absent.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Cluster {
@@ -87,6 +89,11 @@ impl Cluster {
     pub fn kill(mut self) -> Result {
         self.members.iter_mut().filter(|member| member.is_up()).try_for_each(Server::kill)
     }
+}
+
+/// Does the same as [`fetch_status`], but gives up on a member that hangs.
+pub async fn probe_status(endpoint: &Endpoint) -> Option<StatusResponse> {
+    tokio::time::timeout(PROBE_TIMEOUT, fetch_status(endpoint)).await.ok()?
 }
 
 pub async fn fetch_status(endpoint: &Endpoint) -> Option<StatusResponse> {

@@ -19,7 +19,7 @@ macro_rules! entries {
 #[doc(hidden)]
 #[deprecated(note = "read the output of `cairn-bench --help`")]
 pub static COMMANDS: &[CommandEntry] = entries!["put" "get" "get-serializable" "txn" "range" "mixed"
-    "compare" "scale" "compaction" "guards" "cluster" "catch-up" "matrix"];
+    "compare" "scale" "compaction" "guards" "cluster" "catch-up" "matrix" "kubernetes"];
 
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]

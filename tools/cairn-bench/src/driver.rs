@@ -7,16 +7,18 @@
 //! Never     starts a server, or retries a request.
 
 use std::cell::{Cell, RefCell};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use prost::Message;
+use tokio::sync::oneshot;
 use tokio::task::unconstrained;
 
 use crate::client::{CallError, Connection, Endpoint, RpcCaller, RpcStream};
-use crate::error::{BenchError, Result};
+use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::measurement::{FailureCounts, Measurement, ResourceUsage};
 use crate::pacer::Pacer;
 use crate::process::{self, MachineTimes};
@@ -123,6 +125,29 @@ pub async fn run_all<'a>(works: impl Iterator<Item = impl Future<Output = Result
     let works: FuturesUnordered<LocalBoxFuture<'a, Result>> = works.map(|work| work.boxed_local()).collect();
     // They share one task, and must not share its budget.
     unconstrained(works.try_collect()).await
+}
+
+/// Does some work on a new thread with its own runtime. Dropping the future cancels the work.
+pub async fn on_thread<T: Send + 'static>(
+    name: &'static str,
+    work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let (mut sender, receiver) = oneshot::channel();
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let outcome = runtime.context("a runtime").and_then(|runtime| {
+            runtime.block_on(async {
+                tokio::select! {
+                    outcome = work() => outcome,
+                    () = sender.closed() => Err(BenchError::Interrupted),
+                }
+            })
+        });
+        // Nobody waits for the outcome of cancelled work.
+        drop(sender.send(outcome));
+    };
+    thread::Builder::new().name(name.to_owned()).spawn(run).context(format_args!("the thread {name}"))?;
+    receiver.await.map_err(|_| BenchError::ThreadPanicked(name))?
 }
 
 impl LoadTarget {

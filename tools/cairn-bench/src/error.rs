@@ -29,6 +29,10 @@ pub enum BenchError {
 
     #[error("must be {min} to {max}")]
     OutOfRange { min: String, max: String },
+    #[error("not a size, such as 500MB or 15GiB")]
+    NotASize,
+    #[error("not a time, such as 90s or 5m")]
+    NotADuration,
     #[error("TLS is not spoken here; give an http:// endpoint")]
     TlsEndpoint,
     #[error("HOST:PORT is needed")]
@@ -93,6 +97,10 @@ pub enum BenchError {
     MissingKey(&'static str),
     #[error("an update failed its compare {0} times")]
     Conflicts(usize),
+    #[error("the store holds {0}, which the bench has not written; use a store without a real cluster")]
+    ForeignKey(String),
+    #[error("the server cancelled it (reason {reason:?}, compact revision {compacted})")]
+    WatchCancelled { reason: String, compacted: i64 },
 }
 
 pub trait ErrorContext<T> {

@@ -53,6 +53,10 @@ pub enum Metric {
     KillGapMax,
     StopGap,
     StopGapMax,
+    Cores,
+    Wakeups,
+    Written,
+    Slowdown,
 }
 
 impl Metric {
@@ -91,6 +95,10 @@ impl Metric {
             PageP50 => ["page_p50_ms", "p50 of pages", "ms"],
             KillGap | KillGapMax => ["kill_gap_ms", "gap after kill -9", "ms"],
             StopGap | StopGapMax => ["stop_gap_ms", "gap after SIGSTOP", "ms"],
+            Cores => ["server_cpu_cores", "server CPU", "cores"],
+            Wakeups => ["wakeups_per_request", "wake-ups a request", ""],
+            Written => ["written_mib", "written", "MiB"],
+            Slowdown => ["p99_multiple", "multiple of usual p99", ""],
         }
     }
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use procfs::net::TcpState;
-use procfs::process::{FDTarget, Process};
+use procfs::process::{FDTarget, Process, Task};
 use procfs::{CpuInfo, Current as _, CurrentSI as _, KernelStats, KernelVersion, Meminfo, ProcResult};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
@@ -28,6 +28,14 @@ pub fn threads_cpu_time(pid: u32) -> Duration {
     Duration::from_nanos(
         threads.flat_map(|thread| thread.schedstat()).map(|stat| stat.sum_exec_runtime).sum(),
     )
+}
+
+/// Returns the id of each thread that a process has now, and how often the thread has slept so far.
+pub fn thread_wakeups(pid: u32) -> Vec<(u32, u64)> {
+    let threads = open(pid).and_then(|process| process.tasks()).into_iter().flatten().flatten();
+    let count =
+        |thread: Task| Some((thread.tid.cast_unsigned(), thread.status().ok()?.voluntary_ctxt_switches?));
+    threads.filter_map(count).collect()
 }
 
 fn open(pid: u32) -> ProcResult<Process> {

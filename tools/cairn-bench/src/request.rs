@@ -174,6 +174,22 @@ pub fn full_range() -> RangeRequest {
     RangeRequest { key, range_end, ..Default::default() }
 }
 
+/// Returns a write as kube-apiserver sends it: it happens if the key still has this mod revision, and a get otherwise.
+pub fn guarded_request(key: Bytes, revision: i64, write: request_op::Request) -> TxnRequest {
+    let unchanged = Compare {
+        target: compare::CompareTarget::Mod.into(),
+        key: key.clone(),
+        target_union: Some(compare::TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    };
+    let get = request_op::Request::RequestRange(RangeRequest { key, ..Default::default() });
+    TxnRequest {
+        compare: vec![unchanged],
+        success: vec![RequestOp { request: Some(write) }],
+        failure: vec![RequestOp { request: Some(get) }],
+    }
+}
+
 /// Returns the frame of a message.
 pub fn encode_frame(message: &impl Message) -> Bytes {
     add_grpc_head(&message.encode_to_vec()).into()

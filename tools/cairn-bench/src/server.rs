@@ -26,6 +26,8 @@ use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::request::{DataShape, Operation, RequestTemplate, scatter};
 use crate::{process, response};
 
+/// A quota that holds the largest workloads.
+pub const QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
 /// How long to wait for the first response.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -157,38 +159,67 @@ impl ServerLauncher {
         tls: Option<&ServerCertificate>,
     ) -> Result<Vec<Server>> {
         let ports = free_ports(2 * count)?;
-        let peer_url = |index: usize| format!("http://127.0.0.1:{}", ports[count + index]);
-        let peers: Vec<String> =
-            (0..count).map(|index| format!("bench{index}={}", peer_url(index))).collect();
-        let spawn_member = |index: usize| {
-            let dir = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(&self.dir);
-            let dir = dir.context(format_args!("a directory in {}", self.dir.display()))?;
-            let log_path = dir.path().join(LOG_FILE);
-            let open_log =
-                || File::options().create(true).append(true).open(&log_path).context(log_path.display());
-            let mut endpoint = Endpoint::local(ports[index]);
-            if let Some(certificate) = tls {
-                endpoint = endpoint.with_tls(certificate.der())?;
-            }
-            let (client, peer) = (endpoint.to_string(), peer_url(index));
-            let mut command = Command::new(&spec.words[0]);
-            command
-                .args(&spec.words[1..])
-                .args(["--name", &format!("bench{index}"), "--data-dir"])
-                .arg(dir.path().join(DATA_DIR))
-                .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-                .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-                .args(["--initial-cluster", &peers.join(",")])
-                .args(flags)
-                .args(tls.into_iter().flat_map(ServerCertificate::flags))
-                .stdin(Stdio::null())
-                .stdout(open_log()?)
-                .stderr(open_log()?);
-            let (child, started) = self.cpus.spawn(&mut command)?;
-            let name = spec.name.clone();
-            Ok(Server { name, endpoint, is_up: true, child, started, command, cpus: self.cpus, dir })
-        };
-        (0..count).map(spawn_member).collect()
+        let (client_ports, peer_ports) = ports.split_at(count);
+        let spawn = |index| self.spawn_member(spec, index, client_ports[index], peer_ports, flags, tls);
+        (0..count).map(spawn).collect()
+    }
+
+    /// Starts a second member for a single one, and does not wait for it. Before that, `announce` gets its peer URL.
+    pub async fn join(
+        &self,
+        spec: &ServerSpec,
+        first: &Server,
+        flags: &[&str],
+        announce: impl AsyncFnOnce(String) -> Result,
+    ) -> Result<Server> {
+        let ports = free_ports(2)?;
+        announce(peer_url(ports[1])).await?;
+        let flags = [&["--initial-cluster-state=existing"], flags].concat();
+        self.spawn_member(spec, 1, ports[0], &[first.peer_port, ports[1]], &flags, None)
+    }
+
+    /// Starts the member at `index` of those that have these ports for their peers.
+    fn spawn_member(
+        &self,
+        spec: &ServerSpec,
+        index: usize,
+        client_port: u16,
+        peer_ports: &[u16],
+        flags: &[&str],
+        tls: Option<&ServerCertificate>,
+    ) -> Result<Server> {
+        let peers: Vec<String> = peer_ports
+            .iter()
+            .enumerate()
+            .map(|(at, &port)| format!("bench{at}={}", peer_url(port)))
+            .collect();
+        let dir = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(&self.dir);
+        let dir = dir.context(format_args!("a directory in {}", self.dir.display()))?;
+        let log_path = dir.path().join(LOG_FILE);
+        let open_log =
+            || File::options().create(true).append(true).open(&log_path).context(log_path.display());
+        let mut endpoint = Endpoint::local(client_port);
+        if let Some(certificate) = tls {
+            endpoint = endpoint.with_tls(certificate.der())?;
+        }
+        let peer_port = peer_ports[index];
+        let (client, peer) = (endpoint.to_string(), peer_url(peer_port));
+        let mut command = Command::new(&spec.words[0]);
+        command
+            .args(&spec.words[1..])
+            .args(["--name", &format!("bench{index}"), "--data-dir"])
+            .arg(dir.path().join(DATA_DIR))
+            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &peers.join(",")])
+            .args(flags)
+            .args(tls.into_iter().flat_map(ServerCertificate::flags))
+            .stdin(Stdio::null())
+            .stdout(open_log()?)
+            .stderr(open_log()?);
+        let (child, started) = self.cpus.spawn(&mut command)?;
+        let name = spec.name.clone();
+        Ok(Server { name, endpoint, peer_port, is_up: true, child, started, command, cpus: self.cpus, dir })
     }
 
     /// Returns a warning if the data lies on a file system in memory, where a sync costs nothing.
@@ -204,6 +235,7 @@ impl ServerLauncher {
 pub struct Server {
     pub name: String,
     pub endpoint: Endpoint,
+    peer_port: u16,
     /// False from [`Server::stop`] or [`Server::kill`] to [`Server::restart`].
     is_up: bool,
     child: Child,
@@ -275,26 +307,39 @@ impl Server {
         self.child.wait().map(drop).context(&self.name)
     }
 
+    /// Fails with the end of the log if the process has ended.
+    pub fn check_running(&mut self) -> Result {
+        let Some(status) = self.exit_status()? else { return Ok(()) };
+        Err(BenchError::Exited { server: self.name.clone(), status, log: self.log_tail() })
+    }
+
     /// Sends a signal. Fails with the end of the log if the process has ended.
     pub fn signal(&mut self, signal: Signal) -> Result {
-        if let Some(status) = self.exit_status()? {
-            return Err(BenchError::Exited { server: self.name.clone(), status, log: self.log_tail() });
-        }
+        self.check_running()?;
         // The child is not reaped yet, so no other process has its id.
         kill_process(Pid::from_child(&self.child), signal).context(&self.name)
     }
 
-    /// Returns the size on disk of the whole data directory.
-    pub fn data_bytes(&self) -> u64 {
-        bytes_under(&self.dir.path().join(DATA_DIR))
+    pub fn data_dir(&self) -> PathBuf {
+        self.dir.path().join(DATA_DIR)
     }
 
-    /// Returns the size on disk of the data file: etcd's bbolt file or Cairn's tree file.
-    pub fn data_file_bytes(&self) -> Result<u64> {
-        let (names, dir) = (["member/snap/db", "member/engine.db"], self.dir.path().join(DATA_DIR));
-        let file = names.iter().find_map(|name| fs::metadata(dir.join(name)).ok());
+    /// Returns the size on disk of the whole data directory.
+    pub fn data_bytes(&self) -> u64 {
+        bytes_under(&self.data_dir())
+    }
+
+    /// Returns the path of the data file: etcd's bbolt file or Cairn's tree file.
+    pub fn data_file(&self) -> Result<PathBuf> {
+        let (names, dir) = (["member/snap/db", "member/engine.db"], self.data_dir());
         let missing = || BenchError::NoDataFile { names: names.join(", "), dir: dir.display().to_string() };
-        Ok(file.ok_or_else(missing)?.blocks() * BLOCK_BYTES)
+        names.iter().map(|name| dir.join(name)).find(|path| path.exists()).ok_or_else(missing)
+    }
+
+    /// Returns the size on disk of the data file.
+    pub fn data_file_bytes(&self) -> Result<u64> {
+        let path = self.data_file()?;
+        Ok(fs::metadata(&path).context(path.display())?.blocks() * BLOCK_BYTES)
     }
 
     fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
@@ -322,6 +367,10 @@ impl Drop for Server {
             eprintln!("cairn-bench: {} may still run: {error}", self.name);
         }
     }
+}
+
+fn peer_url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
 }
 
 /// Files that the server removes meanwhile count as empty.

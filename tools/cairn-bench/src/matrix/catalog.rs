@@ -8,7 +8,9 @@
 use crate::error::{BenchError, Result};
 use crate::measurement::Metric::{self, *};
 use MetricGoal::{Limit, NoGoal, Ratio};
-use WorkloadGroup::{Cluster, ClusterFloods, Floods, Guards, Large, Leases, Lists, Reads, Watches, Writes};
+use WorkloadGroup::{
+    Cluster, ClusterFloods, Floods, Guards, Kubernetes, Large, Leases, Lists, Reads, Watches, Writes,
+};
 
 /// Workloads that share a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,6 +26,7 @@ pub enum WorkloadGroup {
     Cluster,
     Floods,
     ClusterFloods,
+    Kubernetes,
 }
 
 impl WorkloadGroup {
@@ -40,6 +43,7 @@ impl WorkloadGroup {
             WorkloadGroup::Cluster => "cluster",
             WorkloadGroup::Floods => "floods",
             WorkloadGroup::ClusterFloods => "cluster-floods",
+            WorkloadGroup::Kubernetes => "kubernetes",
         }
     }
 
@@ -267,6 +271,46 @@ pub static WORKLOADS: &[Workload] = &[
     ),
     row(ClusterFloods, "leader-flood-all", "`flood-all` on the leader", ALL_FLOODS),
     row(ClusterFloods, "follower-flood-all", "the same, flooded through a follower", ALL_FLOODS),
+    row(
+        Kubernetes,
+        "kube-steady",
+        "the steady load of 10,000 nodes on a million objects of 4 KB",
+        &[(Cores, Ratio(0.2)), (Wakeups, Limit(2.5)), (P99, NoGoal), (Failures, Limit(0.0))],
+    ),
+    row(
+        Kubernetes,
+        "kube-three",
+        "three members, 3,000 nodes, a small store",
+        &[(Cores, Ratio(0.3)), (Wakeups, NoGoal), (P99, NoGoal), (Failures, Limit(0.0))],
+    ),
+    row(
+        Kubernetes,
+        "kube-snapshot",
+        "a snapshot of the large store beside the load",
+        &[(Time, Ratio(0.5)), (Slowdown, Limit(3.0)), (P99, NoGoal), (Failures, Limit(0.0))],
+    ),
+    row(
+        Kubernetes,
+        "kube-new-member",
+        "a new member beside the load, until it has the store",
+        &[(Time, Ratio(0.5)), (P99, NoGoal), (Failures, Limit(0.0))],
+    ),
+    row(Kubernetes, "kube-start", "a start with nothing in the page cache", &[(Time, Ratio(0.05))]),
+    row(
+        Kubernetes,
+        "kube-memory",
+        "the peak under the load, snapshot and new member included",
+        &[(Memory, Ratio(0.1))],
+    ),
+    row(
+        Kubernetes,
+        "kube-disk",
+        "what the disk takes in `kube-steady` and the stop after it",
+        &[(Written, Ratio(0.6))],
+    ),
+    row(Kubernetes, "kube-put", "`put-64` on a new member", &[(Resident, Ratio(1.0)), (Cpu, Ratio(0.15))]),
+    row(Kubernetes, "kube-txn", "`txn-cas` on a new member", &[(Cpu, Ratio(0.15))]),
+    row(Kubernetes, "kube-list", "lists of 10,000 pairs of 1 KB", &[(Cpu, Ratio(0.12))]),
 ];
 
 /// The alias makes clap read a list of names as one value.

@@ -10,28 +10,29 @@
 
 use std::cell::Cell;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use super::flood_client::{FloodClient, FloodKind};
 use super::group_run::GroupRun;
 use super::plan::MatrixPlan;
-use super::steady::{KubeResource, SteadyClient};
+use super::requests::put_in_batches;
+use super::steady::SteadyClient;
 use super::watches::WatcherSet;
 use crate::client::Endpoint;
 use crate::cluster::{Cluster, fetch_status};
-use crate::driver::{LoadTarget, run_all};
+use crate::driver::{LoadTarget, on_thread, run_all};
 use crate::error::{BenchError, ErrorContext as _, Result};
+use crate::kubernetes::model::{KubeResource, LEASE_BYTES};
 use crate::load::with_peak_memory;
 use crate::measurement::{Metric, Metrics};
+use crate::request::value;
 use crate::response;
 use crate::table::as_mib;
 use FloodKind::{LargePuts, Lists, SmallPuts};
 
-const LEASE_BYTES: usize = 870;
 const POD_BYTES: usize = 4000;
 /// Three API servers watch both resources.
 const WATCHERS: u64 = 6;
@@ -85,7 +86,7 @@ async fn measure_rows(run: &mut GroupRun<'_>, count: usize, rows: &[FloodRow]) -
     let mut cluster = run.start_cluster(count).await?;
     let target = run.target(&cluster.members[cluster.leader().await?]);
     for resource in resources(plan) {
-        run.prepare(resource.load(&target)).await?;
+        run.prepare(put_in_batches(&target, resource.keys, &|index| resource.put_request(index, 0))).await?;
     }
     // The disk is still busy with the load.
     tokio::time::sleep(plan.floods.length / 2).await;
@@ -102,11 +103,12 @@ fn resources(plan: &MatrixPlan) -> [KubeResource; 3] {
     let (nodes, pods) = plan.size.pick((1000, 250), (10_000, 20_000), (10_000, 20_000));
     let used_bytes = nodes * LEASE_BYTES as u64 + pods * POD_BYTES as u64;
     let others = (plan.floods.store_mib << 20).saturating_sub(used_bytes) / POD_BYTES as u64;
-    [
-        KubeResource { name: "leases", keys: nodes, value_bytes: LEASE_BYTES },
-        KubeResource { name: "pods", keys: pods, value_bytes: POD_BYTES },
-        KubeResource { name: "others", keys: others, value_bytes: POD_BYTES },
-    ]
+    [("leases", nodes, LEASE_BYTES), ("pods", pods, POD_BYTES), ("others", others, POD_BYTES)].map(
+        |(name, keys, bytes)| KubeResource {
+            make_value: |_, bytes| value(bytes),
+            ..KubeResource::new(name, keys, bytes)
+        },
+    )
 }
 
 /// Measures one window. Adds the first error of each client to `errors`.
@@ -178,29 +180,6 @@ async fn highest_term(endpoints: &[Endpoint]) -> Result<u64> {
         highest = highest.max(status.raft_term);
     }
     Ok(highest)
-}
-
-/// Does some work on a new thread with its own runtime. Dropping the future cancels the work.
-async fn on_thread<T: Send + 'static>(
-    name: &'static str,
-    work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let (mut sender, receiver) = oneshot::channel();
-    let run = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let outcome = runtime.context("a runtime").and_then(|runtime| {
-            runtime.block_on(async {
-                tokio::select! {
-                    outcome = work() => outcome,
-                    () = sender.closed() => Err(BenchError::Interrupted),
-                }
-            })
-        });
-        // Nobody waits for the outcome of cancelled work.
-        drop(sender.send(outcome));
-    };
-    thread::Builder::new().name(name.to_owned()).spawn(run).context(format_args!("the thread {name}"))?;
-    receiver.await.map_err(|_| BenchError::ThreadPanicked(name))?
 }
 
 /// Reads the watchers during some work, which returns its number of updates of each resource. Then waits until each

@@ -20,11 +20,9 @@ use crate::load::{MEMORY_INTERVAL, with_peak_memory};
 use crate::measurement::{Metric, MetricRounds, Metrics};
 use crate::process;
 use crate::progress::ProgressLine;
-use crate::server::{Server, ServerLauncher, ServerSpec};
+use crate::server::{QUOTA_FLAG, Server, ServerLauncher, ServerSpec};
 use crate::table::as_mib;
 
-/// A quota that holds the largest workloads.
-const QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
 /// A server has stalled if a workload or a load takes this much more than two windows.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -109,9 +107,15 @@ impl GroupRun<'_> {
         self.results.rounds.entry(name).or_default().push(metrics);
     }
 
-    async fn bounded<T>(&mut self, name: &str, work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
+    /// Notes an error as a failure, so that the group can go on.
+    pub fn note_failure<T>(&mut self, name: &str, result: Result<T>) -> Option<T> {
+        result.inspect_err(|error| self.results.fail(name, error)).ok()
+    }
+
+    /// Shows the name of some work, and limits its time.
+    pub async fn bounded<T>(&mut self, name: &str, work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
         self.progress.note(name);
-        let limit = WORKLOAD_TIMEOUT + 2 * self.plan.length;
+        let limit = WORKLOAD_TIMEOUT + 2 * self.plan.length.max(self.plan.kubernetes.length);
         tokio::time::timeout(limit, work).await.map_err(|_| BenchError::WorkloadTimeout(limit))?
     }
 }

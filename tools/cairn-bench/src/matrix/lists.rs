@@ -21,7 +21,7 @@ use crate::measurement::Metrics;
 use crate::request::{DataShape, Operation, encode_frame, full_range};
 use crate::response;
 
-fn list_shape(run: &GroupRun<'_>) -> DataShape {
+pub fn list_shape(run: &GroupRun<'_>) -> DataShape {
     DataShape::new(run.plan.size.pick(1000, 10_000, 10_000), 64, 1 << 10)
 }
 

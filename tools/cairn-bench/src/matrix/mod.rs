@@ -13,6 +13,7 @@ mod flood_client;
 mod floods;
 mod group_run;
 mod html;
+mod kubernetes;
 mod large;
 mod leases;
 mod lists;
@@ -30,6 +31,7 @@ use crate::progress::ProgressLine;
 use crate::table::TextTable;
 use catalog::WorkloadGroup;
 use group_run::{GroupRun, ServerResults};
+use kubernetes::LargeStore;
 pub use plan::MatrixArgs;
 use plan::MatrixPlan;
 use report::MatrixReport;
@@ -57,11 +59,12 @@ pub async fn run(args: &MatrixArgs) -> Result<bool> {
     // A path that cannot be written must not cost a whole run.
     write_page(args, "")?;
     let mut sides: Vec<ServerResults> = plan.sides.iter().map(|_| ServerResults::default()).collect();
+    let mut stores: Vec<Option<LargeStore>> = plan.sides.iter().map(|_| None).collect();
     let mut groups: Vec<WorkloadGroup> = plan.workloads.iter().map(|workload| workload.group).collect();
     groups.dedup();
     for round in 1..=plan.rounds {
         for group in groups.iter().filter(|group| round <= plan.rounds_of(**group)) {
-            for (spec, results) in plan.sides.iter().zip(&mut sides) {
+            for ((spec, results), store) in plan.sides.iter().zip(&mut sides).zip(&mut stores) {
                 progress.stage(format!(
                     "round {round} of {}, {}, {}: ",
                     plan.rounds,
@@ -69,7 +72,7 @@ pub async fn run(args: &MatrixArgs) -> Result<bool> {
                     spec.name
                 ));
                 let run = &mut GroupRun { plan, spec, launcher, results, progress };
-                match measure(*group, run).await {
+                match measure(*group, run, store).await {
                     Ok(()) => {}
                     Err(error) if results.version.is_none() => return Err(error),
                     Err(error) => results.fail(group.name(), &error),
@@ -88,7 +91,7 @@ pub async fn run(args: &MatrixArgs) -> Result<bool> {
     Ok(report.failures.is_empty())
 }
 
-async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>) -> Result {
+async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>, store: &mut Option<LargeStore>) -> Result {
     match group {
         WorkloadGroup::Writes => requests::writes(run).await,
         WorkloadGroup::Reads => requests::reads(run).await,
@@ -101,6 +104,7 @@ async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>) -> Result {
         WorkloadGroup::Cluster => clusters::cluster(run).await,
         WorkloadGroup::Floods => floods::floods(run).await,
         WorkloadGroup::ClusterFloods => floods::cluster_floods(run).await,
+        WorkloadGroup::Kubernetes => Box::pin(kubernetes::kubernetes(run, store)).await,
     }
 }
 

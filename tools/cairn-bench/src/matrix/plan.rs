@@ -11,6 +11,7 @@ use clap::Args;
 
 use super::catalog::{WORKLOADS, WorkloadGroup, Workloads, select};
 use crate::flags::{ROUNDS, RunArgs, WINDOW_MIN, seconds_from, within};
+use crate::kubernetes::OBJECTS_MAX;
 use crate::server::ServerSpec;
 
 const NOTES: &str = "\
@@ -21,6 +22,9 @@ workload that fails is reported, and the run goes on.
 
 The groups `floods` and `cluster-floods` run once unless --rounds is given.
 Their failures, elections and peak memory are those of the worst round.
+
+The group `kubernetes` runs only if --only names it. It keeps a store of 4 GB
+for each server, and takes about 20 minutes.
 
 With its defaults a run takes about 13 minutes. --quick and --full change them.";
 
@@ -60,6 +64,12 @@ pub struct MatrixArgs {
     /// Size of the store under the floods (default: 256)
     #[arg(long, value_name = "N", value_parser = within(1..=32_u64 << 10))]
     flood_mib: Option<u64>,
+    /// Length of a window of `kubernetes` (default: 10)
+    #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
+    kube_seconds: Option<Duration>,
+    /// Objects in its large store (default: 1000000)
+    #[arg(long, value_name = "N", value_parser = within(100..=OBJECTS_MAX))]
+    kube_objects: Option<u64>,
     #[command(flatten)]
     pub run: RunArgs,
     /// Print the table as Markdown
@@ -83,7 +93,12 @@ impl From<&MatrixArgs> for MatrixPlan {
         }
         MatrixPlan {
             sides: other.into_iter().chain([args.server.clone()]).collect(),
-            workloads: args.only.clone().unwrap_or_else(|| WORKLOADS.iter().collect()),
+            workloads: args.only.clone().unwrap_or_else(|| {
+                WORKLOADS
+                    .iter()
+                    .filter(|workload| args.list || workload.group != WorkloadGroup::Kubernetes)
+                    .collect()
+            }),
             size,
             rounds: args.rounds.unwrap_or(size.pick(1, 5, 5)),
             length: args.seconds.unwrap_or(Duration::from_millis(size.pick(100, 250, 10_000))),
@@ -92,6 +107,10 @@ impl From<&MatrixArgs> for MatrixPlan {
                 rounds: args.rounds.unwrap_or(1),
                 length: args.flood_seconds.unwrap_or(Duration::from_millis(size.pick(200, 10_000, 10_000))),
                 store_mib: args.flood_mib.unwrap_or(size.pick(4, 256, 4096)),
+            },
+            kubernetes: KubernetesPlan {
+                length: args.kube_seconds.unwrap_or(Duration::from_millis(size.pick(400, 10_000, 60_000))),
+                objects: args.kube_objects.unwrap_or(size.pick(1000, 1_000_000, 1_000_000)),
             },
         }
     }
@@ -108,6 +127,7 @@ pub struct MatrixPlan {
     /// The number of keys in the large store.
     pub keys: u64,
     pub floods: FloodPlan,
+    pub kubernetes: KubernetesPlan,
 }
 
 impl MatrixPlan {
@@ -129,6 +149,13 @@ pub struct FloodPlan {
     pub length: Duration,
     /// The size of all values in the store before the first flood.
     pub store_mib: u64,
+}
+
+pub struct KubernetesPlan {
+    /// The window of the steady load on the large store. The other windows are parts of it.
+    pub length: Duration,
+    /// The objects in the large store.
+    pub objects: u64,
 }
 
 #[derive(Clone, Copy)]

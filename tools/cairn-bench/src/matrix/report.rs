@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::catalog::{MetricGoal, Workload};
+use super::catalog::{MetricGoal, Workload, WorkloadGroup};
 use super::group_run::ServerResults;
 use super::plan::MatrixPlan;
 use crate::measurement::Metric;
@@ -128,6 +128,13 @@ impl<'a> MatrixReport<'a> {
                 plan.floods.rounds,
                 plan.floods.length.as_secs_f64(),
                 format_whole(plan.floods.store_mib as f64)
+            ));
+        }
+        if plan.workloads.iter().any(|workload| workload.group == WorkloadGroup::Kubernetes) {
+            setting.push(format!(
+                "The group kubernetes: windows of {} s, a store of {} objects.",
+                plan.kubernetes.length.as_secs_f64(),
+                format_whole(plan.kubernetes.objects as f64)
             ));
         }
         for (name, side) in servers.iter().zip(sides) {

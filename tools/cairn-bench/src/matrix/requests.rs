@@ -7,12 +7,8 @@
 
 use std::cell::Cell;
 
-use bytes::Bytes;
-use cairn_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use cairn_proto::etcdserverpb::request_op::Request;
-use cairn_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use cairn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use futures_util::FutureExt as _;
 
 use super::group_run::GroupRun;
@@ -20,7 +16,9 @@ use crate::driver::{LoadTarget, StopCondition};
 use crate::error::Result;
 use crate::load::repeat;
 use crate::measurement::Metrics;
-use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, key, scatter, value};
+use crate::request::{
+    DataShape, Operation, RequestTemplate, encode_frame, guarded_request, key, scatter, value,
+};
 use crate::response;
 
 pub const CLIENTS: usize = 64;
@@ -121,22 +119,6 @@ pub async fn during_puts(
     Ok([metrics, puts.put_metrics()].concat())
 }
 
-/// Returns an update as kube-apiserver sends it: a put if the key still has this mod revision, and a get otherwise.
-pub fn update_request(key: Bytes, value: Bytes, revision: i64) -> TxnRequest {
-    let unchanged = Compare {
-        target: CompareTarget::Mod.into(),
-        key: key.clone(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Default::default()
-    };
-    let put = PutRequest { key: key.clone(), value, ..Default::default() };
-    TxnRequest {
-        compare: vec![unchanged],
-        success: vec![op(Request::RequestPut(put))],
-        failure: vec![op(Request::RequestRange(RangeRequest { key, ..Default::default() }))],
-    }
-}
-
 fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
@@ -152,12 +134,13 @@ async fn deletions(target: &LoadTarget) -> Result<Metrics> {
 }
 
 /// Each client has its own keys, and puts one if it still has the revision that the client knows.
-async fn updates(target: &LoadTarget, keys_each: u64) -> Result<Metrics> {
+pub async fn updates(target: &LoadTarget, keys_each: u64) -> Result<Metrics> {
     let (revisions, value) = (vec![Cell::new(0); CLIENTS * keys_each as usize], value(1 << 10));
     let updated = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         let index = client.number * keys_each + scatter(n) % keys_each;
         let (key, known) = (key(index, 64), &revisions[index as usize]);
-        let txn = update_request(key, value.clone(), known.get());
+        let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+        let txn = guarded_request(key, known.get(), Request::RequestPut(put));
         let body = client.call(Operation::Txn.path(), encode_frame(&txn)).await?;
         known.set(response::check(Operation::Txn, &body)?.revision as i64);
         Ok(())
