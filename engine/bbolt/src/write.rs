@@ -4,7 +4,7 @@
 //! Owns      where each page of a new file goes.
 //! Holds     1. the caller names its content twice: first for the [`Layout`], because the first pages of a file name the
 //!              last ones, then for the bytes;
-//!           2. at most one page of each level of one tree is in memory;
+//!           2. at most one node of each level of one tree is in memory;
 //!           3. every page below the file's end is in use, so the free list is empty;
 //!           4. bbolt can change the file: every branch has two children at least, only a root is empty, and no key
 //!              is empty. bbolt reads a file that breaks these rules, and panics when it deletes from it.
@@ -21,6 +21,11 @@ const FIRST_PAGE: u64 = 3;
 const FREE_LIST_PAGE: u64 = 2;
 /// bbolt addresses the content of a page with 31 bits.
 const PAIR_BYTES_MAX: usize = i32::MAX as usize - PAGE_BYTES;
+/// A leaf of a packed bucket grows until no more than this part of its pages is empty. So it never needs more pages
+/// than this before its last pair.
+const PACKED_WASTE_PART: usize = 16;
+/// A larger pair wastes little in a leaf of its own.
+const PACKED_PAIR_BYTES_MAX: usize = PACKED_WASTE_PART * PAGE_BYTES;
 
 /// Why a database was not written.
 #[derive(Debug, thiserror::Error)]
@@ -117,10 +122,32 @@ impl<'a> PairSink<'a> {
         Ok(())
     }
 
+    /// Begins a bucket whose leaves take several pages if that fills them better. A pair of a little more than a page
+    /// then takes little more than its size, and not two pages.
+    pub fn packed_bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
+        self.end_bucket()?;
+        self.open = Some((name.to_vec(), TreeBuilder { is_packed: true, ..TreeBuilder::default() }));
+        Ok(())
+    }
+
     /// Adds a pair to the bucket that was begun last. Its key is greater than those before it.
     pub fn pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
+        self.pair_with(key, value.len(), |out| out.extend_from_slice(value))
+    }
+
+    /// Does the same for a value that `append` puts straight into its page. The layout needs only its size, and does
+    /// not call `append`.
+    ///
+    /// # Panics
+    /// If `append` does not add exactly `value_bytes`.
+    pub fn pair_with(
+        &mut self,
+        key: &[u8],
+        value_bytes: usize,
+        append: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), WriteError> {
         let (name, tree) = self.open.as_mut().expect("the caller begins a bucket first");
-        let added = tree.add(key, value, 0, &mut self.pages)?;
+        let added = tree.add(key, value_bytes, append, 0, &mut self.pages)?;
         added.then_some(()).ok_or_else(|| out_of_order(name))
     }
 
@@ -129,7 +156,8 @@ impl<'a> PairSink<'a> {
         let root = tree.finish(&mut self.pages)?;
         let mut head = [0; BUCKET_HEAD_BYTES];
         head[..8].copy_from_slice(&root.to_le_bytes());
-        let added = self.buckets.add(&name, &head, IS_BUCKET, &mut self.pages)?;
+        let append = |out: &mut Vec<u8>| out.extend_from_slice(&head);
+        let added = self.buckets.add(&name, head.len(), append, IS_BUCKET, &mut self.pages)?;
         added.then_some(()).ok_or_else(|| out_of_order(&name))
     }
 
@@ -157,6 +185,7 @@ struct TreeBuilder {
     /// The branches above it, the lowest first.
     branches: Vec<OpenBranch>,
     last_key: Option<Vec<u8>>,
+    is_packed: bool,
 }
 
 /// The last branch of a level.
@@ -172,7 +201,8 @@ impl TreeBuilder {
     fn add(
         &mut self,
         key: &[u8],
-        value: &[u8],
+        value_bytes: usize,
+        append: impl FnOnce(&mut Vec<u8>),
         flags: u32,
         pages: &mut PageWriter<'_>,
     ) -> Result<bool, WriteError> {
@@ -182,14 +212,35 @@ impl TreeBuilder {
         if self.last_key.as_deref().is_some_and(|last| last >= key) {
             return Ok(false);
         }
-        if !self.leaf.is_empty() && !self.leaf.has_capacity(key.len() + value.len()) {
+        if !self.leaf.is_empty() && !self.leaf_takes(key.len().saturating_add(value_bytes)) {
             self.end_leaf(pages)?;
         }
         let last = self.last_key.get_or_insert_default();
         last.clear();
         last.extend_from_slice(key);
-        self.leaf.push(key, value, u64::from(flags), pages.out.is_some())?;
+        self.leaf.push(key, value_bytes, u64::from(flags), pages.out.is_some())?;
+        if pages.out.is_some() {
+            append(&mut self.leaf.data);
+            assert_eq!(
+                self.leaf.data.len(),
+                self.leaf.data_bytes,
+                "a value has the size that its caller names"
+            );
+        }
         Ok(true)
+    }
+
+    /// Returns whether the open leaf takes another pair of this size.
+    fn leaf_takes(&self, bytes: usize) -> bool {
+        if bytes > PACKED_PAIR_BYTES_MAX {
+            return false;
+        }
+        if !self.is_packed {
+            return self.leaf.has_capacity(bytes);
+        }
+        let taken = self.leaf.bytes().next_multiple_of(PAGE_BYTES);
+        let empty = taken - self.leaf.bytes();
+        ELEMENT_BYTES + bytes <= empty || empty > taken / PACKED_WASTE_PART
     }
 
     fn end_leaf(&mut self, pages: &mut PageWriter<'_>) -> Result<(), WriteError> {
@@ -212,15 +263,15 @@ impl TreeBuilder {
         let (OpenBranch { run, waiting }, keep) = (&mut self.branches[level], pages.out.is_some());
         let Some((waiting_key, waiting_id)) = waiting.take() else {
             if run.elements.len() < 2 || run.has_capacity(key.len()) {
-                return run.push(key, &[], id, keep);
+                return run.push(key, 0, id, keep);
             }
             *waiting = Some((key.to_vec(), id));
             return Ok(());
         };
         let first = run.first_key.clone();
         let full = run.write(BRANCH, pages)?;
-        run.push(&waiting_key, &[], waiting_id, keep)?;
-        run.push(key, &[], id, keep)?;
+        run.push(&waiting_key, 0, waiting_id, keep)?;
+        run.push(key, 0, id, keep)?;
         self.add_child(level + 1, &first, full, pages)
     }
 
@@ -235,7 +286,7 @@ impl TreeBuilder {
             let OpenBranch { run, waiting } = &mut self.branches[level];
             // A last child joins the full branch, which then takes one page more. bbolt splits it at its first change.
             if let Some((key, id)) = waiting.take() {
-                run.push(&key, &[], id, pages.out.is_some())?;
+                run.push(&key, 0, id, pages.out.is_some())?;
             }
             let first = run.first_key.clone();
             let id = run.write(BRANCH, pages)?;
@@ -278,8 +329,9 @@ impl OpenPage {
         self.bytes() + ELEMENT_BYTES + bytes <= PAGE_BYTES
     }
 
-    fn push(&mut self, key: &[u8], value: &[u8], word: u64, keep: bool) -> Result<(), WriteError> {
-        let bytes = key.len() + value.len();
+    /// Adds an element and its key. The caller appends the value to `data`.
+    fn push(&mut self, key: &[u8], value_bytes: usize, word: u64, keep: bool) -> Result<(), WriteError> {
+        let bytes = key.len().saturating_add(value_bytes);
         if bytes > PAIR_BYTES_MAX {
             return Err(WriteError::TooLarge { bytes });
         }
@@ -287,12 +339,11 @@ impl OpenPage {
             self.first_key.clear();
             self.first_key.extend_from_slice(key);
         }
-        let element = PageElement { key_bytes: key.len() as u32, value_bytes: value.len() as u32, word };
+        let element = PageElement { key_bytes: key.len() as u32, value_bytes: value_bytes as u32, word };
         self.elements.push(element);
         self.data_bytes += bytes;
         if keep {
             self.data.extend_from_slice(key);
-            self.data.extend_from_slice(value);
         }
         Ok(())
     }
@@ -303,7 +354,7 @@ impl OpenPage {
         let (id, count) = (pages.next, self.bytes().div_ceil(PAGE_BYTES));
         pages.next += count as u64;
         if let Some(out) = &mut pages.out {
-            let elements = u16::try_from(self.elements.len()).expect("all elements but one fit into 4 KiB");
+            let elements = u16::try_from(self.elements.len()).expect("all elements but one fit into 68 KiB");
             let mut head = Vec::with_capacity(self.bytes() - self.data_bytes);
             let overflow = u32::try_from(count - 1).expect("a pair is below 4 GiB");
             PageHead { id, flags: kind, count: elements, overflow }.encode(&mut head);

@@ -63,6 +63,24 @@ fn a_database_of_every_size_is_read_as_it_was_written() {
 }
 
 #[test]
+fn a_packed_bucket_wastes_a_sixteenth_of_its_leaves_at_most() {
+    for value_bytes in [10, 700, 2_100, 4_096, 4_200, 9_000, 60_000, 70_000] {
+        let count = 2_000_000 / value_bytes;
+        let bucket = numbered(count as u32, value_bytes);
+        let fill = |pairs: &mut PairSink<'_>| {
+            pairs.packed_bucket(b"n")?;
+            bucket.iter().try_for_each(|(key, value)| pairs.pair(key, value))
+        };
+        let mut file = Vec::new();
+        Layout::measure(fill).and_then(|layout| layout.write(&mut file, fill)).expect("in order");
+        // An element and a key take 20 bytes. Branches and the first pages take the rest.
+        let bound = count * (value_bytes + 20) * 16 / 15 + 12 * PAGE_BYTES;
+        assert!(file.len() <= bound, "{} bytes for values of {value_bytes}", file.len());
+        assert!(read(&file).expect("it is sound") == Content::from([(b"n".to_vec(), bucket)]));
+    }
+}
+
+#[test]
 fn a_key_is_found_without_a_walk() {
     let file = write(&Content::from([(b"n".to_vec(), numbered(50_000, 4))]));
     let database = Database::open(&file[..]).expect("it is sound");

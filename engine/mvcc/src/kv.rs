@@ -83,7 +83,7 @@ impl<'a> KvRef<'a> {
 
     /// Returns the number of bytes that [`encode_into`](KvRef::encode_into) appends.
     #[inline(always)]
-    pub(crate) fn encoded_len(self) -> usize {
+    pub fn encoded_len(self) -> usize {
         let number = |n: i64| if n == 0 { 0 } else { 1 + varint::len(n as u64) };
         let bytes = |bytes: &[u8]| if bytes.is_empty() { 0 } else { key_offset(bytes) + bytes.len() };
         let numbers = number(self.create) + number(self.modified) + number(self.version) + number(self.lease);

@@ -55,6 +55,26 @@ fn check(checker: &Path, key_bytes: usize, counts: impl IntoIterator<Item = usiz
 }
 
 #[test]
+fn bbolt_deletes_from_leaves_of_several_pages() {
+    let Some(checker) = checker() else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    for count in [1, 2, 11, 300] {
+        let fill = |pairs: &mut PairSink<'_>| {
+            pairs.bucket(b"empty")?;
+            pairs.packed_bucket(b"key")?;
+            let sizes = [4_200, 4_200, 50, 2_100, 4_200, 30_000, 70_000].into_iter().cycle();
+            (0..count)
+                .zip(sizes)
+                .try_for_each(|(n, bytes)| pairs.pair(format!("{n:017}").as_bytes(), &vec![7; bytes]))
+        };
+        let path = dir.path().join(format!("{count}-pairs"));
+        let mut out = File::create(&path).expect("ours");
+        Layout::measure(fill).and_then(|layout| layout.write(&mut out, fill)).expect("in order");
+        assert_eq!(must(&checker, &path.display().to_string()), "1 files passed\n");
+    }
+}
+
+#[test]
 fn bbolt_deletes_from_a_tree_of_any_number_of_leaves() {
     let Some(checker) = checker() else { return };
     // Long keys make the fan-out small. Each row goes on until three levels of branches are full and a fourth begins.

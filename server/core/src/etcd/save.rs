@@ -187,29 +187,28 @@ impl ImageContent {
 
     /// Writes the readable changes of the store: the state at the compact revision, and everything after it.
     fn history(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
-        pairs.bucket(KEY)?;
-        let mut message = Vec::new();
+        pairs.packed_bucket(KEY)?;
+        let mut key = Vec::new();
         let (mut last, mut unasked) = (0, 0);
         let compact = self.stored.compact_revision();
         self.stored.kept_changes(|change| {
-            let StoredChange { revision, delete, kv } = change;
-            let mut key = revision_key(revision).to_vec();
-            message.clear();
+            let StoredChange { revision, delete, mut kv } = change;
+            key.clear();
+            key.extend_from_slice(&revision_key(revision));
             if delete {
                 key.push(TOMBSTONE);
-                KvRef { create: 0, modified: 0, ..kv }.encode_into(&mut message);
-            } else {
-                kv.encode_into(&mut message);
+                kv = KvRef { create: 0, modified: 0, ..kv };
             }
             last = revision.main;
-            unasked += key.len() + message.len();
+            let message_bytes = kv.encoded_len();
+            unasked += key.len() + message_bytes;
             if unasked >= SLICE_BYTES {
                 unasked = 0;
                 if !(self.wanted)() {
                     return Err(SaveError::Unwanted);
                 }
             }
-            Ok(pairs.pair(&key, &message)?)
+            Ok(pairs.pair_with(&key, message_bytes, |out| kv.encode_into(out))?)
         })?;
         // etcd takes the current revision from the last record. A restore that raised the revision leaves no record
         // there. So this writes an empty one, as `etcdutl` does when it raises a revision (EX-5).
