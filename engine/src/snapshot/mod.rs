@@ -8,7 +8,7 @@
 //!           2. every page is checked three times: before it is sent, when it arrives, and in a walk from the roots
 //!              when all pages have arrived;
 //!           3. a received store gets its name only once it is whole and durable; no live file is patched;
-//!           4. memory is one frame, and one bit for each page of the file.
+//!           4. memory is two frames at most, and one bit for each page of the file.
 //! Never     starts a thread or opens a connection: the caller carries the bytes.
 
 mod copy;
@@ -17,6 +17,7 @@ pub mod format;
 mod receive;
 mod send;
 mod whole;
+mod window;
 
 pub use copy::{
     BackupHead, BackupSummary, CopyPhase, CopyProgress, RestoreLog, RestoreTo, backup, clone_store,

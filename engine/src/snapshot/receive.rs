@@ -8,7 +8,9 @@
 //!           3. the file gets a store's name only after a walk from the roots reached exactly the received pages, and
 //!              all of it is durable; unused pages are holes;
 //!           4. memory is one frame, and one bit for each page up to the last in use. A file that is nearly empty for
-//!              its size is refused, so a few bytes cannot ask for much memory.
+//!              its size is refused, so a few bytes cannot ask for much memory;
+//!           5. no more than [`UNSYNCED_BYTES_MAX`] and one frame wait for the disk. So the last sync is short, and so
+//!              are the syncs of other files on the same disk.
 //! Never     touches a file that is in use.
 //!
 //! The three newest slots of the new store are the same checkpoint, under its own number and the next two. So the
@@ -31,11 +33,15 @@ use crate::error::{BrokenTransfer, Corruption, Error, FormatMismatch, Result};
 use crate::format::DecodeError;
 use crate::io::{OpenHow, Vfs};
 use crate::options::Options;
-use crate::page::PAGE_BYTES;
+use crate::page::{PAGE_BYTES, PageId};
 use crate::schema::{InstallId, ResolvedSchema, Schema};
 use crate::space::{FIRST_DATA, LivePages, REUSE_AFTER};
 use crate::tree;
 use crate::treefile::{FileSource, TreeFile};
+
+/// The disk begins to write once this much has arrived, and the file is synced after that much.
+const WRITE_BEHIND_BYTES: u64 = 1 << 20;
+const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 
 /// A store that is being received.
 #[derive(Debug)]
@@ -49,6 +55,9 @@ pub struct SnapshotReceiver {
     greeted: bool,
     live: LivePages,
     at: StreamPosition,
+    /// The positions up to which the disk was asked to write, and up to which the file is synced.
+    written_behind: StreamPosition,
+    synced: StreamPosition,
     trailer: Option<Trailer>,
     /// True once the walk has checked all received pages.
     verified: bool,
@@ -88,6 +97,8 @@ impl SnapshotReceiver {
             greeted: false,
             live: LivePages::default(),
             at: StreamPosition::default(),
+            written_behind: StreamPosition::default(),
+            synced: StreamPosition::default(),
             trailer: None,
             verified: false,
             item: Vec::new(),
@@ -143,25 +154,35 @@ impl SnapshotReceiver {
                     bytes.len() as u64,
                 )));
             }
-            let missing = self.item_bytes()? - self.item.len();
+            // An item that arrives whole needs no copy.
+            if self.item.is_empty()
+                && let Some((item, later)) = bytes.split_at_checked(self.item_bytes(bytes)?)
+            {
+                self.take_item(item)?;
+                bytes = later;
+                continue;
+            }
+            let missing = self.item_bytes(&self.item)? - self.item.len();
             let (now, later) = bytes.split_at(missing.min(bytes.len()));
             self.item.extend_from_slice(now);
             bytes = later;
-            if self.item.len() == self.item_bytes()? {
-                self.take_item()?;
+            if self.item.len() == self.item_bytes(&self.item)? {
+                let item = std::mem::take(&mut self.item);
+                self.take_item(&item)?;
+                self.item = item;
                 self.item.clear();
             }
         }
         Ok(())
     }
 
-    /// Returns the size of the arriving item, as far as its first bytes tell.
-    fn item_bytes(&self) -> Result<usize> {
+    /// Returns the size of the item that begins with `start`, as far as those bytes tell.
+    fn item_bytes(&self, start: &[u8]) -> Result<usize> {
         let Some(header) = self.header.as_ref().filter(|_| self.greeted) else { return Ok(HEADER_BYTES) };
-        if self.item.len() >= TRAILER_MAGIC.len() && self.item.starts_with(TRAILER_MAGIC) {
+        if start.starts_with(TRAILER_MAGIC) {
             return Ok(TRAILER_BYTES);
         }
-        match self.item.first_chunk::<FRAME_HEADER_BYTES>() {
+        match start.first_chunk::<FRAME_HEADER_BYTES>() {
             None => Ok(FRAME_HEADER_BYTES),
             Some(head) => {
                 let frame = FrameHeader::decode(head, header).map_err(|fault| self.broken(fault))?;
@@ -170,18 +191,17 @@ impl SnapshotReceiver {
         }
     }
 
-    fn take_item(&mut self) -> Result<()> {
+    fn take_item(&mut self, item: &[u8]) -> Result<()> {
         if !self.greeted {
-            return self.take_header();
+            return self.take_header(item);
         }
         let header = self.header.clone().expect("a stream that greeted has a header");
-        if let Some(trailer) =
-            self.item.first_chunk::<TRAILER_BYTES>().filter(|_| self.item.starts_with(TRAILER_MAGIC))
+        if let Some(trailer) = item.first_chunk::<TRAILER_BYTES>().filter(|_| item.starts_with(TRAILER_MAGIC))
         {
             let trailer = Trailer::decode(trailer, &header).map_err(|fault| self.broken(fault))?;
             return self.take_trailer(&header, trailer);
         }
-        let (head, pages) = self.item.split_first_chunk().expect("an item has a header");
+        let (head, pages) = item.split_first_chunk().expect("an item has a header");
         let frame = FrameHeader::decode(head, &header).map_err(|fault| self.broken(fault))?;
         self.check_frame(&header, &frame, pages)?;
         let (first, npages) = (frame.page.get(), u64::from(frame.npages));
@@ -189,11 +209,25 @@ impl SnapshotReceiver {
         self.file.write(frame.page, &[IoSlice::new(pages)])?;
         assert!(self.live.add(first, npages), "a frame that was checked comes behind the others");
         self.at = self.at.after(&header, &frame);
+        self.write_back()
+    }
+
+    /// Keeps the disk close behind the frames.
+    fn write_back(&mut self) -> Result<()> {
+        let bytes_since = |earlier: StreamPosition| (self.at.pages - earlier.pages) * PAGE_BYTES as u64;
+        if bytes_since(self.synced) >= UNSYNCED_BYTES_MAX {
+            self.file.sync()?;
+            (self.synced, self.written_behind) = (self.at, self.at);
+        } else if bytes_since(self.written_behind) >= WRITE_BEHIND_BYTES {
+            let first = self.written_behind.page;
+            self.file.write_behind(PageId::new(first), (self.at.page - first) * PAGE_BYTES as u64)?;
+            self.written_behind = self.at;
+        }
         Ok(())
     }
 
-    fn take_header(&mut self) -> Result<()> {
-        let bytes = self.item.first_chunk().expect("the item is a header");
+    fn take_header(&mut self, item: &[u8]) -> Result<()> {
+        let bytes = item.first_chunk().expect("the item is a header");
         let header = StreamHeader::decode(bytes).map_err(|refused| match refused {
             HeaderError::Broken(fault) => self.broken(fault),
             other @ HeaderError::Other { .. } => other.in_file(&self.temp),
@@ -357,7 +391,6 @@ pub(super) fn sync_parent(vfs: &dyn Vfs, path: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::page::PageId;
     use crate::sim::SimVfs;
     use bytes::Bytes;
 

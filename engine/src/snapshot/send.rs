@@ -2,7 +2,8 @@
 //! The sending end: reads a pinned checkpoint in the order of the file.
 //!
 //! Owns      the division into frames.
-//! Holds     1. pages are read, not mapped: a failed read is an error, and a long transfer does not fill memory;
+//! Holds     1. pages are read, not mapped: a failed read is an error, and a long transfer leaves the page cache
+//!              as it was;
 //!           2. a frame holds whole extents, each checked against its own header. A bad extent is read again before
 //!              it counts as damage;
 //!           3. if the store lets go of a snapshot, its stream ends with an error at the next frame, never with wrong
@@ -11,10 +12,12 @@
 //!           the store would use its number again, and a resumed transfer would mix the two.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::format::{FRAME_HEADER_BYTES, FrameHeader, StreamHeader, Trailer, digest};
+use super::window::PageWindow;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
 use crate::format::DecodeError;
@@ -63,6 +66,8 @@ pub struct SnapshotStream<'s> {
     at: StreamPosition,
     next: NextPiece,
     buf: Vec<u8>,
+    /// Set if the stream reads ahead.
+    window: Option<PageWindow>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,13 +130,15 @@ impl Snapshot {
     /// Returns the stream for a receiver at position `at`: the header, which identifies the snapshot, and the frames
     /// after `at`.
     pub fn resume(&self, at: StreamPosition) -> SnapshotStream<'_> {
-        SnapshotStream { snapshot: self, at, next: NextPiece::Header, buf: Vec::new() }
+        SnapshotStream { snapshot: self, at, next: NextPiece::Header, buf: Vec::new(), window: None }
     }
 
     /// Reads pages from `first` on into `out`. Fails if a pinned checkpoint was let go.
     fn read(&self, first: u64, out: &mut [u8]) -> Result<()> {
         match &self.pages {
-            PageGuard::Pinned(pin) => pin.checkpoint()?.source().file().read(PageId::new(first), out),
+            PageGuard::Pinned(pin) => {
+                pin.checkpoint()?.source().file().read_uncached(PageId::new(first), out)
+            }
             PageGuard::Inspected(store) => store.file().read(PageId::new(first), out),
         }
     }
@@ -167,6 +174,12 @@ impl fmt::Debug for Snapshot {
 }
 
 impl SnapshotStream<'_> {
+    /// Makes the stream read many short runs of pages with one call, together with the small gaps between them.
+    #[must_use]
+    pub fn read_ahead(self) -> Self {
+        Self { window: Some(PageWindow::new(FRAME_PAGES)), ..self }
+    }
+
     /// The position after the pieces returned so far.
     pub fn position(&self) -> StreamPosition {
         self.at
@@ -185,7 +198,7 @@ impl SnapshotStream<'_> {
                 self.next = NextPiece::Frame;
             }
             NextPiece::Frame => match self.snapshot.live.next_run(self.at.page.max(FIRST_DATA)) {
-                Some((first, run)) => self.frame(first, run)?,
+                Some((first, run)) => return self.frame(first, run).map(Some),
                 None => self.trailer()?,
             },
             NextPiece::Nothing => return Ok(None),
@@ -193,18 +206,38 @@ impl SnapshotStream<'_> {
         Ok(Some(&self.buf))
     }
 
-    fn frame(&mut self, first: u64, run: u64) -> Result<()> {
-        let pages = self.pages_of_frame(first, run)?;
+    fn frame(&mut self, first: u64, run: u64) -> Result<&[u8]> {
+        let bytes = match self.pages_in_window(first, run) {
+            Some(pages) => self.window.as_mut().expect("the pages are in it").frame_mut(pages),
+            None => {
+                let pages = self.pages_of_frame(first, run)?;
+                &mut self.buf[..FRAME_HEADER_BYTES + pages * PAGE_BYTES]
+            }
+        };
         let header = &self.snapshot.header;
-        self.buf.truncate(FRAME_HEADER_BYTES + pages * PAGE_BYTES);
-        let (head, body) = self.buf.split_at_mut(FRAME_HEADER_BYTES);
+        let (head, body) = bytes.split_at_mut(FRAME_HEADER_BYTES);
         let frame = FrameHeader::new(header, self.at.frames, PageId::new(first), body);
         head.copy_from_slice(&frame.encode(header));
         self.at = self.at.after(header, &frame);
         if let PageGuard::Pinned(pin) = &self.snapshot.pages {
             pin.frames.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(())
+        Ok(bytes)
+    }
+
+    /// Returns the pages of the frame that begins at `first`, if the window can have them and they are sound. After
+    /// any fault the caller reads the frame alone, and so finds out whether the fault lasts and lies in a used page.
+    fn pages_in_window(&mut self, first: u64, run: u64) -> Option<Range<u64>> {
+        let (snapshot, window) = (self.snapshot, self.window.as_mut()?);
+        if let PageGuard::Pinned(pin) = &snapshot.pages {
+            pin.checkpoint().ok()?;
+        }
+        let wanted = first..first + run.min(snapshot.frame_pages);
+        let bytes = window.load(wanted, &snapshot.live, |out| snapshot.read(first, out))?;
+        match whole_extents(bytes, &snapshot.header, first) {
+            Ok(ExtentScan::Whole(pages)) => Some(first..first + pages as u64),
+            Ok(ExtentScan::Larger(_)) | Err(_) => None,
+        }
     }
 
     /// Reads the frame that begins at `first`, where `run` pages are in use. Returns how many of the pages are whole

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use cairn_engine::inspect::Store;
 use cairn_engine::io::Vfs;
 use cairn_engine::page::PAGE_BYTES;
-use cairn_engine::sim::{Explorer, SearchLimits, SimVfs, SplitMix};
+use cairn_engine::sim::{Explorer, Fault, SearchLimits, SimVfs, SplitMix};
 use cairn_engine::snapshot::format::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, HEADER_BYTES};
 use cairn_engine::snapshot::{
-    RestoreLog, RestoreTo, Snapshot, SnapshotLimits, SnapshotReceiver, StreamPosition, backup, clone_store,
-    read_head, restore,
+    RestoreLog, RestoreTo, Snapshot, SnapshotLimits, SnapshotReceiver, SnapshotStream, StreamPosition,
+    backup, clone_store, read_head, restore,
 };
 use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, LogPart, Wal, WalOptions};
-use cairn_engine::{Db, Error, InstallId, Options};
+use cairn_engine::{CommitMeta, Db, Error, InstallId, Options, TreeKind};
 
 use crate::store::model::{Commit, Model, SCHEMA, create, tiny};
 
@@ -100,7 +100,10 @@ impl Original {
 }
 
 fn all(snapshot: &Snapshot) -> Vec<Vec<u8>> {
-    let mut stream = snapshot.stream();
+    pieces_of(snapshot.stream())
+}
+
+fn pieces_of(mut stream: SnapshotStream<'_>) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     while let Some(piece) = stream.next().expect("a sound store") {
         assert!(piece.len() <= FRAME_BYTES_MAX);
@@ -261,6 +264,63 @@ fn what_a_snapshot_pins_is_given_back_when_it_ends_or_stalls() {
     drop((first, second));
     original.write(SEED + 2, 30);
     assert_eq!(original.db.stats().snapshots, 0);
+}
+
+#[test]
+fn a_stream_that_reads_ahead_has_the_same_bytes_for_a_tenth_of_the_reads() {
+    let original = Original::new(SEED, 120);
+    let (snapshot, reads) = (original.db.snapshot().expect("a snapshot"), || original.disk.counters().reads);
+    let (before, expected, between) = (reads(), all(&snapshot), reads());
+    assert!(pieces_of(snapshot.stream().read_ahead()) == expected);
+    let (plain, ahead) = (between - before, reads() - between);
+    assert!(ahead * 10 <= plain, "{ahead} reads against {plain}");
+
+    original.disk.arm(Fault::Read, 1);
+    assert!(pieces_of(snapshot.stream().read_ahead()) == expected && original.disk.fault_fired());
+}
+
+#[test]
+fn a_stream_that_reads_ahead_names_damage_and_ends_with_its_pin() {
+    let original = Original::new(SEED, 120);
+    let snapshot = original.snapshot();
+    let page = u64::from_le_bytes(all(&snapshot)[3][16..24].try_into().expect("8 bytes"));
+    original.disk.flip(&Path::new(DIR).join("engine.db"), page * PAGE_BYTES as u64 + 200, 1);
+    let error_of = |mut stream: SnapshotStream<'_>| loop {
+        if let Err(error) = stream.next().map(|piece| piece.expect("it does not reach the trailer")) {
+            break error.to_string();
+        }
+    };
+    assert_eq!(error_of(snapshot.stream().read_ahead()), error_of(snapshot.stream()));
+
+    let mut stream = snapshot.stream().read_ahead();
+    for _ in 0..2 {
+        stream.next().expect("the header and the first frame");
+    }
+    assert_eq!(original.db.limit_snapshots(0, SnapshotLimits { stall_ms: 0, pinned_bytes: u64::MAX }), 1);
+    assert!(matches!(stream.next(), Err(Error::SnapshotEnded { .. })));
+}
+
+#[test]
+fn a_receiver_keeps_its_disk_close_behind_the_frames() {
+    const MIB: u64 = 1 << 20;
+    let original = Original::new(SEED, 1);
+    let mut txn = original.db.begin().expect("healthy");
+    let tree = SCHEMA.iter().find(|tree| tree.kind == TreeKind::Append).expect("the schema has one");
+    for n in 0..70 {
+        txn.append(tree, (u128::MAX - 100 + n).to_be_bytes(), vec![7; MIB as usize].into());
+    }
+    let meta = CommitMeta { applied_index: 2, ..original.db.view().meta().clone() };
+    txn.commit(meta, original.db.view().stamp() + 1).expect("commits");
+    original.db.checkpoint().expect("makes a checkpoint");
+    let (snapshot, disk) = (original.snapshot(), SimVfs::new());
+    disk.stop_recording();
+    let (mut stream, mut receiver) = (snapshot.stream().read_ahead(), receiver(&disk));
+    while let Some(piece) = stream.next().expect("a sound store") {
+        receiver.push(piece).expect("as it was sent");
+    }
+    let counts = disk.counters();
+    assert_eq!(counts.syncs, 1, "{counts:?}");
+    assert!(counts.behind_bytes + 4 * MIB > counts.write_bytes, "{counts:?}");
 }
 
 trait Nth {
