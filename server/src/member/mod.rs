@@ -15,6 +15,7 @@ mod disk;
 mod handle;
 mod limits;
 mod open;
+mod pacing;
 mod parts;
 pub mod peers;
 mod requests;

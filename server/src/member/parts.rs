@@ -161,8 +161,10 @@ fn build_shared(
     let auth = part!(Authorizer: config, clock, cluster, linearizer, users, jwt);
     let disk_reads = DiskReadPool::new(clock);
     let preloader = Arc::new(Preloader::new(clock, reader.clone(), disk_reads.clone()));
-    let proposer =
-        part!(Proposer: config, observer, cluster, life, queues, linearizer, auth, admission, ids, reader, preloader);
+    let disk = Arc::new(MemberDisk::new(config.clone(), admission.clone(), dir, db, wal, overlay_bytes, space));
+    let pacer = &disk.pacer;
+    let proposer = part!(Proposer:
+        config, observer, cluster, life, queues, linearizer, auth, admission, ids, reader, preloader, pacer);
     let reads = Arc::new(StoreReader {
         observer: observer.clone(), cluster: cluster.clone(), life: life.clone(), reader, clock, disk_reads,
         scans: Default::default(),
@@ -172,10 +174,9 @@ fn build_shared(
     let shared = SharedState {
         hub: Mutex::new(Hub::new(revision, hub_options)),
         leases: Arc::new(LeaseTable { lessor, revoked: Notify::new() }),
-        disk: Arc::new(MemberDisk::new(config.clone(), admission, dir, db, wal, overlay_bytes, space)),
         compaction_clients: Default::default(),
         config, observer, member_id, cluster_id, clock, raft, peers, queues,
-        reads, proposer, auth, limits, cluster, life,
+        reads, proposer, auth, limits, cluster, life, disk,
     };
     Ok((Arc::new(shared), state, replica))
 }

@@ -75,6 +75,23 @@ async fn image_of(daemon: &Daemon) -> Vec<u8> {
     image
 }
 
+#[test]
+fn an_image_of_values_of_4_kb_is_little_larger_than_they_are() {
+    const VALUE_BYTES: usize = 4096;
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let mut kv = daemon.kv().await;
+        for n in 0..KEYS {
+            kv.put(put(&format!("key-{n}"), vec![n as u8; VALUE_BYTES])).await.expect("put");
+        }
+        let file = image_of(&daemon).await;
+        let (image, checksum) = file.split_last_chunk::<32>().expect("a checksum");
+        assert_eq!(Sha256::digest(image)[..], checksum[..]);
+        assert_eq!(EtcdDatabase::open(image).expect("a database of etcd").bytes(), image.len() as u64);
+        assert!(image.len() < KEYS * VALUE_BYTES * 6 / 5, "{} bytes", image.len());
+    });
+}
+
 // rule: SN-6
 #[test]
 fn a_follower_catches_up_before_its_snapshot_and_still_sends_one_without_a_quorum() {

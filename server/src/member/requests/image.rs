@@ -1,50 +1,64 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `Maintenance.Snapshot`: sends the store as an image of etcd's database, while writes continue.
 //!
-//! Owns      the thread that makes an image, and the messages that it is cut into (SN-2, SN-3).
-//! Holds     1. an image is made no faster than its caller takes it, and ends when the caller has gone;
-//!           2. at most [`CHUNKS_WAITING_MAX`] messages of an image are in memory, and at most [`IMAGES_MAX`] images
-//!              are made at a time;
+//! Owns      the two threads of an image, and the messages that it is cut into (SN-2, SN-3). One thread reads the
+//!           store and fills blocks. The other hashes them, and passes them on without a copy.
+//! Holds     1. an image is made no faster than its caller takes it and than the latency of other clients allows,
+//!              and ends when the caller has gone;
+//!           2. a few blocks of an image are in memory, and at most [`IMAGES_MAX`] images are made at a time;
 //!           3. a mirror that has only a part of its source's data gives no image.
-//! Never     stops a writer: the image is read from a view.
+//! Never     stops a writer, or changes what the page cache holds.
 
-use crate::member::{RpcError, shared::SharedState};
+use crate::member::{
+    RpcError,
+    pacing::{ThreadPace, spawn_background},
+    shared::SharedState,
+};
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
+use cairn_bbolt::WriteError;
 use cairn_core::{
     Version,
     etcd::{DatabaseImage, SaveError, StateCapture},
     mirror::HALF_COPIED,
     state::ClusterView,
 };
-use cairn_mvcc::Reader;
+use cairn_engine::io::uncached;
 use cairn_proto::{errors, etcdserverpb::SnapshotResponse};
-use sha2::{Digest as _, Sha256};
 use std::{
-    cell::Cell,
     io,
-    sync::{Arc, LazyLock},
+    sync::{
+        Arc, LazyLock, Mutex, MutexGuard,
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    thread,
     time::{Duration, Instant},
 };
-use tokio::sync::{Semaphore, mpsc};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, mpsc},
+    task::spawn_blocking,
+};
 use tracing::{info, warn};
 
 /// The size of a message, which is the same as etcd's.
 const CHUNK_BYTES: usize = 32 << 10;
-/// Most messages that are made and not sent yet.
-const CHUNKS_WAITING_MAX: usize = 8;
+/// The threads hand over this many messages at once, because each hand-over wakes a thread.
+const BLOCK_CHUNKS: usize = 16;
+const BLOCK_BYTES: usize = BLOCK_CHUNKS * CHUNK_BYTES;
+/// Most blocks that wait for their hash, and most that wait for the connection.
+const BLOCKS_WAITING_MAX: usize = 2;
 /// Most images that are made at a time. More callers wait.
 const IMAGES_MAX: usize = 4;
 /// An image is slow if it takes longer than this, and longer than its size needs at this rate. A slow one is logged.
 const SLOW: Duration = Duration::from_secs(30);
 const SLOW_BYTES_PER_S: u64 = 100 << 20;
-/// Beside writers, the thread of an image works and rests in turn, for these times.
-const WORK: Duration = Duration::from_micros(400);
-const REST: Duration = Duration::from_millis(2);
 
 static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(IMAGES_MAX)));
 
 /// The messages of an image.
 pub type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;
+type ChunkSender = mpsc::Sender<Result<SnapshotResponse, RpcError>>;
 
 /// Begins an image of the store as it is now.
 ///
@@ -52,56 +66,86 @@ pub type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;
 /// If the member stops.
 pub(in crate::member) async fn begin_image(shared: &Arc<SharedState>) -> Result<SnapshotChunks, RpcError> {
     let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
-    let (sender, chunks) = mpsc::channel(CHUNKS_WAITING_MAX);
-    let shared = shared.clone();
-    tokio::task::spawn_blocking(move || {
+    let (sender, chunks) = mpsc::channel(BLOCKS_WAITING_MAX * BLOCK_CHUNKS);
+    // The thread `state` may wait for the capture, so that does not run with a low priority.
+    let capturing = {
+        let shared = shared.clone();
+        move || moment(&shared)
+    };
+    let moment = spawn_blocking(capturing).await.map_err(|_| errors::STOPPED)?;
+    let (shared, runtime) = (shared.clone(), Handle::current());
+    let making = move || {
         let _permit = permit;
-        if let Err(error) = send(&shared, &sender)
-            && !sender.is_closed()
-        {
-            warn!(%error, "failed to send database snapshot to client");
-            // This fails only if the caller has gone.
-            drop(sender.blocking_send(Err(errors::CORRUPT)));
-        }
-    });
+        let error = match moment.transpose() {
+            None => HALF_COPIED,
+            Some(moment) => {
+                match moment.and_then(|moment| uncached(|| send(&shared, moment, &runtime, &sender))) {
+                    Err(error) if !sender.is_closed() => {
+                        warn!(%error, "failed to send database snapshot to client");
+                        errors::CORRUPT
+                    }
+                    _ => return,
+                }
+            }
+        };
+        // This fails only if the caller has gone.
+        drop(sender.blocking_send(Err(error)));
+    };
+    if let Err(error) = spawn_background("image", making) {
+        warn!(%error, "failed to send database snapshot to client");
+        return Err(errors::REQUEST_TOO_MANY_REQUESTS);
+    }
     Ok(chunks)
 }
 
 fn send(
-    shared: &Arc<SharedState>,
-    sender: &mpsc::Sender<Result<SnapshotResponse, RpcError>>,
+    shared: &SharedState,
+    moment: StateCapture,
+    runtime: &Handle,
+    sender: &ChunkSender,
 ) -> Result<(), SaveError> {
-    let Some(moment) = moment(shared)? else {
-        // This fails only if the caller has gone.
-        drop(sender.blocking_send(Err(HALF_COPIED)));
-        return Ok(());
-    };
     let storage = shared.cluster.versions.storage();
-    let (caller, pace) = (sender.clone(), ImagePacer::new(shared.reads.reader.clone()));
-    let wanted = move || {
-        pace.rest();
-        !caller.is_closed()
+    let pace = Arc::new(Mutex::new(shared.disk.pacer.pace()));
+    let wanted = {
+        let (caller, pace) = (sender.clone(), pace.clone());
+        move || {
+            lock(&pace).rest();
+            !caller.is_closed()
+        }
     };
     let image = DatabaseImage::at(moment, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
     let (total, version) = (image.bytes(), storage.map(|version| version.to_string()).unwrap_or_default());
     info!("total-bytes" = total, "storage-version" = version, "sending database snapshot to client");
     let slow_after = SLOW.max(Duration::from_secs(total / SLOW_BYTES_PER_S));
-    let mut out = ChunkWriter {
+    let mut out = ChunkStream {
+        runtime,
         sender,
-        version: version.clone(),
-        chunk: Vec::with_capacity(CHUNK_BYTES),
+        pace: shared.disk.pacer.pace(),
+        version: &version,
         remaining: total,
-        hash: Sha256::new(),
+        hash: Context::new(&SHA256),
         slow_at: Some(Instant::now() + slow_after),
     };
-    image.write(&mut out)?;
-    out.finish().map_err(cairn_bbolt::WriteError::from)?;
+    thread::scope(|scope| {
+        let ((blocks, filled), out) = (sync_channel(BLOCKS_WAITING_MAX), &mut out);
+        let hasher = thread::Builder::new().name("image-hash".to_owned());
+        let hasher =
+            hasher.spawn_scoped(scope, move || out.send_blocks(&filled)).map_err(WriteError::from)?;
+        let written = BlockWriter { blocks, block: Vec::new(), pace: &pace }.write_image(&image);
+        let sent = hasher.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        written.and(sent)
+    })?;
+    out.send_checksum()?;
     info!(
         "total-bytes" = total,
         "storage-version" = version,
         "successfully sent database snapshot to client"
     );
     Ok(())
+}
+
+fn lock(pace: &Mutex<ThreadPace>) -> MutexGuard<'_, ThreadPace> {
+    pace.lock().expect("only one thread takes this lock")
 }
 
 /// Captures the state between two batches: the thread `state` holds the lessor while it applies one.
@@ -120,87 +164,87 @@ fn moment(shared: &SharedState) -> Result<Option<StateCapture>, SaveError> {
     Ok(Some(StateCapture { stored, leases, auth: shared.auth.users.auth() }))
 }
 
-/// Leaves processor time to clients that write. The image of an idle member is made at full speed.
-struct ImagePacer {
-    reader: Reader,
-    /// When the last slice of work began, and the revision before its rest.
-    slice: Cell<(Instant, Option<i64>)>,
+/// Collects an image in blocks.
+struct BlockWriter<'a> {
+    blocks: SyncSender<Bytes>,
+    block: Vec<u8>,
+    pace: &'a Mutex<ThreadPace>,
 }
 
-impl ImagePacer {
-    fn new(reader: Reader) -> ImagePacer {
-        ImagePacer { slice: Cell::new((Instant::now(), reader.revision().ok())), reader }
+impl BlockWriter<'_> {
+    fn write_image(mut self, image: &DatabaseImage) -> Result<(), SaveError> {
+        image.write(&mut self)?;
+        Ok(self.pass_on().map_err(WriteError::from)?)
     }
 
-    /// Rests after a slice of work, if clients wrote during that slice or the rest before it.
-    fn rest(&self) {
-        let (since, before) = self.slice.get();
-        if since.elapsed() < WORK {
-            return;
-        }
-        let revision = self.reader.revision().ok();
-        if revision != before {
-            std::thread::sleep(REST);
-        }
-        self.slice.set((Instant::now(), revision));
+    fn pass_on(&mut self) -> io::Result<()> {
+        let block = std::mem::take(&mut self.block).into();
+        lock(self.pace).wait(|| self.blocks.send(block)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 
-/// Cuts an image into messages.
-struct ChunkWriter<'a> {
-    sender: &'a mpsc::Sender<Result<SnapshotResponse, RpcError>>,
-    version: String,
-    chunk: Vec<u8>,
-    remaining: u64,
-    hash: Sha256,
-    /// When the log reports that the transfer is slow. `None` after that.
-    slow_at: Option<Instant>,
-}
-
-impl ChunkWriter<'_> {
-    fn send_chunk(&mut self) -> io::Result<()> {
-        let blob = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES));
-        self.hash.update(&blob);
-        self.remaining -= blob.len() as u64;
-        if self.slow_at.is_some_and(|at| Instant::now() >= at) {
-            self.slow_at = None;
-            warn!("remaining-bytes" = self.remaining, "snapshotting taking too long to transfer");
-        }
-        self.send(blob)
-    }
-
-    fn send(&self, blob: Vec<u8>) -> io::Result<()> {
-        let message = SnapshotResponse {
-            header: None,
-            remaining_bytes: self.remaining,
-            blob: Bytes::from(blob),
-            version: self.version.clone(),
-        };
-        self.sender.blocking_send(Ok(message)).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-
-    /// Sends the rest, and the checksum that ends a snapshot.
-    fn finish(mut self) -> io::Result<()> {
-        if !self.chunk.is_empty() {
-            self.send_chunk()?;
-        }
-        info!("sending database sha256 checksum to client");
-        let hash = self.hash.clone().finalize();
-        self.send(hash.to_vec())
-    }
-}
-
-impl io::Write for ChunkWriter<'_> {
+impl io::Write for BlockWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let len = bytes.len().min(CHUNK_BYTES - self.chunk.len());
-        self.chunk.extend_from_slice(&bytes[..len]);
-        if self.chunk.len() == CHUNK_BYTES {
-            self.send_chunk()?;
+        if self.block.len() == BLOCK_BYTES {
+            self.pass_on()?;
         }
-        Ok(len)
+        let room = BLOCK_BYTES - self.block.len();
+        let part = &bytes[..bytes.len().min(room)];
+        self.block.reserve_exact(room);
+        self.block.extend_from_slice(part);
+        Ok(part.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Hashes blocks, and cuts them into messages.
+struct ChunkStream<'a> {
+    runtime: &'a Handle,
+    sender: &'a ChunkSender,
+    pace: ThreadPace,
+    version: &'a str,
+    remaining: u64,
+    hash: Context,
+    /// When the log reports that the transfer is slow. `None` after that.
+    slow_at: Option<Instant>,
+}
+
+impl ChunkStream<'_> {
+    fn send_blocks(&mut self, blocks: &Receiver<Bytes>) -> Result<(), SaveError> {
+        let (runtime, sender) = (self.runtime, self.sender);
+        while let Ok(mut block) = self.pace.wait(|| blocks.recv()) {
+            self.hash.update(&block);
+            let room = sender.reserve_many(block.len().div_ceil(CHUNK_BYTES));
+            for permit in self.pace.wait(|| runtime.block_on(room)).map_err(|_| SaveError::Unwanted)? {
+                let blob = block.split_to(block.len().min(CHUNK_BYTES));
+                // An image that turns out larger than its layout ends with an error.
+                self.remaining = self.remaining.saturating_sub(blob.len() as u64);
+                permit.send(Ok(self.message(blob)));
+            }
+            if self.slow_at.take_if(|at| Instant::now() >= *at).is_some() {
+                warn!("remaining-bytes" = self.remaining, "snapshotting taking too long to transfer");
+            }
+            self.pace.rest();
+        }
+        Ok(())
+    }
+
+    /// Sends the checksum that ends a snapshot.
+    fn send_checksum(self) -> Result<(), SaveError> {
+        info!("sending database sha256 checksum to client");
+        let checksum = Bytes::copy_from_slice(self.hash.clone().finish().as_ref());
+        self.sender.blocking_send(Ok(self.message(checksum))).map_err(|_| SaveError::Unwanted)
+    }
+
+    fn message(&self, blob: Bytes) -> SnapshotResponse {
+        SnapshotResponse {
+            header: None,
+            remaining_bytes: self.remaining,
+            blob,
+            version: self.version.to_owned(),
+        }
     }
 }

@@ -15,6 +15,7 @@ use crate::member::{
     auth::Authorizer,
     config::{MemberConfig, Observer, RequestKind},
     disk::quota::QuotaEnforcer,
+    pacing::LatencySource,
     shared::{ClusterState, Lifecycle},
 };
 use cairn_core::{
@@ -89,7 +90,9 @@ impl KvHandler {
             Ok((self.cluster.header_at(parts.revision()), parts))
         }
         .await;
-        self.observer.answered(RequestKind::Range, done.is_ok(), since.elapsed().as_secs_f64());
+        let took = since.elapsed();
+        self.proposer.pacer.record(LatencySource::Read, took);
+        self.observer.answered(RequestKind::Range, done.is_ok(), took.as_secs_f64());
         done
     }
 

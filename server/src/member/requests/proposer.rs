@@ -10,6 +10,7 @@ use crate::member::{
     ClientContext, RpcError,
     auth::Authorizer,
     config::{MemberConfig, Observer, RequestKind},
+    pacing::{BackgroundPacer, LatencySource},
     shared::{ClusterState, Lifecycle, LocalProposal, ReplyTo, ThreadQueues},
     stages::Stopwatch,
 };
@@ -52,6 +53,7 @@ pub(in crate::member) struct Proposer {
     pub ids: Arc<RequestIds>,
     pub reader: Reader,
     pub preloader: Arc<Preloader>,
+    pub pacer: Arc<BackgroundPacer>,
 }
 
 impl Proposer {
@@ -156,6 +158,7 @@ impl Proposer {
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
         let since = Instant::now();
         let done = self.propose_admitted(proposal, receiver, started, deadline).await;
+        self.pacer.record(LatencySource::Write, started.elapsed());
         self.observer.answered(kind, done.is_ok(), since.elapsed().as_secs_f64());
         done
     }

@@ -14,6 +14,7 @@ use crate::member::{
         quota::QuotaState,
         space::SpaceTracker,
     },
+    pacing::{BackgroundPacer, LatencySource},
     requests::admission::AdmissionQueue,
 };
 use cairn_engine::{Db, Error, Options, snapshot::SnapshotReceiver, wal::Wal};
@@ -35,6 +36,8 @@ pub(in crate::member) struct MemberDisk {
     pub db: Db,
     pub wal: Arc<Wal>,
     pub log_write: LogWrite,
+    /// Sets the pace of the jobs that read the whole store.
+    pub pacer: Arc<BackgroundPacer>,
     /// The overlay's usual size at which a checkpoint is due. `Db::overlay_limit` has the present one.
     pub overlay_bytes: u64,
     /// The last checkpoint failed.
@@ -63,6 +66,7 @@ impl MemberDisk {
             db,
             wal,
             log_write: LogWrite::default(),
+            pacer: Arc::default(),
             overlay_bytes,
             checkpoint_failed: AtomicBool::new(false),
             space,
@@ -96,8 +100,10 @@ impl MemberDisk {
 
     /// Runs a call of the log that waits for the disk, and measures its time.
     pub fn time_log_write<T>(&self, write: impl FnOnce(&Wal) -> T) -> T {
-        self.log_write.begin(Instant::now());
+        let began = Instant::now();
+        self.log_write.begin(began);
         let done = write(&self.wal);
+        self.pacer.record(LatencySource::LogSync, began.elapsed());
         if let Some(HungWrite { file, since }) = self.log_write.end() {
             let took = format!("{:?}", since.elapsed());
             warn!(file = %file.display(), took, "a write of the log ended late");
