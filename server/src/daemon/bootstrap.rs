@@ -204,7 +204,9 @@ async fn find_cluster(
             }
         };
         match find_own_record(config, &members) {
-            Ok(own) if own.name.is_empty() => {
+            // A new member publishes its name while its first snapshot is still on the way. If it stops then, it
+            // joins again with its own files, which have its votes.
+            Ok(own) if own.name.is_empty() || config.has_member() => {
                 let own = own.id;
                 return Ok((members, cluster, own));
             }

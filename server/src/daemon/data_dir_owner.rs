@@ -52,7 +52,7 @@ pub enum DataDirError {
     Members(#[from] ConfigError),
 }
 
-/// Returns the configuration to start with. If the directory was emptied, it has the listed members.
+/// Returns the configuration to start with. If the member has yet to join, it has the listed members.
 pub async fn check_owner(config: Config, dialer: &PeerDialer) -> Result<Config, DataDirError> {
     let dir = config.data_dir.join("member");
     let wal_dir = config.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
@@ -89,6 +89,10 @@ pub async fn check_owner(config: Config, dialer: &PeerDialer) -> Result<Config, 
             Err(DataDirError::OtherCluster { dir: config.data_dir.clone(), own, url, cluster })
         }
         Some((url, _, member)) if !member.name.is_empty() => {
+            if found.cluster_id.is_none() && found.member_id.0 == member.id {
+                // The member has joined in this directory, and stopped before its first snapshot was complete.
+                return with_listed_members(config);
+            }
             Err(BootstrapError::already_bootstrapped(&config, MemberId(member.id), &url).into())
         }
         Some(_) => discard_data(config),
@@ -157,6 +161,11 @@ fn discard_data(config: Config) -> Result<Config, DataDirError> {
     let message = "the data directory held nothing but a start of this member as one of a new cluster; it joins the \
                    cluster to which it was added";
     warn!("data-dir" = %config.data_dir.display(), "{message}");
+    with_listed_members(config)
+}
+
+/// Adds the members of `--initial-cluster`, which a start with data does not need otherwise.
+fn with_listed_members(config: Config) -> Result<Config, DataDirError> {
     let initial_cluster = check_members(&config, &config.initial_cluster_given)?;
     Ok(Config { initial_cluster, ..config })
 }
