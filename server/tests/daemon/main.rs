@@ -44,6 +44,7 @@ mod support;
 mod tls;
 #[cfg(feature = "traces")]
 mod traces;
+mod transfer;
 mod transport;
 mod versions;
 mod web;

@@ -40,7 +40,7 @@ use crate::net::transport::body::ResponseBody;
 use crate::net::transport::upload::IncomingBody;
 use ::http::{Request, Response};
 use cairn_core::{
-    LogIndex, MemberId,
+    MemberId,
     replica::{
         Input,
         message::{MessageKind, PeerMessage},
@@ -52,6 +52,7 @@ pub use callers::PeerIdentity;
 use inbound::InboundConnections;
 use pending::{PeerUrls, PendingPeers};
 use prost::Message as _;
+pub(super) use snapshot::{held_log_floor, snapshot_limits};
 pub use stats::PeerStats;
 use stats::{PeerCounters, RejectionCounter};
 use std::{
@@ -225,11 +226,8 @@ pub struct Peers {
     features: PeerFeatures,
     removal_claim: Mutex<Option<removal::RemovalClaim>>,
     received: Arc<Semaphore>,
-    /// Locked while a snapshot comes in, so that there is one at a time.
-    incoming: Arc<tokio::sync::Mutex<Option<snapshot::IncomingSnapshot>>>,
-    /// By peer that is sent a snapshot: the log keeps the entries after this index until this time. `None` means
-    /// until the transfer ends.
-    holds: Mutex<BTreeMap<MemberId, (LogIndex, Option<Instant>)>>,
+    incoming: snapshot::SnapshotSlot,
+    holds: snapshot::LogHolds,
     /// Peers that asked for a store and are being sent one.
     repairing: Mutex<BTreeSet<MemberId>>,
 }
@@ -250,8 +248,8 @@ impl Peers {
             features: PeerFeatures::default(),
             removal_claim: Mutex::default(),
             received: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
-            incoming: Arc::default(),
-            holds: Mutex::default(),
+            incoming: Default::default(),
+            holds: Default::default(),
             repairing: Mutex::default(),
         }
     }
@@ -414,16 +412,9 @@ impl Peers {
         table.into_values().for_each(|peer| peer.hang_up());
     }
 
-    /// Returns the index after which the log must keep every entry.
+    /// Returns the index after which the receivers of snapshots need every entry.
     pub fn log_floor(&self) -> u64 {
-        let mut holds = self.holds.lock().expect("nothing fails under this lock");
-        let now = Instant::now();
-        holds.retain(|_, (_, until)| until.is_none_or(|until| until > now));
-        holds.values().map(|(index, _)| index.0).min().unwrap_or(u64::MAX)
-    }
-
-    fn hold_log(&self, peer: MemberId, index: LogIndex, until: Option<Instant>) {
-        self.holds.lock().expect("nothing fails under this lock").insert(peer, (index, until));
+        self.holds.floor(|_| 0)
     }
 
     /// Begins to send a peer the newest checkpoint.

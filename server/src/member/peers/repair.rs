@@ -16,7 +16,7 @@ use super::{
     },
     dial::{DialError, PeerConnection, read_welcome},
     members::fetch_members,
-    snapshot::{self, IncomingSnapshot},
+    snapshot::{self, SnapshotIntake, SnapshotSlot, snapshot_response},
     wire::{FrameReader, Hello, RESEND, SNAPSHOT, Welcome, frame},
 };
 use crate::net::transport::upload::IncomingBody;
@@ -43,7 +43,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{
-    sync::{Mutex, mpsc},
+    sync::mpsc,
     time::{sleep, timeout},
 };
 use tracing::{debug, error, info, warn};
@@ -134,8 +134,7 @@ pub struct StoreReceiver {
     file: PathBuf,
     options: Options,
     frame_bytes_max: usize,
-    /// Locked while a store comes in, so that there is one at a time.
-    slot: Arc<Mutex<Option<IncomingSnapshot>>>,
+    slot: SnapshotSlot,
     taken: mpsc::Sender<SnapshotReceiver>,
     /// The peers that were asked. A store from any other peer is refused.
     requested: std::sync::Mutex<BTreeSet<MemberId>>,
@@ -145,10 +144,6 @@ impl StoreReceiver {
     fn welcome(&self, protocol: u32) -> Welcome {
         let (cluster_id, member_id) = (self.cluster_id.0, self.member_id.0);
         Welcome { cluster_id, member_id, protocol, position: None }
-    }
-
-    fn is_busy(&self) -> bool {
-        self.slot.try_lock().is_err()
     }
 
     /// Serves a request of a peer.
@@ -163,7 +158,7 @@ impl StoreReceiver {
         }
         let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
         match self.take(&mut frames).await {
-            Ok((slot, incoming, protocol)) => self.receive(slot, incoming, frames, protocol).await,
+            Ok((intake, protocol)) => self.receive(intake, frames, protocol).await,
             Err(rejection) => rejection.into(),
         }
     }
@@ -171,8 +166,7 @@ impl StoreReceiver {
     async fn take(
         &self,
         frames: &mut FrameReader<IncomingBody>,
-    ) -> Result<(tokio::sync::OwnedMutexGuard<Option<IncomingSnapshot>>, IncomingSnapshot, u32), PeerRejection>
-    {
+    ) -> Result<(SnapshotIntake, u32), PeerRejection> {
         let hello = read_hello(frames).await?;
         check_addressed(&hello, self.cluster_id, self.member_id)?;
         if !self.requested.lock().expect("nothing fails under this lock").contains(&MemberId(hello.from)) {
@@ -180,30 +174,24 @@ impl StoreReceiver {
             return Err(PeerRejection(StatusCode::FORBIDDEN, text));
         }
         frames.allow(self.frame_bytes_max);
-        let busy = |_| PeerRejection(StatusCode::CONFLICT, "another snapshot is coming in".to_owned());
-        let mut slot = self.slot.clone().try_lock_owned().map_err(busy)?;
-        let incoming = IncomingSnapshot::resume_or_begin(slot.take(), hello.transfer, &self.file, || {
-            self.options.clone()
-        });
-        let failed = |e: cairn_engine::Error| PeerRejection(StatusCode::INTERNAL_SERVER_ERROR, e.to_string());
-        Ok((slot, incoming.map_err(failed)?, hello.protocol()))
+        let intake = self.slot.open(hello.transfer, self.file.clone(), self.options.clone()).await?;
+        Ok((intake, hello.protocol()))
     }
 
     async fn receive(
         self: &Arc<StoreReceiver>,
-        mut slot: tokio::sync::OwnedMutexGuard<Option<IncomingSnapshot>>,
-        incoming: IncomingSnapshot,
+        mut intake: SnapshotIntake,
         mut frames: FrameReader<IncomingBody>,
         protocol: u32,
     ) -> Response<ResponseBody> {
         let (responses, body) = mpsc::channel(2);
-        let welcome = Welcome { position: Some(incoming.position()), ..self.welcome(protocol) };
+        let welcome = Welcome { position: Some(intake.position), ..self.welcome(protocol) };
         // The channel has room for the first frame.
         responses.send(frame(&welcome)).await.ok();
         let endpoint = self.clone();
         tokio::spawn(async move {
             // A transfer that broke off stays in the slot, and its sender knows that it has to continue.
-            let filled = incoming.fill(&mut slot, &mut frames).await;
+            let filled = intake.fill(&mut frames).await;
             if let Ok(receiver) =
                 filled.inspect_err(|error| debug!(%error, "the transfer of a store ended early"))
             {
@@ -212,7 +200,7 @@ impl StoreReceiver {
                 endpoint.taken.send(receiver).await.ok();
             }
         });
-        frame_response(body)
+        snapshot_response(body)
     }
 }
 
@@ -285,7 +273,7 @@ pub(in crate::member) async fn fetch_store(
         file,
         options,
         frame_bytes_max: frame_bytes_max(config),
-        slot: Arc::default(),
+        slot: SnapshotSlot::default(),
         taken,
         requested: Default::default(),
     });
@@ -371,7 +359,7 @@ impl StoreRepair<'_> {
         let receiver = loop {
             match timeout(BEGIN_TIMEOUT, self.stores.recv()).await {
                 Ok(receiver) => break receiver.expect("the sender lives as long as the endpoint"),
-                Err(_) if self.endpoint.is_busy() => {}
+                Err(_) if self.endpoint.slot.is_busy() => {}
                 Err(_) => return Ok(false),
             }
         };

@@ -14,13 +14,13 @@ use super::{backlog::OverlayBacklog, defragment::Defragmentation, purger::PurgeP
 use crate::member::{
     config::EndReason,
     disk::{quota::QuotaMonitor, reserve::SurplusPolicy, space::SpaceNeeds},
+    peers::{held_log_floor, snapshot_limits},
     shared::{CheckpointMessage, SharedState, StateMessage},
 };
 use cairn_engine::{
     Error, LogSize, ShrinkStep, ShrinkUrgency,
     failpoints::failpoint,
     io::{Budget, Progress},
-    snapshot::SnapshotLimits,
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -49,9 +49,6 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// This much of a stop's time is kept free, because the last step of the last checkpoint may take so long.
 const LAST_STEP: Duration = Duration::from_millis(500);
-/// A snapshot ends when its reader has stalled for a minute. The oldest one also ends while snapshots pin more than 4
-/// GiB.
-const SNAPSHOTS: SnapshotLimits = SnapshotLimits { stall_ms: 60_000, pinned_bytes: 4 << 30 };
 /// If an overlay finds no room, at most this many checkpoints are made without it before the next try. They free
 /// what the checkpoints before them replaced.
 const REPEATS_MAX: u32 = 4;
@@ -175,7 +172,7 @@ impl CheckpointScheduler {
         self.reclaims = self.quota.check(shared);
         self.wanted |= self.reclaims;
         db.note_readers(shared.now_ms());
-        let ended = db.limit_snapshots(shared.now_ms(), SNAPSHOTS);
+        let ended = db.limit_snapshots(shared.now_ms(), snapshot_limits(shared, tight));
         if ended > 0 {
             warn!(snapshots = ended, "a snapshot held space for too long and was ended");
         }
@@ -508,7 +505,7 @@ fn release(shared: &SharedState, tight: bool) -> Result<(), Error> {
     } else {
         for_followers
     };
-    wal.release(shared.disk.db.log_floor().min(floor).min(shared.peers.log_floor()))?;
+    wal.release(shared.disk.db.log_floor().min(floor).min(held_log_floor(shared, tight)))?;
     shared.disk.space.reserves.refill_log();
     Ok(())
 }
