@@ -7,8 +7,8 @@
 //!           2. `unsafe` is in `map` and `sys`, and nowhere else in the engine.
 //! Never     knows what a page, a batch or a checkpoint is; retries a failed write or sync.
 
-mod direct;
 mod aligned;
+mod direct;
 #[allow(unsafe_code)] // one of the two files that may use `unsafe`: see the top of this file
 mod map;
 pub(crate) mod mode;

@@ -187,7 +187,7 @@ pub const FLAGS: &[Flag] = &[
         "separate directory for the write-ahead log"),
     flag("snapshot-count", Member, Uint, "10000", "snapshot-count", NoEffect("state is checkpointed by bytes and age, and there are no snapshot files"),
         "applied entries between two on-disk raft snapshots (100000 up to 3.5)"),
-    flag("snapshot-catchup-entries", Member, Uint, "5000", "snapshot-catchup-entries", Maps("the log keeps this many applied entries on disk, and more while a snapshot is being sent; the only member of a cluster keeps none once its log is above 64 MiB"),
+    flag("snapshot-catchup-entries", Member, Uint, "5000", "snapshot-catchup-entries", Maps("the log keeps this many applied entries on disk, and more while a snapshot is being sent; from 5000 on, a leader also keeps up to a sixteenth of the size of the store for a follower that lags; the only member of a cluster keeps none once its log is above 64 MiB"),
         "raft entries kept in memory after log compaction so that a slow follower can catch up without a snapshot"),
     flag("heartbeat-interval", Member, Uint, "100", "heartbeat-interval", AsEtcd,
         "leader heartbeat period in milliseconds, also the raft tick; plain milliseconds in YAML as well"),

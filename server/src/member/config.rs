@@ -40,6 +40,8 @@ pub use crate::compat::aliases::member_config::*;
 
 /// The quota if `--quota-backend-bytes` is 0.
 const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
+/// The default of `--snapshot-catchup-entries`.
+pub(super) const CATCH_UP_ENTRIES_DEFAULT: u64 = 5000;
 /// The overlay's size at which a checkpoint is due in a small store.
 const OVERLAY_BYTES_MIN: u64 = 12 << 20;
 
@@ -123,7 +125,7 @@ impl MemberConfig {
             max_txn_ops: 128,
             scrub_bytes_s: 10_000_000,
             compare: CompareConfig::default(),
-            catch_up_entries: 5000,
+            catch_up_entries: CATCH_UP_ENTRIES_DEFAULT,
             downgrade_check: Duration::from_secs(5),
             auto_compaction: AutoCompaction::Off,
             progress_interval: Duration::from_secs(600),

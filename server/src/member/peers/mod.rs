@@ -52,7 +52,7 @@ pub use callers::PeerIdentity;
 use inbound::InboundConnections;
 use pending::{PeerUrls, PendingPeers};
 use prost::Message as _;
-pub(super) use snapshot::{held_log_floor, snapshot_limits};
+pub(super) use snapshot::{held_log_floor, lagging_log_floor, snapshot_limits};
 pub use stats::PeerStats;
 use stats::{PeerCounters, RejectionCounter};
 use std::{

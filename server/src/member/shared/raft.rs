@@ -30,6 +30,8 @@ pub(in crate::member) struct RaftStatus {
     /// This member is a learner.
     pub learns: AtomicBool,
     pub committed: AtomicU64,
+    /// On the leader, the last entry that every member is known to have. `u64::MAX` on the others.
+    pub slowest_follower: AtomicU64,
     pub applied_index: AtomicU64,
     pub applied_term: AtomicU64,
     /// The state has done all that follows from the entries up to here, so reads that wait for them are answered.

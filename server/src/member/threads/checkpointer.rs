@@ -14,7 +14,7 @@ use super::{backlog::OverlayBacklog, defragment::Defragmentation, purger::PurgeP
 use crate::member::{
     config::EndReason,
     disk::{quota::QuotaMonitor, reserve::SurplusPolicy, space::SpaceNeeds},
-    peers::{held_log_floor, snapshot_limits},
+    peers::{held_log_floor, lagging_log_floor, snapshot_limits},
     shared::{CheckpointMessage, SharedState, StateMessage},
 };
 use cairn_engine::{
@@ -503,7 +503,7 @@ fn release(shared: &SharedState, tight: bool) -> Result<(), Error> {
     } else if tight {
         for_followers.max(wal.floor_within(shared.disk.space.log_bytes_max()))
     } else {
-        for_followers
+        for_followers.min(lagging_log_floor(shared))
     };
     wal.release(shared.disk.db.log_floor().min(floor).min(held_log_floor(shared, tight)))?;
     shared.disk.space.reserves.refill_log();

@@ -208,6 +208,8 @@ impl ReplicaStage {
             shared.life.end(EndReason::Removed);
         }
         shared.raft.committed.store(replica.committed(), Ordering::Release);
+        let slowest = replica.progress().map(|(_, matched)| matched).min().unwrap_or(u64::MAX);
+        shared.raft.slowest_follower.store(slowest, Ordering::Release);
         for removed in shared.cluster.removals.durable(LogIndex(replica.durable_commit())) {
             shared.peers.notify_removed(removed);
         }

@@ -13,7 +13,7 @@ mod send;
 
 pub(super) use receive::{SnapshotIntake, SnapshotSlot, receive, snapshot_response};
 pub(super) use retention::LogHolds;
-pub(in crate::member) use retention::{held_log_floor, snapshot_limits};
+pub(in crate::member) use retention::{held_log_floor, lagging_log_floor, snapshot_limits};
 pub(super) use send::send;
 
 use super::{dial::DialError, wire::FrameError};

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a member keeps for the receiver of a snapshot: the pages of the checkpoint, and the log after it.
+//! What a member keeps for the receiver of a snapshot: the pages of the checkpoint, and the log after it. Also the log
+//! that spares a follower the snapshot.
 //!
 //! Owns      the holds on the log, their bounds, and the limits on pinned pages.
 //! Holds     1. a hold lasts through the transfer, the receiver's restart and its catch-up, and follows its progress;
 //!           2. on a disk that is nearly full, a hold keeps no more than the log may keep there for any follower.
 //! Never     releases a segment or a page: the checkpointer does, by the numbers from here.
 
+use crate::member::config::CATCH_UP_ENTRIES_DEFAULT;
 use crate::member::shared::{ReplicaMessage, SharedState};
 use cairn_core::MemberId;
 use cairn_engine::snapshot::SnapshotLimits;
@@ -26,6 +28,10 @@ const HOLD_BYTES: (u64, u64) = (1 << 30, 16 << 30);
 /// A hold ends if the receiver of a whole snapshot makes no progress for this long.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// For a follower that lags, the leader's log may have this part of the store's size, up to `LAG_BYTES_MAX`.
+const LAG_PART: u64 = 16;
+const LAG_BYTES_MAX: u64 = 2 << 30;
 
 /// The store lets go of a snapshot that is not read for this long.
 const PIN_STALL_MS: u64 = 60_000;
@@ -54,6 +60,19 @@ fn pinned_bytes_max(held_bytes: u64, quota_bytes: Option<u64>, tight: bool) -> u
 pub(in crate::member) fn held_log_floor(shared: &SharedState, tight: bool) -> u64 {
     let room_bytes = if tight { shared.disk.space.log_bytes_max() } else { u64::MAX };
     shared.peers.holds.floor(|bytes| shared.disk.wal.floor_within(bytes.min(room_bytes)))
+}
+
+/// Returns the index after which the log keeps every entry for followers that lag, so that a short absence does not
+/// cost the snapshot of a large store.
+pub(in crate::member) fn lagging_log_floor(shared: &SharedState) -> u64 {
+    let bytes = lag_bytes_max(shared.disk.db.held_bytes(), shared.config.catch_up_entries);
+    let slowest = shared.raft.slowest_follower.load(Ordering::Acquire);
+    bytes.map_or(u64::MAX, |bytes| slowest.max(shared.disk.wal.floor_within(bytes)))
+}
+
+/// Returns `None` if the operator has asked for a short log.
+fn lag_bytes_max(store_bytes: u64, catch_up_entries: u64) -> Option<u64> {
+    (catch_up_entries >= CATCH_UP_ENTRIES_DEFAULT).then(|| (store_bytes / LAG_PART).min(LAG_BYTES_MAX))
 }
 
 /// All holds on a member's log.
@@ -166,6 +185,12 @@ mod tests {
         assert_eq!(floor(105), 102);
         drop(large);
         assert_eq!(floor(105), u64::MAX);
+    }
+
+    #[test]
+    fn the_log_for_a_follower_that_lags_grows_with_the_store_unless_the_operator_wants_it_short() {
+        let kept = [(8, 5000), (100, 5000), (8, 10)].map(|(gib, entries)| lag_bytes_max(gib * GIB, entries));
+        assert_eq!(kept, [Some(GIB / 2), Some(2 * GIB), None]);
     }
 
     #[test]
