@@ -165,17 +165,19 @@ impl ServerLauncher {
     }
 
     /// Starts a second member for a single one, and does not wait for it. Before that, `announce` gets its peer URL.
+    /// Also returns the port of its metrics.
     pub async fn join(
         &self,
         spec: &ServerSpec,
         first: &Server,
         flags: &[&str],
         announce: impl AsyncFnOnce(String) -> Result,
-    ) -> Result<Server> {
-        let ports = free_ports(2)?;
+    ) -> Result<(Server, u16)> {
+        let ports = free_ports(3)?;
         announce(peer_url(ports[1])).await?;
-        let flags = [&["--initial-cluster-state=existing"], flags].concat();
-        self.spawn_member(spec, 1, ports[0], &[first.peer_port, ports[1]], &flags, None)
+        let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", ports[2]);
+        let flags = [&["--initial-cluster-state=existing", metrics.as_str()], flags].concat();
+        Ok((self.spawn_member(spec, 1, ports[0], &[first.peer_port, ports[1]], &flags, None)?, ports[2]))
     }
 
     /// Starts the member at `index` of those that have these ports for their peers.

@@ -8,6 +8,8 @@
 //! Never     knows a goal.
 
 use std::cell::RefCell;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::slice;
 use std::time::Duration;
 
@@ -38,7 +40,7 @@ use crate::table::{as_mib, as_millis};
 /// The workloads that need the large store.
 const LARGE_ROWS: &[&str] =
     &["kube-start", "kube-steady", "kube-disk", "kube-snapshot", "kube-new-member", "kube-memory"];
-const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long one attempt to read from a new member may take.
 const MEMBER_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -233,13 +235,13 @@ async fn measure_new_member(
             id = response::decode::<MemberAddResponse>(&body)?.member.map(|member| member.id);
             Ok(())
         };
-        let joined = learner.insert(launcher.join(spec, &store.server, &[QUOTA_FLAG], announce).await?);
-        wait_for_revision(joined, client.revision().await?).await
+        let (member, metrics_port) = launcher.join(spec, &store.server, &[QUOTA_FLAG], announce).await?;
+        let member = learner.insert(member);
+        wait_for_revision(member, metrics_port, client.revision().await?).await
     };
     let mut result = load_during(run, "kube-new-member", &store.cluster, target, join).await;
-    if let (Ok(_), Some(learner)) = (&result, &learner) {
-        let request = RangeRequest { count_only: true, ..objects.list_request() };
-        let count = run.prepare(read_locally(&learner.endpoint, request)).await;
+    if let (Ok(_), Some(learner)) = (&result, &mut learner) {
+        let count = run.prepare(count_when_serving(learner, objects)).await;
         result = count
             .and_then(|found| check_count("objects on the new member", found.count, objects.keys))
             .and(result);
@@ -251,13 +253,46 @@ async fn measure_new_member(
     result
 }
 
-async fn wait_for_revision(member: &mut Server, revision: i64) -> Result {
+/// Waits until a member has a revision. Its metrics may show that before it serves: etcd first publishes its URLs, and
+/// waits 7 s if that request is lost.
+async fn wait_for_revision(member: &mut Server, metrics_port: u16, revision: i64) -> Result {
     let request = RangeRequest { key: "/registry".into(), ..Default::default() };
     loop {
-        let read =
-            tokio::time::timeout(MEMBER_READ_TIMEOUT, read_locally(&member.endpoint, request.clone())).await;
-        if matches!(read, Ok(Ok(found)) if found.revision.cast_signed() >= revision) {
+        let reported = tokio::task::spawn_blocking(move || read_revision_metric(metrics_port)).await;
+        let found = match reported.context("the metrics")? {
+            Some(reported) => Some(reported),
+            None => {
+                let read = tokio::time::timeout(
+                    MEMBER_READ_TIMEOUT,
+                    read_locally(&member.endpoint, request.clone()),
+                );
+                read.await.ok().and_then(Result::ok).map(|found| found.revision.cast_signed())
+            }
+        };
+        if found >= Some(revision) {
             return Ok(());
+        }
+        member.check_running()?;
+        tokio::time::sleep(MEMBER_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the revision in a member's metrics, if it reports one in time.
+fn read_revision_metric(port: u16) -> Option<i64> {
+    let (mut socket, mut page) = (TcpStream::connect(("127.0.0.1", port)).ok()?, String::new());
+    socket.set_read_timeout(Some(MEMBER_READ_TIMEOUT)).ok()?;
+    socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").ok()?;
+    socket.read_to_string(&mut page).ok()?;
+    let value = page.lines().find_map(|line| line.strip_prefix("etcd_debugging_mvcc_current_revision "))?;
+    value.parse::<f64>().ok().map(|revision| revision as i64)
+}
+
+/// Counts a resource's keys on a new member, as soon as it serves.
+async fn count_when_serving(member: &mut Server, resource: KubeResource) -> Result<KvSummary> {
+    let request = RangeRequest { count_only: true, ..resource.list_request() };
+    loop {
+        if let Ok(found) = read_locally(&member.endpoint, request.clone()).await {
+            return Ok(found);
         }
         member.check_running()?;
         tokio::time::sleep(MEMBER_POLL_INTERVAL).await;
