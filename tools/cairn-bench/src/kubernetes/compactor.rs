@@ -2,7 +2,7 @@
 //! Compactions: those of kube-apiserver beside a load, and one beside writers that saturate the server.
 //!
 //! Owns      their revisions and their times.
-//! Holds     each is physical, so its response comes when the server has done the work.
+//! Holds     each is physical, so its response comes when the server has found all garbage.
 //! Never     defragments.
 
 use std::cell::{Cell, RefCell};
