@@ -60,7 +60,7 @@ pub enum NodeError {
     History(#[from] HistoryError),
 }
 
-/// The result of a turn of the state's thread.
+/// The result of a turn of the state's stage.
 pub struct ApplyRound {
     pub entries: Vec<CommittedEntry<()>>,
     pub outcome: BatchOutcome<OpId>,
@@ -106,7 +106,7 @@ pub struct Node {
     next_scan_ms: u64,
     /// A checkpoint has begun.
     freezing: bool,
-    /// The newest batch that the log's thread knows to be durable.
+    /// The newest batch that the log's stage knows to be durable.
     synced: u64,
     /// A planted mistake that the checks must find.
     sabotage: Option<HostMutant>,
@@ -345,7 +345,7 @@ impl Node {
         Ok(())
     }
 
-    /// Runs one turn of the log's thread. If there is nothing to sync, it seals the newest batch. Returns false if
+    /// Runs one turn of the log's stage. If there is nothing to sync, it seals the newest batch. Returns false if
     /// the disk was full.
     pub fn sync(&mut self) -> Result<bool, Error> {
         if self.sabotage == Some(HostMutant::DurableBeforeSync) {
@@ -370,7 +370,7 @@ impl Node {
         }
     }
 
-    /// Runs one turn of the state's thread, with at most `max` of the waiting entries.
+    /// Runs one turn of the state's stage, with at most `max` of the waiting entries.
     pub fn step_state(&mut self, now_ms: u64, max: usize) -> Result<ApplyRound, NodeError> {
         let take = max.min(self.committed.len());
         let batch: Vec<CommittedEntry<OpContext>> = self.committed.drain(..take).collect();

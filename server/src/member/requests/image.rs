@@ -67,7 +67,7 @@ type ChunkSender = mpsc::Sender<Result<SnapshotResponse, RpcError>>;
 pub(in crate::member) async fn begin_image(shared: &Arc<SharedState>) -> Result<SnapshotChunks, RpcError> {
     let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
     let (sender, chunks) = mpsc::channel(BLOCKS_WAITING_MAX * BLOCK_CHUNKS);
-    // The thread `state` may wait for the capture, so that does not run with a low priority.
+    // The stage `state` may wait for the capture, so that does not run with a low priority.
     let capturing = {
         let shared = shared.clone();
         move || moment(&shared)
@@ -148,7 +148,7 @@ fn lock(pace: &Mutex<ThreadPace>) -> MutexGuard<'_, ThreadPace> {
     pace.lock().expect("only one thread takes this lock")
 }
 
-/// Captures the state between two batches: the thread `state` holds the lessor while it applies one.
+/// Captures the state between two batches: the stage `state` holds the lessor while it applies one.
 /// Returns `None` for a half-copied mirror.
 fn moment(shared: &SharedState) -> Result<Option<StateCapture>, SaveError> {
     let may_be_mirror = shared.cluster.view().mirror.is_active();

@@ -438,7 +438,7 @@ pub(super) fn confirm(shared: &SharedState, tight: bool) -> Result<(), Error> {
     release(shared, tight)?;
     failpoint("raftAfterWALRelease");
     shared.disk.db.raise_size();
-    // The state's thread may wait for a smaller overlay, or its purge for this checkpoint.
+    // The state's stage may wait for a smaller overlay, or its purge for this checkpoint.
     shared.queues.overlay_freed.extend([()]);
     shared.queues.state.extend([StateMessage::Wake]);
     Ok(())
