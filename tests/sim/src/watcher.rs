@@ -117,8 +117,9 @@ impl WatcherModel {
         let last = events.last().and_then(|e| e.kv.as_ref()).map(|kv| kv.mod_revision);
         let to = last.ok_or_else(|| RuleError::new("a response without events"))?;
         let mut expected = owed(&self.request, model, next, to);
-        for event in &events {
+        for (at, event) in events.iter().enumerate() {
             let kv = event.kv.as_ref().expect("every event has its pair");
+            let recurs = || events[at + 1..].iter().any(|later| later.kv == event.kv);
             let (main, change) = loop {
                 let Some((main, change)) = expected.next() else {
                     return broken!("{:?}@{} was not owed", kv.key, kv.mod_revision);
@@ -128,7 +129,9 @@ impl WatcherModel {
                     mod_revision: main,
                     ..Default::default()
                 });
-                if *kv == wanted && event.r#type == i32::from(change.kv.is_none()) {
+                // Two deletes of a key in one revision look alike. If only one was sent, it is the last.
+                let is_passed = || is_deleted_again(model, main, change) && main <= compacted && !recurs();
+                if *kv == wanted && event.r#type == i32::from(change.kv.is_none()) && !is_passed() {
                     break (main, change);
                 }
                 if !may_be_gone(model, &(main, change), compacted) {
@@ -181,8 +184,22 @@ pub fn fragments_of(out: &OutboxItem, limit: usize) -> Result<usize, RuleError> 
 /// Returns whether a compaction may have removed a change, because a later change of the same key follows in its
 /// revision. A watcher that begins at the compact revision does not see such a change (COMPACT-5).
 fn may_be_gone(model: &Model, (main, change): &(i64, &KeyChange), compacted: i64) -> bool {
-    let later = model.changes(*main).iter().skip_while(|other| !std::ptr::eq(*other, *change)).skip(1);
-    *main <= compacted && later.into_iter().any(|other| other.key == change.key)
+    *main <= compacted && later_changes(model, *main, change).next().is_some()
+}
+
+/// Returns whether a change is a delete, and its revision deletes the same key once more.
+fn is_deleted_again(model: &Model, main: i64, change: &KeyChange) -> bool {
+    change.kv.is_none() && later_changes(model, main, change).any(|later| later.kv.is_none())
+}
+
+/// Returns the changes of the same key that follow a change in its revision.
+fn later_changes<'a>(
+    model: &'a Model,
+    main: i64,
+    change: &'a KeyChange,
+) -> impl Iterator<Item = &'a KeyChange> {
+    let later = model.changes(main).iter().skip_while(move |other| !std::ptr::eq(*other, change)).skip(1);
+    later.filter(|other| other.key == change.key)
 }
 
 /// Returns the events that a watcher must get for revisions `from` to `to`, both included.
