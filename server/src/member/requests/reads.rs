@@ -109,7 +109,9 @@ impl StoreReader {
         bytes_max: usize,
     ) -> Result<(Pairs, RangeParts), RpcError> {
         let long = parts.left() > PAIRS_ON_THE_SPOT as usize;
-        self.read(client, long, move |reader| Ok((reader.next_part(&mut parts, bytes_max)?, parts))).await
+        let read = move |reader: &Reader| Ok((reader.next_part(&mut parts, bytes_max)?, parts));
+        // The box keeps the future of a small request small.
+        Box::pin(self.read(client, long, read)).await
     }
 
     pub async fn read_range(
