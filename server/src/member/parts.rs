@@ -17,7 +17,7 @@ use super::{
         admission::AdmissionQueue,
         disk_reads::DiskReadPool,
         kv::KvHandler,
-        lease::{LeaseHandler, LeaseTable},
+        lease::{KeyListPermits, LeaseHandler, LeaseTable},
         linearizer::Linearizer,
         maintenance::MaintenanceHandler,
         preloader::Preloader,
@@ -115,11 +115,13 @@ impl MemberParts {
         let forwarder = part!(LeaseForwarder: config, cluster);
         let limiter = part!(LimitHandler: clock, cluster, linearizer, auth, proposer, limits);
         let membership = part!(MembershipHandler: config, cluster, life, queues, linearizer, auth, proposer);
+        let key_lists = KeyListPermits::default();
         let slices = Arc::new(SliceHasher::new(reads.clone()));
         MemberParts {
             kv: part!(KvHandler: config, observer, cluster, life, linearizer, auth, reads, proposer, quota),
             leases: part!(LeaseHandler:
-                config, observer, clock, cluster, life, linearizer, auth, reads, proposer, quota, leases, forwarder),
+                config, observer, clock, cluster, life, linearizer, auth, reads, proposer, quota, leases, forwarder,
+                key_lists),
             users: part!(AuthHandler: config, cluster, linearizer, auth, reads, proposer, passwords),
             maintenance: part!(MaintenanceHandler: cluster, queues, auth, reads, proposer),
             versions: part!(VersionHandler: config, cluster, life, queues, linearizer, auth, reads, proposer, limiter),

@@ -7,6 +7,7 @@
 //! Never     measures time: the lessor does.
 
 use super::{
+    fair_semaphore::FairSemaphore,
     linearizer::Linearizer,
     proposer::Proposer,
     reads::{ReadCost, StoreReader},
@@ -58,6 +59,18 @@ impl From<OpError> for KeyCheckError {
 
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
+/// Most lists of a lease's keys that are made at a time. As many more may begin for clients that have none.
+const KEY_LISTS_MAX: usize = 4;
+
+/// Bounds the lists of a lease's keys. The memory budget covers a list only once its size is known.
+#[derive(Clone)]
+pub(in crate::member) struct KeyListPermits(FairSemaphore);
+
+impl Default for KeyListPermits {
+    fn default() -> KeyListPermits {
+        KeyListPermits(FairSemaphore::new(KEY_LISTS_MAX, KEY_LISTS_MAX))
+    }
+}
 
 /// The leases, as the state's stage and the requests share them.
 pub(in crate::member) struct LeaseTable {
@@ -86,6 +99,7 @@ pub(in crate::member) struct LeaseHandler {
     pub quota: Arc<QuotaEnforcer>,
     pub leases: Arc<LeaseTable>,
     pub forwarder: Arc<LeaseForwarder>,
+    pub key_lists: KeyListPermits,
 }
 
 impl LeaseHandler {
@@ -262,6 +276,7 @@ impl LeaseHandler {
 
     /// Returns the keys of a lease, if the caller may read each of them (AUTH-8).
     async fn attached_keys(&self, client: &ClientContext, id: i64) -> Result<Vec<Bytes>, RpcError> {
+        let _permit = self.key_lists.0.acquire(client.id).await;
         let auth_context = self.auth.auth_context(client).await?;
         let keys = self.reads.read(client.id, true, move |reader| reader.keys_of_lease(id)).await?;
         if let Some(auth_context) = auth_context {
