@@ -119,7 +119,8 @@ impl Future for InlineTask {
         state.is_scheduled = false;
         if let Some(outcome) = state.outcome.take() {
             drop(state);
-            return Poll::Ready(outcome.unwrap_or_else(|panic| resume_unwind(panic)));
+            outcome.unwrap_or_else(|panic| resume_unwind(panic));
+            return Poll::Ready(());
         }
         let Some(mut future) = state.future.take() else {
             state.was_busy = true;

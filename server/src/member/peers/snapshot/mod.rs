@@ -36,7 +36,7 @@ pub(super) enum TransferError {
     #[error("the receiver has restarted without an answer")]
     ReceiverRestarted,
     #[error("{0}")]
-    Dial(#[from] DialError),
+    Dial(Box<DialError>),
     #[error("{0}")]
     Frame(FrameError),
     #[error("zstd: {0}")]
@@ -52,4 +52,10 @@ pub(super) enum TransferError {
     Panicked(#[from] RecvError),
     #[error("{0}")]
     Task(#[from] JoinError),
+}
+
+impl From<DialError> for TransferError {
+    fn from(error: DialError) -> TransferError {
+        TransferError::Dial(Box::new(error))
+    }
 }
