@@ -73,6 +73,16 @@ fn disk_bytes() -> u64 {
     thread_count("read_bytes")
 }
 
+/// Brings this program and its libraries into the cache. Otherwise a thread counts their pages among its reads.
+fn load_program() {
+    let maps = fs::read_to_string("/proc/self/maps").expect("the kernel lists mappings");
+    for path in
+        maps.lines().filter(|line| line.contains(" r-xp ")).filter_map(|line| line.get(line.find('/')?..))
+    {
+        std::io::copy(&mut fs::File::open(path).expect("a program"), &mut std::io::sink()).expect("read");
+    }
+}
+
 #[derive(Default)]
 struct WaitCounter(AtomicUsize);
 
@@ -103,6 +113,7 @@ impl ColdStore {
         let mut cold = ColdStore { db, store, reader, path, now_ms: 0, _dir: dir };
         cold.put(scattered(), VALUE_BYTES);
         cold.evict();
+        load_program();
         cold
     }
 
@@ -202,7 +213,8 @@ fn lists_histories_and_preloads_wait_once_for_many_values() {
         assert!(reader.preload(&preload));
         KEYS
     };
-    let reads: [(&str, &dyn Fn(&Reader) -> usize); 3] =
+    type CountingRead<'a> = &'a dyn Fn(&Reader) -> usize;
+    let reads: [(&str, CountingRead<'_>); 3] =
         [("list", &list), ("history", &history), ("preload", &preload)];
     let mut cold = ColdStore::new();
     for (name, read) in reads {
