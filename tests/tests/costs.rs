@@ -304,6 +304,8 @@ async fn costs(factor: usize) -> Vec<(u64, u32)> {
     for _ in 0..VERSIONS * factor {
         client.kv.put(put("k/hot")).await.expect("put");
     }
+    // The hub keeps 1 MiB of events while nobody watches. After this put, both sizes find the past in the store.
+    client.kv.put(pb::PutRequest { value: vec![0; 1 << 20].into(), ..put("large") }).await.expect("put");
     let create = pb::WatchCreateRequest { key: "k/watched".into(), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let creates = tokio_stream::iter(vec![create; WATCHERS * factor]).chain(tokio_stream::pending());
