@@ -66,7 +66,7 @@ impl Compactor {
         }
     }
 
-    /// Returns the oldest revisions of the fill that hold about so many bytes. `None` if none are left.
+    /// Returns the oldest revisions of the fill that hold about `bytes`, or `None` if none are left.
     pub fn next_slice(&self, bytes: u64) -> Option<Range<i64>> {
         let (Range { start, end }, compacted) =
             (self.history.revisions.clone(), self.compacted.load(Relaxed));

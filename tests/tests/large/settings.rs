@@ -16,7 +16,7 @@ pub struct Settings {
     pub store_bytes: u64,
     /// `CAIRN_LARGE_MEMORY_MB`: the memory of all members together, with their page cache. 0 sets no limit.
     pub memory_bytes: u64,
-    /// `CAIRN_LARGE_NODES`: the load is that of so many nodes.
+    /// `CAIRN_LARGE_NODES`: the number of nodes in the load.
     pub nodes: u64,
     /// `CAIRN_LARGE_SECONDS`: the length of the steady load.
     pub steady: Duration,

@@ -16,7 +16,7 @@ pub(super) const ACCEPTS_ZSTD: &str = "x-cairn-accepts-zstd";
 const ZSTD_MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
 const LEVEL: i32 = 1;
 
-/// The buffers between the members hold less than this. So many bytes after a change say nothing about the link.
+/// The buffers between the members hold less than this. The sender ignores this many bytes after a change.
 const SETTLE_BYTES: u64 = 6 << 20;
 /// A sample of the speed has at least these bytes and this time.
 const SAMPLE_BYTES: u64 = 8 << 20;

@@ -88,7 +88,7 @@ impl LogHolds {
     }
 
     /// Returns the index after which entries are held. `floor_within` returns the index after which the log has no
-    /// more than so many bytes.
+    /// more than the given number of bytes.
     pub fn floor(&self, floor_within: impl Fn(u64) -> u64) -> u64 {
         let holds: Vec<Arc<LogHold>> = self.live().iter().filter_map(Weak::upgrade).collect();
         let floor =
