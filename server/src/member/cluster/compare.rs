@@ -63,8 +63,9 @@ impl Default for CompareConfig {
 const SETTLE: Duration = Duration::from_secs(1);
 /// Time for an answer with a remembered hash, which a peer has at once.
 const REMEMBERED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for an answer that needs the peer to read its whole store.
+/// A peer that reads its whole store gets this time, and a multiple of the time that this member needed.
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
+const OWN_HASH_TIMES: u32 = 4;
 
 /// Compares the data of a running member with its peers'.
 pub(in crate::member) struct CorruptionChecker {
@@ -149,9 +150,10 @@ impl CorruptionChecker {
             return;
         }
         let compared = async {
+            let began = Instant::now();
             let first = self.reads.hash_store(ClientId::default(), 0, true).await?;
-            let peer_hashes =
-                self.fetch_hashes(first.hash_revision, HashKind::Anew, STORE_TIMEOUT, &peers).await;
+            let timeout = STORE_TIMEOUT + began.elapsed() * OWN_HASH_TIMES;
+            let peer_hashes = self.fetch_hashes(first.hash_revision, HashKind::Anew, timeout, &peers).await;
             // After this, a peer that is ahead of this member is ahead of everything that was committed.
             self.linearizer.linearize().await?;
             let second = self.reads.hash_store(ClientId::default(), 0, true).await?;

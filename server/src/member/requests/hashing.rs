@@ -16,7 +16,10 @@ use futures_util::{
 };
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -35,6 +38,8 @@ type HashFuture = BoxFuture<'static, HashResult>;
 /// Lets one hash run at a time, and joins equal requests.
 pub(in crate::member) struct HashScheduler {
     permit: Arc<Semaphore>,
+    /// How many hashes have begun.
+    begun: AtomicU64,
     /// Requests that have not begun. There are never more than callers, because a request ends with its last
     /// caller.
     waiting: Mutex<HashMap<HashRequest, WeakShared<HashFuture>>>,
@@ -45,7 +50,11 @@ pub(in crate::member) type HashPermit = OwnedSemaphorePermit;
 
 impl Default for HashScheduler {
     fn default() -> HashScheduler {
-        HashScheduler { permit: Arc::new(Semaphore::new(1)), waiting: Mutex::default() }
+        HashScheduler {
+            permit: Arc::new(Semaphore::new(1)),
+            begun: AtomicU64::new(0),
+            waiting: Mutex::default(),
+        }
     }
 }
 
@@ -60,6 +69,11 @@ impl HashScheduler {
         F: Future<Output = HashResult> + Send + 'static,
     {
         self.join(request, make).await
+    }
+
+    /// Returns the number of the hash that is being made.
+    pub fn running(&self) -> Option<u64> {
+        (self.permit.available_permits() == 0).then(|| self.begun.load(Ordering::Relaxed))
     }
 
     fn join<F>(
@@ -78,6 +92,7 @@ impl HashScheduler {
         let hashing = self.clone();
         let future = async move {
             let permit = hashing.permit.clone().acquire_owned().await.expect("it is never closed");
+            hashing.begun.fetch_add(1, Ordering::Relaxed);
             hashing.waiting().remove(&request);
             make(permit).await
         };
@@ -136,6 +151,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(begun.load(SeqCst), 1, "they wait");
+        assert_eq!(hashing.running(), Some(1));
         goes_on.notify_one();
         assert_eq!(first.await.expect("no panic"), Ok(done(0)), "the first has its own");
         let later = join_all(later).await;
@@ -144,7 +160,7 @@ mod tests {
             "the others share one"
         );
         assert_eq!(other.await.expect("no panic"), Ok(done(2)), "another question has another answer");
-        assert_eq!(begun.load(SeqCst), 3);
+        assert_eq!((begun.load(SeqCst), hashing.running()), (3, None));
     }
 
     #[tokio::test]

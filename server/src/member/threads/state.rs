@@ -53,6 +53,21 @@ const WATCHERS_PER_RECHECK: usize = 1000;
 /// A purge that waits for a reader ignores the reader's hold after this time.
 const HOLD_TIMEOUT_MS: u64 = 30_000;
 
+/// A purge that waits for readers.
+struct HeldPurge {
+    since_ms: u64,
+    /// The hash that was being made at that time.
+    hash: Option<u64>,
+}
+
+impl HeldPurge {
+    /// A slow client may keep a hold for ever. A hash ends by itself, and its time grows with the store. So the purge
+    /// waits for one hash without a limit.
+    fn may_break_holds(&self, now_ms: u64, running_hash: Option<u64>) -> bool {
+        now_ms >= self.since_ms + HOLD_TIMEOUT_MS && (self.hash.is_none() || self.hash != running_hash)
+    }
+}
+
 struct StateStage {
     shared: Arc<SharedState>,
     messages: Vec<StateMessage>,
@@ -74,7 +89,7 @@ struct StateStage {
     purged: u64,
     leaders: LeaderTracker,
     /// Since when the purge waits for a reader.
-    held_since_ms: Option<u64>,
+    held: Option<HeldPurge>,
     /// Checkpoints are behind, so admission paces writes.
     is_paced: bool,
 }
@@ -124,7 +139,7 @@ pub(in crate::member) fn start(shared: &Arc<SharedState>, state: State) {
         compactions: VecDeque::new(),
         purged: 0,
         leaders: LeaderTracker::new(shared.now_ms(), shared.leaderless_timeout_ms()),
-        held_since_ms: None,
+        held: None,
         is_paced: false,
     };
     shared
@@ -505,12 +520,13 @@ impl StateStage {
             return Ok(());
         }
         let now_ms = self.shared.now_ms();
-        let break_holds = self.held_since_ms.is_some_and(|since_ms| now_ms >= since_ms + HOLD_TIMEOUT_MS);
+        let hash = self.shared.reads.hashing.running();
+        let break_holds = self.held.as_ref().is_some_and(|held| held.may_break_holds(now_ms, hash));
         let budget = PurgeBudget { entries: self.purge_entries, break_holds };
         let started = Instant::now();
         let progress = self.state.store_mut().purge_step(budget)?;
         if !matches!(progress, PurgeProgress::Held(_)) {
-            self.held_since_ms = None;
+            self.held = None;
         }
         self.purge = match progress {
             PurgeProgress::Idle => {
@@ -530,7 +546,7 @@ impl StateStage {
                 PurgeState::Ready
             }
             PurgeProgress::Held(_) => {
-                self.held_since_ms.get_or_insert(now_ms);
+                self.held.get_or_insert(HeldPurge { since_ms: now_ms, hash });
                 PurgeState::Waiting
             }
             // The checkpointer chooses the pace, and sends a message when it has got further.
@@ -560,6 +576,16 @@ impl StateStage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_purge_outwaits_the_hash_that_it_met_and_no_later_one() {
+        let (late_ms, held) = (100 * HOLD_TIMEOUT_MS, |hash| HeldPurge { since_ms: 0, hash });
+        assert!(!held(None).may_break_holds(HOLD_TIMEOUT_MS - 1, None));
+        assert!(!held(Some(7)).may_break_holds(late_ms, Some(7)));
+        for (met, running) in [(None, None), (None, Some(7)), (Some(7), None), (Some(7), Some(8))] {
+            assert!(held(met).may_break_holds(late_ms, running), "{met:?}, {running:?}");
+        }
+    }
 
     #[test]
     fn a_slice_of_a_purge_settles_at_what_its_time_allows() {
