@@ -49,6 +49,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const APPLY_POLL: Duration = Duration::from_millis(5);
 /// A learner with less than this share of the leader's log is not in sync (CL-8).
 const READY_PERCENT: u64 = 90;
+/// Nor is one that lacks more entries than this. A tenth of an old cluster's log can be the writes of weeks.
+const LAG_ENTRIES_MAX: u64 = 20_000;
 
 /// Serves the Cluster service, and moves leadership.
 pub(in crate::member) struct MembershipHandler {
@@ -179,7 +181,7 @@ impl MembershipHandler {
         };
         let Some(of_leader) = matched(self.cluster.member_id) else { return Err(errors::NOT_LEADER) };
         let Some(of_learner) = matched(id) else { return Err(errors::MEMBER_NOT_FOUND) };
-        if u128::from(of_learner) * 100 < u128::from(of_leader) * u128::from(READY_PERCENT) {
+        if !is_in_sync(of_learner, of_leader) {
             error!("learner-id" = %id, "rejecting promote learner: learner is not ready");
             return Err(errors::LEARNER_NOT_READY);
         }
@@ -362,6 +364,12 @@ impl MembershipHandler {
     }
 }
 
+/// Returns whether a learner is near enough to the leader's last index to become a voter.
+fn is_in_sync(of_learner: u64, of_leader: u64) -> bool {
+    u128::from(of_learner) * 100 >= u128::from(of_leader) * u128::from(READY_PERCENT)
+        && of_leader.saturating_sub(of_learner) <= LAG_ENTRIES_MAX
+}
+
 /// Returns a member in the form that clients get.
 fn record(m: &Record) -> pb::Member {
     let raft = m.raft_attributes.clone().unwrap_or_default();
@@ -372,5 +380,17 @@ fn record(m: &Record) -> pb::Member {
         peer_urls: raft.peer_urls,
         client_urls: attributes.client_urls,
         is_learner: raft.is_learner,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule: CL-8
+    #[test]
+    fn a_learner_is_in_sync_by_its_share_of_a_short_log_and_by_its_lag_in_a_long_one() {
+        assert!(is_in_sync(90, 100) && !is_in_sync(89, 100));
+        assert!(is_in_sync(99_980_000, 100_000_000) && !is_in_sync(99_979_999, 100_000_000));
     }
 }
