@@ -202,6 +202,12 @@ impl ApiState {
         assert!(self.store_receiver.set(store_receiver).is_ok(), "a process gets one store at most");
     }
 
+    /// Returns whether a peer is sending a whole store. A transfer that stands still ends by itself.
+    pub(crate) fn receives_store(&self) -> bool {
+        self.running().is_some_and(Member::receives_snapshot)
+            || self.store_receiver.get().is_some_and(|receiver| receiver.is_receiving())
+    }
+
     /// Returns the member once it runs.
     pub fn running(&self) -> Option<&Member> {
         self.running.get()

@@ -25,6 +25,7 @@ use crate::{
     memory,
     net::urls::ListenUrl,
     process::exit::{DaemonExit, ExitStatus},
+    process::systemd,
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
@@ -97,7 +98,10 @@ pub(super) async fn start(
     }
     listeners.start(early);
     let mut tasks = JoinSet::new();
+    let receiver = api.clone();
+    let extending = tasks.spawn(systemd::extend_start(move || receiver.receives_store()));
     let member = start_member(&api, plan, dialer, &mut tasks).await?;
+    extending.abort();
     Ok((RunningDaemon { api, member, listeners, tasks }, clients))
 }
 

@@ -343,6 +343,11 @@ impl Member {
         self.shared().proposer.admission.metrics()
     }
 
+    /// Returns whether a snapshot is coming in, or is being checked.
+    pub(crate) fn receives_snapshot(&self) -> bool {
+        self.shared().life.snapshots_arriving.load(Ordering::Relaxed) > 0
+    }
+
     /// Returns whether the member has ended, and serves nothing until the process starts again.
     pub(crate) fn has_ended(&self) -> bool {
         self.shared().life.is_ended()

@@ -3,6 +3,7 @@
 
 use crate::{
     cluster::{get, put},
+    http,
     members::{MemberUrls, Members, run},
     support::until,
 };
@@ -114,7 +115,9 @@ async fn begin_transfer(mebibytes: u64, bytes_max: u64, pause: Option<Duration>)
     tokio::spawn(link.clone().serve(listener, port));
     let wanted = pb::MemberAddRequest { peer_urls: vec![urls.peer.clone()], is_learner: true };
     members.urls(LEADER).cluster().await.member_add(wanted).await.expect("added");
-    members.join(urls, &[format!("--listen-peer-urls=http://127.0.0.1:{port}")]);
+    let listeners = [("peer", port), ("metrics", 0)];
+    members
+        .join(urls, &listeners.map(|(role, port)| format!("--listen-{role}-urls=http://127.0.0.1:{port}")));
     members.put_back(LEARNER, members.spawn(LEARNER, tempfile::tempdir().expect("a directory")));
     until(|| async { (link.carried_bytes() >= *link.bytes_max.borrow()).then_some(()) }).await;
     (members, link)
@@ -182,5 +185,18 @@ fn a_receiver_that_is_killed_halfway_gets_the_store_after_its_restart() {
         link.open();
         members.put_back(LEARNER, members.spawn(LEARNER, dir));
         await_learner(&mut members).await;
+    });
+}
+
+#[test]
+fn a_new_member_is_alive_and_not_ready_while_it_receives_the_store() {
+    run(async {
+        let (mut members, _link) = begin_transfer(6, 2 * MIB, None).await;
+        let learner = members.member(LEARNER);
+        block_in_place(|| learner.wait_for("receiving database snapshot"));
+        let serving = learner.log.iter().find(|line| line["msg"] == "serving metrics").expect("a listener");
+        let address = serving["address"].as_str().expect("an address");
+        assert_eq!(http::get(address, "/livez").await.status, 200);
+        assert_eq!(http::get(address, "/readyz").await.status, 503);
     });
 }

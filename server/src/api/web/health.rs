@@ -137,6 +137,8 @@ pub async fn checks(api: &ApiState, path: &str, query: Option<&str>) -> Response
         }
         let result = match api.member() {
             Some(member) => probe(member, check.probe).await,
+            // A restart would only begin the transfer again.
+            None if check.kind == "livez" && api.receives_store() => Ok(()),
             None => Err(ProbeError::Starting),
         };
         if root && check.probe == HealthProbe::DiskSpace && result.is_ok() {

@@ -141,6 +141,11 @@ pub struct StoreReceiver {
 }
 
 impl StoreReceiver {
+    /// Returns whether a peer is sending its store.
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.slot.is_busy()
+    }
+
     fn welcome(&self, protocol: u32) -> Welcome {
         let (cluster_id, member_id) = (self.cluster_id.0, self.member_id.0);
         Welcome { cluster_id, member_id, protocol, position: None }
