@@ -32,6 +32,7 @@ use std::{
     io::{self, BufWriter, Read as _, Seek as _, Write as _},
     path::Path,
 };
+use tonic::Response;
 
 impl From<SnapshotError> for Failure {
     fn from(error: SnapshotError) -> Failure {
@@ -45,19 +46,22 @@ fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
 
 /// Writes a member's snapshot to a file, and compares it with its checksum. Returns the version that the member names.
 pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
-    let mut stream =
-        client.with_long_timeout().soon(client.maintenance().snapshot(pb::SnapshotRequest {})).await?;
+    // The member reads its whole store once before the first message.
+    let begin = async {
+        let mut stream = client.maintenance().snapshot(pb::SnapshotRequest {}).await?.into_inner();
+        Ok(Response::new((stream.message().await?, stream)))
+    };
+    let (mut next, mut stream) = client.with_long_timeout().after_whole_store(begin).await?;
     let (mut hash, mut last, mut progress) = (Sha256::new(), pb::SnapshotResponse::default(), None);
     let silent = |_| Failure::transient("the member stopped sending its snapshot");
-    while let Some(message) =
-        tokio::time::timeout(LONG_CALL_TIMEOUT, stream.message()).await.map_err(silent)??
-    {
+    while let Some(message) = next {
         // Only the next message tells that this one was not the checksum.
         hash.update(&last.blob);
         last = message;
         file.write_all(&last.blob).map_err(|error| failed("could not write snapshot", &error))?;
         let begin = || Progress::new("fetching", ProgressUnit::Bytes, last.remaining_bytes);
         progress.get_or_insert_with(begin).tick(last.blob.len() as u64);
+        next = tokio::time::timeout(LONG_CALL_TIMEOUT, stream.message()).await.map_err(silent)??;
     }
     if last.blob != hash.finalize()[..] {
         let reason = "the checksum at its end does not fit: it came incomplete or damaged, save it again";
