@@ -175,12 +175,12 @@ impl TreeFile {
         let (mut pieces, mut end) = (Vec::new(), offset);
         for mut part in parts.iter().map(|part| &part[..]) {
             while !part.is_empty() {
-                let room = FOLIO_BYTES_MAX - (end % FOLIO_BYTES_MAX as u64) as usize;
+                let free_bytes = FOLIO_BYTES_MAX - (end % FOLIO_BYTES_MAX as u64) as usize;
                 let piece;
-                (piece, part) = part.split_at(room.min(part.len()));
+                (piece, part) = part.split_at(free_bytes.min(part.len()));
                 pieces.push(IoSlice::new(piece));
                 end += piece.len() as u64;
-                if piece.len() == room {
+                if piece.len() == free_bytes {
                     self.file.write_at(&pieces, offset)?;
                     pieces.clear();
                     offset = end;

@@ -34,7 +34,7 @@ const BUDGET_MIB: u64 = 64;
 /// What a process may grow by beyond its budget: the buffers of [`CALLS`] connections, and freed memory that the
 /// allocator has not given back yet.
 const OUTSIDE_MIB: u64 = 32;
-/// A member that answers also has 32 long reads under way. Each may have a lease's keys, and their encoded copy.
+/// A member that answers also has long reads under way. Up to eight of them have a lease's keys, and their encoded copy.
 const LONG_READS_MIB: u64 = 64;
 /// A flood has at least this many large requests, or calls that may have large responses.
 const CALLS: usize = 320;

@@ -179,9 +179,9 @@ impl<'c> PeriodComparison<'c> {
         let (checker, began) = (self.checker, Instant::now());
         let own_id = checker.cluster.member_id;
         let mut hashed = self.hash_on_all(from..self.end).await?;
-        if !hashed.judge(own_id).blamed().is_empty() {
+        if !hashed.compare(own_id).blamed().is_empty() {
             hashed = self.hash_on_all(hashed.slice.revisions).await?;
-            let decision = hashed.judge(own_id);
+            let decision = hashed.compare(own_id);
             if !decision.blamed().is_empty() {
                 checker.observer.compared(true);
                 let own = hashed.slice.as_hash(hashed.own.hash);
@@ -240,7 +240,7 @@ impl<'c> PeriodComparison<'c> {
 }
 
 impl HashedSlice {
-    fn judge(&self, own_id: MemberId) -> HashComparison {
+    fn compare(&self, own_id: MemberId) -> HashComparison {
         compare_compaction((own_id.0, self.slice.as_hash(self.own.hash)), &self.peers)
     }
 }

@@ -110,7 +110,7 @@ impl PaceController {
         if std::mem::take(&mut self.is_paused) || self.jobs == 0 {
             return self.learn(now, totals);
         }
-        let [reads, writes, syncs] = std::array::from_fn(|at| self.sources[at].judge(&totals[at]));
+        let [reads, writes, syncs] = std::array::from_fn(|at| self.sources[at].end_period(&totals[at]));
         match reads.max(if writes == PeriodVerdict::Silent { syncs } else { writes }) {
             PeriodVerdict::Silent | PeriodVerdict::Fine => {
                 self.share = (self.share + SHARE_STEP).min(SHARE_FULL)
@@ -166,7 +166,7 @@ impl SourceHistory {
         }
     }
 
-    fn judge(&mut self, total: &LatencyHistogram) -> PeriodVerdict {
+    fn end_period(&mut self, total: &LatencyHistogram) -> PeriodVerdict {
         let (period, usual) = (self.take_period(total), self.older.plus(&self.newer));
         if usual.count() < USUAL_COUNT_MIN {
             return if period.count() < PAUSE_COUNT_MIN {

@@ -188,9 +188,9 @@ impl io::Write for BlockWriter<'_> {
         if self.block.len() == BLOCK_BYTES {
             self.pass_on()?;
         }
-        let room = BLOCK_BYTES - self.block.len();
-        let part = &bytes[..bytes.len().min(room)];
-        self.block.reserve_exact(room);
+        let free_bytes = BLOCK_BYTES - self.block.len();
+        let part = &bytes[..bytes.len().min(free_bytes)];
+        self.block.reserve_exact(free_bytes);
         self.block.extend_from_slice(part);
         Ok(part.len())
     }
@@ -217,8 +217,8 @@ impl ChunkStream<'_> {
         let (runtime, sender) = (self.runtime, self.sender);
         while let Ok(mut block) = self.pace.wait(|| blocks.recv()) {
             self.hash.update(&block);
-            let room = sender.reserve_many(block.len().div_ceil(CHUNK_BYTES));
-            for permit in self.pace.wait(|| runtime.block_on(room)).map_err(|_| SaveError::Unwanted)? {
+            let permits = sender.reserve_many(block.len().div_ceil(CHUNK_BYTES));
+            for permit in self.pace.wait(|| runtime.block_on(permits)).map_err(|_| SaveError::Unwanted)? {
                 let blob = block.split_to(block.len().min(CHUNK_BYTES));
                 // An image that turns out larger than its layout ends with an error.
                 self.remaining = self.remaining.saturating_sub(blob.len() as u64);
