@@ -2,9 +2,12 @@
 //! Paces the work of compactions: the search for their garbage, and its removal from the tree file.
 //!
 //! Owns      the time that the purge may spend.
-//! Holds     1. while clients write, the purge of one compaction takes a twelfth of the time;
-//!           2. each compaction that comes before the purge has ended adds a twelfth, so the purge cannot stay behind;
-//!           3. a purge is not paced while nobody writes, or while a caller needs its room.
+//! Holds     1. while clients write, the purge of one compaction begins with a twelfth of the time;
+//!           2. it gets another twelfth for each 90 s that it lasts, and for each compaction that comes meanwhile. So
+//!              the purge cannot stay behind;
+//!           3. while a snapshot holds the old pages, a purge would only make the file grow. It then waits, unless it
+//!              has three compactions to do;
+//!           4. a purge is not paced while nobody writes, or while a caller needs its room.
 //! Never     has a thread: the checkpointer calls it.
 
 use crate::member::shared::{CheckpointMessage, SharedState, StateMessage};
@@ -17,6 +20,12 @@ use std::{
 
 /// The purge gets one of this many parts of the time for each compaction.
 const TIME_PARTS: u32 = 12;
+/// It gets one more part each time that it has lasted this long.
+const PART_EVERY: Duration = Duration::from_secs(90);
+/// A reader that holds old pages for this long is a snapshot.
+const SNAPSHOT_AGE_MS: u64 = 5000;
+/// A purge for more compactions than this does not wait for snapshots, which may follow each other without a pause.
+const WAITING_COMPACTIONS_MAX: u32 = 2;
 /// The most time that the purge saves up. A small compaction needs no more, so it is done at once.
 const SAVED_MAX: Duration = Duration::from_millis(250);
 /// A checkpoint that only purges begins once this much is saved, so that its syncs are a small part of it.
@@ -71,6 +80,9 @@ pub(super) struct PurgePacer {
     /// The compactions since the purge last ended, and when it last had work.
     compactions: u32,
     worked: Instant,
+    /// When the first of these compactions came.
+    began: Instant,
+    waits_for_snapshot: bool,
 }
 
 impl PurgePacer {
@@ -86,6 +98,8 @@ impl PurgePacer {
             compact_revision: shared.reads.reader.compact_revision().unwrap_or_default(),
             compactions: 0,
             worked: now,
+            began: now,
+            waits_for_snapshot: false,
         }
     }
 
@@ -99,7 +113,7 @@ impl PurgePacer {
         if self.sweep != SweepProgress::Idle || db.purges_waiting() > 0 {
             self.worked = now;
         } else if now - self.worked > ENDED_AFTER {
-            self.compactions = 0;
+            (self.compactions, self.began) = (0, now);
         }
         // Damage is reported by the read that serves the damaged data.
         let compact_revision = shared.reads.reader.compact_revision().unwrap_or(self.compact_revision);
@@ -109,7 +123,11 @@ impl PurgePacer {
         let nears_quota =
             shared.config.quota().is_some_and(|quota| db.held_bytes() > quota - quota / QUOTA_PART);
         let hurries = is_urgent || nears_quota || now - self.applied.1 > IDLE_AFTER;
-        self.account.parts = if hurries { TIME_PARTS } else { self.compactions.clamp(1, TIME_PARTS) };
+        self.account.parts =
+            if hurries { TIME_PARTS } else { parts_of_time(self.compactions, now - self.began) };
+        self.waits_for_snapshot = !hurries
+            && self.compactions <= WAITING_COMPACTIONS_MAX
+            && db.stats().oldest_reader_ms >= SNAPSHOT_AGE_MS;
     }
 
     /// Does a slice of the search for garbage, if there is time for it. Returns the rest before the next slice, if one
@@ -140,6 +158,7 @@ impl PurgePacer {
     /// Returns whether records wait for their removal, and a checkpoint should be made for them now.
     pub fn wants_checkpoint(&self, shared: &SharedState) -> bool {
         self.sweep != SweepProgress::More
+            && !self.waits_for_snapshot
             && self.account.saved(Instant::now()) >= CHECKPOINT_MIN
             && shared.disk.db.purges_waiting() > 0
     }
@@ -155,7 +174,7 @@ impl PurgePacer {
 
     /// Returns whether a checkpoint that has purged for `time` may go on with that.
     pub fn allows(&self, time: Duration) -> bool {
-        time < SAVED_MAX && self.has_time()
+        time < SAVED_MAX && self.has_time() && !self.waits_for_snapshot
     }
 
     fn has_time(&self) -> bool {
@@ -172,9 +191,21 @@ impl PurgePacer {
     }
 }
 
+/// Returns the parts of the time for a purge of this many compactions that has lasted this long.
+fn parts_of_time(compactions: u32, lasted: Duration) -> u32 {
+    compactions.max(1).saturating_add(lasted.div_duration_f64(PART_EVERY) as u32).min(TIME_PARTS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The history that 10,000 nodes leave in five minutes takes about 40 s to purge from a store that is not cached.
+    #[test]
+    fn a_purge_of_forty_seconds_ends_before_the_next_compaction_of_kubernetes() {
+        let parts: u32 = (0..300).map(|second| parts_of_time(1, Duration::from_secs(second))).sum();
+        assert_eq!((parts_of_time(1, Duration::from_secs(89)), parts / TIME_PARTS), (1, 55));
+    }
 
     /// Returns the milliseconds of a minute that a purge uses if it works whenever it may, in steps of `step_ms`.
     fn used_ms(parts: u32, step_ms: u64) -> u64 {
