@@ -9,13 +9,15 @@ mod duration;
 mod json_field;
 mod metrics;
 mod size;
+mod visible;
 
 pub use duration::{
     DurationError, TimeUnits, format_duration, parse_duration_ns, parse_periods, parse_time_ns,
 };
 pub use json_field::JsonField;
 pub use metrics::{HistogramValues, MetricsText};
-pub use size::parse_size;
+pub use size::{format_size, parse_size};
+pub use visible::{escape_bytes, escape_hidden_in_json, is_hidden};
 
 /// A text is none of the names of a type. The caller knows the flag, and so words the message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

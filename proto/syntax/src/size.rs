@@ -31,3 +31,15 @@ fn unit_bytes(unit: &str) -> Option<u64> {
         _ => None,
     }
 }
+
+/// Returns a size in SI units: `20 kB`, `2.1 GB`.
+pub fn format_size(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    if bytes < 10 {
+        return format!("{bytes} B");
+    }
+    let unit = (bytes.ilog10() / 3) as usize;
+    // Rounded as go-humanize does it, to a tenth and then for show.
+    let value = (bytes as f64 / 1000f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
+    if value < 10.0 { format!("{value:.1} {}", UNITS[unit]) } else { format!("{value:.0} {}", UNITS[unit]) }
+}

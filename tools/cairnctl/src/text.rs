@@ -3,11 +3,11 @@
 //!
 //! Owns      Go's quoting, SI sizes and durations (CV-6, OF-3, OF-4).
 
-use cairn_engine_tool::bytes::is_hidden;
+use cairn_syntax::is_hidden;
 use std::fmt::Write as _;
 use yaml_rust2::Yaml;
 
-pub use cairn_syntax::format_duration as duration;
+pub use cairn_syntax::{format_duration as duration, format_size as size};
 
 /// Go's `%q`. It escapes every character that a terminal may obey or a reader cannot see.
 pub fn quoted(bytes: &[u8]) -> String {
@@ -126,18 +126,6 @@ pub fn shortened(text: &str, chars_max: usize) -> String {
 /// The present time in UTC, to the second: `2026-01-31T12:00:00Z`.
 pub fn timestamp() -> String {
     jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
-}
-
-/// A size in SI units: `20 kB`, `2.1 GB`.
-pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let unit = (bytes.ilog10() / 3) as usize;
-    // Rounded as go-humanize does it, to a tenth and then for show.
-    let value = (bytes as f64 / 1000f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
-    if value < 10.0 { format!("{value:.1} {}", UNITS[unit]) } else { format!("{value:.0} {}", UNITS[unit]) }
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@
 //!           2. with `--escaped`, a printed key can be typed in again.
 //! Never     guesses an encoding: bytes are UTF-8 or they are not.
 
+pub use cairn_syntax::is_hidden;
+
 use std::fmt::Write as _;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
@@ -37,17 +39,6 @@ pub fn escaped(bytes: &[u8]) -> String {
     }
     (0..behind).for_each(|_| hex(&mut out, b' '));
     out
-}
-
-/// Returns true for characters that a terminal may obey or a reader cannot see: control characters, and format
-/// characters such as U+202E.
-pub fn is_hidden(c: char) -> bool {
-    if c.is_ascii() {
-        return c.is_ascii_control();
-    }
-    // The standard library escapes what is not printed, and also a combining mark that stands alone: so a letter comes
-    // before it.
-    ['a', c].iter().collect::<String>().escape_debug().nth(1) == Some('\\')
 }
 
 fn hex(out: &mut String, byte: u8) {

@@ -57,6 +57,15 @@ impl Progress {
         }
     }
 
+    /// Begins a wait for work that tells no progress. It shows the time, as long as the caller ticks.
+    pub fn waiting(what: &'static str) -> Progress {
+        let progress = Progress::new(what, ProgressUnit::Bytes, 0);
+        progress
+            .bar
+            .set_style(ProgressStyle::with_template("{msg}: {elapsed}").expect("the template is valid"));
+        progress
+    }
+
     pub fn tick(&mut self, units: u64) {
         self.done += units;
         self.ticks = self.ticks.wrapping_add(1);
