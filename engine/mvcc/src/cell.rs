@@ -95,6 +95,14 @@ impl<'a> IndexCell<'a> {
         Some(OlderRevisions { rest, left, newer: self.newest.main })
     }
 
+    /// Returns the revisions in the cell, the newest first, and whether each is a tombstone.
+    pub(crate) fn revisions(&self) -> impl Iterator<Item = (Revision, bool)> + use<'a> {
+        let mut pasts = self.pasts();
+        let older =
+            std::iter::from_fn(move || pasts.as_mut()?.next()).map(|past| (past.revision, past.tombstone));
+        std::iter::once((self.newest, self.life.is_none())).chain(older)
+    }
+
     /// Returns what a reader at `at` sees, or `None` if the cell is damaged.
     #[inline]
     pub(crate) fn seen(&self, at: Revision) -> Option<VisibleRevision> {

@@ -54,6 +54,7 @@ mod stream;
 mod sweep;
 mod trees;
 mod txn;
+mod usage;
 mod varint;
 
 pub use batch::Batch;
