@@ -38,6 +38,7 @@ pub(super) struct BatchEffects {
     pub(super) skipped: Option<i64>,
     pub(super) auth_changed: bool,
     pub(super) alarms: Vec<AlarmChange>,
+    pub(super) ended_leases: Vec<super::EndedLease>,
 }
 
 /// A batch while its entries are applied.
@@ -122,7 +123,7 @@ impl BatchApplier<'_, '_> {
             Command::LeaseEnd { id, granted_index }
                 if self.lessor.is_granted_by(id, granted_index) || planted("end-of-any-lease-of-that-id") =>
             {
-                let revoked = self.lease_revoke(id);
+                let revoked = self.lease_revoke(id, true);
                 self.outcome_flags.leases.expired += usize::from(revoked.is_ok());
                 revoked
             }
@@ -207,10 +208,10 @@ impl BatchApplier<'_, '_> {
     fn lease_revoke_request(&mut self, id: i64) -> Result<ApplyResult, ApplyError> {
         let grants = self.auth.grants(self.by.as_ref());
         AccessChecker::new(&grants, &mut next_attached(self.batch)).write_attached(id)?;
-        self.lease_revoke(id)
+        self.lease_revoke(id, false)
     }
 
-    fn lease_revoke(&mut self, id: i64) -> Result<ApplyResult, ApplyError> {
+    fn lease_revoke(&mut self, id: i64, has_expired: bool) -> Result<ApplyResult, ApplyError> {
         if !self.lessor.revoke(id) {
             return Err(errors::LEASE_NOT_FOUND.into());
         }
@@ -222,6 +223,10 @@ impl BatchApplier<'_, '_> {
         self.batch.delete_keys(&keys)?;
         self.batch.small_delete(SmallTree::Lease, &id.to_be_bytes())?;
         self.outcome_flags.leases.revoked += 1;
+        if !keys.is_empty() {
+            let (revision, user) = (self.batch.revision(), self.by.as_ref().map(|by| by.user.clone()));
+            self.outcome_flags.ended_leases.push(super::EndedLease { id, revision, user, has_expired });
+        }
         Ok(ApplyResult::LeaseRevoke { revision: self.batch.revision() })
     }
 

@@ -183,6 +183,18 @@ pub struct LeaseChanges {
     pub expired: usize,
 }
 
+/// A lease whose end has deleted keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct EndedLease {
+    pub id: i64,
+    /// The revision that has the deletions.
+    pub revision: i64,
+    /// The user who has revoked it, if known.
+    pub user: Option<Arc<str>>,
+    pub has_expired: bool,
+}
+
 impl<A> Default for BatchOutcome<A> {
     fn default() -> Self {
         BatchOutcome {
@@ -282,6 +294,7 @@ pub struct State {
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
     applied: EntryId,
+    ended_leases: Vec<EndedLease>,
 }
 
 /// The stored form of a lease: etcd's `leasepb.Lease`, and the entry that granted it.
@@ -357,6 +370,7 @@ impl State {
             limits,
             token_index_min: 0,
             applied: applied.into(),
+            ended_leases: Vec::new(),
         })
     }
 
@@ -374,6 +388,11 @@ impl State {
     /// with the earlier run (AU-25).
     pub fn issue_tokens_after(&mut self, index: u64) {
         self.token_index_min = index + 1;
+    }
+
+    /// Returns the leases whose ends have deleted keys in the last batch, in the order of their revisions.
+    pub fn ended_leases(&self) -> &[EndedLease] {
+        &self.ended_leases
     }
 
     pub fn reader(&self) -> Reader {
@@ -472,7 +491,7 @@ impl State {
                 }
             }
         }
-        let BatchEffects { cluster_changed, leases, compacted, skipped, auth_changed, alarms } =
+        let BatchEffects { cluster_changed, leases, compacted, skipped, auth_changed, alarms, ended_leases } =
             applying.outcome_flags;
         if auth_changed {
             outcome.auth_changed = true;
@@ -480,6 +499,7 @@ impl State {
         }
         outcome.cluster_changed |= cluster_changed;
         outcome.alarms.extend(alarms);
+        self.ended_leases = ended_leases;
         outcome.leases.granted_ttls_s.extend(leases.granted_ttls_s);
         outcome.leases.revoked += leases.revoked;
         outcome.leases.expired += leases.expired;

@@ -105,7 +105,7 @@ pub(super) struct Watcher {
     pub stream: StreamId,
     pub watch_id: i64,
     /// The user who created the watcher, if known.
-    owner: Option<Arc<str>>,
+    pub owner: Option<Arc<str>>,
     pub interest: Interest,
     /// The watcher needs no event below this revision: it has them, or did not ask for them.
     pub next: i64,
@@ -157,6 +157,8 @@ pub(super) struct HubStream {
     pub progress_interval_ms: u64,
     /// The last watcher that the current round of notifications reached.
     pub notified: Option<i64>,
+    /// The address of the client, if known.
+    pub address: Option<Arc<str>>,
 }
 
 /// All watch streams of a member, and their watchers.
@@ -261,6 +263,7 @@ impl Hub {
             progress_at_ms: now_ms + interval_ms + jitter_ms,
             progress_interval_ms: interval_ms + jitter_ms,
             notified: None,
+            address: None,
         });
         let stream = self.streams.get(key).expect("it was just made");
         self.progress.insert((stream.progress_at_ms, StreamId(key)));

@@ -18,6 +18,7 @@
 //! | [`history`] | the past, as the store's reader gives it |
 //! | [`outbox`] | the queue of one stream, and the bounds of all |
 //! | `out` | a response in that queue, the joining of several, and the splitting of one |
+//! | `lag` | the report of watchers that lag |
 //! | `load` | whether a stream is busy |
 //! | `pace` | when a busy stream pauses, so that its responses can be joined |
 //! | [`ranges`] | the watchers by key |
@@ -30,6 +31,7 @@ mod counter;
 pub mod history;
 pub mod hub;
 pub mod interest;
+mod lag;
 mod load;
 mod out;
 pub mod outbox;
@@ -44,6 +46,7 @@ pub mod slab;
 pub use catchup::{CatchUpPlan, CatchUpResult, CatchUpStep};
 pub use history::{History, HistoryChunk, HistoryError, ReaderHistory};
 pub use hub::{Hub, HubOptions, HubStats, StreamId};
+pub use lag::WatcherLag;
 pub use outbox::{Events, Outbox, OutboxItem};
 pub use publish::PendingEvents;
 
