@@ -1,0 +1,33 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Generates the messages, the client and the server of `insight.proto`.
+//!
+//! Owns      the attributes that give the facts their form in JSON.
+//! Holds     each message can get new fields, and the server's trait new methods, without breaking a program.
+//! Never     runs `protoc`: `protox` compiles the file.
+
+/// The messages with keys as bytes. The commands give these their form in JSON.
+const NOT_SERIALIZED: [&str; 3] = ["Usage", "Revisions", "AuditQuery"];
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo::rerun-if-changed=insight.proto");
+    let set = protox::compile(["insight.proto"], ["."])?;
+    let mut builder = tonic_prost_build::configure()
+        .bytes(".")
+        .emit_rerun_if_changed(false)
+        .generate_default_stubs(true)
+        .type_attribute(".", "#[non_exhaustive]")
+        .enum_attribute(".", r#"#[derive(serde::Serialize)] #[serde(rename_all = "kebab-case")]"#);
+    for message in set.file.iter().flat_map(|file| &file.message_type) {
+        if NOT_SERIALIZED.iter().any(|start| message.name().starts_with(start)) {
+            continue;
+        }
+        let path = format!(".cairnpb.{}", message.name());
+        builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
+        for field in message.field.iter().filter(|field| field.r#type().as_str_name() == "TYPE_ENUM") {
+            let name = field.type_name().trim_start_matches(".cairnpb.");
+            let attribute = format!(r#"#[serde(serialize_with = "crate::serialize_enum::<{name}, _>")]"#);
+            builder = builder.field_attribute(format!("{path}.{}", field.name()), attribute);
+        }
+    }
+    Ok(builder.compile_fds(set)?)
+}

@@ -1,0 +1,144 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Findings about disks and the store: room, speed, the quota and damage.
+//!
+//! Owns      their limits and their words.
+//! Holds     the alarm NOSPACE is blamed on a full disk if a member has one, and otherwise on the quota.
+//! Never     looks at a client.
+
+use super::{FENCE_MARK, Finding, Severity};
+use crate::{
+    ClusterFacts, MemberFacts,
+    text::{grouped, percent, span},
+};
+use cairn_syntax::format_size;
+
+/// A disk is nearly full with less than this share free, unless the store could grow to its quota twice.
+const DISK_FREE_PERCENT_MIN: u64 = 5;
+const QUOTA_PERCENT_MAX: u32 = 80;
+/// Fewer syncs say nothing about a disk.
+const SYNCS_MIN: u64 = 5;
+/// So many syncs of over half a second are no accident.
+const STALLED_SYNCS_MIN: u64 = 3;
+
+pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
+    facts.alarms.iter().filter(|alarm| alarm.kind == "CORRUPT").map(|alarm| {
+        let is_fence = u64::from_str_radix(&alarm.member_id, 16).is_ok_and(|id| id >> 32 == FENCE_MARK);
+        let (id, cause, next_step) = match facts.members.iter().find(|member| member.id == alarm.member_id) {
+            Some(member) => (
+                "corrupt",
+                format!("{} holds wrong data, so writes are refused.", member.name),
+                "Replace that member with `cairnctl member replace`, and then run `cairnctl alarm disarm`.",
+            ),
+            None if is_fence => (
+                "fenced",
+                "a migration has fenced this cluster, so writes are refused.".into(),
+                "Send the clients to the new cluster. Without the fence, both clusters would take writes.",
+            ),
+            None => (
+                "corrupt",
+                "members have held different data, so writes are refused.".into(),
+                "Compare them with `cairnctl endpoint hashkv --cluster`, replace one that differs, \
+                 and then run `cairnctl alarm disarm`.",
+            ),
+        };
+        Finding::new(id, Severity::Critical, cause)
+            .measured(format!("the alarm CORRUPT is on, with the member id {}", alarm.member_id))
+            .then(next_step)
+    })
+}
+
+pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
+    let (name, disk, store) = (&member.name, member.disk.as_ref()?, member.store.unwrap_or_default());
+    let growth_bytes =
+        store.quota_bytes.checked_sub(store.used_bytes).map_or(u64::MAX, |left| left.saturating_mul(2));
+    let is_low = disk.free_bytes < (disk.total_bytes / 100 * DISK_FREE_PERCENT_MIN).min(growth_bytes);
+    let finding = match disk.wanted_bytes {
+        0 if !is_low => return None,
+        0 => Finding::new("disk-low", Severity::Warning, format!("the disk of {name} is nearly full.")),
+        wanted_bytes => Finding::new(
+            "disk-full",
+            Severity::Critical,
+            format!("the disk of {name} is full, so it refuses writes."),
+        )
+        .measured(format!("writes go on by themselves once {} are free", format_size(wanted_bytes))),
+    };
+    let (free, total) = (format_size(disk.free_bytes), format_size(disk.total_bytes));
+    let finding = finding.measured(format!("{} has {free} free of {total}", disk.path));
+    let finding = finding.measured(format!("the store takes {}", format_size(store.used_bytes)));
+    Some(finding.then(format!("Free space in {} on {name}, or enlarge that disk.", disk.path)))
+}
+
+pub(super) fn slow_disk(member: &MemberFacts) -> Option<Finding> {
+    let (name, recent) = (&member.name, member.recent());
+    let step = format!(
+        "Give {name} a faster disk, or one of its own. `cairnctl doctor --data-dir DIR` measures a disk."
+    );
+    if let Some(disk) = member.disk.as_ref().filter(|disk| disk.hung_ms > 0) {
+        let finding = Finding::new("disk-hangs", Severity::Critical, format!("the disk of {name} hangs."))
+            .measured(format!("a write of the log has been waiting for {}", span(disk.hung_ms as f64)));
+        return Some(finding.then(format!("Look for errors of the disk in the kernel's log on {name}.")));
+    }
+    let is_slow = recent.syncs >= SYNCS_MIN && 2 * recent.slow_syncs > recent.syncs;
+    let mean = span(recent.mean_sync_ms().filter(|_| is_slow || recent.stalled_syncs >= STALLED_SYNCS_MIN)?);
+    let finding = Finding::new(
+        "slow-disk",
+        Severity::Warning,
+        format!("the disk of {name} is slow: a sync takes {mean} on average."),
+    )
+    .measured(format!(
+        "of {} syncs in {}, {} took over 32 ms and {} over 512 ms",
+        grouped(recent.syncs),
+        span(recent.seconds * 1000.0),
+        grouped(recent.slow_syncs),
+        grouped(recent.stalled_syncs)
+    ));
+    Some(finding.measured("a good disk needs under 10 ms").then(step))
+}
+
+pub(super) fn quota(facts: &ClusterFacts) -> Option<Finding> {
+    let stores = facts.members.iter().filter_map(|member| {
+        let store = member.store?;
+        Some((percent(store.used_bytes as f64, store.quota_bytes as f64), store, member))
+    });
+    let (used_percent, store, member) = stores.max_by_key(|(used_percent, ..)| *used_percent)?;
+    let has_full_disk =
+        facts.members.iter().filter_map(|member| member.disk.as_ref()).any(|disk| disk.wanted_bytes > 0);
+    let is_alarmed = !has_full_disk && facts.alarms.iter().any(|alarm| alarm.kind == "NOSPACE");
+    let (severity, state) = match is_alarmed {
+        true => (Severity::Critical, "writes are refused: the quota is full".to_owned()),
+        false if used_percent > QUOTA_PERCENT_MAX => {
+            (Severity::Warning, format!("the quota is {used_percent} % full"))
+        }
+        false => return None,
+    };
+    let compact = format!("Run `cairnctl compaction {}`", member.revision);
+    let finding = match store.live_bytes.zip(store.history_bytes) {
+        Some(_) if used_percent < QUOTA_PERCENT_MAX / 2 => Finding::new(
+            "nospace-alarm",
+            severity,
+            "writes are refused: the alarm NOSPACE is on, although there is room.",
+        )
+        .then("If no migration has set it as a fence, run `cairnctl alarm disarm`."),
+        Some((live_bytes, history_bytes)) if history_bytes > live_bytes => {
+            Finding::new("quota-history", severity, format!("{state}, mostly of history."))
+                .then(format!("{compact}. Set --auto-compaction-retention to keep the history short."))
+        }
+        Some(_) => Finding::new("quota-live", severity, format!("{state}, mostly of live keys."))
+            .then("Find them with `cairnctl du`. Delete some and compact, or raise --quota-backend-bytes."),
+        None => Finding::new("quota", severity, format!("{state}."))
+            .then(format!("{compact}, `cairnctl defrag --cluster` and `cairnctl alarm disarm`.")),
+    };
+    let quota =
+        if store.quota_bytes > 0 { format!(" of {}", format_size(store.quota_bytes)) } else { String::new() };
+    let finding = finding.measured(format!("{} uses {}{quota}", member.name, format_size(store.used_bytes)));
+    let Some((live, history)) = store.live_bytes.map(format_size).zip(store.history_bytes.map(format_size))
+    else {
+        return Some(finding);
+    };
+    let revisions = grouped((member.revision - member.compact_revision.max(0)) as u64);
+    Some(
+        finding.measured(format!(
+            "live keys take {live}, and the history of {revisions} revisions about {history}"
+        )),
+    )
+}

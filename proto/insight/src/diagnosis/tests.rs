@@ -1,0 +1,109 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tests the findings that are easy to confuse. `tests/tests/insight` makes the causes real.
+
+use super::*;
+use crate::*;
+
+/// Returns the ids of the findings about three healthy members, after a change.
+fn ids(change: impl FnOnce(&mut ClusterFacts)) -> Vec<&'static str> {
+    let member = |name: &str| MemberFacts {
+        id: name.into(),
+        name: name.into(),
+        leader_id: "a".into(),
+        time_ms: 1,
+        store: Some(store(10, 10)),
+        disk: Some(DiskFacts { free_bytes: 500, total_bytes: 1000, ..DiskFacts::default() }),
+        ..MemberFacts::default()
+    };
+    let mut facts = ClusterFacts { members: ["a", "b", "c"].map(member).into(), ..ClusterFacts::default() };
+    change(&mut facts);
+    facts.derive_from_members();
+    Diagnosis::of(&facts).findings.iter().map(|finding| finding.id).collect()
+}
+
+fn store(live_bytes: u64, history_bytes: u64) -> StoreFacts {
+    let (used_bytes, live_bytes, history_bytes) =
+        (live_bytes + history_bytes, Some(live_bytes), Some(history_bytes));
+    StoreFacts { keys: 1, used_bytes, quota_bytes: 100, live_bytes, history_bytes }
+}
+
+fn load(requests_per_second: f64, in_flight: f64) -> Option<Load> {
+    let row = LoadRow { name: "10.0.0.1".into(), requests_per_second, in_flight, ..LoadRow::default() };
+    Some(Load { seconds: 10.0, total: Some(row.clone()), addresses: vec![row], ..Load::default() })
+}
+
+fn syncs(syncs: u64, slow_syncs: u64) -> Vec<Sample> {
+    vec![Sample { seconds: 2.0, syncs, slow_syncs, ..Sample::default() }]
+}
+
+#[test]
+fn a_missing_learner_costs_no_quorum() {
+    let down = |members: &[usize], learner: Option<usize>| {
+        ids(|facts| {
+            members.iter().for_each(|at| facts.members[*at].set_presence(Presence::Down));
+            learner.into_iter().for_each(|at| facts.members[at].set_role(Role::Learner));
+        })
+    };
+    assert_eq!(down(&[], None), [""; 0]);
+    assert_eq!(down(&[2], Some(2)), ["member-down"]);
+    assert_eq!(down(&[1], Some(2)), ["no-quorum"]);
+    assert_eq!(down(&[0], None), ["no-leader", "member-down"]);
+}
+
+#[test]
+fn the_alarm_nospace_is_blamed_on_what_has_raised_it() {
+    let alarmed = |store: StoreFacts, wanted_bytes| {
+        ids(|facts| {
+            facts.alarms.push(Alarm { kind: "NOSPACE".into(), member_id: "a".into() });
+            facts.members[0].store = Some(store);
+            facts.members[1].disk.as_mut().expect("it has one").wanted_bytes = wanted_bytes;
+        })
+    };
+    assert_eq!(alarmed(store(10, 90), 0), ["quota-history"]);
+    assert_eq!(alarmed(store(90, 10), 0), ["quota-live"]);
+    assert_eq!(alarmed(store(10, 10), 0), ["nospace-alarm"]);
+    assert_eq!(alarmed(store(10, 10), 1), ["disk-full"]);
+}
+
+#[test]
+fn the_fence_of_a_migration_is_no_damage() {
+    let alarmed =
+        |id: &str| ids(|facts| facts.alarms.push(Alarm { kind: "CORRUPT".into(), member_id: id.into() }));
+    assert_eq!(["a", "0", "fe9ced0012345678"].map(alarmed), [["corrupt"], ["corrupt"], ["fenced"]]);
+}
+
+#[test]
+fn the_only_client_is_no_flood_and_neither_is_one_that_waits_for_a_slow_disk() {
+    assert_eq!(ids(|facts| facts.members[0].load = load(5000.0, 10.0)), [""; 0]);
+    assert_eq!(ids(|facts| facts.members[0].load = load(5000.0, 500.0)), ["flooding-client"]);
+    let slow = |facts: &mut ClusterFacts| {
+        (facts.members[0].load, facts.members[0].history) = (load(5000.0, 500.0), syncs(10, 9));
+    };
+    assert_eq!(ids(slow), ["slow-disk"]);
+}
+
+#[test]
+fn a_few_slow_syncs_raise_nothing() {
+    assert_eq!(ids(|facts| facts.members[0].history = syncs(4, 4)), [""; 0]);
+    assert_eq!(ids(|facts| facts.members[0].history = syncs(100, 20)), [""; 0]);
+}
+
+#[test]
+fn the_clock_that_differs_from_most_is_blamed_even_if_its_member_tells_the_facts() {
+    let causes = |offsets_ms: &[i64], client_clock_offset_ms| {
+        let member = |(name, &clock_offset_ms): (&str, &i64)| MemberFacts {
+            name: name.into(),
+            time_ms: 1,
+            clock_offset_ms,
+            ..MemberFacts::default()
+        };
+        let members = ["a", "b", "c"].into_iter().zip(offsets_ms).map(member).collect();
+        let facts = ClusterFacts { members, client_clock_offset_ms, ..ClusterFacts::default() };
+        Vec::from_iter(members::wrong_clocks(&facts).into_iter().map(|finding| finding.cause))
+    };
+    let (hour_ms, a_is_ahead) = (3_600_000, ["the clock of a is 60 min ahead of the cluster's."]);
+    assert_eq!(causes(&[0, -hour_ms, -hour_ms], None), a_is_ahead);
+    assert_eq!(causes(&[0, -hour_ms], Some(-hour_ms)), a_is_ahead);
+    assert_eq!(causes(&[0], Some(-hour_ms)), ["the clock of this machine is 60 min behind that of a."]);
+    assert_eq!(causes(&[0, 900, -900], Some(2000)), [""; 0]);
+}

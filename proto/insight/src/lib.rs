@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Cairn's own facts about a cluster, for the daemon, `cairnctl` and the console alike.
+//!
+//! Owns      the service `cairnpb.Insight`, the diagnosis of its facts, and the lines of the audit log.
+//! Holds     every type can get new fields. [`message!`] builds one outside this crate.
+//! Never     opens a socket or a file, or reads a clock.
+
+pub mod audit;
+mod cluster;
+pub mod diagnosis;
+mod load;
+pub mod text;
+
+#[allow(clippy::all, clippy::pedantic, rust_2018_idioms, rustdoc::all)]
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/cairnpb.rs"));
+}
+
+pub use cluster::RecentActivity;
+pub use generated::*;
+pub use load::REQUEST_BYTES;
+
+/// Builds a `#[non_exhaustive]` struct like a literal. The other fields get their defaults.
+#[macro_export]
+macro_rules! message {
+    (@value $field:ident) => { $field };
+    (@value $field:ident $value:expr) => { $value };
+    ($type:path { $($field:ident $(: $value:expr)?),* $(,)? }) => {{
+        let mut message = <$type>::default();
+        $(message.$field = $crate::message!(@value $field $($value)?);)*
+        message
+    }};
+}
+
+/// Writes the name of an enum's value, which a message holds as a number.
+fn serialize_enum<E, S>(number: &i32, serializer: S) -> Result<S::Ok, S::Error>
+where
+    E: TryFrom<i32> + Default + serde::Serialize,
+    S: serde::Serializer,
+{
+    E::try_from(*number).unwrap_or_default().serialize(serializer)
+}

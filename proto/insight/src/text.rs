@@ -1,0 +1,71 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Figures in words, so that the terminal and the console show them alike.
+//!
+//! Owns      the units and the rounding.
+//! Never     lays out a table.
+
+/// Returns a number with commas between its thousands.
+pub fn grouped(number: u64) -> String {
+    match number / 1000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1000),
+    }
+}
+
+/// Returns a rate or a mean. Only a small one has a decimal.
+pub fn rounded(number: f64) -> String {
+    if (0.05..9.95).contains(&number) { format!("{number:.1}") } else { grouped(number.round() as u64) }
+}
+
+/// Returns a count with its noun, such as `1 key` or `2,000 keys`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
+/// Returns a time in its largest unit, such as `250 ms`, `40 s` or `60 min`.
+pub fn span(ms: f64) -> String {
+    const UNITS: [(f64, f64, &str); 4] = [
+        (172_800_000.0, 86_400_000.0, "days"),
+        (7_200_000.0, 3_600_000.0, "h"),
+        (120_000.0, 60_000.0, "min"),
+        (1000.0, 1000.0, "s"),
+    ];
+    let (_, unit_ms, unit) =
+        UNITS.into_iter().find(|(from_ms, ..)| ms >= *from_ms).unwrap_or((0.0, 1.0, "ms"));
+    if ms > 0.0 && ms < 0.05 { "<0.1 ms".to_owned() } else { format!("{} {unit}", rounded(ms / unit_ms)) }
+}
+
+/// Returns how long ago something happened.
+pub fn ago(age_ms: i64) -> String {
+    match age_ms / 1000 {
+        ..1 => "just now".to_owned(),
+        seconds @ 1..10 => format!("{seconds} s ago"),
+        _ => format!("{} ago", span(age_ms as f64)),
+    }
+}
+
+/// Returns a part of a whole in whole percent.
+pub fn percent(part: f64, whole: f64) -> u32 {
+    if whole > 0.0 { (100.0 * part / whole).round() as u32 } else { 0 }
+}
+
+/// Returns names as `a`, `a and b`, or `a, b and c`.
+pub fn listed(names: &[&str]) -> String {
+    match names.split_last() {
+        Some((last, others @ [_, ..])) => format!("{} and {last}", others.join(", ")),
+        _ => names.concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_are_rounded_for_people() {
+        assert_eq!([0.01, 0.26, 9.96, 1_234_005.4].map(rounded), ["0", "0.3", "10", "1,234,005"]);
+        assert_eq!([0.4, 1500.0, 3_600_000.0, 9e8].map(span), ["0.4 ms", "1.5 s", "60 min", "10 days"]);
+        assert_eq!([-5, 2500, 61_000].map(ago), ["just now", "2 s ago", "61 s ago"]);
+        assert_eq!([&["a"][..], &["a", "b", "c"]].map(listed), ["a", "a, b and c"]);
+    }
+}
