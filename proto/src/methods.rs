@@ -203,9 +203,19 @@ pub const LIST_LIMITS: Method = row(
     Permission::Root,
 );
 
+/// The RPCs behind `cairnctl status`, `top`, `du` and `audit`. etcd does not have them. `cairn-insight` defines their
+/// messages.
+#[rustfmt::skip]
+const INSIGHT: [Method; 4] = [
+    row("/cairnpb.Insight/Facts", Unary, "FactsRequest", "ClusterFacts", "", ExecutionPath::Local, Permission::Root),
+    row("/cairnpb.Insight/Usage", ServerStream, "UsageRequest", "UsageResponse", "", ExecutionPath::Local, Permission::AnyUser),
+    row("/cairnpb.Insight/Revisions", Unary, "RevisionsRequest", "RevisionsResponse", "", ExecutionPath::Local, Permission::ReadInterval),
+    row("/cairnpb.Insight/SearchAudit", Unary, "AuditQuery", "AuditResults", "", ExecutionPath::Local, Permission::Root),
+];
+
 /// Returns the RPCs that a member serves to clients: [`ALL`], and then Cairn's own.
 pub fn served() -> impl Iterator<Item = &'static Method> {
-    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS])
+    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS]).chain(&INSIGHT)
 }
 
 /// Returns the method for the path of a call. `None` if it does not exist.

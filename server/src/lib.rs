@@ -6,10 +6,12 @@
 //! Never     decides the meaning of a request: `cairn-core` does.
 
 pub mod api;
+mod audit;
 pub mod commands;
 mod compat;
 pub mod config;
 pub mod daemon;
+mod insight;
 pub mod log;
 pub mod member;
 mod memory;

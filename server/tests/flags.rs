@@ -105,6 +105,7 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
         "log-rotation-config-json" => ("{\"maxage\":7}", &["--enable-log-rotation", "--log-outputs=a.log"]),
         "distributed-tracing-address" => ("127.0.0.1:1", &["--enable-distributed-tracing"]),
         name if name.starts_with("distributed-tracing-") => ("77", &["--enable-distributed-tracing"]),
+        "console-masked-prefixes" => ("other", &["--enable-console"]),
         "log-level" => ("error", &[]),
         "log-format" => ("console", &[]),
         "feature-gates" => ("StopGRPCServiceOnDefrag=true", &[]),
@@ -242,9 +243,9 @@ fn every_flag_does_what_its_class_says() {
                 let (config, remarks) = judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
                 assert!(!warned(&remarks), "--{}: {remarks:?}", flag.name);
                 // `--logger` has only one valid value, so it cannot change the configuration.
-                if flag.name != "logger" && extra(&with(flag, value, more)) == extra(&[]) {
-                    let more: Vec<String> = more.iter().map(|argument| (*argument).to_owned()).collect();
-                    let without = validate(&more).map_or_else(|_| defaults(), |(config, _)| config);
+                let without_flag = &with(flag, value, more)[1..];
+                if flag.name != "logger" && extra(&with(flag, value, more)) == extra(without_flag) {
+                    let without = validate(without_flag).map_or_else(|_| defaults(), |(config, _)| config);
                     assert_ne!(config, without, "--{}={value} changes nothing", flag.name);
                 }
             }

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// Methods that a member may execute twice, without the package of their service.
-const REPEATABLE: [&str; 21] = [
+const REPEATABLE: [&str; 25] = [
     "KV/Range",
     "KV/RangeStream",
     "Watch/Watch",
@@ -40,6 +40,10 @@ const REPEATABLE: [&str; 21] = [
     "Election/Observe",
     "Health/Check",
     "Health/List",
+    "Insight/Facts",
+    "Insight/Usage",
+    "Insight/Revisions",
+    "Insight/SearchAudit",
 ];
 
 /// What the path of a call says about it.

@@ -10,7 +10,9 @@ pub mod listen;
 mod router;
 pub mod web;
 
-use crate::config::Config;
+use crate::audit::AuditLog;
+use crate::config::{Config, ConsoleConfig};
+use crate::insight::Insight;
 use crate::log::Log;
 use crate::member::Member;
 use crate::member::peers::repair::StoreReceiver;
@@ -101,6 +103,9 @@ pub struct ApiState {
     /// The budget's pool for responses, without the share of a client.
     pub room: Arc<Room>,
     http_calls: web::HttpCallLimiter,
+    pub(crate) insight: Arc<Insight>,
+    /// `None` if the console is off.
+    console: Option<ConsoleConfig>,
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
@@ -145,6 +150,8 @@ impl ApiState {
             #[cfg(feature = "traces")]
             tracer: config.traces.as_ref().map(crate::telemetry::traces::Tracer::start),
             http_calls: web::HttpCallLimiter::new(config.max_concurrent_streams as usize),
+            insight: Arc::new(Insight::new(&config, metrics.clone(), None)),
+            console: None,
             config,
             tls: TlsByRole::default(),
             log,
@@ -164,6 +171,16 @@ impl ApiState {
     pub(crate) fn with_budget(self, bytes: usize) -> ApiState {
         let budget = MemoryBudget::new(bytes);
         ApiState { room: Arc::new(Room::new(Account::unlimited(&budget))), budget, ..self }
+    }
+
+    #[must_use]
+    pub(crate) fn with_audit_log(self, audit: Option<Arc<AuditLog>>) -> ApiState {
+        ApiState { insight: Arc::new(Insight::new(&self.config, self.metrics.clone(), audit)), ..self }
+    }
+
+    #[must_use]
+    pub(crate) fn with_console(self, console: Option<ConsoleConfig>) -> ApiState {
+        ApiState { console, ..self }
     }
 
     pub(crate) fn budget(&self) -> &MemoryBudget {

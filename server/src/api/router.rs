@@ -7,6 +7,7 @@
 
 use super::{ApiState, ListenerRole, RemoteClient, grpc, web};
 use crate::{
+    insight,
     member::peers,
     net::transport::{
         body::ResponseBody, connection::ConnectionState, http2::adapt, reply::ServiceResponse,
@@ -71,7 +72,8 @@ impl Router {
         if !is_grpc {
             web::decode_path(&api, &mut request);
         }
-        if role == ListenerRole::Peer && peers::is_ours(request.uri().path()) {
+        let path = request.uri().path();
+        if role == ListenerRole::Peer && (peers::is_ours(path) || insight::is_peer_path(path)) {
             Box::pin(
                 async move { route_peer(&api, &remote.address, connection.is_certified(), request).await },
             )
@@ -113,6 +115,9 @@ async fn route_peer(
     request: Request<IncomingBody>,
 ) -> Response<ResponseBody> {
     match (api.running(), api.store_receiver.get()) {
+        (Some(member), _) if insight::is_peer_path(request.uri().path()) => {
+            insight::serve_peer(&api.insight, member, is_certified, request).await
+        }
         (Some(member), _) => peers::serve_from(member, address, is_certified, request).await,
         (None, Some(receiver)) => receiver.serve(request).await,
         (None, None) => web::starting(),

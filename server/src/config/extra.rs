@@ -6,6 +6,8 @@
 //! Never     refuses a value: `raw` has checked its type.
 
 use super::{FlagReader, raw::RawConfig};
+use cairn_syntax::parse_list;
+use std::path::PathBuf;
 
 /// The settings of the daemon beside [`Config`](super::Config).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,6 +19,24 @@ pub struct ExtraConfig {
     pub gather_writes: bool,
     /// `--memory-budget-bytes`: the memory for all clients together. 0 follows the memory limit.
     pub memory_budget_bytes: u64,
+    /// `None` without `--enable-console`.
+    pub(crate) console: Option<ConsoleConfig>,
+    pub(crate) audit: AuditConfig,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ConsoleConfig {
+    pub masked_prefixes: Vec<String>,
+}
+
+/// The flags that begin with `--audit-log`. The start checks the levels.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AuditConfig {
+    pub path: Option<PathBuf>,
+    pub level: String,
+    pub prefix_levels: Vec<String>,
+    pub bytes_max: u64,
+    pub is_blocking: bool,
 }
 
 impl ExtraConfig {
@@ -26,12 +46,31 @@ impl ExtraConfig {
             gather_revisions: read.bool("watch-gather-revisions"),
             gather_writes: read.bool("gather-writes"),
             memory_budget_bytes: read.uint("memory-budget-bytes"),
+            console: read
+                .bool("enable-console")
+                .then(|| ConsoleConfig { masked_prefixes: parse_list(read.text("console-masked-prefixes")) }),
+            audit: AuditConfig {
+                path: Some(read.text("audit-log")).filter(|path| !path.is_empty()).map(PathBuf::from),
+                level: read.text("audit-log-level").to_owned(),
+                prefix_levels: parse_list(read.text("audit-log-prefix-levels")),
+                bytes_max: read.uint("audit-log-max-bytes"),
+                is_blocking: read.bool("audit-log-blocking"),
+            },
         }
     }
 }
 
 impl Default for ExtraConfig {
     fn default() -> ExtraConfig {
-        ExtraConfig { gather_revisions: true, gather_writes: true, memory_budget_bytes: 0 }
+        let (level, prefix_levels) = ("writes".to_owned(), Vec::new());
+        let audit =
+            AuditConfig { path: None, level, prefix_levels, bytes_max: 1_000_000_000, is_blocking: false };
+        ExtraConfig {
+            gather_revisions: true,
+            gather_writes: true,
+            memory_budget_bytes: 0,
+            console: None,
+            audit,
+        }
     }
 }

@@ -32,6 +32,7 @@ pub use crate::{
 };
 pub use cluster::{DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url};
 pub use extra::ExtraConfig;
+pub(crate) use extra::{AuditConfig, ConsoleConfig};
 pub use gates::FeatureGates;
 
 use crate::{member::config::MemberConfig, net::urls::ListenUrl, security::tls::settings::DialTlsSettings};

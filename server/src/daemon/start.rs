@@ -15,6 +15,7 @@ use crate::{
     ETCD_VERSION,
     api::listen::{self, Listener},
     api::{ApiState, ListenerRole},
+    audit::AuditLog,
     config::{Config, ExtraConfig, help::go_arch},
     daemon::bootstrap::{self, BootstrapPlan},
     daemon::data_dir_owner,
@@ -25,7 +26,7 @@ use crate::{
     memory,
     net::urls::ListenUrl,
     process::exit::{DaemonExit, ExitStatus},
-    process::systemd,
+    process::{signals, systemd},
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
@@ -69,8 +70,14 @@ pub(super) async fn start(
     let budget_bytes = memory::budget_bytes(extra.memory_budget_bytes).map_err(refused)?;
     config.member.options.overlay_bytes_max = memory::overlay_bytes_max(budget_bytes);
     log_configuration(&config, budget_bytes);
+    if extra.console.is_some()
+        && config.rest_prefix.as_ref().is_some_and(|path| path.starts_with("/console/"))
+    {
+        return Err(refused("--enable-console needs the path /console: choose another --rest-prefix"));
+    }
     let bound = listen::bind_all(&config)
         .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;
+    let audit = open_audit_log(extra)?;
     super::adopt::convert_if_restored(&config.member)
         .map_err(|error| StartAbort::Failed(ExitStatus::DataForeign, error.to_string()))?;
     restrict_permissions(&config)?;
@@ -85,8 +92,8 @@ pub(super) async fn start(
     if let Some(dial) = dialer.tls.as_ref().filter(|_| config.dials_with_another()) {
         tokio::spawn(cert_expiry::monitor(dial.clone(), CertificateRole::Dialled, metrics.clone()));
     }
-    let api =
-        Arc::new(ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes));
+    let api = ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes);
+    let api = Arc::new(api.with_audit_log(audit).with_console(extra.console.clone()));
     let mut listeners = ListenerTasks::new(api.clone(), connections_max);
     let (early, clients): (Vec<_>, Vec<_>) = bound
         .into_iter()
@@ -105,6 +112,15 @@ pub(super) async fn start(
     Ok((RunningDaemon { api, member, listeners, tasks }, clients))
 }
 
+/// Opens the audit log, and lets SIGHUP reopen it.
+fn open_audit_log(extra: &ExtraConfig) -> Result<Option<Arc<AuditLog>>, StartAbort> {
+    let audit = AuditLog::open(&extra.audit).map_err(refused)?;
+    if let Some(audit) = audit.clone() {
+        signals::on_hangup(move || audit.reopen()).map_err(refused)?;
+    }
+    Ok(audit)
+}
+
 /// Opens the member, and waits until it has a leader and has published its name.
 async fn start_member(
     api: &ApiState,
@@ -118,6 +134,10 @@ async fn start_member(
         warn!("simple token is not cryptographically signed");
     }
     let member = open(api, plan, dialer, Arc::new(observer)).await?;
+    if let Some(audit) = api.insight.audit.clone() {
+        member.on_lease_end(Box::new(move |lease, deletions| audit.record_lease_end(lease, deletions)));
+    }
+    tasks.spawn(api.insight.clone().take_samples(member.clone()));
     api.admit_peers(member.clone());
     let (advanced, wanted) = (member.clone(), config.tick_advance);
     tokio::spawn(async move { advanced.advance_ticks(wanted, fresh).await });

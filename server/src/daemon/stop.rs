@@ -60,6 +60,11 @@ pub(super) async fn stop(daemon: &mut RunningDaemon) {
     if peers.is_err() {
         info!("connections of peers are closed");
     }
+    if let Some(audit) = &api.insight.audit
+        && !audit.flush().await
+    {
+        warn!("the audit log did not take its last lines in time: they are lost");
+    }
     if traces.is_err() {
         warn!("the collector did not take the last spans in time: they are lost");
     }

@@ -73,6 +73,13 @@ impl LogFile {
         Ok(())
     }
 
+    /// Returns the files that have the lines of the log at `path`, the oldest first.
+    pub fn with_backups(path: &Path, rotation: LogRotation) -> io::Result<Vec<PathBuf>> {
+        let backups = LogBackups::new(path, rotation);
+        let found = backups.list()?.into_iter().map(|(_, name)| backups.dir.join(name));
+        Ok(found.chain([path.to_owned()]).collect())
+    }
+
     /// Opens the path again, after the file was renamed.
     pub fn reopen(&mut self) -> io::Result<()> {
         let named = |error| io::Error::other(format!("{}: {error}", self.path.display()));
@@ -85,6 +92,17 @@ impl LogFile {
         self.file.write_all(line)?;
         self.bytes += line.len() as u64;
         rotated
+    }
+
+    /// Writes whole lines, or as much of them as the file takes, and returns how much that was. The caller continues
+    /// with the rest. The file is rotated only after the last byte, so that no line spans two files.
+    pub fn write_some(&mut self, lines: &[u8]) -> (usize, io::Result<()>) {
+        let written = match self.file.write(lines) {
+            Ok(written) => written,
+            Err(error) => return (0, Err(error)),
+        };
+        self.bytes += written as u64;
+        (written, if written == lines.len() { self.rotate_if_full(0) } else { Ok(()) })
     }
 
     fn rotate_if_full(&mut self, bytes: u64) -> io::Result<()> {
@@ -134,13 +152,19 @@ impl LogBackups {
         self.zone.to_timestamp(DateTime::strptime(STAMP, stamp).ok()?).ok()
     }
 
-    /// Removes the backups that are too many or too old, oldest first, and compresses the others.
-    fn tidy(&self) -> io::Result<()> {
+    /// Returns the time and the name of each backup, the oldest first.
+    fn list(&self) -> io::Result<Vec<(Timestamp, String)>> {
         let names = fs::read_dir(&self.dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let mut found: Vec<_> = names.filter_map(|name| Some((self.time_in(&name)?, name))).collect();
         found.sort();
         // After a crash during a compression a backup has two files. The plain one sorts first, and counts.
         found.dedup_by_key(|(time, _)| *time);
+        Ok(found)
+    }
+
+    /// Removes the backups that are too many or too old, oldest first, and compresses the others.
+    fn tidy(&self) -> io::Result<()> {
+        let found = self.list()?;
         let surplus = self.rotation.backups_max.map_or(0, |max| found.len().saturating_sub(max));
         for (index, (time, name)) in found.iter().enumerate() {
             let age: std::time::Duration =

@@ -19,6 +19,7 @@ mod text;
 mod throttle;
 
 pub use config::{LogConfig, LogOutput, LogRotation};
+pub(crate) use file::LogFile;
 pub use line::timestamp;
 pub use serde_json::Value;
 pub(crate) use subscriber::{LINE_HOOK, json};
@@ -141,7 +142,7 @@ impl Log {
 
     /// Opens the files again under their names. A file that cannot be opened stays as it is.
     pub fn reopen(&self) {
-        match self.each_file(file::LogFile::reopen) {
+        match self.each_file(LogFile::reopen) {
             Ok(()) => self.write(LogLevel::Info, Location::caller(), "reopened the log files", &[]),
             Err(error) => {
                 let fields = [("error", error.to_string().into())];
@@ -151,7 +152,7 @@ impl Log {
     }
 
     /// Changes every file, also after an error, and returns the first error.
-    fn each_file(&self, change: impl Fn(&mut file::LogFile) -> io::Result<()>) -> io::Result<()> {
+    fn each_file(&self, change: impl Fn(&mut LogFile) -> io::Result<()>) -> io::Result<()> {
         let mut result = Ok(());
         for sink in &mut self.shared.outputs.lock().unwrap_or_else(PoisonError::into_inner).sinks {
             if let LogSink::File(file) = sink {

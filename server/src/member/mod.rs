@@ -13,6 +13,7 @@ mod compat;
 pub mod config;
 mod disk;
 mod handle;
+mod insight;
 mod limits;
 mod open;
 mod pacing;
@@ -35,6 +36,7 @@ pub use disk::space::DiskShortage;
 pub(crate) use limits::paced;
 pub use peers::PeerStats;
 pub(crate) use requests::admission::AdmissionMetrics;
+pub(crate) use requests::facts::printable;
 pub use requests::reads::{RangeChunks, TxnResult};
 pub use requests::watch::WatchStream;
 pub use threads::defragment::DefragmentError;
@@ -146,9 +148,11 @@ impl Member {
             // A follower without room cannot catch up. It still has its reads and its status to offer.
             if self.shared().disk.space.is_short() && self.parts.membership.is_published() {
                 warn!("the disk is full: this member serves what it has");
+                self.shared().journal.catch_up();
                 return Ok(());
             }
         }
+        self.shared().journal.catch_up();
         info!(
             "local-member-id" = %self.shared().member_id,
             name = self.shared().config.name,

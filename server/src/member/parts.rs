@@ -177,6 +177,7 @@ fn build_shared(
         hub: Mutex::new(Hub::new(revision, hub_options)),
         leases: Arc::new(LeaseTable { lessor, revoked: Notify::new() }),
         compaction_clients: Default::default(),
+        journal: Default::default(),
         config, observer, member_id, cluster_id, clock, raft, peers, queues,
         reads, proposer, auth, limits, cluster, life, disk,
     };

@@ -8,5 +8,6 @@ pub mod cert_expiry;
 pub(crate) mod health;
 pub mod metrics;
 pub(crate) mod observer;
+pub(crate) mod origin;
 #[cfg(feature = "traces")]
 pub(crate) mod traces;

@@ -156,7 +156,9 @@ impl Embedded {
 fn request(method: &Method, member_id: u64) -> Vec<u8> {
     let leader = Some(v3electionpb::LeaderKey { name: "c".into(), key: "c/1".into(), rev: 1, lease: 1 });
     match method.name() {
-        "Range" | "RangeStream" | "Put" | "DeleteRange" | "Unlock" => get("k", false).encode_to_vec(),
+        "Range" | "RangeStream" | "Put" | "DeleteRange" | "Unlock" | "SearchAudit" => {
+            get("k", false).encode_to_vec()
+        }
         "MemberAdd" => {
             pb::MemberAddRequest { peer_urls: vec!["http://127.0.0.1:1".into()], is_learner: true }
                 .encode_to_vec()
@@ -222,7 +224,7 @@ fn every_method_is_served_or_sends_its_client_elsewhere_during_a_graceful_stop()
         }
         assert_eq!(
             sent_away,
-            ["Watch", "LeaseKeepAlive", "Authenticate", "Lock", "Campaign", "Observe", "Watch"]
+            ["Watch", "LeaseKeepAlive", "Authenticate", "Lock", "Campaign", "Observe", "Watch", "Usage"]
         );
         embedded.member.stop().await;
     });

@@ -7,6 +7,9 @@ data-dir: /var/lib/cairn
 # Old revisions stay readable this long. Without compaction they fill the quota, and the member then refuses writes.
 auto-compaction-retention: 8h
 
+# The web console at http://127.0.0.1:2379/console. It only reads.
+enable-console: true
+
 # Every user of this machine can connect, and nobody else. Before you listen on other addresses, read
 # /usr/share/doc/cairn/docs/security-setup.md.
 listen-client-urls: http://127.0.0.1:2379

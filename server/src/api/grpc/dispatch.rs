@@ -9,6 +9,7 @@
 use super::{
     GrpcCall, kv, lease,
     message::{EncodedMessage, RequestStream},
+    observed::StreamLoad,
     prev_kv::PreviousPairs,
     routes::Rpc,
     services,
@@ -24,6 +25,7 @@ use crate::{
     },
     telemetry::metrics::StreamApi,
 };
+use cairn_insight::audit::AuditOperation;
 use cairn_proto::{errors, etcdserverpb as pb};
 
 impl GrpcCall {
@@ -36,29 +38,48 @@ impl GrpcCall {
                 if member.is_learner() && !request.serializable {
                     return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
                 }
-                kv::range(member, account, self.encoding, request).await?.framed()
+                kv::range(self, request).await?.framed()
             }
             Rpc::Txn => {
                 let request = unary.decode_txn(self.api.config.max_txn_ops)?;
-                kv::txn(member, account, self.encoding, request).await?.framed()
+                kv::txn(self, request).await?.framed()
             }
             Rpc::Compact => {
                 let request: pb::CompactionRequest = unary.decode()?;
+                self.audit(|audit| audit.note_target(format_args!("revision {}", request.revision)));
                 let _requester = member.track_compaction(request.revision, &self.remote.address);
                 encode_response(member.compact(request).await?)
             }
             Rpc::Put => {
-                let request = unary.decode()?;
+                let request: pb::PutRequest = unary.decode()?;
+                self.audit_key(AuditOperation::Put, &request.key);
                 let share = PreviousPairs::default().with_put(&request).reserve(member, account).await;
-                UnaryResponse::with(member.put(request).await?, share).framed()
+                let response = member.put(request).await?;
+                self.audit(|audit| audit.note_result(response.header.as_ref(), None));
+                UnaryResponse::with(response, share).framed()
             }
             Rpc::DeleteRange => {
-                let request = unary.decode()?;
+                let request: pb::DeleteRangeRequest = unary.decode()?;
+                self.audit(|audit| {
+                    audit.note_operation(AuditOperation::Delete, &request.key, &request.range_end)
+                });
                 let share = PreviousPairs::default().with_delete(&request).reserve(member, account).await;
-                UnaryResponse::with(member.delete_range(request).await?, share).framed()
+                let response = member.delete_range(request).await?;
+                self.audit(|audit| audit.note_result(response.header.as_ref(), Some(response.deleted)));
+                UnaryResponse::with(response, share).framed()
             }
-            Rpc::LeaseGrant => encode_response(member.lease_grant(unary.decode()?).await?),
-            Rpc::LeaseRevoke => encode_response(member.lease_revoke(unary.decode()?).await?),
+            Rpc::LeaseGrant => {
+                let response = member.lease_grant(unary.decode()?).await?;
+                self.audit(|audit| audit.note_target(format_args!("lease {:x}", response.id)));
+                encode_response(response)
+            }
+            Rpc::LeaseRevoke => {
+                let request: pb::LeaseRevokeRequest = unary.decode()?;
+                self.audit(|audit| audit.note_target(format_args!("lease {:x}", request.id)));
+                let response = member.lease_revoke(request).await?;
+                self.audit(|audit| audit.note_result(response.header.as_ref(), None));
+                encode_response(response)
+            }
             Rpc::Service => Box::pin(unary.call_service(self)).await,
             _ => Box::pin(self.dispatch_rare(unary)).await,
         }
@@ -83,25 +104,27 @@ impl GrpcCall {
     }
 
     pub(super) async fn dispatch_stream(&self, upload: IncomingBody) -> Result<ResponseBody, RpcStatus> {
-        let (member, metrics) = (&self.member, self.api.metrics.clone());
+        let (member, metrics, load) = (&self.member, self.api.metrics.clone(), &StreamLoad::new(self));
         match self.route.rpc {
-            Rpc::Watch => self.stream(upload, async move |requests| {
-                let responses = watch::stream(member.watch_stream(), &self.account, requests);
+            Rpc::Watch => self.stream(upload, load, async move |requests| {
+                let responses = watch::stream(self, load.clone(), requests);
                 Ok((
                     WhenUnread::Pause,
                     measure_sends(metrics, StreamApi::Watch, classify_watch_response, responses),
                 ))
             }),
-            Rpc::LeaseKeepAlive => self.stream(upload, async move |requests| {
-                let responses = lease::keep_alive(member.clone(), requests);
+            Rpc::LeaseKeepAlive => self.stream(upload, load, async move |requests| {
+                let responses = lease::keep_alive(member.clone(), load.clone(), requests);
                 Ok((WhenUnread::Wait, measure_sends(metrics, StreamApi::KeepAlive, |_| None, responses)))
             }),
-            Rpc::RangeStream => self.stream(upload, async move |requests| {
-                Ok((WhenUnread::End, kv::range_stream(member, self.account.clone(), requests).await?))
+            Rpc::RangeStream => self.stream(upload, load, async move |requests| {
+                Ok((WhenUnread::End, kv::range_stream(self, load, requests).await?))
             }),
-            Rpc::Service => self.stream(upload, async move |mut requests: RequestStream<EncodedMessage>| {
-                services::open_stream(self, requests.only().await?.0).await
-            }),
+            Rpc::Service => {
+                self.stream(upload, load, async move |mut requests: RequestStream<EncodedMessage>| {
+                    services::open_stream(self, requests.only().await?.0).await
+                })
+            }
             other => unreachable!("{other:?} is a unary call"),
         }
         .await

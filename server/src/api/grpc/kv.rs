@@ -10,10 +10,11 @@
 //! Never     reads the store.
 
 use super::{
-    UnaryResponse,
+    GrpcCall, UnaryResponse,
     chunk::ChunkMessage,
     large_response::{AMPLE_READ_BYTES, ReverseEncoder},
     message::{MessageEncoding, RequestStream},
+    observed::StreamLoad,
     prev_kv::PreviousPairs,
     status::RpcStatus,
 };
@@ -23,6 +24,7 @@ use crate::{
     net::transport::response_memory::{FREE_BYTES, ResponseShare},
 };
 use cairn_core::convert;
+use cairn_insight::audit::AuditOperation;
 use cairn_mvcc::{OpDone, RangeDone, RangeParts, TxnDone};
 use cairn_proto::{
     etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest},
@@ -61,11 +63,11 @@ fn choose_form(account: &Account, encoding: MessageEncoding, bytes: u64) -> Resp
 
 /// Returns the response to a Range.
 pub async fn range(
-    member: &Member,
-    account: &Account,
-    encoding: MessageEncoding,
+    call: &GrpcCall,
     request: RangeRequest,
 ) -> Result<UnaryResponse<RangeResponse>, RpcStatus> {
+    let (member, account, encoding) = (&call.member, &call.account, call.encoding);
+    call.audit(|audit| audit.note_operation(AuditOperation::Get, &request.key, &request.range_end));
     let (is_list, mut share) = (!request.range_end.is_empty(), None);
     let bytes_max = || {
         reserve_first_read(
@@ -75,6 +77,7 @@ pub async fn range(
         )
     };
     let (header, parts) = member.range_in_parts_with(request, bytes_max).await?;
+    call.audit(|audit| audit.note_result(Some(&header), None));
     if let ResponseForm::Whole(share) = choose_form(account, encoding, parts.field_bytes()) {
         return Ok(UnaryResponse::with(
             convert::range_response(read_all_pairs(member, parts).await?, header),
@@ -105,16 +108,14 @@ fn range_fields(message: &mut ReverseEncoder, header: ResponseHeader, parts: Ran
 }
 
 /// Returns the response to a Txn.
-pub async fn txn(
-    member: &Member,
-    account: &Account,
-    encoding: MessageEncoding,
-    request: TxnRequest,
-) -> Result<UnaryResponse<TxnResponse>, RpcStatus> {
+pub async fn txn(call: &GrpcCall, request: TxnRequest) -> Result<UnaryResponse<TxnResponse>, RpcStatus> {
+    let (member, account, encoding) = (&call.member, &call.account, call.encoding);
+    call.audit(|audit| audit.note_txn(&request));
     let previous = PreviousPairs::default().with_txn(&request).reserve(member, account).await;
     let mut share = None;
     let bytes_max = || reserve_first_read(account, FIRST_BYTES, &mut share);
     let TxnResult { header, done, mut ranges } = member.txn_in_parts_with(request, bytes_max).await?;
+    call.audit(|audit| audit.note_txn_result(&done));
     if let ResponseForm::Whole(share) =
         choose_form(account, encoding, ranges.iter().map(RangeParts::field_bytes).sum())
     {
@@ -165,11 +166,14 @@ fn txn_fields(
 
 /// Streams the chunks of a range (KV-27 to KV-31). The member decides where to cut them.
 pub(super) async fn range_stream(
-    member: &Member,
-    account: Account,
+    call: &GrpcCall,
+    load: &StreamLoad,
     mut messages: RequestStream<RangeRequest>,
 ) -> Result<impl Stream<Item = Result<ChunkMessage, RpcStatus>> + use<>, RpcStatus> {
-    let chunks = member.range_stream(messages.only().await?).await?;
+    let (request, account) = (messages.only().await?, call.account.clone());
+    load.set_key(&request.key);
+    call.audit(|audit| audit.note_operation(AuditOperation::Get, &request.key, &request.range_end));
+    let chunks = call.member.range_stream(request).await?;
     Ok(stream::unfold(Some(chunks), move |chunks: Option<RangeChunks>| {
         let account = account.clone();
         async move {

@@ -17,6 +17,7 @@ mod lease;
 pub mod logins;
 pub mod message;
 mod metadata;
+mod observed;
 mod pieces;
 mod prev_kv;
 mod reader;
@@ -39,10 +40,12 @@ pub use unary::UnaryResponse;
 
 use super::{ApiState, RemoteClient};
 use crate::{
+    audit::CallAudit,
     config::MESSAGE_OVERHEAD_BYTES,
     member::Member,
     memory::Account,
     net::transport::{body::ResponseBody, reply::ServiceResponse, upload::IncomingBody},
+    telemetry::origin::CallOrigin,
 };
 use cairn_proto::{errors, methods::MethodKind};
 use futures_util::future::BoxFuture;
@@ -76,6 +79,9 @@ pub struct GrpcCall {
     deadline: Option<Instant>,
     requires_leader: bool,
     remote: RemoteClient,
+    /// As in [`CallOrigin`].
+    user: Option<Arc<str>>,
+    audit: Option<Arc<CallAudit>>,
     #[cfg(feature = "traces")]
     span: Option<Box<crate::telemetry::traces::CallSpan>>,
 }
@@ -105,13 +111,13 @@ pub(crate) fn message_cost(api: &ApiState, path: &str) -> Option<MessageCost> {
 /// Returns the account that pays for a request with these headers.
 pub(crate) fn account_of_caller(api: &ApiState, account: Account, metadata: &HeaderMap) -> Account {
     match api.member() {
-        Some(member) => for_caller(account, &member.called_by(auth::caller(metadata, None))),
+        Some(member) => for_user(account, member.called_by(auth::caller(metadata, None)).caller_name()),
         None => account,
     }
 }
 
-fn for_caller(account: Account, member: &Member) -> Account {
-    match member.caller_name() {
+fn for_user(account: Account, user: Option<Arc<str>>) -> Account {
+    match user {
         Some(user) => account.for_user(user),
         None => account,
     }
@@ -214,14 +220,24 @@ impl GrpcCall {
             .ok_or(errors::STOPPED)?
             .called_by(auth::caller_from_metadata(metadata, remote.user.as_ref()));
         // A learner serves only these calls, and only ranges that need no quorum (LR-2).
-        if member.is_learner() && !matches!(route.method.name(), "Status" | "Range" | "Snapshot") {
+        if member.is_learner()
+            && !matches!(route.method.name(), "Status" | "Range" | "Snapshot" | "Facts" | "Usage")
+        {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
         }
         let requires_leader = metadata.has_leader == Some(b"true");
         if requires_leader && member.lacks_leader() {
             return Err(errors::NO_LEADER.into());
         }
-        let account = for_caller(account, &member);
+        let user = member.caller_name();
+        let account = for_user(account, user.clone());
+        // Without authentication, a certificate that has no name is as good as none.
+        let user = user.filter(|user| !user.is_empty() || member.auth_enabled());
+        let audit = api.insight.audit.as_ref().map(|log| {
+            let origin =
+                CallOrigin { user: user.clone(), address: remote.address.clone(), method: route.method };
+            Arc::new(CallAudit::new(log.clone(), origin))
+        });
         Ok(GrpcCall {
             #[cfg(feature = "traces")]
             span: api
@@ -238,6 +254,8 @@ impl GrpcCall {
             deadline,
             requires_leader,
             remote,
+            user,
+            audit,
         })
     }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the handler for the path of a call.
 //!
-//! Owns      the handler of each method that takes the direct way: KV, Watch, Lease, and Cairn's own.
+//! Owns      the handler of each method that takes the direct way: KV, Watch, Lease, Mirror and Limits.
 //! Holds     every method of `cairn_proto::methods` has a route, and no other path has one.
 //! Never     decodes a request.
 

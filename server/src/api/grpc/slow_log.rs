@@ -3,7 +3,7 @@
 //!
 //! Owns      the parts of a request that are logged: keys, cut if they are long, and sizes.
 //! Holds     1. no value, password or token is ever logged;
-//!           2. for a refused caller, only its address and the method are logged.
+//!           2. for a refused caller, only its name, its address and the method are logged.
 //! Never     costs a call more than copies of a few pointers.
 
 use super::{GrpcCall, status::RpcStatus};
@@ -92,18 +92,20 @@ impl RequestSummary {
 }
 
 /// Logs the call if it was slow, or if the log is at debug level. `spent` is the time since its message was
-/// complete. `failed` is the error, if it failed.
+/// complete. `outcome` has the size of the response.
 pub fn record(
     call: &GrpcCall,
     spent: StageTimes,
     summary: &RequestSummary,
-    failed: Option<&RpcStatus>,
-    response_bytes: impl Fn() -> usize,
+    outcome: Result<usize, &RpcStatus>,
 ) {
     let took = spent.total();
     let slow_after = call.api.config.warn_unary;
-    let is_denied =
-        |status: &RpcStatus| status.code == errors::PERMISSION_DENIED.code || !call.member.is_caller_known();
+    let is_denied = || {
+        outcome.is_err_and(|status| {
+            status.code == errors::PERMISSION_DENIED.code || !call.member.is_caller_known()
+        })
+    };
     let stage_time = |(stage, time): (RequestStage, _)| format!("{}:{}", stage.name(), format_duration(time));
     // The level of an event must be a constant. Its fields are only made if the log takes that level.
     macro_rules! log_at {
@@ -115,16 +117,27 @@ pub fn record(
                 stage = spent.longest().name(),
                 stages = spent.iter().map(stage_time).collect::<Vec<_>>().join(" "),
                 remote = &*call.remote.address,
+                user = call.user.as_deref().filter(|user| !user.is_empty()).map(log::sent).as_deref(),
                 "response type" = call.route.method.path,
                 "request size" = summary.request_bytes,
-                "response size" = response_bytes(),
-                "request content" =
-                    if failed.is_some_and(is_denied) { String::new() } else { summary.content() },
+                "response size" = outcome.unwrap_or(0),
+                "request content" = if is_denied() { String::new() } else { summary.content() },
                 "request stats"
             )
         };
     }
-    if !slow_after.is_zero() && took > slow_after { log_at!(Level::WARN) } else { log_at!(Level::DEBUG) }
+    if slow_after.is_zero() || took <= slow_after {
+        return log_at!(Level::DEBUG);
+    }
+    log_at!(Level::WARN);
+    // These two wait for other members by design.
+    if !matches!(call.route.method.name(), "Facts" | "SearchAudit") {
+        call.api.insight.slow_requests.record(
+            &call.origin(),
+            if is_denied() { &[] } else { &summary.key },
+            spent,
+        );
+    }
 }
 
 #[cfg(test)]

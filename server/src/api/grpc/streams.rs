@@ -9,6 +9,7 @@
 use super::{
     GrpcCall,
     message::{MeteredCodec, RequestStream},
+    observed::StreamLoad,
     recorder::CallRecorder,
     routes::Rpc,
     status::RpcStatus,
@@ -43,6 +44,7 @@ impl GrpcCall {
     pub(super) fn stream<'a, Q, M, S, F>(
         &'a self,
         upload: IncomingBody,
+        load: &'a Arc<StreamLoad>,
         open: impl FnOnce(RequestStream<Q>) -> F + Send + 'a,
     ) -> BoxFuture<'a, Result<ResponseBody, RpcStatus>>
     where
@@ -62,6 +64,7 @@ impl GrpcCall {
             };
             let opened = async {
                 let rate = self.member.wait_for_rate(self.route.method, 0, self.deadline).await?;
+                self.admit_to_audit(0).await;
                 self.check_permission().await?;
                 let codec = MeteredCodec::new(metrics.clone(), method);
                 let messages = RequestStream::from_reader(self.reader(upload), codec, request_memory.clone());
@@ -72,6 +75,8 @@ impl GrpcCall {
                 opened = opened => opened,
                 status = end.wait() => Err(status),
             };
+            load.count(1, 0);
+            self.finish_audit(opened.as_ref().map_or_else(|status| status.code, |_| 0), 0);
             match opened {
                 Ok((when_unread, inner)) => {
                     let messages = bounded(inner, end, recorder).inspect(move |_| {
@@ -85,6 +90,7 @@ impl GrpcCall {
                         encoding,
                         metrics,
                         method,
+                        load: load.clone(),
                     };
                     let body = tonic::body::Body::new(MessageWriter::new(messages.boxed(), settings));
                     Ok(ResponseBody::from(body).when_unread(when_unread))

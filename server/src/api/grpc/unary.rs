@@ -12,6 +12,7 @@ use super::{
     GrpcCall,
     large_response::LargeResponse,
     message::{HEAD_BYTES, MessageEncoding, decode_error},
+    observed::PendingCall,
     pieces::PieceBody,
     reader,
     recorder::CallRecorder,
@@ -125,6 +126,7 @@ impl UnaryRequest {
     pub async fn call_service(&mut self, call: &GrpcCall) -> Result<FramedResponse, RpcStatus> {
         self.check_fields()?;
         let message = self.take_message()?;
+        call.audit(|audit| audit.note_service_request(&message));
         // The deadline may end the call within the service.
         self.summary = Some(RequestSummary { request_bytes: message.len(), ..Default::default() });
         let decoded = services::call_unary(call, self.permission.clone(), message).await;
@@ -222,14 +224,16 @@ impl GrpcCall {
         self.api.metrics.grpc.received(self.route.index);
         self.api.metrics.client_received_bytes.add(message.len() as u64);
         let stopwatch = Stopwatch::start(arrived.into_std());
+        let pending = PendingCall::new(self, arrived.into_std(), message.len());
         let mut request = UnaryRequest { message, permission: Ok(()), summary: None };
         let result = self.with_deadline(since, pin!(self.execute(&mut request, &stopwatch))).await;
+        let (spent, outcome) =
+            (stopwatch.stop(Instant::now().into_std()), result.as_ref().map(FramedResponse::message_bytes));
         if let Some(summary) = &request.summary {
-            let spent = stopwatch.stop(Instant::now().into_std());
             recorder.record_stages(spent, self.route.rpc);
-            let bytes = || result.as_ref().map_or(0, FramedResponse::message_bytes);
-            slow_log::record(self, spent, summary, result.as_ref().err(), bytes);
+            slow_log::record(self, spent, summary, outcome);
         }
+        pending.finish(spent.total(), request.summary.as_ref().map_or(&[], |summary| &summary.key), outcome);
         result
     }
 
@@ -263,6 +267,7 @@ impl GrpcCall {
         stopwatch: &Stopwatch,
     ) -> Result<FramedResponse, RpcStatus> {
         let rate = self.member.wait_for_rate(self.route.method, request.message.len(), self.deadline).await?;
+        self.admit_to_audit(request.message.len()).await;
         request.permission = self.check_permission().await;
         let response = self.dispatch_within_budget(request, stopwatch).await?;
         if let Some(rate) = rate {

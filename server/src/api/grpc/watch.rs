@@ -6,16 +6,19 @@
 //! Never     orders, joins or drops a response.
 
 use super::{
+    GrpcCall,
     message::RequestStream,
+    observed::{StreamLoad, WatchAudit},
     status::RpcStatus,
     watcher_memory::{NO_MEMORY, WatcherMemory},
 };
-use crate::{member::WatchStream, memory::Account, process::failpoints::pass};
+use crate::{member::WatchStream, process::failpoints::pass};
 use cairn_proto::{
     etcdserverpb::{WatchRequest, watch_request::RequestUnion},
     serve::WatchResponse,
 };
 use futures_util::{Stream, stream};
+use std::sync::Arc;
 
 /// After this many responses in a row, a request of the client is read.
 const RESPONSES_PER_TURN: u32 = 32;
@@ -25,6 +28,8 @@ const REQUESTS_PER_TURN: u64 = 16;
 struct WatchSession {
     watchers: WatchStream,
     memory: WatcherMemory,
+    load: Arc<StreamLoad>,
+    audit: Option<WatchAudit>,
     /// Responses sent since the last request was read.
     sent: u32,
     /// Requests that the watchers have accepted.
@@ -48,13 +53,23 @@ enum SessionEvent {
 }
 
 pub fn stream(
-    watchers: WatchStream,
-    account: &Account,
+    call: &GrpcCall,
+    load: Arc<StreamLoad>,
     messages: RequestStream<WatchRequest>,
 ) -> impl Stream<Item = Result<WatchResponse, RpcStatus>> + use<> {
-    let memory = WatcherMemory::new(account);
-    let session =
-        WatchSession { watchers, memory, sent: 0, taken: 0, messages: Some(messages), request: None };
+    let (watchers, memory, audit) =
+        (call.member.watch_stream(), WatcherMemory::new(&call.account), WatchAudit::new(call));
+    watchers.set_address(call.remote.address.clone());
+    let session = WatchSession {
+        watchers,
+        memory,
+        load,
+        audit,
+        sent: 0,
+        taken: 0,
+        messages: Some(messages),
+        request: None,
+    };
     stream::unfold(Some(session), |session| async move {
         let mut session = session?;
         match session.next().await {
@@ -73,6 +88,9 @@ impl WatchSession {
             None => self.wait().await?,
         };
         self.memory.observe(&response);
+        if let Some(audit) = &mut self.audit {
+            audit.on_response(&response);
+        }
         pass!("beforeSendWatchResponse");
         Ok(response)
     }
@@ -100,6 +118,12 @@ impl WatchSession {
     }
 
     fn admit(&mut self, request: WatchRequest) -> PendingRequest {
+        self.load.count(1, 0);
+        if let (Some(audit), Some(RequestUnion::CreateRequest(create))) =
+            (&mut self.audit, &request.request_union)
+        {
+            audit.on_request(create);
+        }
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) if !self.memory.reserve(create) => {
                 PendingRequest::Refused

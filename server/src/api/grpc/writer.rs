@@ -9,6 +9,7 @@
 //! Never     knows a service.
 
 use super::message::{BATCH_BYTES, EncodedMessage, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
+use super::observed::StreamLoad;
 use crate::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{body::WhenUnread, reply, response_memory::FREE_BYTES},
@@ -68,6 +69,7 @@ pub(super) struct WriterSettings {
     pub metrics: Arc<Metrics>,
     /// The method, as an index into `methods::served`.
     pub method: usize,
+    pub load: Arc<StreamLoad>,
 }
 
 impl<M: StreamMessage> MessageWriter<M> {
@@ -159,7 +161,7 @@ impl<M: StreamMessage> MessageWriter<M> {
     }
 
     fn encode(&mut self, mut message: M, len: usize, batch: &mut Vec<u8>) -> Result<(), Status> {
-        let WriterSettings { account, encoding, metrics, method, .. } = &self.settings;
+        let WriterSettings { account, encoding, metrics, method, load, .. } = &self.settings;
         let head = frame_header(len as u64)?;
         if *encoding == MessageEncoding::Identity {
             self.tail = message
@@ -173,6 +175,7 @@ impl<M: StreamMessage> MessageWriter<M> {
         }
         metrics.grpc.sent(*method);
         metrics.client_sent_bytes.add(len as u64);
+        load.count(0, len);
         Ok(())
     }
 

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The entry to the HTTP paths that read or change something: the JSON gateway, plain values, the level of the log.
+//! The entry to the HTTP paths that read or change something: the JSON gateway, plain values, the level of the log,
+//! and the console.
 //!
 //! Owns      the checks that all of them share: host (S02), origin (S01), and a certificate with a name (S03).
 //! Holds     a page of another site cannot make a browser call them, unless `--cors` allows that site.
 //! Never     checks a right: the call behind the path does.
 
 use super::{
-    add_cors, check_host, error, gateway, host_of,
+    add_cors, check_host, console, error, gateway, is_own_origin,
     local_call::LocalClient,
     log_level, plain, text,
     upload::{self, RequestBody},
@@ -32,6 +33,7 @@ pub enum HttpApi {
     Gateway,
     Plain,
     Level,
+    Console,
 }
 
 impl HttpApi {
@@ -39,6 +41,7 @@ impl HttpApi {
     pub fn for_request<B>(api: &ApiState, request: &Request<B>) -> Option<HttpApi> {
         match request.uri().path() {
             _ if request.method() == Method::OPTIONS => None,
+            path if api.console.is_some() && console::is_ours(path) => Some(HttpApi::Console),
             log_level::PATH => Some(HttpApi::Level),
             path if api.config.gateway && cairn_json::routes::below_version(path).is_some() => {
                 cleaned(path).is_none().then_some(HttpApi::Gateway)
@@ -71,8 +74,11 @@ impl HttpApi {
             HttpApi::Gateway => gateway::serve(&caller, request).await,
             HttpApi::Plain => plain::serve(&caller, request).await,
             HttpApi::Level => log_level::serve(&api, &remote, request).await,
+            HttpApi::Console => console::serve(caller, &remote, request).await,
         };
-        add_cors(&api, origin.as_ref(), &mut response);
+        if self != HttpApi::Console {
+            add_cors(&api, origin.as_ref(), &mut response);
+        }
         text::counted(&account, response).await
     }
 
@@ -87,6 +93,9 @@ impl HttpApi {
         {
             return Some(rejection);
         }
+        if self == HttpApi::Console {
+            return console::check_request(api, remote, request);
+        }
         if is_foreign(api, request) {
             return Some(error(StatusCode::FORBIDDEN, FOREIGN_ORIGIN_ERROR));
         }
@@ -100,7 +109,5 @@ impl HttpApi {
 fn is_foreign<B>(api: &ApiState, request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
     let origin = origin.to_str().unwrap_or_default();
-    let is_own =
-        origin.split_once("://").is_some_and(|(_, host)| host.eq_ignore_ascii_case(host_of(request)));
-    !(is_own || api.config.cors_given && api.config.cors.allows(origin))
+    !(is_own_origin(origin, request) || api.config.cors_given && api.config.cors.allows(origin))
 }

@@ -10,6 +10,7 @@
 
 pub(super) mod api;
 mod call_limiter;
+mod console;
 mod frames;
 mod gateway;
 pub mod health;
@@ -137,10 +138,11 @@ async fn route<B>(api: &ApiState, role: ListenerRole, request: &Request<B>) -> R
             let clients = render_clients(api.budget(), api.member().map(|member| member.admission_metrics()));
             let limits =
                 render_limits(&api.member().map(|member| member.limit_statuses()).unwrap_or_default());
+            let audit = api.insight.audit.as_ref().map(|audit| audit.render_metrics()).unwrap_or_default();
             text_response(
                 StatusCode::OK,
                 METRICS,
-                api.metrics.render(&api.config, status.as_ref()) + &clients + &limits,
+                api.metrics.render(&api.config, status.as_ref()) + &clients + &limits + &audit,
             )
         }
         "/version" if version => only_get(request).unwrap_or_else(|| version_of(api)),
@@ -253,10 +255,7 @@ fn add_cluster_id(response: &mut Response<ResponseBody>, id: cairn_core::Cluster
 /// Refuses a request without TLS if its `Host`, without the port, is not in the list (HT-6).
 fn check_host<B>(api: &ApiState, request: &Request<B>) -> Option<Response<ResponseBody>> {
     let host = host_of(request);
-    let bare = match host.strip_prefix('[') {
-        Some(v6) => v6.split(']').next().unwrap_or(""),
-        None => host.rsplit_once(':').map_or(host, |(bare, _)| bare),
-    };
+    let bare = without_port(host);
     (!api.config.hosts.allows(bare)).then(|| {
         warn!(host = &*log::sent(host), "rejecting HTTP request from untrusted host");
         let text = format!(
@@ -266,6 +265,17 @@ fn check_host<B>(api: &ApiState, request: &Request<B>) -> Option<Response<Respon
         );
         error(StatusCode::MISDIRECTED_REQUEST, &text)
     })
+}
+
+fn without_port(host: &str) -> &str {
+    match host.strip_prefix('[') {
+        Some(v6) => v6.split(']').next().unwrap_or(""),
+        None => host.rsplit_once(':').map_or(host, |(bare, _)| bare),
+    }
+}
+
+fn is_own_origin<B>(origin: &str, request: &Request<B>) -> bool {
+    origin.split_once("://").is_some_and(|(_, host)| host.eq_ignore_ascii_case(host_of(request)))
 }
 
 fn host_of<B>(request: &Request<B>) -> &str {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Log lines about the cluster: its leaders, its members, its alarms, and compactions.
+//! Log lines and journal entries about the cluster: its leaders, its members, its alarms, and compactions.
 //!
 //! Owns      the words of these lines, which are etcd's if etcd has such a line (LG-8), and the clients that asked
 //!           for compactions.
@@ -14,6 +14,7 @@ use cairn_core::{
     replica::conf::{ChangeKind, ConfChange},
     state::{AlarmChange, AppliedCompaction, ClusterView},
 };
+use cairn_insight::EventKind;
 use cairn_proto::{etcdserverpb::AlarmType, membershippb::Member as Record};
 use cairn_syntax::format_duration;
 use std::{
@@ -73,10 +74,16 @@ fn missing(cluster: &ClusterView, own: u64, connected: impl Fn(u64) -> bool) -> 
 
 impl SharedState {
     /// Returns the name that a member has published. Before that, returns its name in `--initial-cluster`.
-    fn name_of(&self, member: &Record) -> String {
+    pub fn name_of(&self, member: &Record) -> String {
         let own = member.member_attributes.as_ref().map(|attributes| &attributes.name);
         let configured = || urls_of(member).iter().find_map(|url| self.config.names.get(url));
         own.filter(|name| !name.is_empty()).or_else(configured).cloned().unwrap_or_default()
+    }
+
+    /// Returns the name of a member, or its id if it has none.
+    pub fn label_of(&self, id: u64) -> String {
+        let name = self.name_of_id(&self.cluster.view(), id);
+        if name.is_empty() { MemberId(id).to_string() } else { name }
     }
 
     fn name_of_id(&self, cluster: &ClusterView, id: u64) -> String {
@@ -109,6 +116,12 @@ impl SharedState {
             }
         };
         let (id, name) = (MemberId(leader), self.name_of_id(&self.cluster.view(), leader));
+        if matches!(event, LeaderEvent::Elected { .. }) {
+            self.journal.record(
+                EventKind::Election,
+                &format!("{} became leader in term {term}", self.label_of(leader)),
+            );
+        }
         if matches!(event, LeaderEvent::Lost { .. }) {
             warn!(
                 "local-member-id" = %own,
@@ -154,8 +167,11 @@ impl SharedState {
     pub fn log_alarm(&self, change: &AlarmChange) {
         let alarm = AlarmType::try_from(change.alarm).map(|alarm| alarm.as_str_name().to_owned());
         let text = if change.raised { "alarm raised" } else { "alarm disarmed" };
+        let alarm = alarm.unwrap_or_else(|_| change.alarm.to_string());
+        self.journal
+            .record(EventKind::Alarm, &format!("{text}: {alarm} for {}", self.label_of(change.member_id)));
         warn!(
-            alarm = alarm.unwrap_or_else(|_| change.alarm.to_string()),
+            alarm,
             from = %MemberId(change.member_id),
             name = self.name_of_id(&self.cluster.view(), change.member_id),
             "{text}"
@@ -191,6 +207,8 @@ impl SharedState {
             ChangeKind::Promote => "promote member",
         };
         let member = change.member.as_ref().or_else(|| before.members.get(change.member_id));
+        let described = member.map(|member| self.describe(member)).unwrap_or_default();
+        self.journal.record(EventKind::Membership, &format!("{message} {described}"));
         info!(
             "cluster-id" = %self.cluster_id,
             "local-member-id" = %self.member_id,

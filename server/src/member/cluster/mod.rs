@@ -8,6 +8,7 @@
 pub(super) mod compare;
 pub(super) mod events;
 pub(super) mod first_election;
+pub(super) mod journal;
 pub(super) mod membership;
 pub(super) mod progress;
 pub(super) mod removed;

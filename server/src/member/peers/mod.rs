@@ -98,6 +98,22 @@ pub async fn serve_from(
     }
 }
 
+/// Returns the refusal for a plain request, unless it names a member as its sender.
+pub(super) fn reject_stranger(
+    shared: &SharedState,
+    is_certified: bool,
+    headers: &::http::HeaderMap,
+) -> Option<Response<ResponseBody>> {
+    match callers::admit(shared, is_certified, headers) {
+        Ok(callers::CallerKind::Member) => None,
+        Ok(_) => Some(http::reply(::http::StatusCode::FORBIDDEN, "the caller does not name itself\n")),
+        Err(rejection) => {
+            shared.peers.refuse_caller(None, &rejection.1);
+            Some(rejection.into())
+        }
+    }
+}
+
 /// Most bytes that wait for one connection. Messages beyond that are dropped.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// Most bytes of messages in one frame. A frame holds at least one message, however large.

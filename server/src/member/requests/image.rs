@@ -24,6 +24,7 @@ use cairn_core::{
     state::ClusterView,
 };
 use cairn_engine::io::uncached;
+use cairn_insight::EventKind;
 use cairn_proto::{errors, etcdserverpb::SnapshotResponse};
 use std::{
     io,
@@ -73,6 +74,8 @@ pub(in crate::member) async fn begin_image(shared: &Arc<SharedState>) -> Result<
         move || moment(&shared)
     };
     let moment = spawn_blocking(capturing).await.map_err(|_| errors::STOPPED)?;
+    let name = shared.label_of(shared.member_id.0);
+    shared.journal.record(EventKind::Snapshot, &format!("{name} began a snapshot for a client"));
     let (shared, runtime) = (shared.clone(), Handle::current());
     let making = move || {
         let _permit = permit;

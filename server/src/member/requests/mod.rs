@@ -7,6 +7,7 @@
 
 pub(super) mod admission;
 pub(super) mod disk_reads;
+pub(super) mod facts;
 mod fair_semaphore;
 pub(super) mod hashing;
 pub(super) mod image;

@@ -115,6 +115,11 @@ impl WatchStream {
         poll_fn(|cx| self.outbox.poll_pop(cx)).await.and_then(|out| self.respond(out))
     }
 
+    /// Names the client in reports of watchers that lag.
+    pub(crate) fn set_address(&self, address: Arc<str>) {
+        self.shared().hub().set_address(self.id, address);
+    }
+
     /// Returns why [`WatchStream::next`] has returned `None`.
     pub(crate) fn end_reason(&self) -> RpcError {
         self.failure.get().copied().unwrap_or(errors::STOPPED)

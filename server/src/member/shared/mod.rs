@@ -26,7 +26,7 @@ pub(super) use raft::RaftStatus;
 
 use super::{
     auth::Authorizer,
-    cluster::events::CompactionClients,
+    cluster::{events::CompactionClients, journal::EventJournal},
     config::{MemberConfig, Observer},
     peers::Peers,
     requests::{lease::LeaseTable, proposer::Proposer, reads::StoreReader},
@@ -57,6 +57,7 @@ pub(super) struct SharedState {
     pub reads: Arc<StoreReader>,
     pub proposer: Arc<Proposer>,
     pub compaction_clients: CompactionClients,
+    pub journal: EventJournal,
     pub leases: Arc<LeaseTable>,
     pub auth: Arc<Authorizer>,
     pub limits: Arc<LimitsCell>,

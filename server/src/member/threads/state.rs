@@ -31,6 +31,7 @@ use cairn_core::{
     state::{ApplyResult, BatchOutcome, FatalError, State},
     watch::{HistoryError, Hub, ReaderHistory, publish},
 };
+use cairn_insight::EventKind;
 use cairn_mvcc::{PurgeBudget, PurgeProgress, RevisionEvents};
 use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_syntax::format_duration;
@@ -287,6 +288,10 @@ impl StateStage {
         self.publish(&outcome.events, outcome.skipped)?;
         self.lead_if_due();
         if outcome.leases.revoked > 0 {
+            // Every member applies the end of a lease, and does so again after a restart. Only the leader reports it.
+            if *self.shared.life.ready.borrow() {
+                self.shared.journal.report_leases(self.state.ended_leases(), &outcome.events);
+            }
             self.shared.leases.revoked.notify_waiters();
             if self.shared.leases.lessor().has_backlog(self.shared.now_ms()) {
                 self.next_scan_ms = 0;
@@ -562,6 +567,8 @@ impl StateStage {
             let entries = purged - std::mem::replace(&mut self.purged, purged);
             let took = done.since.elapsed();
             self.shared.observer.compacted(took.as_secs_f64());
+            let text = format!("compacted to revision {}", done.revision);
+            self.shared.journal.record(EventKind::Compaction, &text);
             info!(
                 "compact-revision" = done.revision,
                 entries,

@@ -182,7 +182,7 @@ fn is_api_version(text: &str) -> bool {
 fn is_exported(method: &Method, row: &MethodCounters) -> bool {
     !matches!(
         method.service(),
-        "v3lockpb.Lock" | "v3electionpb.Election" | "cairnpb.Mirror" | "cairnpb.Limits"
+        "v3lockpb.Lock" | "v3electionpb.Election" | "cairnpb.Mirror" | "cairnpb.Limits" | "cairnpb.Insight"
     ) || row.started.get() > 0
 }
 

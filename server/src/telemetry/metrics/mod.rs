@@ -119,6 +119,14 @@ impl CertificateRole {
     pub const ALL: [CertificateRole; 3] =
         [CertificateRole::Client, CertificateRole::Peer, CertificateRole::Dialled];
 
+    pub(crate) fn is_used_by(self, config: &Config) -> bool {
+        match self {
+            CertificateRole::Client => config.client_tls.is_some(),
+            CertificateRole::Peer => config.peer_tls.is_some(),
+            CertificateRole::Dialled => config.dials_with_another(),
+        }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             CertificateRole::Client => "client",
@@ -354,12 +362,7 @@ impl Metrics {
 
     fn render_certificates(&self, text: &mut MetricsText, config: &Config) {
         let name = "cairn_tls_certificate_expiry_days";
-        let role = |role: &CertificateRole| match role {
-            CertificateRole::Client => config.client_tls.is_some(),
-            CertificateRole::Peer => config.peer_tls.is_some(),
-            CertificateRole::Dialled => config.dials_with_another(),
-        };
-        let mut all = CertificateRole::ALL.into_iter().filter(role).peekable();
+        let mut all = CertificateRole::ALL.into_iter().filter(|role| role.is_used_by(config)).peekable();
         if all.peek().is_some() {
             text.family(name, "gauge", "Whole days until the certificate that is shown there ends.");
         }

@@ -18,6 +18,7 @@ use crate::{
     net::transport::body::WhenUnread,
 };
 use bytes::Bytes;
+use cairn_insight::audit::AuditOperation;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion},
@@ -40,7 +41,11 @@ impl election_server::Election for ElectionService {
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> ServiceResult<ProclaimResponse> {
-        respond_without_code(proclaim(&authorize(&request)?.member, request.into_inner()).await)
+        let call = authorize(&request)?;
+        if let Some(leader) = &request.get_ref().leader {
+            call.audit_key(AuditOperation::Put, &leader.key);
+        }
+        respond_without_code(proclaim(&call.member, request.into_inner()).await)
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> ServiceResult<LeaderResponse> {
@@ -72,7 +77,11 @@ impl election_server::Election for ElectionService {
     async fn resign(&self, request: Request<ResignRequest>) -> ServiceResult<ResignResponse> {
         let call = authorize(&request)?;
         let leader = request.into_inner().leader.ok_or(RpcStatus::from(errors::MISSING_LEADER_KEY))?;
+        call.audit_key(AuditOperation::Delete, &leader.key);
         let deleted = call.member.txn(delete_if_created_at(leader.key, leader.rev)).await;
+        if let Ok(response) = &deleted {
+            call.audit(|audit| audit.note_result(response.header.as_ref(), Some(response.succeeded.into())));
+        }
         respond_without_code(deleted.map(|response| ResignResponse { header: response.header }))
     }
 }

@@ -13,6 +13,7 @@ use super::{
     },
 };
 use crate::api::grpc::{GrpcCall, status::RpcStatus};
+use cairn_insight::audit::AuditOperation;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request as Op},
@@ -32,7 +33,11 @@ impl lock_server::Lock for LockService {
     async fn unlock(&self, request: Request<UnlockRequest>) -> ServiceResult<UnlockResponse> {
         let call = authorize(&request)?;
         let delete = pb::DeleteRangeRequest { key: request.into_inner().key, ..Default::default() };
+        call.audit_key(AuditOperation::Delete, &delete.key);
         let deleted = call.member.delete_range(delete).await;
+        if let Ok(response) = &deleted {
+            call.audit(|audit| audit.note_result(response.header.as_ref(), Some(response.deleted)));
+        }
         respond_without_code(deleted.map(|response| UnlockResponse { header: response.header }))
     }
 }

@@ -27,6 +27,8 @@ use cairn_engine::{
     page::PAGE_BYTES,
     snapshot::{Snapshot, StreamPosition},
 };
+use cairn_insight::EventKind;
+use cairn_syntax::format_size;
 use hyper::body::Incoming;
 use std::{
     sync::{
@@ -111,6 +113,9 @@ async fn transfer(
         if sent.is_ok() {
             let bytes = transfer.sent_bytes.load(Relaxed);
             info!(to = %peer, "applied-index" = index, "sent-bytes" = bytes, "sent database snapshot");
+            let (shared, size) = (&transfer.shared, format_size(total_bytes));
+            let (from, to) = (shared.label_of(shared.member_id.0), shared.label_of(peer.0));
+            shared.journal.record(EventKind::Snapshot, &format!("{from} sent its store of {size} to {to}"));
         }
         (sent, transfer.is_sent.load(Relaxed))
     };

@@ -1,0 +1,152 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The pages about the cluster: the overview, the members and the load.
+//!
+//! Owns      which facts each of them shows.
+//! Holds     they show the same facts and the same diagnosis as `cairnctl status`.
+//! Never     judges a figure.
+
+use super::{PageFrame, PageRequest, PageResult, html, plot::Plot, redirect};
+use askama::Template;
+use cairn_insight::{
+    ClusterFacts, FactsRequest, Load, LoadRow, Sample, StoreFacts,
+    diagnosis::Diagnosis,
+    text::{self, percent},
+};
+use cairn_syntax::format_size;
+use http::StatusCode;
+use tonic::{Code, Status};
+
+#[derive(Template)]
+#[template(path = "console/overview.html")]
+struct OverviewPage<'a> {
+    frame: PageFrame,
+    facts: &'a ClusterFacts,
+    diagnosis: Diagnosis,
+    plots: [Plot; 4],
+    /// The time that the plots cover.
+    plotted: String,
+    store: StoreFacts,
+    /// The parts of the quota's bar, each with its label, its start and its width in percent, and its size.
+    parts: Vec<(&'static str, f64, f64, String)>,
+}
+
+#[derive(Template)]
+#[template(path = "console/members.html")]
+struct MembersPage<'a> {
+    frame: PageFrame,
+    facts: &'a ClusterFacts,
+}
+
+#[derive(Template)]
+#[template(path = "console/load.html")]
+struct LoadPage<'a> {
+    frame: PageFrame,
+    facts: &'a ClusterFacts,
+    load: &'a Load,
+    tables: [(&'static str, &'a [LoadRow]); 4],
+}
+
+async fn fetch(page: &PageRequest) -> Result<ClusterFacts, Status> {
+    page.client.unary("/cairnpb.Insight/Facts", FactsRequest::default()).await
+}
+
+pub(super) async fn overview(page: &PageRequest) -> PageResult {
+    let facts = match fetch(page).await {
+        Err(status) if status.code() == Code::PermissionDenied => return Ok(redirect("/console/keys")),
+        facts => facts?,
+    };
+    let member = facts.most_advanced();
+    let history = member.map_or(&[][..], |member| &member.history);
+    let store = member.and_then(|member| member.store).unwrap_or_default();
+    let series = |value: fn(&Sample) -> f64| Vec::from_iter(history.iter().map(value));
+    let plots = [
+        Plot::new("Requests a second", &facts.request_rates(), text::rounded),
+        Plot::new(
+            "Revisions a second",
+            &series(|sample| sample.revisions as f64 / sample.seconds),
+            text::rounded,
+        ),
+        Plot::new(
+            "Time of a sync",
+            &series(|sample| sample.sync_ms / sample.syncs.max(1) as f64),
+            text::span,
+        ),
+        Plot::new("Size of the store", &series(|sample| sample.used_bytes as f64), |bytes| {
+            format_size(bytes as u64)
+        }),
+    ];
+    let (frame, diagnosis, parts) = (page.frame.clone(), Diagnosis::of(&facts), quota_parts(&store));
+    let plotted = text::span(series(|sample| sample.seconds * 1000.0).iter().sum());
+    Ok(html(StatusCode::OK, &OverviewPage { frame, facts: &facts, diagnosis, plots, plotted, store, parts }))
+}
+
+fn quota_parts(store: &StoreFacts) -> Vec<(&'static str, f64, f64, String)> {
+    let (live, history) = (store.live_bytes(), store.history_bytes());
+    let parts = [
+        ("Live keys", live),
+        ("History", history),
+        ("Index and slack", store.used_bytes.saturating_sub(live + history)),
+    ];
+    let (whole, mut start) = (store.quota_bytes.max(store.used_bytes).max(1) as f64, 0.0);
+    let place = |(label, bytes): (&'static str, u64)| {
+        let width = 100.0 * bytes as f64 / whole;
+        start += width;
+        (label, start - width, width, format_size(bytes))
+    };
+    parts.map(place).into()
+}
+
+pub(super) async fn members(page: &PageRequest) -> PageResult {
+    Ok(html(StatusCode::OK, &MembersPage { frame: page.frame.clone(), facts: &fetch(page).await? }))
+}
+
+pub(super) async fn load(page: &PageRequest) -> PageResult {
+    let facts = fetch(page).await?;
+    let load = facts.load.clone().unwrap_or_default();
+    let prefixes = load.telling_prefixes();
+    let tables = [
+        ("User", &load.users[..]),
+        ("Address", &load.addresses),
+        ("Method", &load.methods),
+        ("Prefix", &prefixes),
+    ];
+    Ok(html(StatusCode::OK, &LoadPage { frame: page.frame.clone(), facts: &facts, load: &load, tables }))
+}
+
+/// The figures of the templates. Askama hands over each argument as a value or as a reference, as it sees fit.
+mod show {
+    use super::*;
+    use std::borrow::Borrow;
+
+    pub fn size(bytes: impl Borrow<u64>) -> String {
+        format_size(*bytes.borrow())
+    }
+
+    pub fn count(count: impl Borrow<u64>) -> String {
+        text::grouped(*count.borrow())
+    }
+
+    pub fn revision(revision: impl Borrow<i64>) -> String {
+        text::grouped(revision.borrow().unsigned_abs())
+    }
+
+    pub fn rate(rate: impl Borrow<f64>) -> String {
+        text::rounded(*rate.borrow())
+    }
+
+    pub fn byte_rate(bytes: impl Borrow<f64>) -> String {
+        format_size(*bytes.borrow() as u64)
+    }
+
+    pub fn span(ms: impl Borrow<f64>) -> String {
+        text::span(*ms.borrow())
+    }
+
+    pub fn ago(age_ms: impl Borrow<i64>) -> String {
+        text::ago(*age_ms.borrow())
+    }
+
+    pub fn quota_percent(store: &StoreFacts) -> u32 {
+        percent(store.used_bytes as f64, store.quota_bytes as f64)
+    }
+}

@@ -1,0 +1,191 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The web console at `/console`: pages that the member renders, without any script.
+//!
+//! Owns      its paths, the headers of its responses, and the frame around each page.
+//! Holds     1. every page comes from ordinary calls with the token of the user who has logged in;
+//!           2. no page of another origin can read a response or embed it, whatever `--cors` allows;
+//!           3. a page loads nothing from another host.
+//! Never     changes the store.
+
+mod cluster;
+mod keys;
+mod kubernetes;
+mod plot;
+mod query;
+mod session;
+mod value;
+
+use super::{
+    error, gateway::http_status, host_of, is_own_origin, local_call::LocalClient, text_response,
+    upload::RequestBody, without_port, wrong_method,
+};
+use crate::{
+    api::{ApiState, RemoteClient},
+    config::AllowList,
+    member::printable,
+    net::transport::body::ResponseBody,
+};
+use askama::Template;
+use cairn_proto::errors;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use query::Query;
+use std::net::IpAddr;
+use tonic::{Code, Status};
+
+const ROOT: &str = "/console";
+const STYLE: &str = include_str!("../../../../templates/console/style.css");
+const ICON: &str = include_str!("../../../../templates/console/icon.svg");
+const HEADERS: [(&str, &str); 7] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    ("cache-control", "no-store"),
+];
+const UNKNOWN_HOST_ERROR: &str =
+    "the console does not know this host name: use the member's address, or add the name to --host-whitelist";
+
+type PageResult = Result<Response<ResponseBody>, Status>;
+
+pub(super) fn is_ours(path: &str) -> bool {
+    path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Refuses a request that a page of another origin has made, unless it only follows a link.
+pub(super) fn check_request<B>(
+    api: &ApiState,
+    remote: &RemoteClient,
+    request: &Request<B>,
+) -> Option<Response<ResponseBody>> {
+    if !remote.secure && !is_known_host(api, without_port(host_of(request))) {
+        return Some(with_headers(error(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST_ERROR)));
+    }
+    let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
+    let follows_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
+    let is_foreign = header("origin").is_some_and(|origin| !is_own_origin(origin, request))
+        || !follows_link && !matches!(header("sec-fetch-site"), None | Some("none" | "same-origin"));
+    is_foreign.then(|| with_headers(error(StatusCode::FORBIDDEN, "the console serves only its own pages")))
+}
+
+/// Without TLS, a stranger's name may resolve to this member. The stranger's page would then have the console's origin.
+fn is_known_host(api: &ApiState, host: &str) -> bool {
+    let is_advertised = |url: &String| {
+        url.split_once("://").is_some_and(|(_, known)| without_port(known).eq_ignore_ascii_case(host))
+    };
+    host.parse::<IpAddr>().is_ok()
+        || host.eq_ignore_ascii_case("localhost")
+        || api.config.advertise_client.iter().any(is_advertised)
+        || matches!(api.config.hosts, AllowList::Only(_))
+}
+
+/// What every page shows around its content.
+#[derive(Clone)]
+struct PageFrame {
+    member: String,
+    /// The user who has logged in.
+    user: Option<String>,
+    /// The path of the page below the root.
+    section: &'static str,
+    /// The browser loads the page again every few seconds.
+    is_live: bool,
+}
+
+/// One request for a page.
+struct PageRequest {
+    client: LocalClient,
+    query: Query,
+    frame: PageFrame,
+}
+
+#[derive(Template)]
+#[template(path = "console/message.html")]
+struct MessagePage<'a> {
+    frame: PageFrame,
+    title: &'a str,
+    text: &'a str,
+}
+
+pub(super) async fn serve(
+    mut client: LocalClient,
+    remote: &RemoteClient,
+    request: Request<RequestBody>,
+) -> Response<ResponseBody> {
+    let (head, body) = request.into_parts();
+    let form = body.read(session::FORM_BYTES_MAX, |len| len).await.map(|body| Query::parse(&body.bytes));
+    let (path, query) =
+        (&head.uri.path()[ROOT.len()..], Query::parse(head.uri.query().unwrap_or_default().as_bytes()));
+    let user = session::resume(&mut client, &head.headers);
+    let section = ["/members", "/load", "/key", "/log"]
+        .into_iter()
+        .find(|section| path.starts_with(section))
+        .unwrap_or("/");
+    let frame =
+        PageFrame { member: printable(&client.api.config.name), user, section, is_live: query.has("live") };
+    let page = PageRequest { client, query, frame };
+    let served = match (head.method, path) {
+        (Method::POST, "/login") => session::log_in(&page, form, remote.secure).await,
+        (Method::POST, "/logout") => Ok(session::log_out(&page)),
+        (Method::GET | Method::HEAD, path) => route(&page, path).await,
+        _ => Ok(wrong_method("GET, HEAD")),
+    };
+    with_headers(served.unwrap_or_else(|status| failure(page.frame, &status)))
+}
+
+fn with_headers(mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn route(page: &PageRequest, path: &str) -> PageResult {
+    let file =
+        |content_type, text| Ok(text_response(StatusCode::OK, HeaderValue::from_static(content_type), text));
+    match path {
+        "" => Ok(redirect("/console/")),
+        "/style.css" => file("text/css; charset=utf-8", STYLE),
+        "/icon.svg" => file("image/svg+xml", ICON),
+        "/login" => Ok(session::login_page(page, StatusCode::OK, "")),
+        "/" => cluster::overview(page).await,
+        "/members" => cluster::members(page).await,
+        "/load" => cluster::load(page).await,
+        "/keys" => keys::tree(page).await,
+        "/key" => keys::key(page).await,
+        _ => Err(Status::not_found("The console has no such page.")),
+    }
+}
+
+fn failure(frame: PageFrame, status: &Status) -> Response<ResponseBody> {
+    let needs_login = [errors::USER_EMPTY, errors::INVALID_AUTH_TOKEN, errors::AUTH_OLD_REVISION];
+    if needs_login.iter().any(|error| error.text == status.message()) {
+        return redirect("/console/login");
+    }
+    let (title, text) = match status.code() {
+        Code::PermissionDenied if frame.section == "/key" => {
+            ("Not your key", "None of your roles may read this key.")
+        }
+        Code::PermissionDenied => {
+            ("Only for root", "This page needs the role root. You can browse the keys that you may read.")
+        }
+        Code::NotFound => ("Not found", status.message()),
+        _ => ("The member cannot answer", status.message()),
+    };
+    html(http_status(status), &MessagePage { frame, title, text })
+}
+
+fn html(status: StatusCode, page: &impl Template) -> Response<ResponseBody> {
+    let text = page.render().expect("no value of a page fails to format");
+    text_response(status, HeaderValue::from_static("text/html; charset=utf-8"), text)
+}
+
+fn redirect(to: &'static str) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::empty());
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(to));
+    response
+}

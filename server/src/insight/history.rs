@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A short history of a member's main figures.
+//!
+//! Owns      the length of a period, and the samples of the last ten minutes.
+//! Never     outlives the process: Prometheus keeps the long history.
+
+use super::{Insight, unix_ms};
+use crate::member::Member;
+use cairn_insight::{Sample, message};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+const PERIOD: Duration = Duration::from_secs(2);
+const SAMPLES_MAX: usize = 300;
+/// Two bounds of the histogram of syncs. `insight.proto` names them.
+const SLOW_SYNC_SECONDS: f64 = 0.032;
+const STALLED_SYNC_SECONDS: f64 = 0.512;
+
+#[derive(Default)]
+pub(super) struct SampleHistory(Mutex<VecDeque<Sample>>);
+
+impl SampleHistory {
+    pub fn list(&self) -> Vec<Sample> {
+        self.lock().iter().copied().collect()
+    }
+
+    fn push(&self, sample: Sample) {
+        let mut samples = self.lock();
+        samples.push_back(sample);
+        if samples.len() > SAMPLES_MAX {
+            samples.pop_front();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
+        self.0.lock().expect("nothing fails under this lock")
+    }
+}
+
+impl Insight {
+    /// Ends a period again and again, until the caller drops this future.
+    pub async fn take_samples(self: Arc<Self>, member: Member) {
+        let (mut before, mut began) = (self.totals(&member), Instant::now());
+        loop {
+            sleep(PERIOD).await;
+            let (now, seconds) =
+                (self.totals(&member), std::mem::replace(&mut began, Instant::now()).elapsed().as_secs_f64());
+            let rise = |count: fn(&Sample) -> u64| count(&now).saturating_sub(count(&before));
+            self.history.push(message!(Sample {
+                time_ms: unix_ms(),
+                seconds,
+                requests: self.load.end_period(seconds),
+                revisions: rise(|totals| totals.revisions),
+                syncs: rise(|totals| totals.syncs),
+                sync_ms: now.sync_ms - before.sync_ms,
+                slow_syncs: rise(|totals| totals.slow_syncs),
+                stalled_syncs: rise(|totals| totals.stalled_syncs),
+                dropped_audit_lines: rise(|totals| totals.dropped_audit_lines),
+                used_bytes: now.used_bytes,
+                lagging_watchers: now.lagging_watchers,
+            }));
+            before = now;
+        }
+    }
+
+    /// Returns the counts since the start of the process.
+    fn totals(&self, member: &Member) -> Sample {
+        let (revision, used_bytes, lagging_watchers) = member.gauges();
+        let buckets: Vec<_> = self.metrics.wal_sync_seconds.cumulative().collect();
+        let up_to =
+            |seconds: f64| buckets.iter().find(|(bound, _)| *bound >= seconds).map_or(0, |(_, count)| *count);
+        let syncs = up_to(f64::INFINITY);
+        message!(Sample {
+            revisions: revision as u64,
+            syncs,
+            sync_ms: self.metrics.wal_sync_seconds.sum() * 1000.0,
+            slow_syncs: syncs - up_to(SLOW_SYNC_SECONDS),
+            stalled_syncs: syncs - up_to(STALLED_SYNC_SECONDS),
+            dropped_audit_lines: self.audit.as_ref().map_or(0, |audit| audit.dropped_lines()),
+            used_bytes,
+            lagging_watchers: lagging_watchers as u64,
+        })
+    }
+}

@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The newest slow requests.
+//!
+//! Owns      their list.
+//! Never     decides what is slow: `--warning-unary-request-duration` does.
+
+use super::unix_ms;
+use crate::{
+    member::{printable, stages::StageTimes},
+    telemetry::origin::CallOrigin,
+};
+use cairn_insight::{SlowRequest, StageTime, message};
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, MutexGuard},
+    time::Duration,
+};
+
+const REQUESTS_MAX: usize = 16;
+
+#[derive(Default)]
+pub(crate) struct SlowRequests(Mutex<VecDeque<SlowRequest>>);
+
+impl SlowRequests {
+    pub fn record(&self, origin: &CallOrigin, key: &[u8], spent: StageTimes) {
+        if origin.waits_for_others() {
+            return;
+        }
+        let ms = |time: Duration| time.as_secs_f64() * 1000.0;
+        let stages = spent
+            .iter()
+            .map(|(stage, time)| message!(StageTime { name: stage.name().into(), took_ms: ms(time) }));
+        let request = message!(SlowRequest {
+            time_ms: unix_ms(),
+            user: printable(origin.user_name()),
+            address: printable(&*origin.address),
+            method: origin.method_name().into(),
+            key: printable(key),
+            took_ms: ms(spent.total()),
+            stages: stages.collect(),
+        });
+        let mut requests = self.lock();
+        requests.push_back(request);
+        if requests.len() > REQUESTS_MAX {
+            requests.pop_front();
+        }
+    }
+
+    pub(super) fn list(&self) -> Vec<SlowRequest> {
+        self.lock().iter().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<SlowRequest>> {
+        self.0.lock().expect("nothing fails under this lock")
+    }
+}

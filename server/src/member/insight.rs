@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What `crate::insight` can request of a [`Member`].
+//!
+//! Owns      these calls, and the check that only members ask a member for its facts.
+//! Never     does the work itself.
+
+use super::{
+    Member, MemberId, RpcError,
+    cluster::journal::LeaseListener,
+    peers::{
+        self,
+        dialer::ConnectError,
+        hashes::other_members,
+        http::{PeerResponse, request_peer},
+    },
+    requests::facts,
+};
+use crate::net::transport::body::ResponseBody;
+use bytes::Bytes;
+use cairn_core::auth::needs::Grants;
+use cairn_insight::{ClusterFacts, MemberFacts};
+use cairn_mvcc::{OpError, Reader};
+use http::{HeaderMap, Method, Response};
+use std::time::Duration;
+
+impl Member {
+    pub(crate) fn cluster_outline(&self) -> ClusterFacts {
+        facts::cluster_outline(self.shared())
+    }
+
+    /// It may wait for the disk.
+    pub(crate) fn own_facts(&self) -> MemberFacts {
+        facts::own_facts(self.shared())
+    }
+
+    /// Returns the revision, the bytes that the quota counts, and the watchers that lag.
+    pub(crate) fn gauges(&self) -> (i64, u64, usize) {
+        let shared = self.shared();
+        let lagging = shared.hub().stats().slow;
+        (shared.reads.reader.revision().unwrap_or_default(), shared.disk.db.held_bytes(), lagging)
+    }
+
+    /// Sets the function that learns which keys the end of a lease has deleted, while this member leads.
+    pub(crate) fn on_lease_end(&self, listener: LeaseListener) {
+        assert!(self.shared().journal.lease_listener.set(listener).is_ok(), "a member has one listener");
+    }
+
+    /// Runs a long read, which gets the present rights of the caller.
+    pub(crate) async fn read_with_grants<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Reader, &Grants<'_>) -> Result<T, OpError> + Send + 'static,
+    ) -> Result<T, RpcError> {
+        let context = self.parts.auth.auth_context(&self.client).await?;
+        if let Some(Grants::Nothing(error)) = context.as_ref().map(|context| context.grants()) {
+            return Err(error);
+        }
+        let read = move |reader: &Reader| {
+            read(reader, &context.as_ref().map_or(Grants::Everything, |context| context.grants()))
+        };
+        self.shared().reads.read(self.client.id, true, read).await
+    }
+
+    /// Sends a GET to the peer port of another member. All of its URLs together get `timeout`.
+    pub(crate) async fn request_peer(
+        &self,
+        id: MemberId,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<PeerResponse, ConnectError> {
+        let (cluster, dialer) = (&self.shared().cluster, &self.shared().config.reach);
+        let (peers, headers) =
+            (other_members(&cluster.view(), cluster.member_id.0), cluster.identity_for(id).headers());
+        let urls = peers.into_iter().find(|peer| peer.id == id.0).map(|peer| peer.urls).unwrap_or_default();
+        let mut response = Err(ConnectError::Url("it has no peer URL".to_owned()));
+        for url in &urls {
+            if response.is_err() {
+                let timeout = timeout / urls.len() as u32;
+                response =
+                    request_peer(dialer, url, Method::GET, path, &headers, body.clone(), timeout).await;
+            }
+        }
+        response
+    }
+
+    /// Returns the refusal for a request at the peer port, unless it names a member as its sender.
+    pub(crate) fn reject_stranger(
+        &self,
+        is_certified: bool,
+        headers: &HeaderMap,
+    ) -> Option<Response<ResponseBody>> {
+        peers::reject_stranger(self.shared(), is_certified, headers)
+    }
+}

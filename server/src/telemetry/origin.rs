@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The origin of a call, as the count of the load and the audit log name it.
+//!
+//! Owns      the names of user and method in both.
+//! Never     checks a right.
+
+use cairn_proto::methods::Method;
+use std::sync::Arc;
+
+/// Who makes a call, and of which method.
+#[derive(Clone)]
+pub(crate) struct CallOrigin {
+    /// `None` without authentication, and empty for a caller that is not known.
+    pub user: Option<Arc<str>>,
+    pub address: Arc<str>,
+    pub method: &'static Method,
+}
+
+impl CallOrigin {
+    /// Returns the method without its package, such as `KV/Put`.
+    pub fn method_name(&self) -> &'static str {
+        self.method.path.rsplit('.').next().expect("a split has a part")
+    }
+
+    pub fn user_name(&self) -> &str {
+        self.user.as_deref().unwrap_or_default()
+    }
+
+    pub fn is_stranger(&self) -> bool {
+        self.user.as_deref() == Some("")
+    }
+
+    /// Returns whether the method waits for other clients by design.
+    pub fn waits_for_others(&self) -> bool {
+        matches!(self.method_name(), "Lock/Lock" | "Election/Campaign")
+    }
+}
