@@ -20,6 +20,10 @@ pub enum FailureCode {
     Io = 6,
     /// A comparison found differences. etcdctl has no such status.
     Different = 7,
+    /// `status` or `doctor` has found something that needs an operator, or `audit` could not search every log.
+    Warning = 8,
+    /// They have found that clients get errors.
+    Critical = 9,
     BadArguments = 128,
     Sigint = 130,
     Sigterm = 143,

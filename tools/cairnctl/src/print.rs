@@ -55,11 +55,14 @@ pub enum Colour {
     Blue = 34,
 }
 
-/// Colours a text on a terminal, unless NO_COLOR is set.
+/// Returns whether standard output is a terminal, and NO_COLOR is not set.
+pub fn has_colour() -> bool {
+    io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+}
+
+/// Colours a text if [`has_colour`].
 pub fn paint(colour: Colour, text: &str) -> String {
-    let wanted =
-        io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    if wanted { format!("\x1b[{}m{text}\x1b[0m", colour as u8) } else { text.to_owned() }
+    if has_colour() { format!("\x1b[{}m{text}\x1b[0m", colour as u8) } else { text.to_owned() }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,6 +12,7 @@ mod ctx;
 mod endpoint;
 mod help;
 mod hold;
+mod insight;
 mod kv;
 mod lease;
 mod limit;
@@ -143,11 +144,19 @@ const OWN: &[&str] = &[
     "ctx",
     "limit",
     "hashkv",
+    "status",
+    "doctor",
+    "top",
+    "du",
+    "audit",
     "member replace",
     "snapshot status",
     "snapshot restore",
     "snapshot convert",
 ];
+
+/// These commands need their whole names, so that a released beginning such as `t` for `txn` keeps its meaning.
+const UNABBREVIATED: [&str; 5] = ["status", "doctor", "top", "du", "audit"];
 
 const ETCDUTL: &[CommandSpec] = &[
     offline::DEFRAG,
@@ -234,6 +243,11 @@ const COMMANDS: &[CommandSpec] = &[
     },
     past::HISTORY,
     past::DIFF,
+    insight::STATUS,
+    insight::DOCTOR,
+    insight::TOP,
+    insight::DU,
+    insight::AUDIT,
     CommandSpec::group("lease", "Lease related commands", lease::COMMANDS),
     CommandSpec::group("member", "Membership related commands", member::COMMANDS),
     CommandSpec::group("endpoint", "Endpoint related commands", endpoint::COMMANDS),
@@ -325,7 +339,7 @@ impl CommandMatch {
         let mut found =
             CommandMatch { path: vec![ProgramName::called().name()], command: None, rest: words.to_vec() };
         while let Some((at, name)) = next_name(&found.rest)
-            && let Some(command) = find(&found.below(), &name)
+            && let Some(command) = find(&found.below(), &name, found.command.is_none())
         {
             found.rest.remove(at);
             found.path.push(command.name);
@@ -422,10 +436,12 @@ fn next_name(words: &[String]) -> Option<(usize, String)> {
     None
 }
 
-fn find(commands: &[&'static CommandSpec], name: &str) -> Option<&'static CommandSpec> {
+fn find(commands: &[&'static CommandSpec], name: &str, is_top: bool) -> Option<&'static CommandSpec> {
     let exact = commands.iter().copied().find(|command| command.name == name);
     exact.or_else(|| {
-        let mut close = commands.iter().copied().filter(|command| command.name.starts_with(name));
+        let abbreviated =
+            commands.iter().copied().filter(|command| !is_top || !UNABBREVIATED.contains(&command.name));
+        let mut close = abbreviated.filter(|command| command.name.starts_with(name));
         close.next().filter(|_| close.next().is_none())
     })
 }
@@ -491,6 +507,10 @@ mod tests {
         let found = |name: &str| CommandMatch::find(&[name.to_owned()]).command.map(|command| command.name);
         assert_eq!(found("compact"), Some("compaction"));
         assert_eq!(found("ep"), None);
+        assert_eq!(
+            ["t", "s", "do", "au", "top"].map(found),
+            ["txn", "snapshot", "downgrade", "auth", "top"].map(Some)
+        );
         assert_eq!((found("end"), found("mem")), (Some("endpoint"), Some("member")));
         assert_eq!((found("a"), found("xyz")), (None, None), "alarm and auth");
     }

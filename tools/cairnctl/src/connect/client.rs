@@ -7,6 +7,7 @@
 use super::{FIRST_KEY, LONG_CALL_TIMEOUT};
 use crate::failure::{Failure, Outcome};
 use cairn_client::{Backoff, Channel, Endpoint, ResumingWatcher};
+use cairn_insight::insight_client::InsightClient;
 use cairn_proto::etcdserverpb::{
     RangeRequest, ResponseHeader, StatusRequest, WatchCreateRequest, auth_client::AuthClient,
     cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
@@ -53,6 +54,7 @@ impl Client {
         cluster: ClusterClient,
         maintenance: MaintenanceClient,
         auth: AuthClient,
+        insight: InsightClient,
     }
 
     /// A client for methods that have no generated one.

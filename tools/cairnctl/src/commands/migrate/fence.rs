@@ -12,6 +12,7 @@ use crate::{
     connect::{Client, Connector, Endpoint},
     failure::{Failure, Outcome},
 };
+use cairn_insight::diagnosis::FENCE_MARK;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction},
@@ -23,18 +24,16 @@ use std::{
 };
 use tokio::{task::JoinHandle, time::timeout};
 
-/// The upper half of the member id of every fence. The lower half comes from the id of the target cluster.
-const MARK: u64 = 0xfe9c_ed00;
 /// How long a further member may take to answer. One that is silent must not hold up the cut-over.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the member id of the fence for the target cluster with this id.
 pub fn fence_id(target: u64) -> u64 {
-    (MARK << 32) | (target & u64::from(u32::MAX))
+    (FENCE_MARK << 32) | (target & u64::from(u32::MAX))
 }
 
 pub fn is_fence_id(member_id: u64) -> bool {
-    member_id >> 32 == MARK
+    member_id >> 32 == FENCE_MARK
 }
 
 #[derive(Default)]

@@ -1,0 +1,102 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Lays text out for 80 columns, by its width on a screen.
+//!
+//! Owns      wrapping, shortening and aligned columns.
+//! Holds     no line is wider than [`COLUMNS`], however long a name is.
+//! Never     escapes a character: the facts come escaped.
+
+use crate::print::{COLUMNS, Colour, paint};
+use cairn_insight::diagnosis::Severity;
+use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
+
+const GAP: &str = "  ";
+
+/// Returns the first characters that fit into `columns`.
+fn head(chars: impl Iterator<Item = char>, columns: usize) -> Vec<char> {
+    let with_width = chars.scan(0, |width, c| {
+        *width += c.width().unwrap_or(1);
+        Some((c, *width))
+    });
+    with_width.take_while(|(_, width)| *width <= columns).map(|(c, _)| c).collect()
+}
+
+/// Cuts the middle out of a text that is wider than `columns`.
+pub fn fitted(text: &str, columns: usize) -> String {
+    if text.width() <= columns {
+        return text.to_owned();
+    }
+    let (start, end) = (
+        head(text.chars(), (columns - columns / 2).saturating_sub(1)),
+        head(text.chars().rev(), columns / 2),
+    );
+    start.into_iter().chain(['…']).chain(end.into_iter().rev()).collect()
+}
+
+/// Returns whole lines. The first begins with `label`, and the others are indented as far.
+pub fn wrapped(label: &str, text: &str) -> String {
+    let (indent, mut lines, mut width) = (label.width(), label.to_owned(), 0);
+    for word in words(text).map(|word| fitted(word, COLUMNS - indent)) {
+        if width > 0 && indent + width + 1 + word.width() > COLUMNS {
+            (lines, width) = (format!("{lines}\n{:indent$}", ""), 0);
+        } else if width > 0 {
+            (lines, width) = (lines + " ", width + 1);
+        }
+        (width, lines) = (width + word.width(), lines + &word);
+    }
+    lines + "\n"
+}
+
+/// A command between backticks counts as one word, so that it can be copied.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let (mut in_command, has_pairs) = (false, text.matches('`').count().is_multiple_of(2));
+    text.split(move |c| {
+        in_command ^= c == '`' && has_pairs;
+        c == ' ' && !in_command
+    })
+}
+
+/// Returns a sentence behind the word for its severity, which has a colour on a terminal.
+pub fn headline(severity: Severity, sentence: &str) -> String {
+    let colour = match severity {
+        Severity::Healthy => Colour::Green,
+        Severity::Warning => Colour::Yellow,
+        _ => Colour::Red,
+    };
+    let label = severity.label();
+    paint(colour, label) + &wrapped(&format!("{label}: "), sentence)[label.len()..]
+}
+
+/// Returns the lines of a table. `sides` has `<` or `>` for each column. The column `flexible` gives way to the others.
+pub fn table(rows: &[Vec<String>], sides: &str, flexible: usize) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or_default();
+    let mut widths: Vec<usize> = (0..sides.len()).map(width).collect();
+    let excess = (widths.iter().sum::<usize>() + GAP.len() * (sides.len() - 1)).saturating_sub(COLUMNS);
+    widths[flexible] = widths[flexible].saturating_sub(excess).max(1);
+    let cell = |((text, width), side): ((&String, &usize), char)| {
+        let text = fitted(text, *width);
+        let padding = " ".repeat(width.saturating_sub(text.width()));
+        if side == '<' { text + &padding } else { padding + &text }
+    };
+    let line =
+        |row: &Vec<String>| Vec::from_iter(row.iter().zip(&widths).zip(sides.chars()).map(cell)).join(GAP);
+    rows.iter().map(|row| format!("{}\n", line(row).trim_end())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wide_and_long_names_stay_within_the_screen() {
+        for name in ["鍵".repeat(100), "k".repeat(300), "a b ".repeat(70)] {
+            let text = wrapped("Load  ", &name) + &table(&[vec![name.clone(), "12 MB".into()]], "<>", 0);
+            assert!(text.lines().all(|line| line.width() <= COLUMNS) && text.ends_with("12 MB\n"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_command_is_not_wrapped() {
+        let text = wrapped("- ", &format!("{} run `cairnctl alarm disarm`.", "x".repeat(60)));
+        assert_eq!(text.lines().last(), Some("  `cairnctl alarm disarm`."));
+    }
+}

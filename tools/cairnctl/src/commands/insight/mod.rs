@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The commands that tell how a cluster is doing: `status`, `doctor`, `top`, `du` and `audit`.
+//!
+//! Owns      their flags, their JSON, and the exit status of a diagnosis.
+//! Holds     none of them changes the cluster.
+//! Never     judges a fact: `cairn-insight` does, for the console too.
+
+mod audit;
+mod disk_test;
+mod doctor;
+mod du;
+mod layout;
+mod source;
+mod status;
+mod top;
+mod top_screen;
+
+use super::{CommandAction, CommandSpec, Invocation};
+use crate::{
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagKind, FlagSpec, duration, number, switch, text},
+    print,
+    report::{EventReporter, JSON},
+};
+use cairn_insight::diagnosis::Severity;
+use serde::Serialize;
+use tonic::{Code, Status};
+
+pub const STATUS: CommandSpec = CommandSpec {
+    name: "status",
+    arguments: "",
+    about: "Shows on one screen whether the cluster is well, and what to do if not",
+    flags: &[JSON],
+    run: CommandAction::Leaf(|call| Box::pin(status::run(call))),
+};
+
+pub const DOCTOR: CommandSpec = CommandSpec {
+    name: "doctor",
+    arguments: "",
+    about: "Names the causes of trouble, or tests a disk before an installation",
+    flags: &[JSON, text("data-dir", "", "Test the disk of this directory instead of asking a cluster")],
+    run: CommandAction::Leaf(|call| {
+        if call.values.is_set("data-dir") {
+            Box::pin(async move { disk_test::run(&call) })
+        } else {
+            Box::pin(doctor::run(call))
+        }
+    }),
+};
+
+pub const TOP: CommandSpec = CommandSpec {
+    name: "top",
+    arguments: "",
+    about: "Shows live who causes the load, by user, address, method and prefix",
+    flags: &[
+        JSON,
+        duration("interval", "2s", "Time between two updates"),
+        switch("once", "Print one screen and end, as in a pipe"),
+    ],
+    run: CommandAction::Leaf(|call| Box::pin(top::run(call))),
+};
+
+pub const DU: CommandSpec = CommandSpec {
+    name: "du",
+    arguments: "[prefix]",
+    about: "Shows what fills the store: keys, live bytes and history, as a tree",
+    flags: &[
+        JSON,
+        number("depth", "2", "Levels below the prefix, from 1 to 4; a level ends at a slash"),
+        number("top", "8", "Largest entries of each level, from 1 to 200"),
+        switch("live-only", "Leave out the history, which the member has to read from its disk"),
+    ],
+    run: CommandAction::Leaf(|call| Box::pin(du::run(call))),
+};
+
+pub const AUDIT: CommandSpec = CommandSpec {
+    name: "audit",
+    arguments: "<key>",
+    about: "Tells from the audit logs who has changed or deleted a key, and when",
+    flags: &[
+        JSON,
+        switch("deleted", "Show only deletions"),
+        switch("prefix", "All keys that begin with <key>"),
+        number("limit", "20", "Newest lines to show, from 1 to 1000"),
+        FlagSpec::new(
+            "files",
+            FlagKind::List,
+            "",
+            "Search these files, oldest first, instead of asking a cluster",
+        ),
+    ],
+    run: CommandAction::Leaf(|call| Box::pin(audit::run(call))),
+};
+
+/// Returns whether the user wants JSON.
+///
+/// # Errors
+/// If the command has arguments that it does not take, or a format that it does not have.
+fn check_usage(call: &Invocation, arguments_max: usize) -> Outcome<bool> {
+    if let Some(surplus) = call.arguments.get(arguments_max) {
+        return Err(Failure::usage(format!(
+            "unexpected argument {}",
+            crate::text::quoted(surplus.as_bytes())
+        )));
+    }
+    Ok(EventReporter::new(&call.values)?.json)
+}
+
+/// Returns the number of a flag, which must be from 1 to `max`.
+fn bounded_flag(call: &Invocation, name: &str, max: u32) -> Outcome<u32> {
+    let number = u32::try_from(call.values.number(name)).ok().filter(|number| (1..=max).contains(number));
+    number.ok_or_else(|| Failure::arguments(format!("--{name} must be from 1 to {max}")))
+}
+
+fn print_json(value: &impl Serialize) -> Outcome {
+    print::line(cairn_syntax::escape_hidden_in_json(
+        serde_json::to_string(value).expect("facts have no maps"),
+    ))
+}
+
+/// Ends a command that has printed its diagnosis.
+fn exit_with(severity: Severity) -> Outcome {
+    match severity {
+        Severity::Healthy => Ok(()),
+        Severity::Warning => Err(Failure::new(FailureCode::Warning, "")),
+        _ => Err(Failure::new(FailureCode::Critical, "")),
+    }
+}
+
+/// Explains the refusal of a server that lacks Cairn's own service.
+fn explain(status: Status) -> Failure {
+    match status.code() {
+        Code::Unimplemented => Failure::error("this server is etcd or an older Cairn, and cannot tell that"),
+        _ => status.into(),
+    }
+}

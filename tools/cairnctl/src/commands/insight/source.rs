@@ -1,0 +1,202 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Gets the facts about a cluster from whichever member still tells them.
+//!
+//! Owns      the choice of the endpoint, and the three ways to ask: Cairn's own service, etcd's API, and `/metrics`.
+//! Holds     1. a member that is down or frozen delays the answer only if no other one knows a leader;
+//!           2. a cluster that cannot answer gives a diagnosis, and only a refusal gives an error.
+//! Never     needs a quorum, except for a login with a password.
+
+use crate::{
+    connect::{Client, Connector},
+    failure::{Failure, Outcome},
+    flags::FlagValues,
+};
+use cairn_client::Endpoint;
+use cairn_insight::{
+    Alarm, ClusterFacts, FactsRequest, MemberFacts, Presence, Role, StoreFacts,
+    diagnosis::{Diagnosis, Finding, Severity},
+    message,
+};
+use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_syntax::escape_bytes;
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use serde::Serialize;
+use std::{cell::OnceCell, time::Duration};
+use tokio::time::timeout;
+use tonic::Code;
+
+/// The time for a member's status, and for its metrics.
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(1500);
+
+#[derive(Serialize)]
+pub struct ClusterReport {
+    #[serde(flatten)]
+    pub diagnosis: Diagnosis,
+    /// Why the facts are incomplete.
+    pub note: Option<&'static str>,
+    pub cluster: Option<ClusterFacts>,
+}
+
+pub struct FactsSource {
+    connector: Connector,
+    /// The client of each endpoint, once it has logged in.
+    clients: Vec<OnceCell<Client>>,
+}
+
+impl FactsSource {
+    pub fn new(values: &FlagValues) -> Outcome<FactsSource> {
+        let connector = Connector::new(values)?;
+        Ok(FactsSource { clients: connector.endpoints.iter().map(|_| OnceCell::new()).collect(), connector })
+    }
+
+    /// # Errors
+    /// If the cluster refuses the user.
+    pub async fn report(&self) -> Outcome<ClusterReport> {
+        let mut answers: FuturesUnordered<_> =
+            (0..self.clients.len()).map(async |at| (at, self.ask(at).await)).collect();
+        let (mut best, mut failures) = (None::<(ClusterFacts, _)>, Vec::new());
+        // A member that is cut off takes the others for lost, so the answer with the most voters counts.
+        while best.as_ref().is_none_or(|(facts, _)| facts.spare_voters < 0)
+            && let Some((at, answer)) = answers.next().await
+        {
+            match answer {
+                Ok(told) if best.as_ref().is_none_or(|(best, _)| best.spare_voters < told.0.spare_voters) => {
+                    best = Some(told)
+                }
+                Ok(_) => {}
+                Err(failure) => failures.push((&self.connector.endpoints[at], failure)),
+            }
+        }
+        if let Some((facts, note)) = best {
+            return Ok(ClusterReport { diagnosis: Diagnosis::of(&facts), note, cluster: Some(facts) });
+        }
+        if let Some((_, refusal)) = failures.iter().find(|(_, failure)| is_refusal(failure)) {
+            return Err(refusal.clone());
+        }
+        let diagnosis = Diagnosis::new(vec![self.explain_silence(&failures).await], String::new());
+        Ok(ClusterReport { diagnosis, note: None, cluster: None })
+    }
+
+    async fn ask(&self, at: usize) -> Outcome<(ClusterFacts, Option<&'static str>)> {
+        let client = match self.clients[at].get() {
+            Some(client) => client,
+            None => {
+                let client = self.connector.connect_to(&self.connector.endpoints[at]).await?;
+                self.clients[at].get_or_init(|| client)
+            }
+        };
+        let facts = async { Ok(tonic::Response::new(client.insight().facts(FactsRequest::default()).await)) };
+        match client.soon(facts).await? {
+            Ok(response) => {
+                let mut facts = response.into_inner();
+                facts.client_clock_offset_ms = Some(jiff::Timestamp::now().as_millisecond() - facts.time_ms);
+                Ok((facts, None))
+            }
+            Err(status) if status.code() == Code::Unimplemented => {
+                let note = "This is what etcd's API tells. A current Cairn also tells disks, load, certificates and events.";
+                Ok((ask_as_etcd(client, |status| status.db_size).await?, Some(note)))
+            }
+            Err(status) if status.code() == Code::PermissionDenied => {
+                let note = "Only the role root sees disks, load, certificates and events.";
+                Ok((ask_as_etcd(client, |status| status.db_size_in_use).await?, Some(note)))
+            }
+            Err(status) => Err(status.into()),
+        }
+    }
+
+    /// A login with a password needs a quorum. Without one, only the metrics still tell that.
+    async fn explain_silence(&self, failures: &[(&Endpoint, Failure)]) -> Finding {
+        let lacks_leader = async |(endpoint, _): &(&Endpoint, Failure)| {
+            let mut connector = self.connector.clone();
+            connector.endpoints = vec![(*endpoint).clone()];
+            let metrics = timeout(MEMBER_TIMEOUT, connector.metrics()).await.ok().and_then(Result::ok);
+            metrics.is_some_and(|text| text.lines().any(|line| line == "etcd_server_has_leader 0"))
+        };
+        let leaderless = join_all(failures.iter().map(lacks_leader)).await;
+        let finding = if leaderless.contains(&true) {
+            Finding::new("no-quorum", Severity::Critical, "the quorum is lost, so no write and no login succeeds.")
+                .then("Start the missing members, or mend the network. If their data are lost, see `cairnctl recover --help`.")
+        } else {
+            Finding::new("no-answer", Severity::Critical, "no member answers.")
+                .then("Check --endpoints, and start the members. One that starts without a quorum waits, and its log says for whom.")
+        };
+        failures.iter().zip(leaderless).fold(finding, |finding, ((endpoint, failure), is_leaderless)| {
+            let (name, reason) = (endpoint.name(), failure.text.trim_end_matches(": is the member running?"));
+            let reason = reason.strip_prefix(&format!("connect to {name}: ")).unwrap_or(reason);
+            let state = if is_leaderless { "it runs, and has no leader" } else { reason };
+            finding.measured(escape_bytes(format!("{name}: {state}").as_bytes()))
+        })
+    }
+}
+
+fn is_refusal(failure: &Failure) -> bool {
+    !failure.transient || failure.is(errors::INVALID_AUTH_TOKEN)
+}
+
+/// Asks each member for its status. `quota_bytes` returns what its quota counts.
+async fn ask_as_etcd(client: &Client, quota_bytes: fn(&pb::StatusResponse) -> i64) -> Outcome<ClusterFacts> {
+    let list =
+        client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable: false })).await?;
+    let header = list.header.unwrap_or_default();
+    let statuses = list.members.iter().map(async |member| {
+        let status = async {
+            let client = match member.client_urls.first() {
+                _ if member.id == header.member_id => client.clone(),
+                Some(url) => client.redirected_to(&Endpoint::new(url)).await?,
+                None => return Err(Failure::error("it has never started")),
+            };
+            client.soon(client.maintenance().status(pb::StatusRequest {})).await
+        };
+        timeout(MEMBER_TIMEOUT, status).await.ok()
+    });
+    let mut facts = message!(ClusterFacts { cluster_id: format!("{:x}", header.cluster_id) });
+    for (member, status) in list.members.iter().zip(join_all(statuses).await) {
+        let mut told = match status {
+            // An advertised address such as `localhost` may lead to another member.
+            Some(Ok(status)) if status.header.is_none_or(|header| header.member_id != member.id) => {
+                absent(Presence::Older, "its client URL leads to another member")
+            }
+            Some(Ok(status)) => {
+                facts.alarms = status.errors.iter().filter_map(|error| alarm_in(error)).collect();
+                facts_in(&status, quota_bytes(&status) as u64)
+            }
+            Some(Err(failure)) => absent(Presence::Down, &failure.text),
+            None => absent(Presence::Silent, "no answer in time"),
+        };
+        told.id = format!("{:x}", member.id);
+        told.name =
+            if member.name.is_empty() { told.id.clone() } else { escape_bytes(member.name.as_bytes()) };
+        told.set_role(if member.is_learner { Role::Learner } else { Role::Unknown });
+        if member.id == header.member_id {
+            facts.told_by.clone_from(&told.name);
+        }
+        facts.members.push(told);
+    }
+    facts.derive_from_members();
+    Ok(facts)
+}
+
+fn absent(presence: Presence, error: &str) -> MemberFacts {
+    message!(MemberFacts { presence: presence.into(), error: escape_bytes(error.as_bytes()) })
+}
+
+fn facts_in(status: &pb::StatusResponse, used_bytes: u64) -> MemberFacts {
+    message!(MemberFacts {
+        version: escape_bytes(status.version.as_bytes()),
+        leader_id: if status.leader == 0 { String::new() } else { format!("{:x}", status.leader) },
+        term: status.raft_term,
+        applied_index: status.raft_applied_index,
+        revision: status.header.unwrap_or_default().revision,
+        store: Some(message!(StoreFacts { used_bytes, quota_bytes: status.db_size_quota.max(0) as u64 })),
+    })
+}
+
+/// Reads an alarm from an error of a status, such as `memberID:7 alarm:NOSPACE`.
+fn alarm_in(error: &str) -> Option<Alarm> {
+    let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
+    let member_id: u64 = field("memberID:").and_then(|id| id.parse().ok()).unwrap_or_default();
+    Some(message!(Alarm {
+        kind: escape_bytes(field("alarm:")?.as_bytes()),
+        member_id: format!("{member_id:x}")
+    }))
+}
