@@ -19,21 +19,10 @@ import tempfile
 import threading
 from pathlib import Path
 
-from support import PATIENCE_S, b64, call, running
+from support import CHROMIUM_FLAGS, PATIENCE_S, b64, call, running
 
-FLAGS = [
-    "--headless",
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-    "--no-proxy-server",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-    # The test has made the authority of the members.
-    "--ignore-certificate-errors",
-]
+# The test has made the authority of the members.
+FLAGS = ["--headless", *CHROMIUM_FLAGS, "--ignore-certificate-errors"]
 reports: "queue.Queue[list[str]]" = queue.Queue()
 
 

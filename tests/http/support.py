@@ -17,6 +17,16 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 PATIENCE_S = 120
+CHROMIUM_FLAGS = [
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+]
 T = TypeVar("T")
 
 

@@ -125,6 +125,20 @@ async fn a_page_in_chromium_writes_only_where_cors_names_its_origin() {
     check("browser.py", None, &arguments, &["refused", "allowed"]);
 }
 
+/// Leaves its screenshots in `target/console`.
+#[tokio::test]
+async fn the_console_shows_every_view_in_chromium() {
+    if output_of(Command::new("chromium").arg("--version")).is_err() {
+        return tools::skip("Debian's package chromium is missing");
+    }
+    let program = Program::cairn().arg("--enable-console").arg("--bcrypt-cost=4").arg("--cors=*");
+    let cluster = Server::start_cluster(&program, 3).await;
+    let screenshots = tools::target().join("console").display().to_string();
+    let arguments = [vec![screenshots], addresses(&cluster)].concat();
+    let parts = ["empty", "login", "views", "text", "keyboard", "one-prefix", "other-origin", "trouble"];
+    check("console.py", Some("requirements-console.txt"), &arguments, &parts);
+}
+
 #[tokio::test]
 async fn patroni_replaces_a_killed_primary() {
     if !runs_in_full() {

@@ -23,6 +23,7 @@ mod handovers;
 mod hostile;
 mod http;
 mod imports;
+mod insight;
 mod kill;
 mod large;
 mod moving;

@@ -58,6 +58,7 @@ const REQUIREMENTS: &[Requirement] = &[
         "protoc --descriptor_set_out=/dev/null google/protobuf/descriptor.proto",
         &[Apt("protobuf-compiler libprotobuf-dev"), Conda("libprotobuf")],
     ),
+    process_needs("chromium", "chromium --version", &[Apt("chromium fonts-dejavu-core")]),
     // The tests that use the rest need root anyway.
     process_needs("ip", "command -v ip", &[Apt("iproute2")]),
     process_needs("mmdebstrap", "command -v mmdebstrap", &[Apt("mmdebstrap")]),
