@@ -14,6 +14,7 @@ use crate::{
     web::metric,
 };
 use cairn_proto::etcdserverpb as pb;
+use rustix::process::Signal;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -155,21 +156,39 @@ fn a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operator()
     });
 }
 
+/// Returns the members, the leader, and a killed follower with its directory.
+async fn trio_with_a_damaged_leaf() -> (Members, usize, usize, TempDir) {
+    let mut trio = Members::start(MEMBERS, &[]);
+    fill(&trio, 300).await;
+    let leader = trio.leader().await;
+    let odd = (leader + 1) % MEMBERS;
+    fold(&trio.urls(odd)).await;
+    let dir = tokio::task::block_in_place(|| trio.kill(odd));
+    let file = store(&dir);
+    let leaves: Vec<usize> = offsets_of(&file, value(150).as_bytes()).iter().map(|at| at / PAGE).collect();
+    assert!(!leaves.is_empty(), "the value is in the store");
+    flip(&file, leaves);
+    (trio, leader, odd, dir)
+}
+
+#[test]
+fn damage_that_the_scrub_finds_before_the_peers_connect_is_repaired_without_an_alarm() {
+    run(async {
+        let (mut trio, leader, odd, dir) = trio_with_a_damaged_leaf().await;
+        trio.member(leader).signal(Signal::STOP);
+        let mut daemon = trio.spawn(odd, dir);
+        tokio::task::block_in_place(|| daemon.wait_for("the scrub found damage"));
+        trio.member(leader).signal(Signal::CONT);
+        tokio::task::block_in_place(|| daemon.wait_for(ASIDE));
+        assert!(!daemon.has_logged("alarm raised"), "{:#?}", daemon.log);
+    });
+}
+
 // R30 of cases.tsv.
 #[test]
 fn a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &[]);
-        fill(&trio, 300).await;
-        let leader = trio.leader().await;
-        let odd = (leader + 1) % MEMBERS;
-        fold(&trio.urls(odd)).await;
-        let dir = tokio::task::block_in_place(|| trio.kill(odd));
-        let file = store(&dir);
-        let leaves: Vec<usize> =
-            offsets_of(&file, value(150).as_bytes()).iter().map(|at| at / PAGE).collect();
-        assert!(!leaves.is_empty(), "the value is in the store");
-        flip(&file, leaves);
+        let (mut trio, leader, odd, dir) = trio_with_a_damaged_leaf().await;
         // The member starts, because the damage is far from the roots. Later its scrub or a read finds it.
         let mut daemon = trio.spawn(odd, dir);
         tokio::task::block_in_place(|| daemon.wait_for(ASIDE));

@@ -5,11 +5,13 @@
 //! Holds     1. in any second the scrub reads no more than its rate and the steps that it owes;
 //!           2. damage is logged and counted. If the other members can do without this one, it ends and gets a new
 //!              store from a peer. If they cannot, it raises CORRUPT for itself, again after each pass that finds
-//!              damage.
+//!              damage;
+//!           3. damage that it finds at the start waits for the connections to the peers, because the alarm would stop
+//!              the writes of the whole cluster.
 //! Never     ends a member that is alone: its clients may never read the damaged part.
 
 use crate::member::{
-    config::EndReason,
+    config::{EndReason, MemberFailure},
     shared::{ReplyTo, SharedState},
 };
 use cairn_core::{Command, repair};
@@ -29,6 +31,8 @@ const STEPS_OWED_MAX: u64 = 8;
 const STEP_BYTES_MAX: u64 = 16 << 20;
 /// How long the scrub waits for the alarm before it asks for it again.
 const ALARM_EVERY_MS: u64 = 5_000;
+/// The time after the start in which the peers may still connect.
+const PEERS_WAIT_MS: u64 = 5_000;
 /// Most bytes of a key in a line of the log.
 const LOGGED_KEY_BYTES_MAX: usize = 128;
 
@@ -39,6 +43,9 @@ pub(super) struct Scrubber {
     /// When the next step is due. `began_ms` is when the pass began.
     due_ms: u64,
     began_ms: u64,
+    /// Damage that a peer's store would repair, and the time until which it may wait for the peers.
+    repairable: Option<MemberFailure>,
+    peers_due_ms: u64,
     alarm_wanted: bool,
     alarm_proposed_ms: Option<u64>,
 }
@@ -54,6 +61,8 @@ impl Scrubber {
                 scrub: Scrub::default(),
                 due_ms: now_ms,
                 began_ms: now_ms,
+                repairable: None,
+                peers_due_ms: now_ms + PEERS_WAIT_MS,
                 alarm_wanted: false,
                 alarm_proposed_ms: None,
             }
@@ -66,6 +75,7 @@ impl Scrubber {
         if now_ms >= self.due_ms {
             self.step(shared, now_ms);
         }
+        self.repair(shared, now_ms);
         self.raise(shared, now_ms);
     }
 
@@ -80,13 +90,27 @@ impl Scrubber {
         }
         for damage in &step.damage {
             log_damage(damage);
-            if repair::is_of_store(&damage.error) && shared.cluster.has_quorum_without_self() {
-                shared.life.end(EndReason::Damaged(damage.error.clone().into()));
+            if repair::is_of_store(&damage.error) {
+                self.repairable.get_or_insert_with(|| damage.error.clone().into());
             } else {
                 self.alarm_wanted = true;
             }
         }
         shared.observer.scrubbed(&step);
+    }
+
+    /// Ends the member for a repair if the others can do without it, and otherwise wants the alarm.
+    fn repair(&mut self, shared: &SharedState, now_ms: u64) {
+        let Some(failure) = self.repairable.take() else { return };
+        if shared.cluster.has_quorum_without_self() {
+            shared.life.end(EndReason::Damaged(failure));
+        } else if now_ms < self.peers_due_ms
+            && shared.cluster.view().members.voters_and_learners().0.len() > 2
+        {
+            self.repairable = Some(failure);
+        } else {
+            self.alarm_wanted = true;
+        }
     }
 
     /// Asks for the alarm until it is on, because a proposal may get lost.
