@@ -106,6 +106,7 @@ impl<'a> AuditLine<'a> {
     }
 
     pub fn from_json(json: &[u8]) -> Option<AuditLine<'static>> {
+        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
         serde_json::from_slice::<AuditLine<'_>>(json).ok().filter(|line| !line.time.is_empty())
     }
 }
@@ -151,9 +152,9 @@ impl AuditSearch {
         Ok(())
     }
 
-    /// Spares the parser most lines of a search for deletions.
+    /// Spares the parser most lines of a search for deletions. Only `delete` and `dropped` begin with that letter.
     fn may_matter(&self, json: &[u8]) -> bool {
-        let is_deletion_or_gap = || str::from_utf8(json).is_ok_and(|text| text.contains(r#""op":"d"#));
+        let is_deletion_or_gap = || str::from_utf8(json).is_ok_and(|text| text.contains("\"d"));
         !self.query.only_deletions || self.result.since.is_empty() || is_deletion_or_gap()
     }
 
@@ -222,6 +223,12 @@ mod tests {
             [found(Some(0), "OK"), found(None, "PermissionDenied"), found(None, "Canceled")],
             [0, 0, 1]
         );
+    }
+
+    #[test]
+    fn lines_that_another_program_has_saved_are_found() {
+        let line = deletion(b"k", b"", Some(1), "OK").replace("\":", "\": ").replace('\n', "\r\n");
+        assert_eq!(finds(&format!("\u{feff}{line}{line}"), b"k", b""), 2);
     }
 
     #[test]

@@ -136,6 +136,25 @@ async fn one_command_tells_who_has_deleted_a_key_through_any_member() {
     assert_eq!(Operator(Vec::new()).json(&["audit", "/a/direct", "--deleted", &file])["user"], "bob");
 }
 
+#[test]
+fn files_are_searched_in_any_order_and_one_that_is_no_log_is_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = |name: &str, text: &[u8]| {
+        fs::write(dir.path().join(name), text).expect("written");
+        dir.path().join(name).display().to_string()
+    };
+    let [new, old] = [("new", 2027), ("old", 2026)].map(|(user, year)| {
+        let line = json!({"time": format!("{year}-01-01T00:00:00Z"), "user": user, "op": "delete", "key": "k", "count": 1});
+        file(user, line.to_string().as_bytes())
+    });
+    let (empty, packed) = (file("empty", b""), file("packed", b"\x1f\x8b\x08"));
+    let search =
+        |files: String| Operator(Vec::new()).run(&["audit", "k", "--limit=1", "--json", "--files", &files]);
+    assert_eq!(fields(&search(format!("{new},{empty},{old}")).out, &["user"]), ["new"]);
+    let refused = search(format!("{new},{packed}"));
+    assert!(refused.code == 1 && refused.err.contains("packed: it has no line"), "{}", refused.err);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_levels_follow_the_prefixes_and_no_level_has_a_secret() {
     let flags = ["--audit-log-prefix-levels=/quiet/=none,/loud/=all", "--warning-unary-request-duration=1ns"];

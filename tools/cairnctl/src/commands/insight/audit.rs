@@ -21,7 +21,12 @@ use cairn_insight::{
 use cairn_syntax::escape_bytes;
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
-use std::{fs::File, io::BufReader, pin::pin, time::Duration};
+use std::{
+    fs::File,
+    io::{BufRead as _, BufReader},
+    pin::pin,
+    time::Duration,
+};
 use tokio::time::timeout;
 use tonic::Response;
 
@@ -42,7 +47,7 @@ pub async fn run(call: Invocation) -> Outcome {
     let logs = if files.is_empty() {
         search_members(&call, query.clone()).await?
     } else {
-        vec![search_files(&files, query.clone())?]
+        vec![search_files(&files, &query)?]
     };
     let lines = logs
         .iter()
@@ -90,18 +95,32 @@ async fn search_members(call: &Invocation, query: AuditQuery) -> Outcome<Vec<Aud
     }
 }
 
-fn search_files(paths: &[String], query: AuditQuery) -> Outcome<AuditResult> {
-    let (mut search, mut progress) =
-        (AuditSearch::new(query), Progress::new("searching", ProgressUnit::Bytes, 0));
+/// Each file has its own search, so their order does not matter.
+fn search_files(paths: &[String], query: &AuditQuery) -> Outcome<AuditResult> {
+    let (mut all, mut progress) =
+        (AuditResult::default(), Progress::new("searching", ProgressUnit::Bytes, 0));
     for path in paths {
-        let mut read = || {
-            let file = File::open(path)?;
-            progress.tick(file.metadata()?.len());
-            search.read(BufReader::new(file))
-        };
-        read().map_err(|error| Failure::from(error).at(path))?;
+        let found = search_file(path, query, &mut progress).map_err(|failure| failure.at(path))?;
+        if all.since.is_empty() || !found.since.is_empty() && found.since < all.since {
+            all.since = found.since;
+        }
+        all.dropped_lines += found.dropped_lines;
+        all.lines.extend(found.lines);
     }
-    Ok(search.finish())
+    Ok(all)
+}
+
+fn search_file(path: &str, query: &AuditQuery, progress: &mut Progress) -> Outcome<AuditResult> {
+    let (file, mut search) = (File::open(path)?, AuditSearch::new(query.clone()));
+    progress.tick(file.metadata()?.len());
+    let mut file = BufReader::new(file);
+    let is_empty = file.fill_buf()?.is_empty();
+    search.read(file)?;
+    let found = search.finish();
+    if found.since.is_empty() && !is_empty {
+        return Err(Failure::error("it has no line of an audit log: if it is compressed, unpack it"));
+    }
+    Ok(found)
 }
 
 fn check_complete(logs: &[AuditResult]) -> Outcome {
