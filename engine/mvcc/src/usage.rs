@@ -19,7 +19,7 @@ use crate::read::Reader;
 use crate::revision::Revision;
 use crate::trees::{HIST, IDX, REV, REVISION_BYTES};
 
-/// The changes that one step of [`Reader::history_sizes`] looks at.
+/// One step of [`Reader::history_sizes`] reads at most this many changes.
 const CHANGES_PER_STEP: usize = 8192;
 
 impl Reader {

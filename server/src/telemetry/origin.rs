@@ -7,7 +7,7 @@
 use cairn_proto::methods::Method;
 use std::sync::Arc;
 
-/// Who makes a call, and of which method.
+/// The user, the address and the method of a call.
 #[derive(Clone)]
 pub(crate) struct CallOrigin {
     /// `None` without authentication, and empty for a caller that is not known.

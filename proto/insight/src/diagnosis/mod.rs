@@ -93,7 +93,7 @@ impl Diagnosis {
         findings.extend(storage::corruption(facts));
         findings.extend(facts.members.iter().filter_map(storage::disk_space));
         let slow_disks: Vec<_> = facts.members.iter().filter_map(storage::slow_disk).collect();
-        // Requests pile up behind a slow disk or a missing leader, whoever sends them.
+        // A slow disk or a missing leader makes every client's requests wait. That is no flood.
         let is_held_up = !slow_disks.is_empty() || facts.leader().is_none();
         findings.extend(slow_disks);
         findings.extend(storage::quota(facts));

@@ -17,7 +17,7 @@ const DISK_FREE_PERCENT_MIN: u64 = 5;
 const QUOTA_PERCENT_MAX: u32 = 80;
 /// Fewer syncs say nothing about a disk.
 const SYNCS_MIN: u64 = 5;
-/// So many syncs of over half a second are no accident.
+/// A disk counts as slow if this many syncs each took over half a second.
 const STALLED_SYNCS_MIN: u64 = 3;
 
 pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
