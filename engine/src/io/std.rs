@@ -89,13 +89,19 @@ fn sync_name(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A descriptor under `flock`. Closing it releases the lock.
+/// A descriptor under `flock`.
 #[derive(Debug)]
-struct StdLock {
-    _file: File,
-}
+struct StdLock(File);
 
 impl FileLock for StdLock {}
+
+impl Drop for StdLock {
+    /// Closing is not enough. A child that another thread has just forked shares the lock until it executes a program.
+    fn drop(&mut self) {
+        // If this fails, the lock still ends with its last descriptor.
+        rustix::fs::flock(&self.0, FlockOperation::Unlock).ok();
+    }
+}
 
 impl Vfs for StdVfs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
@@ -164,7 +170,7 @@ impl Vfs for StdVfs {
             .mode(FILE_MODE)
             .open(path)?;
         interruptible(|| rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive))?;
-        Ok(Box::new(StdLock { _file: file }))
+        Ok(Box::new(StdLock(file)))
     }
 
     fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
