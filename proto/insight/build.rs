@@ -1,16 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Generates the messages, the client and the server of `insight.proto`.
+//! Generates the messages, the client and the servers of `insight.proto` and `history.proto`.
 //!
 //! Owns      the attributes that give the facts their form in JSON.
 //! Holds     each message can get new fields, and the server's trait new methods, without breaking a program.
 //! Never     runs `protoc`: `protox` compiles the file.
 
 /// The messages with keys as bytes. The commands give these their form in JSON.
-const NOT_SERIALIZED: [&str; 3] = ["Usage", "Revisions", "AuditQuery"];
+const NOT_SERIALIZED: [&str; 8] =
+    ["Usage", "Revisions", "AuditQuery", "Change", "Access", "State", "Base", "Times"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=insight.proto");
-    let set = protox::compile(["insight.proto"], ["."])?;
+    println!("cargo::rerun-if-changed=history.proto");
+    let set = protox::compile(["history.proto", "insight.proto"], ["."])?;
     let mut builder = tonic_prost_build::configure()
         .bytes(".")
         .emit_rerun_if_changed(false)

@@ -213,9 +213,17 @@ const INSIGHT: [Method; 4] = [
     row("/cairnpb.Insight/SearchAudit", Unary, "AuditQuery", "AuditResults", "", ExecutionPath::Local, Permission::Root),
 ];
 
+/// The RPCs of `cairnpb.History`, whose messages are in `cairn-insight` too.
+#[rustfmt::skip]
+const HISTORY: [Method; 3] = [
+    row("/cairnpb.History/Times", Unary, "TimesRequest", "TimesResponse", "", ExecutionPath::ReadIndex, Permission::AnyUser),
+    row("/cairnpb.History/Changes", Unary, "ChangesRequest", "ChangesResponse", "", ExecutionPath::ReadIndex, Permission::Root),
+    row("/cairnpb.History/Base", ServerStream, "BaseRequest", "BaseResponse", "", ExecutionPath::ReadIndex, Permission::Root),
+];
+
 /// Returns the RPCs that a member serves to clients: [`ALL`], and then Cairn's own.
 pub fn served() -> impl Iterator<Item = &'static Method> {
-    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS]).chain(&INSIGHT)
+    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS]).chain(&INSIGHT).chain(&HISTORY)
 }
 
 /// Returns the method for the path of a call. `None` if it does not exist.

@@ -169,6 +169,12 @@ impl Reader {
         Ok(self.read_at(revision)?.hold)
     }
 
+    /// Keeps all changes from `revision` on until the hold is dropped, even if a compaction has passed them. Returns
+    /// `None` if a purge may have removed one of them.
+    pub fn hold_changes(&self, revision: i64) -> Option<RevisionHold> {
+        self.shared.holds.take(revision)
+    }
+
     /// Answers a transaction that only reads. Its compares and ranges see the same revision.
     ///
     /// # Errors

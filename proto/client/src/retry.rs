@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// Methods that a member may execute twice, without the package of their service.
-const REPEATABLE: [&str; 25] = [
+const REPEATABLE: [&str; 28] = [
     "KV/Range",
     "KV/RangeStream",
     "Watch/Watch",
@@ -44,6 +44,9 @@ const REPEATABLE: [&str; 25] = [
     "Insight/Usage",
     "Insight/Revisions",
     "Insight/SearchAudit",
+    "History/Times",
+    "History/Changes",
+    "History/Base",
 ];
 
 /// What the path of a call says about it.

@@ -6,7 +6,8 @@
 //! Never     calls a state good or bad: `diagnosis` does.
 
 use crate::{
-    ClusterEvent, ClusterFacts, EventKind, LaggingWatcher, Load, MemberFacts, Presence, Role, SlowRequest,
+    BackupFacts, ClusterEvent, ClusterFacts, EventKind, LaggingWatcher, Load, MemberFacts, Presence, Role,
+    SlowRequest,
 };
 
 /// "Recent" means this many seconds.
@@ -95,6 +96,12 @@ impl ClusterFacts {
     pub fn most_advanced(&self) -> Option<&MemberFacts> {
         let with_store = self.members.iter().filter(|member| member.store.is_some());
         with_store.max_by_key(|member| (member.applied_index, member.role() == Role::Leader))
+    }
+
+    /// Returns what the continuous backup with the newest point has said last, and the member's present time.
+    pub fn backup(&self) -> Option<(&BackupFacts, i64)> {
+        let heard = self.members.iter().filter_map(|member| Some((member.backup.as_ref()?, member.time_ms)));
+        heard.max_by_key(|(backup, _)| (backup.point_ms, backup.heard_ms))
     }
 
     /// Returns the events with their age in milliseconds, the newest first. All members notice most events, so only

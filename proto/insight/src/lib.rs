@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn's own facts about a cluster, for the daemon, `cairnctl` and the console alike.
 //!
-//! Owns      the service `cairnpb.Insight`, the diagnosis of its facts, and the lines of the audit log.
+//! Owns      the services `cairnpb.Insight` and `cairnpb.History`, the diagnosis of the facts,
+//!           and the lines of the audit log.
 //! Holds     every type can get new fields. [`message!`] builds one outside this crate.
 //! Never     opens a socket or a file, or reads a clock.
 
@@ -10,6 +11,7 @@ mod cluster;
 pub mod diagnosis;
 mod load;
 pub mod text;
+pub mod times;
 
 #[allow(clippy::all, clippy::pedantic, rust_2018_idioms, rustdoc::all)]
 mod generated {

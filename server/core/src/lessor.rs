@@ -10,7 +10,7 @@
 //! Never     proposes a revoke: it lists the expired leases, and the member proposes to revoke them.
 
 use crate::{mutants::planted, scanned};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The longest TTL that a client can request (LEASE-3).
 pub const MAX_TTL_S: i64 = 9_000_000_000;
@@ -25,6 +25,8 @@ const EXPIRIES_PER_SECOND: usize = 750;
 const CHECKPOINT_INTERVAL_MS: u64 = 300_000;
 /// The most leases in one checkpoint entry (LEASE-26).
 pub const CHECKPOINTS_PER_ENTRY: usize = 1000;
+/// How many grants and revokes [`Lessor::changes_since`] remembers.
+const RECENT_CHANGES_MAX: usize = 16_384;
 
 /// A lease in its stored form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,6 +89,9 @@ pub struct Lessor {
     leases: BTreeMap<i64, Lease>,
     by_deadline: BTreeSet<(u64, u64, i64)>,
     by_checkpoint: BTreeSet<(u64, i64)>,
+    /// The newest of `change_count` grants and revokes: the id, and the TTL of a grant.
+    recent_changes: VecDeque<(i64, Option<i64>)>,
+    change_count: u64,
 }
 
 /// Returns the shortest TTL: one and a half election timeouts, in whole seconds (LEASE-4).
@@ -112,6 +117,8 @@ impl Lessor {
             leases: BTreeMap::new(),
             by_deadline: BTreeSet::new(),
             by_checkpoint: BTreeSet::new(),
+            recent_changes: VecDeque::new(),
+            change_count: 0,
         }
     }
 
@@ -150,6 +157,7 @@ impl Lessor {
         }
         let lease = StoredLease { id, ttl_s, remaining_s: 0, granted_index: index };
         self.insert(lease);
+        self.note_change(id, Some(ttl_s));
         if self.primary {
             self.set_deadline(id, now_ms.saturating_add(ms(ttl_s)));
             self.schedule_checkpoint(now_ms, id);
@@ -165,7 +173,27 @@ impl Lessor {
     /// Removes a lease. Returns false if it does not exist (LEASE-16).
     pub fn revoke(&mut self, id: i64) -> bool {
         self.clear_times(id);
-        self.leases.remove(&id).is_some()
+        self.leases.remove(&id).inspect(|_| self.note_change(id, None)).is_some()
+    }
+
+    fn note_change(&mut self, id: i64, ttl_s: Option<i64>) {
+        if self.recent_changes.len() == RECENT_CHANGES_MAX {
+            self.recent_changes.pop_front();
+        }
+        self.recent_changes.push_back((id, ttl_s));
+        self.change_count += 1;
+    }
+
+    /// Returns the number of grants and revokes since the start.
+    pub fn change_count(&self) -> u64 {
+        self.change_count
+    }
+
+    /// Returns the grants and revokes after the first `count`, in order: the id, and the TTL of a grant. Returns
+    /// `None` if they are too many.
+    pub fn changes_since(&self, count: u64) -> Option<Vec<(i64, Option<i64>)>> {
+        let newer = usize::try_from(self.change_count.checked_sub(count)?).ok()?;
+        Some(self.recent_changes.range(self.recent_changes.len().checked_sub(newer)?..).copied().collect())
     }
 
     /// Sets the remaining time from a checkpoint entry. Returns the lease to store (LEASE-27).

@@ -35,11 +35,13 @@ mod mutants;
 #[cfg(feature = "next")]
 pub mod next;
 pub mod quota;
+pub mod rebuild;
 pub mod repair;
 pub mod replay;
 pub mod replica;
 pub mod scanned;
 pub mod state;
+pub mod timeline;
 pub mod urls;
 pub mod validate;
 pub mod version;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What `crate::insight` can request of a [`Member`].
+//! What `crate::insight` and the History service can request of a [`Member`].
 //!
 //! Owns      these calls, and the check that only members ask a member for its facts.
 //! Never     does the work itself.
@@ -13,12 +13,14 @@ use super::{
         hashes::other_members,
         http::{PeerResponse, request_peer},
     },
-    requests::facts,
+    requests::{base::BaseMessages, facts},
 };
 use crate::net::transport::body::ResponseBody;
 use bytes::Bytes;
 use cairn_core::auth::needs::Grants;
-use cairn_insight::{ClusterFacts, MemberFacts};
+use cairn_insight::{
+    ChangesRequest, ChangesResponse, ClusterFacts, MemberFacts, TimesRequest, TimesResponse,
+};
 use cairn_mvcc::{OpError, Reader};
 use http::{HeaderMap, Method, Response};
 use std::time::Duration;
@@ -30,7 +32,21 @@ impl Member {
 
     /// It may wait for the disk.
     pub(crate) fn own_facts(&self) -> MemberFacts {
-        facts::own_facts(self.shared())
+        let mut facts = facts::own_facts(self.shared());
+        facts.backup = self.parts.history.backups.facts();
+        facts
+    }
+
+    pub(crate) async fn times(&self, request: TimesRequest) -> Result<TimesResponse, RpcError> {
+        self.parts.history.times(&self.client, request).await
+    }
+
+    pub(crate) async fn changes(&self, request: ChangesRequest) -> Result<ChangesResponse, RpcError> {
+        self.parts.history.changes(&self.client, request).await
+    }
+
+    pub(crate) async fn base(&self) -> Result<BaseMessages, RpcError> {
+        self.parts.history.base().await
     }
 
     /// Returns the revision, the bytes that the quota counts, and the watchers that lag.

@@ -16,6 +16,7 @@ use super::{
     requests::{
         admission::AdmissionQueue,
         disk_reads::DiskReadPool,
+        history::{BackupTracker, HistoryHandler},
         kv::KvHandler,
         lease::{KeyListPermits, LeaseHandler, LeaseTable},
         linearizer::Linearizer,
@@ -36,6 +37,7 @@ use cairn_core::{
     ids::RequestIds,
     replica::{Input, Replica},
     state::State,
+    timeline::Timeline,
     watch::{Hub, HubOptions},
 };
 use std::{
@@ -59,6 +61,7 @@ pub(super) struct MemberParts {
     pub users: Arc<AuthHandler>,
     pub membership: Arc<MembershipHandler>,
     pub maintenance: Arc<MaintenanceHandler>,
+    pub history: Arc<HistoryHandler>,
     pub limiter: Arc<LimitHandler>,
     pub versions: Arc<VersionHandler>,
     pub checker: Arc<CorruptionChecker>,
@@ -96,17 +99,23 @@ impl MemberParts {
         }
         shared.update_cluster(state.cluster());
         let is_removed = state.cluster().members.is_removed(shared.member_id.0);
+        let timeline = state.timeline();
         let threads = start_threads(&shared, state, replica)
             .map_err(|error| failed(format!("cannot start a thread: {error}")))?;
         if is_removed {
             // The member had learned of its removal before it ended (CL-4).
             shared.life.end(EndReason::Removed);
         }
-        Ok(MemberParts::new(shared, Arc::new(passwords), threads))
+        Ok(MemberParts::new(shared, Arc::new(passwords), &timeline, threads))
     }
 
     #[rustfmt::skip]
-    fn new(shared: Arc<SharedState>, passwords: Arc<PasswordHasher>, threads: Vec<JoinHandle<()>>) -> MemberParts {
+    fn new(
+        shared: Arc<SharedState>,
+        passwords: Arc<PasswordHasher>,
+        timeline: &Arc<Mutex<Timeline>>,
+        threads: Vec<JoinHandle<()>>,
+    ) -> MemberParts {
         let SharedState {
             config, observer, clock, cluster, life, queues, auth, reads, proposer, leases, limits, disk, ..
         } = &*shared;
@@ -117,6 +126,7 @@ impl MemberParts {
         let membership = part!(MembershipHandler: config, cluster, life, queues, linearizer, auth, proposer);
         let key_lists = KeyListPermits::default();
         let slices = Arc::new(SliceHasher::new(reads.clone()));
+        let backups = Arc::new(BackupTracker::new());
         MemberParts {
             kv: part!(KvHandler: config, observer, cluster, life, linearizer, auth, reads, proposer, quota),
             leases: part!(LeaseHandler:
@@ -124,6 +134,7 @@ impl MemberParts {
                 key_lists),
             users: part!(AuthHandler: config, cluster, linearizer, auth, reads, proposer, passwords),
             maintenance: part!(MaintenanceHandler: cluster, queues, auth, reads, proposer),
+            history: part!(HistoryHandler: shared, linearizer, reads, timeline, backups),
             versions: part!(VersionHandler: config, cluster, life, queues, linearizer, auth, reads, proposer, limiter),
             checker: part!(CorruptionChecker: config, observer, cluster, life, linearizer, reads, proposer, slices),
             full_disk: part!(FullDiskMonitor: config, cluster, life, proposer, membership, disk),

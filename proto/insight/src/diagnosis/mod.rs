@@ -101,6 +101,7 @@ impl Diagnosis {
         findings.extend(members::no_leader(facts));
         findings.extend(members::wrong_clocks(facts));
         findings.extend(members::ending_certificates(facts));
+        findings.extend(storage::backup_behind(facts));
         findings.extend(clients::flood(facts, is_held_up));
         findings.extend(members::lagging(facts));
         findings.extend(members::frequent_elections(facts));

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Findings about disks and the store: room, speed, the quota and damage.
+//! Findings about disks and the store: room, speed, the quota, damage and the backup.
 //!
 //! Owns      their limits and their words.
 //! Holds     the alarm NOSPACE is blamed on a full disk if a member has one, and otherwise on the quota.
@@ -8,7 +8,7 @@
 use super::{FENCE_MARK, Finding, Severity};
 use crate::{
     ClusterFacts, MemberFacts,
-    text::{grouped, percent, span},
+    text::{ago, grouped, percent, span},
 };
 use cairn_syntax::format_size;
 
@@ -19,6 +19,10 @@ const QUOTA_PERCENT_MAX: u32 = 80;
 const SYNCS_MIN: u64 = 5;
 /// A disk counts as slow if this many syncs each took over half a second.
 const STALLED_SYNCS_MIN: u64 = 3;
+/// A continuous backup is behind if its newest point is older than this.
+const BACKUP_AGE_MS_MAX: i64 = 30_000;
+/// After this silence, the operator is taken to have ended the backup on purpose.
+const BACKUP_FORGOTTEN_MS: i64 = 24 * 3_600_000;
 
 pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     facts.alarms.iter().filter(|alarm| alarm.kind == "CORRUPT").map(|alarm| {
@@ -141,4 +145,25 @@ pub(super) fn quota(facts: &ClusterFacts) -> Option<Finding> {
             "live keys take {live}, and the history of {revisions} revisions about {history}"
         )),
     )
+}
+
+pub(super) fn backup_behind(facts: &ClusterFacts) -> Option<Finding> {
+    let (backup, now_ms) = facts.backup()?;
+    let (age_ms, silence_ms) = (now_ms - backup.point_ms, now_ms - backup.heard_ms);
+    let is_first_base = backup.point_ms == 0 && backup.error.is_empty() && silence_ms <= BACKUP_AGE_MS_MAX;
+    if age_ms <= BACKUP_AGE_MS_MAX || is_first_base || silence_ms > BACKUP_FORGOTTEN_MS {
+        return None;
+    }
+    let cause = match backup.point_ms {
+        0 => "the continuous backup has nothing that can be restored.".to_owned(),
+        _ => format!("the newest point of the continuous backup is {} old.", span(age_ms as f64)),
+    };
+    let finding = Finding::new("backup-behind", Severity::Warning, cause)
+        .measured(format!("`cairnctl backup` has last asked for changes {}", ago(silence_ms)));
+    Some(match backup.error.as_str() {
+        "" => finding.then("See whether `cairnctl backup --continuous` runs, and read its output."),
+        error => finding
+            .measured(error)
+            .then("Remove the cause that `cairnctl backup` prints. It goes on by itself."),
+    })
 }

@@ -16,13 +16,10 @@ use super::{
 };
 use crate::{
     Version,
-    auth::records,
     lessor::StoredLease,
-    limits::{
-        LIMITS_MAX, Limit,
-        records::{LimitRecord, MARK, key_of},
-    },
+    limits::{LIMITS_MAX, Limit},
     mirror::{self, UsersStep},
+    rebuild::{self, GRANTED_INDEX, TXN_RECORDS},
     state::{alarms::Alarms, cluster_version_entry, lease_entry},
 };
 use bytes::Bytes;
@@ -35,11 +32,6 @@ use std::collections::HashMap;
 
 /// The bytes of keys and values in one transaction. The last record may exceed it.
 const TXN_BYTES: usize = 4 << 20;
-/// The most records of small buckets in one transaction.
-const TXN_RECORDS: usize = 10_000;
-/// The index of the entry that granted a loaded lease. No entry did, so this names the first entry, which never
-/// grants a lease.
-const GRANTED_INDEX: u64 = 1;
 /// The compact revision before the first compaction.
 const NEVER_COMPACTED: i64 = -1;
 
@@ -257,29 +249,24 @@ impl<R: ReadAt> EtcdDatabase<R> {
     }
 
     fn load_users(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
-        let UsersStep { enabled, revision, users, roles } = self.users()?;
-        (load.loaded.users, load.loaded.roles) = (users.len() as u64, roles.len() as u64);
-        let pairs = records::all(enabled, revision, &users, &roles).into_iter();
-        load.small(SmallTree::Auth, &mut pairs.map(|(key, value)| (key.into(), value)).collect())
+        let users = self.users()?;
+        (load.loaded.users, load.loaded.roles) = (users.users.len() as u64, users.roles.len() as u64);
+        Ok(rebuild::load_users(&mut load.loader, &users)?)
     }
 
     /// Loads the limits of a database that Cairn wrote. Their keys are counted later.
     fn load_limits(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
-        let mut pairs = Vec::new();
+        let mut limits = Vec::new();
         self.records::<LoadError>(LIMITS, |key, value| {
-            let record = LimitRecord::checked(decode::<Limit>(LIMITS, key, value)?);
-            let record = record.map_err(|_| bad(LIMITS, key, "it is no valid limit"))?;
-            if pairs.len() == LIMITS_MAX {
+            let limit = decode::<Limit>(LIMITS, key, value)?;
+            limit.check().map_err(|_| bad(LIMITS, key, "it is no valid limit"))?;
+            if limits.len() == LIMITS_MAX {
                 return Err(bad(LIMITS, key, "there are too many limits"));
             }
-            pairs.push((key_of(&record.limit.subject), record.encode_to_vec().into()));
+            limits.push(limit);
             Ok(())
         })?;
-        if pairs.is_empty() {
-            return Ok(());
-        }
-        load.small(SmallTree::Auth, &mut vec![(MARK.to_vec(), Bytes::new())])?;
-        load.small(SmallTree::Meta, &mut pairs)
+        Ok(rebuild::load_limits(&mut load.loader, limits)?)
     }
 
     /// Returns all users and roles.

@@ -106,7 +106,7 @@ pub struct Limit {
 }
 
 impl Limit {
-    fn check(&self) -> Result<(), RpcError> {
+    pub(crate) fn check(&self) -> Result<(), RpcError> {
         if !self.subject.is_valid() {
             return Err(BAD_SUBJECT);
         }

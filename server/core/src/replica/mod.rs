@@ -156,6 +156,9 @@ pub struct Replica<W, R> {
     sending: BTreeMap<u64, Option<usize>>,
     /// A snapshot is being installed. This replica does nothing more.
     installing: bool,
+    /// The host's Unix time, and the time and the term of the last stamp in the log.
+    second: Option<i64>,
+    stamped: Option<(i64, Term)>,
 }
 
 impl<W, R> Replica<W, R> {
@@ -222,6 +225,8 @@ impl<W, R> Replica<W, R> {
             acknowledged: None,
             sending: BTreeMap::new(),
             installing: false,
+            second: None,
+            stamped: None,
         };
         replica.keep_timeout();
         Ok(replica)
@@ -231,6 +236,11 @@ impl<W, R> Replica<W, R> {
     /// and then calls [`Replica::settle`].
     pub fn read_log_in_background(&mut self, spawn: impl Fn(LogRead) + Send + 'static) {
         self.node.mut_store().fetcher = Some(EntryFetcher::new(Box::new(spawn)).into());
+    }
+
+    /// Sets the Unix time that this member writes into the log while it leads. See [`crate::timeline`].
+    pub fn set_time(&mut self, second: i64) {
+        self.second = Some(second);
     }
 
     pub fn leadership(&self) -> Leadership {

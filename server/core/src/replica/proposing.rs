@@ -15,7 +15,7 @@ use super::{
     message::{BYTES_PER_MESSAGE, HOPS_MAX, MessageKind, PeerEntry, PeerMessage},
     proposal_buffer::ProposalBuffer,
 };
-use crate::mutants::planted;
+use crate::{Term, mutants::planted, timeline};
 use bytes::Bytes;
 use cairn_proto::errors;
 use raft::eraftpb::{self, EntryType, Message, MessageType};
@@ -100,7 +100,8 @@ impl<W, R> Replica<W, R> {
         let raft = &self.node.raft;
         let has_followers = raft.prs().iter().nth(1).is_some();
         let on_their_way = raft.raft_log.committed < raft.raft_log.last_index();
-        let Some(due) = self.gathered.take_due(now_ms, has_followers && on_their_way) else { return };
+        let Some(mut due) = self.gathered.take_due(now_ms, has_followers && on_their_way) else { return };
+        self.stamp(due.own.first_mut().map(|proposal| &mut proposal.data), effects);
         let own = due.own.into_iter().map(|proposal| (proposal.data, Some(proposal.carried)));
         let others = due.others.into_iter().map(|entry| (entry.data, None));
         // Raft sends one append for each proposal message, so none may exceed the size of an append.
@@ -115,6 +116,22 @@ impl<W, R> Replica<W, R> {
             context.extend(own_context);
         }
         self.append(entries, context, effects);
+    }
+
+    /// Puts the time into the log, once in each second: into the `first` of this member's own proposals, or else into
+    /// an entry of its own. Another member would not recognise its proposal with a stamp in it.
+    fn stamp(&mut self, first: Option<&mut Bytes>, effects: &mut Effects<W, R>) {
+        let now = self.second.map(|second| (second, Term(self.node.raft.term)));
+        let Some((second, _)) = now.filter(|_| std::mem::replace(&mut self.stamped, now) != now) else {
+            return;
+        };
+        match first.and_then(|data| Some((timeline::stamped(second, data)?, data))) {
+            Some((stamped, data)) => *data = stamped,
+            None => {
+                let entry = eraftpb::Entry { data: timeline::bare_stamp(second), ..Default::default() };
+                self.append(vec![entry], Vec::new(), effects);
+            }
+        }
     }
 
     /// Forwards proposals from other members to the leader, because this member does not lead.

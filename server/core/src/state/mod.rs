@@ -33,6 +33,7 @@ use crate::{
         conf::ConfChange,
         log::{EntryKind, LogEntry},
     },
+    timeline::{Timeline, stamp_of},
     version::Version,
 };
 use alarms::Alarms;
@@ -291,6 +292,7 @@ pub struct State {
     auth: Auth,
     auth_cell: Arc<AuthCell>,
     limits: AppliedLimits,
+    timeline: Arc<Mutex<Timeline>>,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
     applied: EntryId,
@@ -360,7 +362,10 @@ impl State {
         let auth = stored_auth(reader.small_scan(SmallTree::Auth)?)?;
         let auth_cell = Arc::new(AuthCell::default());
         auth_cell.publish(auth.clone());
-        let limits = AppliedLimits::restore(&reader.small_scan(SmallTree::Meta)?)?;
+        let values = reader.small_scan(SmallTree::Meta)?;
+        let limits = AppliedLimits::restore(&values)?;
+        let timeline = Timeline::restore(&values)
+            .map_err(|error| FatalError::Stored { what: "times", why: error.to_string() })?;
         Ok(State {
             store,
             lessor,
@@ -368,6 +373,7 @@ impl State {
             auth,
             auth_cell,
             limits,
+            timeline: Arc::new(Mutex::new(timeline)),
             token_index_min: 0,
             applied: applied.into(),
             ended_leases: Vec::new(),
@@ -382,6 +388,11 @@ impl State {
     /// Returns the shared limits, for the threads that take requests.
     pub fn limits_cell(&self) -> Arc<LimitsCell> {
         self.limits.cell.clone()
+    }
+
+    /// Returns the times of the revisions, for the threads that take requests.
+    pub fn timeline(&self) -> Arc<Mutex<Timeline>> {
+        self.timeline.clone()
     }
 
     /// Marks entries up to `index` as older than this run. Replaying them issues no tokens, because the tokens ended
@@ -448,6 +459,7 @@ impl State {
             index: 0,
             outcome_flags: BatchEffects::default(),
         };
+        let mut timeline = self.timeline.lock().expect("no one panics while holding the timeline");
         for CommittedEntry { entry, carried: context } in entries {
             self.applied.index.0 += 1;
             assert_eq!(entry.index, self.applied.index.0, "entries are applied in order, each once");
@@ -461,6 +473,7 @@ impl State {
                 }
                 EntryKind::Normal => {
                     failpoint("beforeApplyOneEntryNormal");
+                    timeline.record(stamp_of(&entry.data), entry.term, applying.batch)?;
                     let (command, by, answer) = match context {
                         Some(ProposalContext { command: Some(command), by, answer }) => {
                             (command, by, Some(answer))

@@ -55,7 +55,7 @@ const IMAGES_MAX: usize = 4;
 const SLOW: Duration = Duration::from_secs(30);
 const SLOW_BYTES_PER_S: u64 = 100 << 20;
 
-static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(IMAGES_MAX)));
+pub(super) static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(IMAGES_MAX)));
 
 /// The messages of an image.
 pub type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;

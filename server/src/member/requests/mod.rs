@@ -6,10 +6,12 @@
 //! Never     knows gRPC or HTTP: `api` does.
 
 pub(super) mod admission;
+pub(super) mod base;
 pub(super) mod disk_reads;
 pub(super) mod facts;
 mod fair_semaphore;
 pub(super) mod hashing;
+pub(super) mod history;
 pub(super) mod image;
 pub(super) mod kv;
 pub(super) mod lease;

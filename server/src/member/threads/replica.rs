@@ -100,6 +100,7 @@ impl Stage for ReplicaStage {
         self.gather(&mut batch);
         time_batch(&self.shared, &self.replica, &batch, self.next_tick + self.tick);
         let now_ms = self.shared.now_ms();
+        self.replica.set_time(jiff::Timestamp::now().as_second());
         self.take_in(now_ms, &mut batch);
         self.answer_queries(now_ms, batch);
         self.publish_status();

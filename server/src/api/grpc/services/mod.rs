@@ -14,6 +14,7 @@ mod auth;
 mod cluster;
 mod election;
 mod health;
+mod history;
 mod insight;
 mod lock;
 mod maintenance;
@@ -26,7 +27,7 @@ use super::{
 };
 use crate::net::transport::body::WhenUnread;
 use bytes::Bytes;
-use cairn_insight::insight_server;
+use cairn_insight::{history_server, insight_server};
 use cairn_proto::{
     errors,
     etcdserverpb::{auth_server, cluster_server, maintenance_server},
@@ -102,6 +103,7 @@ async fn call_server(
             call!(election_server::ElectionServer::new(election::ElectionService))
         }
         health_server::SERVICE_NAME => call!(health_server::HealthServer::new(health::HealthService)),
+        history_server::SERVICE_NAME => call!(history_server::HistoryServer::new(history::HistoryService)),
         insight_server::SERVICE_NAME => call!(insight_server::InsightServer::new(insight::InsightService)),
         lock_server::SERVICE_NAME => call!(lock_server::LockServer::new(lock::LockService)),
         maintenance_server::SERVICE_NAME => {

@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds the revision of a time, and the time of a revision, in a run of marks.
+//!
+//! Owns      the meaning of a time: `12:00:05` is the moment at which that second began.
+//! Holds     the revision of a time has no write from after that time.
+//! Never     guesses where the marks tell nothing.
+
+use crate::TimeMark;
+
+/// Why the marks do not tell the revision of a time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum UnknownTime {
+    NoMarks,
+    /// The time lies before this first mark.
+    Before(TimeMark),
+    /// The times of the revisions after the mark are unknown, up to the second revision.
+    Between(TimeMark, i64),
+}
+
+/// Returns the revision that was current when `second` began. `newest` is the revision that the last mark leads to.
+///
+/// # Errors
+/// If the marks do not tell.
+pub fn revision_at(marks: &[TimeMark], second: i64, newest: i64) -> Result<i64, UnknownTime> {
+    let (earlier, later) = marks.split_at(marks.partition_point(|mark| mark.second < second));
+    let revision = later.first().map_or(newest, |next| next.revision.min(newest));
+    match (earlier.last(), later.first()) {
+        (_, Some(next)) if next.second == second => Ok(revision),
+        (None, Some(first)) => Err(UnknownTime::Before(*first)),
+        (None, None) => Err(UnknownTime::NoMarks),
+        (Some(last), _) if last.is_exact || last.revision >= revision => Ok(revision),
+        (Some(last), _) => Err(UnknownTime::Between(*last, revision)),
+    }
+}
+
+/// Returns the second in which a revision was written, if the marks tell it.
+pub fn second_of(marks: &[TimeMark], revision: i64) -> Option<i64> {
+    let mark = marks[..marks.partition_point(|mark| mark.revision < revision)].last()?;
+    mark.is_exact.then_some(mark.second)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn marks() -> [TimeMark; 4] {
+        [(10, 1, true), (15, 4, true), (15, 6, false), (30, 9, true)]
+            .map(|(second, revision, is_exact)| TimeMark { second, revision, is_exact })
+    }
+
+    #[test]
+    fn a_time_has_the_writes_of_all_earlier_seconds() {
+        let (marks, at) = (marks(), |second| revision_at(&marks(), second, 12));
+        assert_eq!([10, 11, 15, 30, 31].map(at), [1, 4, 4, 9, 12].map(Ok));
+        assert_eq!(
+            [9, 16].map(at),
+            [UnknownTime::Before(marks[0]), UnknownTime::Between(marks[2], 9)].map(Err)
+        );
+        assert_eq!(revision_at(&[], 5, 12), Err(UnknownTime::NoMarks));
+    }
+
+    #[test]
+    fn a_revision_has_the_time_of_the_mark_before_it() {
+        let seconds = [1, 2, 4, 5, 7, 10].map(|revision| second_of(&marks(), revision));
+        assert_eq!(seconds, [None, Some(10), Some(10), Some(15), None, Some(30)]);
+    }
+}
