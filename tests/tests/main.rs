@@ -7,6 +7,7 @@
 
 mod answers;
 mod auth;
+mod backups;
 mod bench;
 mod cairnctl;
 mod clients;

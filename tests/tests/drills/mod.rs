@@ -6,15 +6,15 @@
 //!           2. with any other status a tool says which command continues.
 //! Never     stops at the first seed that fails.
 
-mod check;
+pub mod check;
 mod drill;
 mod operator;
 mod plan;
 mod procedures;
-mod record;
-mod session;
+pub mod record;
+pub mod session;
 mod tool;
-mod workload;
+pub mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -87,7 +87,7 @@ fn play_in_thread(plan: Plan, etcd: &Etcd) -> Option<bool> {
     result
 }
 
-fn block_on(drill: impl Future<Output = ()>) {
+pub fn block_on(drill: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, Box::pin(drill));
 }

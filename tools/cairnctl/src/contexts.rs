@@ -106,12 +106,13 @@ pub fn overruled(context: &ContextValues, variable: impl Fn(&str) -> Option<Stri
     flags
 }
 
-/// Fills the flags that were not given from the context that counts.
-pub fn apply(values: &mut FlagValues) -> Outcome {
+/// Fills the flags that were not given from the context that counts. In some commands `--to` names a cluster.
+pub fn apply(values: &mut FlagValues, command: &str) -> Outcome {
     let selected_context = values.explicit("context");
-    if selected_context.is_none()
-        && ["endpoints", "to", "discovery-srv"].iter().any(|flag| values.is_set(flag))
-    {
+    let names_cluster = values.is_set("endpoints")
+        || values.is_set("discovery-srv")
+        || values.is_set("to") && !matches!(command, "undo" | "backup" | "restore");
+    if selected_context.is_none() && names_cluster {
         return Ok(());
     }
     let all = ContextFile::load()?;

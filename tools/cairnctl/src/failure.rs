@@ -18,7 +18,7 @@ pub enum FailureCode {
     BadFeature = 4,
     Interrupted = 5,
     Io = 6,
-    /// A comparison found differences. etcdctl has no such status.
+    /// A comparison found differences, `undo` left keys that had changed, or a backup has a fault. etcdctl has no such status.
     Different = 7,
     /// `status` or `doctor` has found something that needs an operator, or `audit` could not search every log.
     Warning = 8,
@@ -102,6 +102,10 @@ impl Failure {
         steps.into_iter().find(|(error, _)| self.is(*error)).map(|(_, step)| step)
     }
 
+    pub fn is_signal(&self) -> bool {
+        matches!(self.code, FailureCode::Sigint | FailureCode::Sigterm)
+    }
+
     /// Returns whether a server refused with this error.
     pub fn is(&self, error: WireError) -> bool {
         self.text.ends_with(error.text)
@@ -177,6 +181,12 @@ impl From<TransportError> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::new(FailureCode::Io, error.to_string())
+    }
+}
+
+impl From<tokio::task::JoinError> for Failure {
+    fn from(error: tokio::task::JoinError) -> Failure {
+        Failure::error(error.to_string())
     }
 }
 

@@ -175,13 +175,15 @@ pub const fn joined<const N: usize>(first: &[FlagSpec], second: &[FlagSpec]) -> 
 pub struct FlagValues {
     known: Vec<FlagSpec>,
     explicit: BTreeMap<&'static str, String>,
+    /// Those of them that stood on the command line.
+    typed: BTreeMap<&'static str, String>,
     /// How many arguments stood before `--`, if it was there.
     pub dashes_at: Option<usize>,
 }
 
 impl FlagValues {
     pub fn new(tables: &[&[FlagSpec]]) -> FlagValues {
-        FlagValues { known: tables.concat(), explicit: BTreeMap::new(), dashes_at: None }
+        FlagValues { known: tables.concat(), ..FlagValues::default() }
     }
 
     /// Takes the flags out of the arguments, and gives back what is left.
@@ -216,6 +218,7 @@ impl FlagValues {
                 rest.push(argument.clone());
             }
         }
+        self.typed = self.explicit.clone();
         Ok(rest)
     }
 
@@ -321,6 +324,11 @@ impl FlagValues {
     /// The value of a flag that was given and is not empty.
     pub fn explicit(&self, name: &str) -> Option<String> {
         self.explicit.get(name).filter(|value| !value.is_empty()).cloned()
+    }
+
+    /// The value of a flag that stood on the command line, and came from no variable or context.
+    pub fn typed(&self, name: &str) -> Option<&str> {
+        self.typed.get(name).map(String::as_str)
     }
 
     /// Whether the flag was given, and not left at its default.

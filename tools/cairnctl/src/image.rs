@@ -71,14 +71,19 @@ pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
 }
 
 /// Writes a snapshot again for an older etcd, with a new checksum.
-pub fn convert(from: &File, version: Version, mut to: &File) -> Outcome {
+pub fn convert(from: &File, version: Version, to: &File) -> Outcome {
     let mut out = BufWriter::new(to);
     etcd::convert(from, version, &mut out).map_err(|error| Failure::error(error.to_string()))?;
     out.flush()?;
+    append_checksum(to)
+}
+
+/// Turns a database into a snapshot.
+pub fn append_checksum(mut file: &File) -> Outcome {
     let mut hash = Sha256::new();
-    to.rewind()?;
-    io::copy(&mut to, &mut hash)?;
-    Ok(to.write_all(&hash.finalize())?)
+    file.rewind()?;
+    io::copy(&mut file, &mut hash)?;
+    Ok(file.write_all(&hash.finalize())?)
 }
 
 /// Compares a snapshot with the checksum at its end, and refuses it in the words of `etcdutl`.

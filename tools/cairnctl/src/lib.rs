@@ -5,6 +5,7 @@
 //!           (`tests/rules/cli.md`).
 //! Never     decides what a server may do.
 
+mod archive;
 mod child;
 mod commands;
 mod connect;
@@ -15,6 +16,7 @@ mod image;
 mod interrupt;
 mod json;
 mod log;
+mod moment;
 mod pairs;
 mod print;
 mod program;

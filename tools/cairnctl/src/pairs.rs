@@ -33,6 +33,11 @@ impl PairPager {
         PairPager { client: client.with_long_timeout(), request, page: VecDeque::new() }
     }
 
+    /// Walks pairs that are in memory, in the order of their keys.
+    pub fn of_pairs(client: &Client, pairs: impl IntoIterator<Item = KeyValue>) -> PairPager {
+        PairPager { client: client.clone(), request: None, page: pairs.into_iter().collect() }
+    }
+
     pub async fn next(&mut self) -> Outcome<Option<KeyValue>> {
         self.fill().await?;
         Ok(self.page.pop_front())

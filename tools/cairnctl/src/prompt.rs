@@ -2,6 +2,7 @@
 //! Questions at a terminal.
 
 use crate::failure::{Failure, FailureCode, Outcome};
+use std::io::{self, IsTerminal as _};
 
 /// Asks for a password at the terminal, without showing it.
 ///
@@ -12,4 +13,18 @@ pub fn password(question: &str) -> Outcome<String> {
         let text = format!("a password is needed, and there is no terminal to ask at: {error}");
         Failure::new(FailureCode::Error, text)
     })
+}
+
+/// Asks a question on standard error. Returns `None` unless it and standard input are a terminal.
+///
+/// # Errors
+/// If the answer cannot be read.
+pub fn confirm(question: &str) -> Outcome<Option<bool>> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(None);
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
 }

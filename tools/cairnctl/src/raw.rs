@@ -3,7 +3,7 @@
 //!
 //! Owns      the last 256 code points, each of which stands for one byte in such a text.
 //! Holds     `bytes(&text(b)) == b` for all bytes.
-//! Never     shows a text to a person.
+//! Never     shows such a text to a person as it is.
 
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -34,6 +34,14 @@ pub fn bytes(text: &str) -> Vec<u8> {
         }
     }
     bytes
+}
+
+/// Returns an argument as bash and zsh read it again, without a character that a terminal obeys.
+pub fn shell_word(argument: &str) -> String {
+    if !argument.contains(|c| cairn_syntax::is_hidden(c) || u32::from(c) >= BYTE_ZERO) {
+        return cairn_engine_tool::tasks::shell_word(argument);
+    }
+    format!("$'{}'", bytes(argument).escape_ascii())
 }
 
 pub fn arguments() -> Vec<String> {

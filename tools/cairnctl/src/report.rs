@@ -53,15 +53,23 @@ impl EventReporter {
     /// Prints a state that the next line outdates.
     pub fn status(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
         if self.redraws() {
+            return self.redraw(sentence);
+        }
+        if self.status_at.get().is_none_or(|at| at.elapsed() >= STATUS_EVERY) {
+            self.event(name, fields, sentence)?;
+            self.status_at.set(Some(Instant::now()));
+        }
+        Ok(())
+    }
+
+    /// Shows a state on a terminal, and nowhere else.
+    pub fn redraw(&self, sentence: &str) -> Outcome {
+        if self.redraws() {
             // A line that wraps cannot be replaced.
             let line = shortened(&sentence.replace('\n', " "), COLUMNS - 1);
             print::write_or_fail(format!("\r{line}\x1b[K").as_bytes())?;
-        } else if self.status_at.get().is_some_and(|at| at.elapsed() < STATUS_EVERY) {
-            return Ok(());
-        } else {
-            self.event(name, fields, sentence)?;
+            self.status_at.set(Some(Instant::now()));
         }
-        self.status_at.set(Some(Instant::now()));
         Ok(())
     }
 

@@ -6,12 +6,18 @@
 //!           directory, ends the process on SIGINT and SIGTERM with a last line that says what state the files are in.
 //! Never     prints a failure, or chooses an exit status.
 
+use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::Path;
 
+use cairn_core::Version;
 use cairn_core::etcd::Release;
-use cairn_mvcc::HashDone;
+use cairn_core::limits::Limit;
+use cairn_core::mirror::UsersStep;
+use cairn_mvcc::{HashDone, StoredChange};
 
 use crate::cli::{MemberArgs, RestoreArgs};
+use crate::commands::rebuild::NewStore;
 use crate::commands::{etcd_dir, recover, restore, stopped};
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
@@ -113,6 +119,70 @@ pub fn hash_member(dir: &Path, revision: i64) -> Result<HashDone, TaskError> {
 /// As [`hash_member`].
 pub fn hash_database(file: &Path, scratch: &Path, revision: i64) -> Result<HashDone, TaskError> {
     stopped::hash_of_database(file, scratch, revision).map_err(task_error)
+}
+
+/// Begins a command that makes a member with a [`StoreBuilder`]: checks the flags and the directory, and handles
+/// signals from now on.
+///
+/// # Errors
+/// If the flags describe no cluster, or the directory has a member.
+pub fn begin_new_member(args: &RestoreArgs) -> Result<(), TaskError> {
+    let checked = interrupt::handle_signals().and_then(|()| restore::ClusterPlan::from_args(args));
+    checked.and_then(|_| target::refuse_member(&args.dir)).map_err(task_error)
+}
+
+/// Says in which state a failure has left the directory of [`begin_new_member`], and how to go on.
+pub fn state_of_new_member() -> String {
+    interrupt::line_after_failure()
+}
+
+/// A store that the caller fills. Unless it becomes a member, dropping it removes its files. Each method fails if
+/// the files cannot be read or written.
+pub struct StoreBuilder(NewStore);
+
+impl StoreBuilder {
+    /// Begins a store in the data directory `dir`. At most one change of each key may have a revision up to
+    /// `compact_revision`, which is -1 for a store that was never compacted.
+    pub fn new(dir: &Path, wal_dir: Option<&Path>, compact_revision: i64) -> Result<StoreBuilder, TaskError> {
+        NewStore::begin(dir, wal_dir, compact_revision).map(StoreBuilder).map_err(task_error)
+    }
+
+    /// Loads the next changes. Fails if one does not follow from those before it.
+    pub fn load<'c>(&mut self, changes: impl IntoIterator<Item = StoredChange<'c>>) -> Result<(), TaskError> {
+        self.0.load(changes).map_err(task_error)
+    }
+
+    /// Ends the load at `revision`. `leases` has their TTLs by id. Returns the stored size of the live keys.
+    pub fn end_load(
+        &mut self,
+        revision: i64,
+        leases: &BTreeMap<i64, i64>,
+        users: &UsersStep,
+        limits: Vec<Limit>,
+    ) -> Result<i64, TaskError> {
+        self.0.end_load(revision, leases, users, limits).map_err(task_error)
+    }
+
+    /// Returns what `HashKV` would.
+    pub fn hash(&self) -> Result<HashDone, TaskError> {
+        self.0.hash().map_err(task_error)
+    }
+
+    /// Writes the store as a database for this version of etcd, without the checksum of a snapshot.
+    pub fn write_database(&self, version: Version, out: &mut dyn Write) -> Result<(), TaskError> {
+        self.0.write_database(version, out).map_err(task_error)
+    }
+
+    /// Makes the store a member of a new cluster, and returns the report on that cluster. Members with another
+    /// `state` get another cluster id, so they refuse each other.
+    pub fn into_member(self, args: &RestoreArgs, state: &str) -> Result<serde_json::Value, TaskError> {
+        self.0.into_member(args, state).map_err(task_error)
+    }
+}
+
+/// Quotes a word of a command line if a shell would change it.
+pub fn shell_word(word: &str) -> String {
+    crate::shell::quote(word)
 }
 
 fn task_error(failure: Failure) -> TaskError {

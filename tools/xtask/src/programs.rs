@@ -112,7 +112,9 @@ impl Programs {
 
 /// Builds the release daemon, and the one with failpoints and the next version.
 pub fn daemons(root: &Path, profile: Profile, timings: &Timings) -> Outcome<Variables> {
-    let mut release = cargo(root, &["build", "--release", "--package=cairn", "--bin=cairn"]);
+    // With `cairnctl`, the dependencies get the features of a release, and the tests have compiled those.
+    let mut release =
+        cargo(root, &["build", "--release", "--package=cairn", "--package=cairnctl", "--bin=cairn"]);
     profile.set_output(&mut release, "daemon");
     let release = build(root, "the release daemon", release, timings)?;
     // With an example among the targets, the dependencies have the same features as for the tests.

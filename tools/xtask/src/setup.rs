@@ -59,6 +59,7 @@ const REQUIREMENTS: &[Requirement] = &[
         &[Apt("protobuf-compiler libprotobuf-dev"), Conda("libprotobuf")],
     ),
     process_needs("chromium", "chromium --version", &[Apt("chromium fonts-dejavu-core")]),
+    process_needs("weed", "weed version", &[Conda("seaweedfs")]),
     // The tests that use the rest need root anyway.
     process_needs("ip", "command -v ip", &[Apt("iproute2")]),
     process_needs("mmdebstrap", "command -v mmdebstrap", &[Apt("mmdebstrap")]),

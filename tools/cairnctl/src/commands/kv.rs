@@ -3,11 +3,12 @@
 //!
 //! Owns      the requests that their arguments make, for transactions too, and how the answers are printed.
 
-use super::{Invocation, range_of, revision_flag};
+use super::{Invocation, range_of, revision_flag, undo};
 use crate::{
     connect::Client,
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, FlagValues, number, switch, text},
+    moment::revision_at_flag,
     print::{self, FieldLines, OutputFormat, Printer, with_header},
     program::stands_in,
     raw,
@@ -161,8 +162,9 @@ async fn range(
 }
 
 pub async fn get(call: Invocation) -> Outcome {
-    let request = range_request(&call.values, &call.arguments)?;
+    let mut request = range_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
+    request.revision = revision_at_flag(&call.values, &client).await?.unwrap_or(request.revision);
     let response =
         client.read(async || range(&client, request.clone(), call.values.switch("stream")).await).await?;
     if request.count_only
@@ -298,9 +300,11 @@ pub fn fields_of_put(printer: &Printer, response: &pb::PutResponse, fields: &mut
     response.prev_kv.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
 }
 
+/// Returns a read of the keys that the arguments of `command` name.
+///
 /// # Errors
 /// What is wrong with the arguments.
-pub fn delete_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::DeleteRangeRequest> {
+pub fn interval(values: &FlagValues, arguments: &[String], command: &str) -> Outcome<pb::RangeRequest> {
     if values.switch("prefix") && values.switch("from-key") {
         return Err(Failure::arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
@@ -315,17 +319,20 @@ pub fn delete_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::
         }
         [key, end] => (key, Some(end)),
         _ => {
-            return Err(Failure::arguments(
-                "del command needs one argument as key and an optional argument as range_end",
-            ));
+            return Err(Failure::arguments(format!(
+                "{command} command needs one argument as key and an optional argument as range_end"
+            )));
         }
     };
     let (key, range_end) = range_of(values, key, end);
-    Ok(pb::DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        prev_kv: values.switch("prev-kv"),
-    })
+    Ok(pb::RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() })
+}
+
+/// # Errors
+/// What is wrong with the arguments.
+pub fn delete_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::DeleteRangeRequest> {
+    let pb::RangeRequest { key, range_end, .. } = interval(values, arguments, "del")?;
+    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: values.switch("prev-kv") })
 }
 
 pub async fn delete(call: Invocation) -> Outcome {
@@ -347,7 +354,12 @@ pub async fn delete(call: Invocation) -> Outcome {
         OutputFormat::Simple => {
             let mut out = Vec::new();
             simple_delete(&call.printer, &response, &mut out);
-            print::write(&out)
+            print::write(&out)?;
+            if response.deleted > 1 && print::is_for_a_person(&call.values) {
+                let before = response.header.unwrap_or_default().revision - 1;
+                eprintln!("To undo: {}", undo::command_line(&call, &format!("--only-deleted --to={before}")));
+            }
+            Ok(())
         }
         OutputFormat::Json => print::line(json_delete(&response)),
         OutputFormat::Fields => {

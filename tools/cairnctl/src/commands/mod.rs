@@ -11,6 +11,7 @@ mod complete;
 mod ctx;
 mod endpoint;
 mod help;
+mod history;
 mod hold;
 mod insight;
 mod kv;
@@ -24,16 +25,19 @@ mod past;
 mod recover;
 mod replace;
 mod restore;
+mod restore_point;
 mod settings;
 mod snapshot;
 mod tree;
 mod txn;
+mod undo;
 mod watch;
 
 use crate::{
     connect::{Client, Connector},
     failure::{Failure, Outcome},
     flags::{FlagKind, FlagSpec, FlagValues, duration, joined, number, switch, text},
+    moment::AT,
     print::{self, Printer},
     program::{ProgramName, stands_in},
     raw,
@@ -149,6 +153,8 @@ const OWN: &[&str] = &[
     "top",
     "du",
     "audit",
+    "undo",
+    "restore",
     "member replace",
     "snapshot status",
     "snapshot restore",
@@ -156,7 +162,7 @@ const OWN: &[&str] = &[
 ];
 
 /// These commands need their whole names, so that a released beginning such as `t` for `txn` keeps its meaning.
-const UNABBREVIATED: [&str; 5] = ["status", "doctor", "top", "du", "audit"];
+const UNABBREVIATED: [&str; 7] = ["status", "doctor", "top", "du", "audit", "undo", "restore"];
 
 const ETCDUTL: &[CommandSpec] = &[
     offline::DEFRAG,
@@ -201,7 +207,7 @@ const COMMANDS: &[CommandSpec] = &[
         name: "get",
         arguments: "[options] <key> [range_end]",
         about: "Gets the key or a range of keys",
-        flags: &joined::<{ kv::GET.len() + 1 }>(kv::GET, &[tree::FLAG.own()]),
+        flags: &joined::<{ kv::GET.len() + 2 }>(kv::GET, &[tree::FLAG.own(), AT]),
         run: CommandAction::Leaf(|call| {
             if call.values.switch("tree") { Box::pin(tree::tree(call)) } else { Box::pin(kv::get(call)) }
         }),
@@ -238,11 +244,12 @@ const COMMANDS: &[CommandSpec] = &[
         name: "watch",
         arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
         about: "Watches events stream on keys or prefixes",
-        flags: watch::FLAGS,
+        flags: &joined::<{ watch::FLAGS.len() + 1 }>(watch::FLAGS, &[AT]),
         run: CommandAction::Leaf(|call| Box::pin(watch::watch(call))),
     },
-    past::HISTORY,
+    history::COMMAND,
     past::DIFF,
+    undo::COMMAND,
     insight::STATUS,
     insight::DOCTOR,
     insight::TOP,
@@ -290,6 +297,7 @@ const COMMANDS: &[CommandSpec] = &[
     CommandSpec::group("snapshot", "Manages etcd node snapshots", snapshot::COMMANDS),
     CommandSpec::group("migrate", "Moves the data of etcd to Cairn", migrate::COMMANDS),
     backup::COMMAND,
+    restore_point::COMMAND,
     recover::COMMAND,
     CommandSpec::group("auth", "Enable or disable authentication", auth::AUTH),
     CommandSpec::group("user", "User related commands", auth::USER),

@@ -29,7 +29,8 @@ pub(super) const NEW_MEMBER: &[FlagSpec] = &[
         "Mark the latest revision after restore as compacted (required if --bump-revision > 0)",
     ),
 ];
-const DATA_DIR: FlagSpec = text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
+pub(super) const DATA_DIR: FlagSpec =
+    text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
 pub(super) const TOKEN: FlagSpec =
     text("initial-cluster-token", "etcd-cluster", "Part of all ids of the new cluster");
 const SKIP_HASH_CHECK: FlagSpec = switch(
@@ -71,12 +72,18 @@ pub const FROM_DATA_DIR: CommandSpec = CommandSpec {
 };
 
 pub(super) fn new_member(values: &FlagValues, from: &str) -> Outcome<cli::RestoreArgs> {
+    let args = member_args(values, from)?;
+    if args.mark_compacted != values.switch("mark-compacted") {
+        return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
+    }
+    Ok(args)
+}
+
+/// Reads the flags of a new member. A bump always compacts.
+pub(super) fn member_args(values: &FlagValues, from: &str) -> Outcome<cli::RestoreArgs> {
     let bump = u64::try_from(values.number("bump-revision"));
     let bump_revision =
         NonZeroU64::new(bump.map_err(|_| Failure::arguments("--bump-revision cannot be negative"))?);
-    if bump_revision.is_some() != values.switch("mark-compacted") {
-        return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
-    }
     Ok(cli::RestoreArgs {
         file: from.into(),
         dir: values.explicit("data-dir").unwrap_or_else(|| format!("{}.etcd", values.text("name"))).into(),

@@ -37,7 +37,7 @@ pub async fn complete(values: &mut FlagValues, command: &str) -> Outcome {
     if command != "ctx" {
         srv::discover(values).await?;
         if !stands_in() {
-            contexts::apply(values)?;
+            contexts::apply(values, command)?;
         }
     }
     if values.switch("debug") {

@@ -21,7 +21,7 @@ use cairn_core::{Version, etcd::OLDEST};
 use cairn_engine_tool::tasks::SnapshotFile;
 use std::path::Path;
 
-const STORAGE_VERSION: &[FlagSpec] =
+pub(super) const STORAGE_VERSION: &[FlagSpec] =
     &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6").own()];
 
 pub const STATUS: CommandSpec = CommandSpec {
@@ -51,7 +51,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-fn storage_version(call: &Invocation) -> Outcome<Option<Version>> {
+pub(super) fn storage_version(call: &Invocation) -> Outcome<Option<Version>> {
     let Some(text) = call.values.explicit("storage-version") else { return Ok(None) };
     let (oldest, own) = (OLDEST.short(), Version::OWN.short());
     match Version::parse(&text).filter(|version| (OLDEST..=Version::OWN).contains(version)) {

@@ -8,6 +8,7 @@ use super::{Invocation, kv};
 use crate::{
     failure::{Failure, Outcome},
     flags::{FlagSpec, switch},
+    moment::revision_at_flag,
     print::{self, Colour, OutputFormat, Printer, paint},
 };
 use cairn_proto::etcdserverpb::RangeRequest;
@@ -36,8 +37,9 @@ pub async fn tree(mut call: Invocation) -> Outcome {
     }
     call.values.fall_back("prefix", "true");
     call.arguments.resize(call.arguments.len().max(1), String::new());
-    let request = RangeRequest { keys_only: true, ..kv::range_request(&call.values, &call.arguments)? };
+    let mut request = RangeRequest { keys_only: true, ..kv::range_request(&call.values, &call.arguments)? };
     let client = call.client().await?;
+    request.revision = revision_at_flag(&call.values, &client).await?.unwrap_or(request.revision);
     let response = client.soon(client.kv().range(request)).await?;
     let (mut root, mut out) = (TreeNode::default(), String::new());
     response.kvs.iter().for_each(|pair| root.insert(&pair.key, 1));

@@ -9,6 +9,7 @@ use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, FlagValues, switch},
     json::{Object, string},
+    moment::revision_at_flag,
     print::{self, FieldLines, OutputFormat, Printer, header},
     program::stands_in,
     raw,
@@ -44,10 +45,18 @@ pub async fn watch(call: Invocation) -> Outcome {
     let [key, end] =
         ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"].map(|name| std::env::var(name).unwrap_or_default());
     if call.values.switch("interactive") {
+        if call.values.is_set("at") {
+            return Err(Failure::arguments(
+                "`--at` and `--interactive` cannot be set at the same time, choose one",
+            ));
+        }
         return interactive(&call, (&key, &end)).await;
     }
-    let WatchSpec { create, command } = parse_spec(&call.values, &call.arguments, (&key, &end))?;
+    let WatchSpec { mut create, command } = parse_spec(&call.values, &call.arguments, (&key, &end))?;
     let client = call.client().await?.requiring_leader();
+    if let Some(revision) = revision_at_flag(&call.values, &client).await? {
+        create.start_revision = revision + 1;
+    }
     run(call.printer, client.watcher(create), command).await?;
     Err(Failure::new(FailureCode::Interrupted, "watch is canceled by the server"))
 }

@@ -7,7 +7,7 @@
 use super::{FIRST_KEY, LONG_CALL_TIMEOUT};
 use crate::failure::{Failure, Outcome};
 use cairn_client::{Backoff, Channel, Endpoint, ResumingWatcher};
-use cairn_insight::insight_client::InsightClient;
+use cairn_insight::{history_client::HistoryClient, insight_client::InsightClient};
 use cairn_proto::etcdserverpb::{
     RangeRequest, ResponseHeader, StatusRequest, WatchCreateRequest, auth_client::AuthClient,
     cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
@@ -55,6 +55,7 @@ impl Client {
         maintenance: MaintenanceClient,
         auth: AuthClient,
         insight: InsightClient,
+        history: HistoryClient,
     }
 
     /// A client for methods that have no generated one.

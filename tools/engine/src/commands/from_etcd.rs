@@ -11,17 +11,15 @@ pub mod snapshot_file;
 use std::fs::File;
 use std::path::Path;
 
-use cairn_core::Command;
 use cairn_core::etcd::{
     EtcdDatabase, LoadError, LoadSummary, LogReplayer, Release, ReplayError, ReplaySummary, log::EtcdEntry,
 };
-use cairn_engine::wal::{HardState, LogBase, LogPart};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use self::snapshot_file::SnapshotFile;
-use super::restore::{ClusterPlan, NewCluster, REQUEST, found};
+use super::restore::{ClusterPlan, NewCluster, found_on_loaded};
 use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::load;
@@ -115,17 +113,7 @@ pub(super) fn make(
         let bump = args.bump_revision.map_or(0, u64::from);
         founding.bind_to_state(&format!("{position}-{}-{accepted_by_release}-{bump}", replayed.requests));
     }
-    load::settle(&db)?;
-    db.confirm()?;
-    drop(db);
-    // The members begin with at least one entry applied, so that a store and its log agree on where they begin.
-    let base = LogBase { index: replayed.requests, term: 1, install };
-    let hard_state = HardState { term: 1, vote: 0, commit: base.index + 1 };
-    let mut part = LogPart { member_id: 0, base, hard_state, entries: Vec::new() };
-    let first = args.bump_revision.map(|by| Command::Skip { by: by.get() }.encode(0));
-    part.append(REQUEST, first.unwrap_or_default());
-    let new_cluster = found(&target, part, &founding, install)?;
-    target.finish()?;
+    let new_cluster = found_on_loaded(target, db, install, replayed.requests, args, &founding)?;
     Ok(ConvertedMember { changes, leases, users, roles, replayed, accepted_by_release, new_cluster })
 }
 

@@ -24,6 +24,7 @@ pub mod pages;
 mod pair;
 mod picture;
 mod private_copy;
+pub mod rebuild;
 pub mod recover;
 pub mod restore;
 mod root_password;

@@ -84,7 +84,7 @@ impl NewCluster {
 }
 
 /// The member to make, and the members of its new cluster.
-pub(super) struct ClusterPlan {
+pub(crate) struct ClusterPlan {
     name: String,
     founders: Founders,
 }
@@ -107,7 +107,7 @@ impl ClusterPlan {
         }
     }
 
-    pub(super) fn from_args(args: &cli::RestoreArgs) -> Outcome<ClusterPlan> {
+    pub(crate) fn from_args(args: &cli::RestoreArgs) -> Outcome<ClusterPlan> {
         ClusterPlan::with_default_token(args, CLUSTER_TOKEN)
     }
 
@@ -228,6 +228,29 @@ pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
 fn members_in(store: &Store, part: &LogPart) -> Outcome<usize> {
     let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
     Ok(state.cluster().members.iter().count())
+}
+
+/// Turns a store that was just loaded, and has applied the entry `index`, into a member of a new cluster.
+pub(super) fn found_on_loaded(
+    target: NewDataDir,
+    db: Db,
+    install: InstallId,
+    index: u64,
+    args: &cli::RestoreArgs,
+    founding: &ClusterPlan,
+) -> Outcome<NewCluster> {
+    load::settle(&db)?;
+    db.confirm()?;
+    drop(db);
+    // The members begin with at least one entry applied, so that a store and its log agree on where they begin.
+    let base = LogBase { index, term: 1, install };
+    let hard_state = HardState { term: 1, vote: 0, commit: base.index + 1 };
+    let mut part = LogPart { member_id: 0, base, hard_state, entries: Vec::new() };
+    let first = args.bump_revision.map(|by| Command::Skip { by: by.get() }.encode(0));
+    part.append(REQUEST, first.unwrap_or_default());
+    let new_cluster = found(&target, part, founding, install)?;
+    target.finish()?;
+    Ok(new_cluster)
 }
 
 /// Applies the whole log to the store in `target`, turns it into a member of a new cluster, and makes a log that

@@ -44,7 +44,7 @@ pub fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Outcome<H
     hash(db, revision)
 }
 
-fn hash(db: Db, revision: i64) -> Outcome<HashDone> {
+pub(super) fn hash(db: Db, revision: i64) -> Outcome<HashDone> {
     cairn_mvcc::Store::open(db)?.reader().hash_kv(revision).map_err(|error| {
         Failure::Unable(match error {
             OpError::Compacted => "mvcc: required revision has been compacted".to_owned(),

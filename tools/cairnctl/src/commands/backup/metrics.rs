@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The metrics of `backup`, in the text format of Prometheus: over HTTP, or in a file for the node exporter.
 //!
-//! Owns      their names, and the listener.
+//! Owns      their names for snapshots, the file and the listener.
 //! Holds     the age comes from the files, so it is right after a restart and while backups fail.
 //! Never     puts the age into the file, where it would stand still. The file has the time.
 
@@ -27,6 +27,13 @@ const CONNECTIONS_MAX: usize = 16;
 const CONNECTION_LIFE: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The state of a backup, as metrics.
+pub trait MetricsSource: Send + Sync + 'static {
+    fn text(&self) -> MetricsText;
+    /// Adds the metrics that change with the time alone.
+    fn add_ages(&self, text: &mut MetricsText);
+}
+
 #[derive(Clone, Default)]
 pub struct BackupMetrics {
     /// The newest comes first.
@@ -39,7 +46,9 @@ impl BackupMetrics {
     fn newest_created_at(&self) -> SystemTime {
         self.backups.first().map_or(UNIX_EPOCH, |newest| newest.created_at)
     }
+}
 
+impl MetricsSource for BackupMetrics {
     fn text(&self) -> MetricsText {
         let made_s = self.newest_created_at().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let bytes = self.backups.first().map_or(0, |newest| newest.bytes);
@@ -59,27 +68,31 @@ impl BackupMetrics {
         text
     }
 
-    /// Replaces the file in one step.
-    pub fn write(&self, file: &str) -> io::Result<()> {
-        let part = PathBuf::from(format!("{file}.part"));
-        let mut new = new_file::create(&part, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
-        new.write_all(self.text().into_string().as_bytes())?;
-        new_file::rename(&new, &part, Path::new(file))
-    }
-
-    fn response(&self, path: &str) -> hyper::http::Result<Response<String>> {
-        if path != "/metrics" {
-            return Response::builder().status(StatusCode::NOT_FOUND).body("see /metrics\n".into());
-        }
+    fn add_ages(&self, text: &mut MetricsText) {
         let age_s = self.newest_created_at().elapsed().unwrap_or_default().as_secs();
-        let mut text = self.text();
         text.gauge("cairn_backup_age_seconds", "The age of the newest backup.", age_s);
-        Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4").body(text.into_string())
     }
 }
 
+/// Replaces the file in one step.
+pub fn write(metrics: &impl MetricsSource, file: &str) -> io::Result<()> {
+    let part = PathBuf::from(format!("{file}.part"));
+    let mut new = new_file::create(&part, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
+    new.write_all(metrics.text().into_string().as_bytes())?;
+    new_file::rename(&new, &part, Path::new(file))
+}
+
+fn response(metrics: &impl MetricsSource, path: &str) -> hyper::http::Result<Response<String>> {
+    if path != "/metrics" {
+        return Response::builder().status(StatusCode::NOT_FOUND).body("see /metrics\n".into());
+    }
+    let mut text = metrics.text();
+    metrics.add_ages(&mut text);
+    Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4").body(text.into_string())
+}
+
 /// Serves `/metrics` until the process ends.
-pub async fn serve(address: &str, metrics: watch::Receiver<BackupMetrics>) -> Outcome {
+pub async fn serve(address: &str, metrics: watch::Receiver<impl MetricsSource>) -> Outcome {
     let listener = TcpListener::bind(address).await;
     let listener =
         listener.map_err(|error| Failure::from(error).at(format_args!("--listen-metrics {address}")))?;
@@ -91,13 +104,13 @@ pub async fn serve(address: &str, metrics: watch::Receiver<BackupMetrics>) -> Ou
                 continue;
             };
             let metrics = metrics.clone();
-            let response = service_fn(move |request| {
-                std::future::ready(metrics.borrow().response(request.uri().path()))
+            let service = service_fn(move |request| {
+                std::future::ready(response(&*metrics.borrow(), request.uri().path()))
             });
             let connection = http1::Builder::new()
                 .keep_alive(false)
                 .half_close(true)
-                .serve_connection(TokioIo::new(socket), response);
+                .serve_connection(TokioIo::new(socket), service);
             // A scraper notices its own broken connection.
             tokio::spawn(
                 async move { drop((tokio::time::timeout(CONNECTION_LIFE, connection).await, permit)) },

@@ -1,191 +1,77 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `backup`: saves snapshots to a directory, once or on a schedule.
+//! `backup`: saves snapshots or a continuous backup, and lists or verifies the latter.
 //!
-//! Owns      the schedule, and the check of each backup.
-//! Holds     1. a backup comes from a member with a quorum, so it has everything that was acknowledged before;
-//!           2. it gets its name after it was read back whole;
-//!           3. old backups are removed only after a new one has its name.
-//! Never     ends a schedule because one attempt failed.
+//! Owns      which of these a command line means, and which flags fit each.
+//! Holds     one argument is always the target, as in the first release: `backup list` saves to the directory `list`.
+//! Never     ignores a flag that does not fit.
 
 mod content;
+mod continuous;
 mod directory;
+mod list;
 mod metrics;
 mod retention;
+mod snapshots;
+mod verify;
 
 use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
-    connect::{Connector, Endpoint},
+    archive::{reader::READ_FLAGS, storage::is_url},
     failure::{Failure, Outcome},
-    flags::{FlagValues, duration, number, text},
-    image::{self, PartialFile},
-    interrupt::until_signal,
-    json::Object,
-    report::{EventReporter, JSON},
-    text::{size, timestamp},
+    flags::{FlagSpec, duration, joined, number, switch, text},
+    report::JSON,
 };
-use cairn_engine_tool::tasks;
-use content::BackupContent;
-use directory::BackupDir;
-use metrics::BackupMetrics;
-use retention::RetentionPolicy;
-use std::{fs::File, path::Path, time::Duration};
-use tokio::{sync::watch, time::Instant};
+
+const SAVE_FLAGS: &[FlagSpec] = &[
+    switch("continuous", "Keep running, and save every change within seconds"),
+    number("keep", "0", "Keep at most this many backups; continuous: daily bases (default: all)"),
+    duration("keep-for", "0", "Remove backups older than this, such as 7d (default: none)"),
+    text("listen-metrics", "", "With --every or --continuous: serve /metrics at this HOST:PORT"),
+    text("metrics-file", "", "Write the metrics to this file after each attempt"),
+];
+const SNAPSHOT_FLAGS: &[FlagSpec] = &[duration("every", "0", "Keep running, and save a snapshot this often")];
+const VERIFY_FLAGS: &[FlagSpec] = &joined::<5>(verify::FLAGS, READ_FLAGS);
 
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "backup",
-    arguments: "<directory> [options]",
-    about: "Saves checked snapshots to a directory, once or on a schedule",
-    flags: &[
-        duration("every", "0", "Keep running, and make a backup this often"),
-        number("keep", "0", "Keep at most this many backups (default: all)"),
-        duration("keep-for", "0", "Remove backups older than this, such as 7d (default: none)"),
-        text("listen-metrics", "", "With --every: serve /metrics at this HOST:PORT"),
-        text("metrics-file", "", "Write the metrics to this file after each attempt"),
-        JSON,
-    ],
+    arguments: "<directory> [options]
+       cairnctl backup <directory or s3://BUCKET/PREFIX> --continuous [options]
+       cairnctl backup list|verify <directory or s3://BUCKET/PREFIX> [options]",
+    about: "Saves checked snapshots to a directory, or every change to a directory or S3",
+    flags: &joined::<17>(
+        &joined::<6>(SNAPSHOT_FLAGS, SAVE_FLAGS),
+        &joined::<11>(&joined::<10>(continuous::FLAGS, VERIFY_FLAGS), &[JSON]),
+    ),
     run: CommandAction::Leaf(|call| Box::pin(backup(call))),
 };
 
-/// After a failure, the next attempt comes this soon at the latest.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
-
-struct BackupJob<'a> {
-    values: &'a FlagValues,
-    connector: Connector,
-    backup_dir: BackupDir,
-    report: EventReporter,
-    metrics: watch::Sender<BackupMetrics>,
-    retention: RetentionPolicy,
-    /// Whether this run has given a backup its name.
-    has_saved: bool,
-}
-
 async fn backup(call: Invocation) -> Outcome {
-    let (outcome, has_saved) = match BackupJob::new(&call).await {
-        Ok(mut job) => (until_signal(job.run()).await, job.has_saved),
-        Err(failure) => (Err(failure), false),
+    let check_flags = |usage: &str, fitting: &[&[FlagSpec]]| {
+        let fits = |name: &str| name == JSON.name || fitting.concat().iter().any(|flag| flag.name == name);
+        match COMMAND.flags.iter().find(|flag| call.values.is_set(flag.name) && !fits(flag.name)) {
+            Some(flag) => Err(Failure::arguments(format!("--{} is no flag of {usage}", flag.name))),
+            None => Ok(()),
+        }
     };
-    let state = if has_saved { "the saved backups are whole" } else { "no backup was made or removed" };
-    outcome
-        .map_err(|failure| failure.and_line(format!("{}: {state}: run the same command again", timestamp())))
-}
-
-impl<'a> BackupJob<'a> {
-    async fn new(call: &'a Invocation) -> Outcome<BackupJob<'a>> {
-        let values = &call.values;
-        let [dir] = call.arguments.as_slice() else {
-            return Err(Failure::arguments("backup needs one argument: the directory for the backups"));
-        };
-        let keep = usize::try_from(values.number("keep"))
-            .map_err(|_| Failure::arguments("--keep cannot be negative"))?;
-        if values.duration("every").is_zero() && values.is_set("listen-metrics") {
-            return Err(Failure::arguments(
-                "--listen-metrics needs --every; a single run can write --metrics-file",
-            ));
+    match call.arguments.as_slice() {
+        [verb, address] if verb == "list" => {
+            check_flags("`backup list`", &[])?;
+            list::run(&call, address).await
         }
-        let (report, connector, backup_dir) =
-            (EventReporter::new(values)?, Connector::new(values)?, BackupDir::open(Path::new(dir))?);
-        let (metrics, text) =
-            watch::channel(BackupMetrics { backups: backup_dir.list()?, ..BackupMetrics::default() });
-        if let Some(address) = values.explicit("listen-metrics") {
-            metrics::serve(&address, text).await?;
+        [verb, address] if verb == "verify" => {
+            check_flags("`backup verify`", &[VERIFY_FLAGS])?;
+            verify::run(&call, address).await
         }
-        let retention = RetentionPolicy::new(keep, values.duration("keep-for"));
-        Ok(BackupJob { values, connector, backup_dir, report, metrics, retention, has_saved: false })
-    }
-
-    async fn run(&mut self) -> Outcome {
-        let every = self.values.duration("every");
-        loop {
-            let began = Instant::now();
-            let done = self.attempt().await;
-            let counted = self.count(done.is_err());
-            let pause = if done.is_ok() { every } else { every.min(RETRY_AFTER) };
-            match done.and(counted) {
-                done if every.is_zero() => return done,
-                Ok(()) => {}
-                Err(failure) => {
-                    let time = timestamp();
-                    let sentence = format!("failed: {time}: {failure}");
-                    self.report.event("failed", Object::new().text("time", &time), &sentence)?;
-                }
-            }
-            tokio::time::sleep_until(began + pause).await;
+        [address] if call.values.switch("continuous") => {
+            check_flags("a backup with --continuous", &[SAVE_FLAGS, continuous::FLAGS])?;
+            continuous::run(&call, address).await
+        }
+        [address] if is_url(address) => {
+            Err(Failure::arguments(format!("a backup to {address} needs --continuous")))
+        }
+        _ => {
+            check_flags("a backup without --continuous", &[SAVE_FLAGS, SNAPSHOT_FLAGS])?;
+            snapshots::run(&call).await
         }
     }
-
-    /// Tries the endpoints in turn until one gives a backup, and then removes old backups.
-    async fn attempt(&mut self) -> Outcome {
-        let mut saved = Err(Failure::arguments("no endpoint is named: give --endpoints"));
-        for endpoint in &self.connector.endpoints {
-            if saved.is_err() {
-                saved = self.save(endpoint).await;
-            }
-        }
-        let (name, content, bytes) = saved?;
-        self.has_saved = true;
-        let (file, BackupContent { revision, keys, .. }) = (self.path_of(&name), content);
-        let fields =
-            Object::new().text("file", &file).raw("revision", revision).raw("keys", keys).raw("bytes", bytes);
-        let text = format!("saved and checked {file}: revision {revision}, {keys} keys, {}", size(bytes));
-        self.report.event("saved", fields, &text)?;
-        self.prune(&name, content).await.map_err(|failure| failure.at("remove old backups"))
-    }
-
-    /// Saves and checks one backup. Returns its name, its content and its size.
-    async fn save(&self, endpoint: &Endpoint) -> Outcome<(String, BackupContent, u64)> {
-        let client = self.connector.connect_to(endpoint).await?;
-        let now = client.now().await?;
-        let part = PartialFile::begin(&self.backup_dir.dir.join(directory::UNCHECKED))?;
-        image::fetch(&client, &part.file).await?;
-        let (name, path) = (directory::name(now.cluster_id), part.path.clone());
-        // The listener for metrics and the signals need this thread. It keeps `part`, so a signal removes the file.
-        let checked = tokio::task::spawn_blocking(move || check(&path, now.revision)).await;
-        let (content, bytes) = checked.map_err(|error| Failure::error(error.to_string()))??;
-        part.finish(&self.backup_dir.dir.join(&name))?;
-        Ok((name, content, bytes))
-    }
-
-    async fn prune(&mut self, newest: &str, content: BackupContent) -> Outcome {
-        let decision = self.retention.decide(&self.backup_dir, newest, content).await?;
-        for name in &decision.expired {
-            self.backup_dir.remove(name)?;
-            let file = self.path_of(name);
-            self.report.event("removed", Object::new().text("file", &file), &format!("removed {file}"))?;
-        }
-        for (name, reason) in &decision.held {
-            let file = self.path_of(name);
-            let text = format!("kept {file}:\n  {reason}\n  restore it, or remove it if that was intended");
-            self.report.event("kept", Object::new().text("file", &file).text("reason", reason), &text)?;
-        }
-        Ok(())
-    }
-
-    fn path_of(&self, name: &str) -> String {
-        self.backup_dir.dir.join(name).display().to_string()
-    }
-
-    fn count(&self, failed: bool) -> Outcome {
-        // A directory that cannot be listed offers no backup.
-        let backups = self.backup_dir.list().unwrap_or_default();
-        let failures = self.metrics.borrow().failures + u64::from(failed);
-        self.metrics.send_replace(BackupMetrics { backups, failures, last_failed: failed });
-        let Some(file) = self.values.explicit("metrics-file") else { return Ok(()) };
-        self.metrics.borrow().write(&file).map_err(|error| Failure::from(error).at(&file))
-    }
-}
-
-/// Syncs the file and reads it back: its checksum, every page, and every change, user and role. Returns its size too.
-fn check(path: &Path, revision_min: i64) -> Outcome<(BackupContent, u64)> {
-    let file = File::open(path)?;
-    file.sync_all()?;
-    tasks::verify_snapshot(path).map_err(|error| Failure::error(error.to_string()))?;
-    let (bytes, content) = (image::inspect(path)?.bytes, BackupContent::read(&file)?);
-    let revision = content.revision;
-    if revision < revision_min {
-        return Err(Failure::error(format!(
-            "the snapshot ends at revision {revision}, but the cluster had {revision_min}"
-        )));
-    }
-    Ok((content, bytes))
 }

@@ -38,7 +38,9 @@ pub async fn run(call: Invocation) -> Outcome {
 fn screen(report: &ClusterReport) -> String {
     let mut blocks = vec![headline(report.diagnosis.severity, &report.diagnosis.verdict)];
     match &report.cluster {
-        Some(facts) => blocks.extend([members(facts), store(facts) + &load(facts) + &events(facts)]),
+        Some(facts) => {
+            blocks.extend([members(facts), store(facts) + &backup(facts) + &load(facts) + &events(facts)])
+        }
         None => {
             let measurements = report.diagnosis.findings.iter().flat_map(|finding| &finding.measurements);
             blocks.push(measurements.map(|measurement| wrapped("  ", measurement)).collect());
@@ -99,6 +101,17 @@ fn store(facts: &ClusterFacts) -> String {
     let (keys, leases) = (counted(store.keys, "key"), counted(member.leases, "lease"));
     labelled("Store", &format!("{used}{quota}: {live} live, {history} history"))
         + &labelled("", &format!("{keys} at revision {revision}, {leases}, {watchers}"))
+}
+
+fn backup(facts: &ClusterFacts) -> String {
+    let Some((backup, now_ms)) = facts.backup() else { return String::new() };
+    match backup.point_ms {
+        0 => labelled("Backup", "no point can be restored yet"),
+        point_ms => {
+            let (revision, age) = (grouped(backup.revision as u64), ago(now_ms - point_ms));
+            labelled("Backup", &format!("newest point {age}, at revision {revision}"))
+        }
+    }
 }
 
 fn load(facts: &ClusterFacts) -> String {

@@ -1,0 +1,144 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The directory or the bucket of a backup, through `object_store`.
+//!
+//! Owns      the forms of a target's address, and the retries of a request.
+//! Holds     1. a put never replaces an object, and returns once the object is durable;
+//!           2. a throttled or broken request is repeated for at most [`RETRY_TIME_MAX`].
+//! Never     knows what an object has.
+
+use super::{
+    catalog::Catalog,
+    name::{LineId, ObjectName},
+};
+use crate::failure::{Failure, FailureCode, Outcome};
+use bytes::Bytes;
+use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::{
+    BackoffConfig, Error, ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig, aws::AmazonS3Builder,
+    local::LocalFileSystem, path::Path, prefix::PrefixStore,
+};
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, sync::Arc, time::Duration};
+
+const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
+const RETRIES_MAX: usize = 30;
+/// The longest pause between two attempts. After an outage, the backup is this late at most.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const DELETIONS_AT_ONCE: usize = 8;
+
+/// Returns whether an argument names its target with a scheme.
+pub fn is_url(target: &str) -> bool {
+    target.split_once("://").is_some_and(|(scheme, _)| scheme.chars().all(|c| c.is_ascii_alphanumeric()))
+}
+
+#[derive(Clone)]
+pub struct BackupStorage {
+    store: Arc<dyn ObjectStore>,
+    /// The target as the user has named it.
+    pub address: String,
+}
+
+impl BackupStorage {
+    /// Opens `s3://BUCKET/PREFIX`, `file:///DIRECTORY` or a directory. With `creates`, makes a missing directory.
+    ///
+    /// # Errors
+    /// If the address has another form, or the variables for S3 do not fit together.
+    pub fn open(address: &str, creates: bool) -> Outcome<BackupStorage> {
+        let store = match address.split_once("://").filter(|_| is_url(address)) {
+            Some(("s3", place)) => open_bucket(place),
+            Some(("file", dir)) => open_directory(dir, creates),
+            Some((scheme, _)) => {
+                return Err(Failure::arguments(format!(
+                    "a backup cannot lie at {scheme}://: name a directory or s3://BUCKET/PREFIX, and set AWS_ENDPOINT_URL \
+                     for a server other than Amazon's"
+                )));
+            }
+            None => open_directory(address, creates),
+        };
+        Ok(BackupStorage {
+            store: store.map_err(|failure| failure.at(address))?,
+            address: address.to_owned(),
+        })
+    }
+
+    /// Lists one line, or everything.
+    pub async fn list(&self, line: Option<LineId>) -> Outcome<Catalog> {
+        let prefix = line.map(|line| Path::from(line.to_string()));
+        let (mut objects, mut catalog) = (self.store.list(prefix.as_ref()), Catalog::default());
+        let mut progress = Progress::new("listing", ProgressUnit::Things("objects"), 0);
+        while let Some(object) = objects.try_next().await.map_err(|error| self.failed("list", &error))? {
+            catalog.add(object.location.as_ref(), object.size);
+            progress.tick(1);
+        }
+        Ok(catalog)
+    }
+
+    /// Returns `None` for an object that does not exist.
+    pub async fn get(&self, name: ObjectName) -> Outcome<Option<Bytes>> {
+        match async { self.store.get(&name.to_string().into()).await?.bytes().await }.await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed("read from", &error)),
+        }
+    }
+
+    pub async fn put(&self, name: ObjectName, object: Bytes) -> Outcome {
+        match self
+            .store
+            .put_opts(&name.to_string().into(), object.clone().into(), PutMode::Create.into())
+            .await
+        {
+            Ok(_) => Ok(()),
+            // The answer to an earlier attempt was lost.
+            Err(Error::AlreadyExists { .. }) if self.get(name).await? == Some(object) => Ok(()),
+            Err(error) => Err(self.failed("write to", &error)),
+        }
+    }
+
+    /// Removes objects in any order. Another copy of the command may have been faster.
+    pub async fn delete(&self, names: &[ObjectName]) -> Outcome {
+        let delete = async |name: &ObjectName| match self.store.delete(&name.to_string().into()).await {
+            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed("remove from", &error)),
+        };
+        stream::iter(names).map(delete).buffer_unordered(DELETIONS_AT_ONCE).try_collect().await
+    }
+
+    fn failed(&self, verb: &str, error: &Error) -> Failure {
+        Failure::new(FailureCode::Io, format!("cannot {verb} {}: {}", self.address, describe(error)))
+    }
+}
+
+/// Returns the gist of an error: the message of an S3 server, or else the innermost cause.
+fn describe(error: &Error) -> String {
+    let whole = error.to_string();
+    let field = |name: &str| Some(whole.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let cause = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source()).last();
+    let gist = match field("Code").zip(field("Message")) {
+        Some((code, message)) => format!("{code}: {message}"),
+        None => cause.map(ToString::to_string).unwrap_or_default(),
+    };
+    let advice = if gist.contains("scheme is not allowed") { ": set AWS_ALLOW_HTTP=true" } else { "" };
+    cairn_syntax::escape_bytes(gist.as_bytes()) + advice
+}
+
+fn open_bucket(place: &str) -> Outcome<Arc<dyn ObjectStore>> {
+    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+    let prefix = Path::parse(prefix).map_err(|error| Failure::arguments(error.to_string()))?;
+    if bucket.is_empty() {
+        return Err(Failure::arguments("it names no bucket"));
+    }
+    let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
+    let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX };
+    let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build();
+    Ok(Arc::new(PrefixStore::new(store.map_err(|error| Failure::error(error.to_string()))?, prefix)))
+}
+
+fn open_directory(dir: &str, creates: bool) -> Outcome<Arc<dyn ObjectStore>> {
+    if creates {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    }
+    let store = LocalFileSystem::new_with_prefix(dir);
+    let store = store.map_err(|error| Failure::new(FailureCode::Io, describe(&error)))?;
+    Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
+}

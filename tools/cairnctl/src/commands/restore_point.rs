@@ -1,0 +1,193 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `restore`: makes a member of a new cluster, or a snapshot of etcd, from a point of a continuous backup.
+//!
+//! Owns      its flags and its report.
+//! Holds     1. members that are made from the same point with the same flags begin with the same state. Members from
+//!              different points refuse each other;
+//!           2. by default clients notice the restore: the revision leaps ahead, and all before it is compacted.
+//! Never     changes the backup.
+
+use super::{CommandAction, CommandSpec, Invocation, restore, snapshot};
+use crate::{
+    archive::{
+        point::RestorePoint,
+        reader::{BackupReader, READ_FLAGS},
+        rebuild::{RebuiltStore, rebuild},
+    },
+    failure::{Failure, Outcome},
+    flags::{FlagSpec, FlagValues, joined, number, text},
+    image::{self, PartialFile},
+    interrupt::until_signal,
+    json::Object,
+    moment::{Moment, local_time, utc_time},
+    print,
+    report::{EventReporter, JSON},
+};
+use cairn_core::Version;
+use cairn_engine_tool::tasks::{self, StoreBuilder};
+use cairn_insight::text::{counted, grouped};
+use sha2::{Digest as _, Sha256};
+use std::{
+    io::{BufWriter, Write as _},
+    path::Path,
+};
+use tokio::task::spawn_blocking;
+
+const MEMBER_FLAGS: &[FlagSpec] = &[
+    restore::DATA_DIR,
+    restore::NEW_MEMBER[0],
+    restore::NEW_MEMBER[1],
+    restore::NEW_MEMBER[2],
+    restore::NEW_MEMBER[3],
+    restore::TOKEN,
+    number("bump-revision", "1000000000", "Revisions to skip and compact; 0 keeps revision and history"),
+];
+
+pub const COMMAND: CommandSpec = CommandSpec {
+    name: "restore",
+    arguments: "<directory or s3://BUCKET/PREFIX> [options]",
+    about: "Makes a member of a new cluster, or a snapshot, from a continuous backup",
+    flags: &joined::<13>(
+        &joined::<8>(
+            &[text("to", "", "The revision or time to restore (default: the newest)")],
+            MEMBER_FLAGS,
+        ),
+        &joined::<5>(
+            &[
+                text("snapshot", "", "Write this snapshot of etcd's format instead of a member"),
+                snapshot::STORAGE_VERSION[0],
+                JSON,
+            ],
+            READ_FLAGS,
+        ),
+    ),
+    run: CommandAction::Leaf(|call| Box::pin(run(call))),
+};
+
+/// What a restored point has, as lines for a person and as JSON.
+struct PointReport {
+    revision: i64,
+    text: String,
+    json: Object,
+}
+
+async fn run(mut call: Invocation) -> Outcome {
+    let [address] = <[String; 1]>::try_from(std::mem::take(&mut call.arguments))
+        .map_err(|_| Failure::arguments("restore needs one argument: the place of the backup"))?;
+    if Path::new(&address).is_file() {
+        return Err(Failure::arguments(format!(
+            "{address} is a file: `cairnctl snapshot restore` takes that"
+        )));
+    }
+    let (is_json, goal) = (EventReporter::new(&call.values)?.json, Moment::of_flag(&call.values, "to")?);
+    let version = snapshot::storage_version(&call)?;
+    let report = match call.values.explicit("snapshot") {
+        Some(file) => {
+            if let Some(flag) = MEMBER_FLAGS.iter().find(|flag| call.values.is_set(flag.name)) {
+                return Err(Failure::arguments(format!(
+                    "--snapshot makes no member, so it takes no --{}",
+                    flag.name
+                )));
+            }
+            let made = until_signal(make_snapshot(&call.values, &address, goal, &file, version)).await;
+            made.map_err(|failure| failure.and_line(format!("{file} was not written")))?
+        }
+        None if version.is_some() => return Err(Failure::arguments("--storage-version needs --snapshot")),
+        None => make_member(&call.values, &address, goal).await?,
+    };
+    print::line(if is_json { report.json.end() } else { report.text })
+}
+
+async fn make_member(values: &FlagValues, address: &str, goal: Option<Moment>) -> Outcome<PointReport> {
+    let args = &restore::member_args(values, address)?;
+    tasks::begin_new_member(args)?;
+    let make = async |reader: &BackupReader, point: RestorePoint| {
+        let compact = if args.mark_compacted { point.revision } else { point.state.compact_revision };
+        let store = StoreBuilder::new(&args.dir, args.wal_dir.as_deref(), compact)?;
+        let rebuilt = rebuild(reader, &point, compact, store).await?;
+        let state = Sha256::digest(format!(
+            "{:?}",
+            (reader.line, point.revision, compact, &rebuilt.leases, &point.access)
+        ));
+        let report = PointReport::new(reader, &point, &rebuilt, goal);
+        Ok((report, rebuilt.store.into_member(args, &format!("{state:x}"))?))
+    };
+    let made = async { BackupReader::open(address, values, goal).await?.with_point(make).await };
+    let (mut report, cluster) =
+        made.await.map_err(|failure| failure.and_line(tasks::state_of_new_member()))?;
+    let (id, dir) = (cluster["cluster_id"].as_str().unwrap_or_default(), args.dir.display().to_string());
+    report.text += &format!("new cluster  {id}, at revision {}\n", cluster["revision"]);
+    if let Some(by) = args.bump_revision {
+        report.text += &format!("             {} revisions are skipped and compacted\n", grouped(by.get()));
+    }
+    report.text += &format!("\nrestored to {dir}: start the member on it");
+    if cluster["members"].as_array().is_some_and(|members| members.len() > 1) && goal.is_none() {
+        report.text += &format!("\nrestore the other members with --to {}", report.revision);
+    }
+    Ok(PointReport { json: report.json.text("data_dir", &dir).raw("new_cluster", cluster), ..report })
+}
+
+async fn make_snapshot(
+    values: &FlagValues,
+    address: &str,
+    goal: Option<Moment>,
+    file: &str,
+    version: Option<Version>,
+) -> Outcome<PointReport> {
+    let part = PartialFile::begin(Path::new(file))?;
+    let work_dir = tempfile::Builder::new().prefix("cairn-restore-").tempdir_in(image::dir_of(&part.path))?;
+    let build = async |reader: &BackupReader, point: RestorePoint| {
+        let compact = point.state.compact_revision;
+        let store = StoreBuilder::new(&work_dir.path().join("store"), None, compact)?;
+        let rebuilt = rebuild(reader, &point, compact, store).await?;
+        Ok((PointReport::new(reader, &point, &rebuilt, goal), rebuilt.store))
+    };
+    let (report, store) = BackupReader::open(address, values, goal).await?.with_point(build).await?;
+    let written = part.file.try_clone()?;
+    let write = move || -> Outcome {
+        let mut out = BufWriter::new(&written);
+        store.write_database(version.unwrap_or(Version::OWN), &mut out)?;
+        out.flush()?;
+        image::append_checksum(&written)
+    };
+    spawn_blocking(write).await??;
+    part.finish(Path::new(file))?;
+    Ok(PointReport {
+        text: format!("{}\nSnapshot saved at {file}", report.text),
+        json: report.json.text("snapshot", file),
+        ..report
+    })
+}
+
+impl PointReport {
+    fn new(
+        reader: &BackupReader,
+        point: &RestorePoint,
+        rebuilt: &RebuiltStore,
+        goal: Option<Moment>,
+    ) -> PointReport {
+        let (line, revision, keys) = (reader.line.to_string(), point.revision, rebuilt.keys);
+        let [leases, users, roles] =
+            [rebuilt.leases.len(), rebuilt.users.users.len(), rebuilt.users.roles.len()];
+        let (word, second) = match reader.goal() {
+            Some(Moment::Second(second)) => ("as of", Some(second)),
+            _ if goal.is_none() => ("as of", Some(point.route.end.time_ms.div_euclid(1000))),
+            _ => ("written", point.second),
+        };
+        let time = second.map(|second| format!(", {word} {}", local_time(second))).unwrap_or_default();
+        let counts =
+            [(keys, "key"), (leases as u64, "lease"), (users as u64, "user"), (roles as u64, "role")];
+        let counts = counts.map(|(count, noun)| counted(count, noun)).join(", ");
+        let json = Object::new()
+            .text("line", &line)
+            .raw("revision", revision)
+            .text("time", &second.map(utc_time).unwrap_or_default());
+        PointReport {
+            revision,
+            text: format!(
+                "line         {line}\npoint        revision {revision}{time}\n             {counts}\n"
+            ),
+            json: json.raw("keys", keys).raw("leases", leases).raw("users", users).raw("roles", roles),
+        }
+    }
+}

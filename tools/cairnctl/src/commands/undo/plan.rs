@@ -1,0 +1,222 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What an `undo` would write.
+//!
+//! Owns      where the old keys come from, and when a key counts as different.
+//! Holds     1. a plan compares two fixed revisions, so the same flags give the same plan again;
+//!           2. only values and leases count. A key that has its old value again needs no step.
+//! Never     writes.
+
+use crate::{
+    archive::{point::decode_change, reader::BackupReader},
+    commands::past::KeyChange,
+    connect::Client,
+    failure::{Failure, Outcome},
+    flags::FlagValues,
+    moment::Moment,
+    pairs::PairPager,
+    source,
+};
+use bytes::Bytes;
+use cairn_core::{etcd::EtcdDatabase, mirror::MirrorChange};
+use cairn_engine_tool::{
+    progress::{Progress, ProgressUnit},
+    tasks::SnapshotFile,
+};
+use cairn_proto::{errors, etcdserverpb::RangeRequest, mvccpb::KeyValue};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+pub struct UndoStep {
+    pub key: Bytes,
+    /// The pair when the plan was made.
+    pub present: Option<KeyValue>,
+    /// The old pair. Its lease is 0 if that is gone.
+    pub wanted: Option<KeyValue>,
+}
+
+impl UndoStep {
+    pub fn word(&self) -> &'static str {
+        match (&self.present, &self.wanted) {
+            (None, _) => "restore",
+            (_, None) => "delete",
+            _ => "revert",
+        }
+    }
+
+    pub fn change(&self) -> KeyChange<'_> {
+        KeyChange { word: self.word(), before: self.present.as_ref(), after: self.wanted.as_ref() }
+    }
+}
+
+pub struct UndoPlan {
+    pub to: i64,
+    pub planned_at: i64,
+    /// In the order of the keys.
+    pub steps: Vec<UndoStep>,
+    /// How many keys come back without each of these leases.
+    pub gone_leases: BTreeMap<i64, u64>,
+}
+
+type Pairs = BTreeMap<Bytes, KeyValue>;
+
+pub fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
+    one.map(|pair| (&pair.value, pair.lease)) == other.map(|pair| (&pair.value, pair.lease))
+}
+
+impl UndoPlan {
+    pub async fn make(
+        client: &Client,
+        values: &FlagValues,
+        keys: RangeRequest,
+        to: Option<Moment>,
+    ) -> Outcome<UndoPlan> {
+        let (to, old) = match (values.explicit("from"), to) {
+            (Some(file), _) if Path::new(&file).is_file() => {
+                read_snapshot(values, &file, &keys, to).map(|(to, old)| (to, Some(old)))?
+            }
+            (Some(address), _) => {
+                read_backup(values, &address, &keys, to).await.map(|(to, old)| (to, Some(old)))?
+            }
+            (None, Some(to)) => (to.revision(client).await?, None),
+            (None, None) => {
+                return Err(Failure::arguments(
+                    "undo needs --to: `cairnctl history` shows revisions and times",
+                ));
+            }
+        };
+        let planned_at = match values.number("planned-at") {
+            0 => client.read_at(&keys.key, 0).await?.revision,
+            ..0 => return Err(Failure::arguments("--planned-at cannot be negative")),
+            revision => revision,
+        };
+        let pager = |revision| PairPager::new(client, RangeRequest { revision, ..keys.clone() });
+        let old = old.map_or_else(|| pager(to), |old| PairPager::of_pairs(client, old.into_values()));
+        let steps = differences(pager(planned_at), old, values.switch("only-deleted")).await.map_err(
+            |failure| match (failure.is(errors::COMPACTED), values.is_set("planned-at")) {
+                (true, true) => failure
+                    .and_line("the plan cannot be made again: leave out --planned-at, or add --from BACKUP"),
+                (true, false) => {
+                    failure.and_line(format!("only a backup still has revision {to}: add --from BACKUP"))
+                }
+                _ => failure,
+            },
+        )?;
+        let mut plan = UndoPlan { to, planned_at, steps, gone_leases: BTreeMap::new() };
+        plan.drop_gone_leases(client).await.map(|()| plan)
+    }
+
+    async fn drop_gone_leases(&mut self, client: &Client) -> Outcome {
+        let leases = self.steps.iter().filter_map(|step| Some(step.wanted.as_ref()?.lease));
+        let living =
+            source::lease_ttls(client, BTreeSet::from_iter(leases.filter(|lease| *lease != 0))).await?;
+        self.steps.retain_mut(|UndoStep { present, wanted, .. }| {
+            let Some(wanted) =
+                wanted.as_mut().filter(|pair| pair.lease != 0 && !living.contains_key(&pair.lease))
+            else {
+                return true;
+            };
+            // A key with the old value and a newer lease belongs to a client that has come back by itself.
+            let differs = present.as_ref().is_none_or(|present| present.value != wanted.value);
+            if differs {
+                *self.gone_leases.entry(std::mem::take(&mut wanted.lease)).or_default() += 1;
+            }
+            differs
+        });
+        Ok(())
+    }
+}
+
+async fn differences(
+    mut present: PairPager,
+    mut old: PairPager,
+    only_deleted: bool,
+) -> Outcome<Vec<UndoStep>> {
+    let (mut steps, mut progress) =
+        (Vec::new(), Progress::new("comparing", ProgressUnit::Things("differences"), 0));
+    while let Some([present, wanted]) = present.next_difference(&mut old).await? {
+        progress.tick(1);
+        if !is_same(present.as_ref(), wanted.as_ref()) && (present.is_none() || !only_deleted) {
+            let key = present.as_ref().or(wanted.as_ref()).expect("one of them differs").key.clone();
+            steps.push(UndoStep { key, present, wanted });
+        }
+    }
+    Ok(steps)
+}
+
+fn contains(RangeRequest { key: first, range_end, .. }: &RangeRequest, key: &[u8]) -> bool {
+    match &range_end[..] {
+        [] => key == first,
+        [0] => key >= first,
+        end => (&first[..]..end).contains(&key),
+    }
+}
+
+async fn read_backup(
+    values: &FlagValues,
+    address: &str,
+    keys: &RangeRequest,
+    to: Option<Moment>,
+) -> Outcome<(i64, Pairs)> {
+    if to.is_none() {
+        return Err(Failure::arguments("undo needs --to: `cairnctl backup list` shows revisions and times"));
+    }
+    let mut reader = BackupReader::open(address, values, to).await?;
+    let (revision, pairs) = reader
+        .with_point(async |reader, point| {
+            let mut pairs = Pairs::new();
+            let collect = async |records: Vec<_>| {
+                let changes = records.iter().filter_map(decode_change);
+                let live = changes.filter(|change| !change.delete && contains(keys, change.kv.key));
+                pairs.extend(live.map(MirrorChange::of).map(|change| (change.kv.key.clone(), change.kv)));
+                Ok(())
+            };
+            reader.changes(&point, point.revision, collect).await?;
+            Ok((point.revision, pairs))
+        })
+        .await?;
+    if let Some(time @ Moment::Second(_)) = reader.goal() {
+        eprintln!("At {time}, the revision was {revision}.");
+    }
+    Ok((revision, pairs))
+}
+
+fn read_snapshot(
+    values: &FlagValues,
+    file: &str,
+    keys: &RangeRequest,
+    to: Option<Moment>,
+) -> Outcome<(i64, Pairs)> {
+    let has_backup_flags = values.is_set("line") || values.is_set("identity-file");
+    let to = match to {
+        None if !has_backup_flags => None,
+        Some(Moment::Revision(revision)) if !has_backup_flags => Some(revision),
+        _ => {
+            return Err(Failure::arguments(format!(
+                "{file} is a snapshot: it has no times, lines or encryption"
+            )));
+        }
+    };
+    let snapshot = SnapshotFile::open(Path::new(file), &std::env::temp_dir())?;
+    snapshot.check()?;
+    let (database, mut pairs) = (EtcdDatabase::open(snapshot.into_file())?, Pairs::new());
+    let mut progress = Progress::new("reading", ProgressUnit::Things("changes"), 0);
+    let newest = database.changes::<Failure>(|change| {
+        progress.tick(1);
+        if to.is_none_or(|to| change.revision.main <= to) && contains(keys, change.kv.key) {
+            let MirrorChange { kv, delete, .. } = MirrorChange::of(change);
+            if delete {
+                pairs.remove(&kv.key)
+            } else {
+                pairs.insert(kv.key.clone(), kv)
+            };
+        }
+        Ok(())
+    })?;
+    let oldest = database.compact_revision().max(1);
+    match to.unwrap_or(newest) {
+        to if (oldest..=newest).contains(&to) => Ok((to, pairs)),
+        to => Err(Failure::error(format!("{file} has the revisions {oldest} to {newest}, and not {to}"))),
+    }
+}
