@@ -41,6 +41,20 @@ def install() -> None:
     print(sh(inside(f"systemd-analyze security --offline=true --threshold=20 {unit}")).splitlines()[-1])
 
 
+def back_up() -> None:
+    assert sh(inside("systemctl show -P ActiveState cairn-backup")) == "inactive"
+    sh(inside("echo OPTIONS=--keep-for=1d >/etc/cairn/backup.env; systemctl start cairn-backup"))
+    until("a backup", lambda: "saved a base" in sh(inside("journalctl -u cairn-backup")))
+
+
+def restore() -> None:
+    """The backup has run through the upgrade."""
+    assert sh(inside("readlink /proc/$(systemctl show -P MainPID cairn-backup)/exe")) == "/usr/bin/cairnctl"
+    sh(inside("cairnctl del greeting"))
+    sh(inside("cairnctl backup verify /var/lib/cairn-backup"))
+    sh(inside("cairnctl undo greeting --to=2 --from=/var/lib/cairn-backup --yes"))
+
+
 def acknowledged() -> set[str]:
     return set(Path("load.log").read_text().split())
 
@@ -65,7 +79,7 @@ def upgrade() -> None:
 def remove() -> None:
     sh(inside("apt remove -y cairn; test ! -e /usr/bin/cairn; test -e /etc/cairn/cairn.yml"))
     assert sh(inside("systemctl show -P ActiveState cairn")) == "inactive"
-    sh(inside("apt purge -y cairn; test ! -e /etc/cairn"))
+    sh(inside("rm /etc/cairn/backup.env; apt purge -y cairn; test ! -e /etc/cairn"))
     # The group may exist without the user.
     sh(inside("userdel cairn; groupadd --force --system cairn"))
     sh(inside("systemctl mask cairn; apt install /newer.deb"))
@@ -84,7 +98,9 @@ try:
     init = int(sh(f"pgrep -P {system.pid}"))
     until("systemd", lambda: sh(inside("systemctl is-active multi-user.target"), None) == "active")
     install()
+    back_up()
     upgrade()
+    restore()
     remove()
 finally:
     system.send_signal(signal.SIGKILL)

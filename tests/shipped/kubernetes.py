@@ -2,6 +2,7 @@
 """Lets kubeadm write etcd's pod with Cairn's patch, runs kube-apiserver on that pod, and gives it the manifests.
 
 Holds     the server accepts every field, and the StatefulSet meets the pod security standard "restricted".
+          It serves the objects that `cairnctl undo` brings back.
 Never     runs a kubelet or a controller.
 """
 
@@ -18,6 +19,7 @@ image, TOOLS = Image(sys.argv[1]), sys.argv[2]
 # kubeadm refuses a loopback address. This one is reserved for tests, and exists only in this namespace.
 NODE = "198.18.0.1"
 CURL = "curl -sik -H 'Authorization: Bearer test' https://127.0.0.1:6443"
+CONFIG_MAPS = 20
 PKI = "node/etc/kubernetes/pki"
 
 
@@ -42,6 +44,28 @@ def create(thing: Any) -> None:
     print("created", thing["kind"], thing["metadata"]["name"])
 
 
+def undo_config_maps() -> None:
+    """Deletes the ConfigMaps of a namespace, and brings them back beside a watch."""
+    url = f"{CURL.replace('-sik', '-skN')}/api/v1/namespaces/test/configmaps"
+    for number in range(CONFIG_MAPS):
+        thing = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"map-{number}"}}
+        create(thing | {"data": {"number": str(number)}})
+
+    def contents() -> list[Any]:
+        return [(item["metadata"]["uid"], item["data"]) for item in json.loads(sh(url))["items"]]
+
+    before, revision = contents(), json.loads(sh(url))["metadata"]["resourceVersion"]
+    start(f"{url}'?watch=true&resourceVersion={revision}'", "watch")
+    sh(f"{url} -X DELETE")
+    assert len(before) == CONFIG_MAPS and not contents()
+    tls = f"--cacert={PKI}/etcd/ca.crt --cert={PKI}/apiserver-etcd-client.crt --key={PKI}/apiserver-etcd-client.key"
+    print(sh(f"cairnctl {tls} undo --prefix /registry/configmaps/test/ --to={revision} --yes"))
+    assert contents() == before
+    until("their return in the watch", lambda: Path("watch.log").read_text().count('"type":"ADDED"') == CONFIG_MAPS)
+    assert Path("watch.log").read_text().count('"type":"DELETED"') == CONFIG_MAPS
+    sh(f"{url}/map-0 -f -X PATCH -H 'Content-Type: application/merge-patch+json' -d '{{\"data\": null}}'")
+
+
 spec = pod_of_kubeadm()["spec"]
 image.run("etcd", spec, {"etcd-data": "data", "etcd-certs": f"{PKI}/etcd"}, image.user)
 probe(spec, "127.0.0.1")
@@ -57,5 +81,6 @@ start(
 until("kube-apiserver", lambda: sh(f"{CURL}/readyz", None).startswith("HTTP/2 200"))
 labels = {"pod-security.kubernetes.io/warn": "restricted"}
 create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "test", "labels": labels}})
-for manifest in secret(), *manifests("cluster.yaml"), *manifests("static-pod.yaml"):
+for manifest in secret(), *manifests("cluster.yaml"), *manifests("backup.yaml"), *manifests("static-pod.yaml"):
     create(manifest)
+undo_config_maps()

@@ -9,6 +9,7 @@ Never     draws the dashboard.
 
 import json
 import os
+import signal
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -43,6 +44,24 @@ def backups_fail_and_then_die(scene: Scene) -> None:
     scene.fires("CairnBackupFails")
     backup.kill()
     scene.fires("CairnBackupOld")
+
+
+@causes("CairnBackupGap", "CairnBackupBehind")
+def a_continuous_backup_is_overtaken_and_then_dies(scene: Scene) -> None:
+    [member] = scene.cluster(1)
+    address = f"127.0.0.1:{next(PORTS)}"
+    line = f"cairnctl --endpoints={member.url} backup {scene.name}/backups --continuous --listen-metrics={address}"
+    backup = scene.spawn(line, "backup")
+    until("a base", lambda: b"cairn_backup_point_revision 0" not in get(f"http://{address}/metrics"))
+    scene.scrape([address])
+    scene.is_silent(work=member.put)
+    backup.send_signal(signal.SIGSTOP)
+    assert member.put() and member.put()
+    member.ctl(f"compact --physical {json.loads(member.ctl('get k -w json'))['header']['revision']}")
+    backup.send_signal(signal.SIGCONT)
+    scene.fires("CairnBackupGap")
+    backup.kill()
+    scene.fires("CairnBackupBehind")
 
 
 @causes("CairnMemberDown", "CairnNoLeader", "CairnWritesFail", "CairnMemberNotReady")

@@ -40,9 +40,10 @@ class Image:
         [container] = spec["containers"]
         assert container["image"] == self.name and container["securityContext"]["readOnlyRootFilesystem"]
         values = {"metadata.name": pod, "metadata.namespace": "test"}
+        address = MEMBERS.get(pod, "127.0.2.1")
 
         def filled(text: str) -> str:
-            return re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], text).replace("0.0.0.0", MEMBERS.get(pod, ""))
+            return re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], text).replace("0.0.0.0", address)
 
         for each in container.get("env", []):
             values[each["name"]] = filled(each.get("value", "")) or values[each["valueFrom"]["fieldRef"]["fieldPath"]]

@@ -114,3 +114,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }} has no backup from the last 26 hours. Check cairnctl backup."
+      - alert: CairnBackupBehind
+        expr: time() - max by (job) (max_over_time(cairn_backup_point_timestamp_seconds[1d])) > 5 * 60
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} cannot restore the last minutes. Check cairnctl backup --continuous."
+      - alert: CairnBackupGap
+        expr: increase(cairn_backup_gaps_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has missed changes. cairnctl backup list shows what can be restored."
