@@ -35,7 +35,8 @@ const GUIDES: &[(&str, usize)] = &[
     ("docs/files.md", 9),
 ];
 
-/// This page begins with a new server.
+/// Each of these pages begins with a new server.
+const BACKUPS: &[(&str, usize)] = &[("docs/backups.md", 6)];
 const LIMITS: &[(&str, usize)] = &[("docs/limits.md", 15)];
 
 /// The time for one command, with all its repetitions.
@@ -61,6 +62,7 @@ async fn every_command_of_the_guides_prints_what_its_page_says() {
         Command::new("tar").current_dir(&dir).args(["--strip-components=1", "-xf"]).arg(archive).status();
     assert!(unpacked.expect("tar runs").success());
     let bin = dir.path().join("bin");
+    type_pages(BACKUPS, &bin).await;
     type_pages(LIMITS, &bin).await;
     type_pages(GUIDES, &bin).await;
 
