@@ -15,8 +15,11 @@ use bytes::Bytes;
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{
-    BackoffConfig, Error, ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig, aws::AmazonS3Builder,
-    local::LocalFileSystem, path::Path, prefix::PrefixStore,
+    BackoffConfig, ClientConfigKey, Error, ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey},
+    local::LocalFileSystem,
+    path::Path,
+    prefix::PrefixStore,
 };
 use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, sync::Arc, time::Duration};
 
@@ -122,6 +125,24 @@ fn describe(error: &Error) -> String {
     cairn_syntax::escape_bytes(gist.as_bytes()) + advice
 }
 
+/// Without a trusted authority, as in the image, the HTTP client is not even built for an endpoint without TLS.
+fn allow_no_authorities(builder: AmazonS3Builder) -> Outcome<AmazonS3Builder> {
+    if !rustls_native_certs::load_native_certs().certs.is_empty() {
+        return Ok(builder);
+    }
+    let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+    if !keys
+        .iter()
+        .find_map(|key| builder.get_config_value(key))
+        .is_some_and(|url| url.starts_with("http://"))
+    {
+        return Err(Failure::error(
+            "this machine trusts no authority: name that of the S3 server in SSL_CERT_FILE",
+        ));
+    }
+    Ok(builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true"))
+}
+
 fn open_bucket(place: &str) -> Outcome<Arc<dyn ObjectStore>> {
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     let prefix = Path::parse(prefix).map_err(|error| Failure::arguments(error.to_string()))?;
@@ -130,7 +151,8 @@ fn open_bucket(place: &str) -> Outcome<Arc<dyn ObjectStore>> {
     }
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX };
-    let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build();
+    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+    let store = allow_no_authorities(builder)?.build();
     Ok(Arc::new(PrefixStore::new(store.map_err(|error| Failure::error(error.to_string()))?, prefix)))
 }
 
