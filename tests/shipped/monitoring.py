@@ -179,7 +179,8 @@ def a_snapshot_hangs(scene: Scene) -> None:
         assert member.put(f"k{n}", os.urandom(1 << 20))
     scene.is_silent(work=member.put)
     unread = member.send("/v3/maintenance/snapshot", {})
-    scene.fires("CairnOldReader", work=member.put)
+    # A reader is old only behind a newer checkpoint, which small writes do not bring in time.
+    scene.fires("CairnOldReader", work=lambda: member.put("k", os.urandom(1 << 20)))
     unread.close()
     scene.resolves("CairnOldReader")
 
