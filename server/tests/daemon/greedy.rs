@@ -203,8 +203,12 @@ async fn flood_methods(methods: Vec<&Method>, start: impl AsyncFn() -> Target) {
 
 async fn flood_member(protocol: Protocol) {
     let methods = methods::served().filter(|method| protocol.call(method, Greed::Unfinished).is_some());
-    flood_methods(methods.collect(), async || Target::new(Daemon::start(&[BUDGET]), protocol, None).await)
-        .await;
+    // What the allocator keeps of freed memory depends on the timing: 20 to 80 MiB after a flood of JSON.
+    let env = [("ETCD_MEMORY_BUDGET_BYTES", &*format!("{BUDGET_MIB}MiB")), ("MIMALLOC_PURGE_DELAY", "0")];
+    flood_methods(methods.collect(), async || {
+        Target::new(Daemon::start_with_env(&env), protocol, None).await
+    })
+    .await;
 }
 
 async fn flood_proxy(flags: &[&str]) {
