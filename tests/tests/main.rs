@@ -31,6 +31,7 @@ mod moving;
 mod partitions;
 mod reference;
 mod release;
+mod roles;
 mod rounds;
 mod scripts;
 mod shipped;

@@ -6,6 +6,7 @@
 //! Never     refuses a value: `raw` has checked its type.
 
 use super::{FlagReader, raw::RawConfig};
+use crate::member::config::MemberRoles;
 use cairn_syntax::parse_list;
 use std::path::PathBuf;
 
@@ -22,6 +23,7 @@ pub struct ExtraConfig {
     /// `None` without `--enable-console`.
     pub(crate) console: Option<ConsoleConfig>,
     pub(crate) audit: AuditConfig,
+    pub(crate) roles: MemberRoles,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,6 +51,10 @@ impl ExtraConfig {
             console: read
                 .bool("enable-console")
                 .then(|| ConsoleConfig { masked_prefixes: parse_list(read.text("console-masked-prefixes")) }),
+            roles: MemberRoles {
+                leader_priority: read.int("leader-priority"),
+                serves_as_learner: read.bool("learner-serves-clients"),
+            },
             audit: AuditConfig {
                 path: Some(read.text("audit-log")).filter(|path| !path.is_empty()).map(PathBuf::from),
                 level: read.text("audit-log-level").to_owned(),
@@ -71,6 +77,7 @@ impl Default for ExtraConfig {
             memory_budget_bytes: 0,
             console: None,
             audit,
+            roles: MemberRoles::default(),
         }
     }
 }

@@ -50,6 +50,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     tasks.spawn(member.clone().monitor_disk_space());
     tasks.spawn(watch_keys(member.clone()));
     tasks.spawn(member.clone().compare_with_peers());
+    tasks.spawn(member.clone().follow_priorities());
     tokio::select! {
         Ok(signal) = signalled => {
             info!(signal = signal.name(), "received signal; shutting down");

@@ -22,7 +22,11 @@ use crate::{
     daemon::discovery,
     daemon::failure::status_of,
     log::{Log, json},
-    member::{Member, StartError, TokenKind, config::MemberConfig, peers::dialer::PeerDialer},
+    member::{
+        Member, StartError, TokenKind,
+        config::{MemberConfig, MemberRoles},
+        peers::dialer::PeerDialer,
+    },
     memory,
     net::urls::ListenUrl,
     process::exit::{DaemonExit, ExitStatus},
@@ -107,7 +111,7 @@ pub(super) async fn start(
     let mut tasks = JoinSet::new();
     let receiver = api.clone();
     let extending = tasks.spawn(systemd::extend_start(move || receiver.receives_store()));
-    let member = start_member(&api, plan, dialer, &mut tasks).await?;
+    let member = start_member(&api, plan, extra.roles, dialer, &mut tasks).await?;
     extending.abort();
     Ok((RunningDaemon { api, member, listeners, tasks }, clients))
 }
@@ -125,6 +129,7 @@ fn open_audit_log(extra: &ExtraConfig) -> Result<Option<Arc<AuditLog>>, StartAbo
 async fn start_member(
     api: &ApiState,
     plan: BootstrapPlan,
+    roles: MemberRoles,
     dialer: PeerDialer,
     tasks: &mut JoinSet<()>,
 ) -> Result<Member, StartAbort> {
@@ -133,7 +138,7 @@ async fn start_member(
     if config.auth.tokens == TokenKind::Simple {
         warn!("simple token is not cryptographically signed");
     }
-    let member = open(api, plan, dialer, Arc::new(observer)).await?;
+    let member = open(api, plan, roles, dialer, Arc::new(observer)).await?;
     if let Some(audit) = api.insight.audit.clone() {
         member.on_lease_end(Box::new(move |lease, deletions| audit.record_lease_end(lease, deletions)));
     }
@@ -156,12 +161,13 @@ async fn start_member(
 async fn open(
     api: &ApiState,
     plan: BootstrapPlan,
+    roles: MemberRoles,
     dialer: PeerDialer,
     observer: Arc<MetricsObserver>,
 ) -> Result<Member, StartAbort> {
     let config = &api.config;
     let member = member_config(config, plan, dialer.clone());
-    match Member::open(member.clone(), observer.clone()).await {
+    match Member::open_with_roles(member.clone(), roles, observer.clone()).await {
         // The member was joining a cluster, and stopped before it received anything from it.
         Err(StartError::Boot(BootError::FirstEntry(_))) if !config.found_cluster => {}
         Err(StartError::Boot(error)) if error.is_of_store() && !config.force_new_cluster => {
@@ -171,7 +177,7 @@ async fn open(
         opened => return Ok(opened?),
     }
     let plan = bootstrap::join(config, &dialer).await.map_err(refused)?;
-    Ok(Member::open(member_config(config, plan, dialer), observer).await?)
+    Ok(Member::open_with_roles(member_config(config, plan, dialer), roles, observer).await?)
 }
 
 /// Completes the member's settings with what the start has found out.

@@ -45,6 +45,15 @@ pub(super) const CATCH_UP_ENTRIES_DEFAULT: u64 = 5000;
 /// The overlay's size at which a checkpoint is due in a small store.
 const OVERLAY_BYTES_MIN: u64 = 12 << 20;
 
+/// What a member does beyond the defaults. [`MemberConfig`] is released, so it can get no field.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct MemberRoles {
+    /// `--leader-priority`.
+    pub leader_priority: i64,
+    /// `--learner-serves-clients`.
+    pub serves_as_learner: bool,
+}
+
 /// Everything that a member needs to know before it starts. The fields of `boot` can be used as its own.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MemberConfig {

@@ -5,6 +5,7 @@
 //! Holds     a call returns the future of its part, so this layer adds nothing to the size of a request.
 //! Never     does the work itself.
 
+use super::cluster::priority;
 use super::{
     AdmissionMetrics, Caller, ClientContext, ClusterId, CompactionGuard, DefragmentError, DiskShortage,
     HungWrite, Member, MemberId, MemberStatus, Observer, RangeChunks, RpcError, StartError, TxnResult,
@@ -286,6 +287,11 @@ impl Member {
         self.parts.checker.compare_with_peers().await;
     }
 
+    /// Hands the lead to voters with a higher priority, until the caller drops this future.
+    pub(crate) async fn follow_priorities(self) {
+        priority::run(&self.parts.membership).await;
+    }
+
     /// Looks after versions, and after unfinished counts of limits, until the caller drops this future.
     pub async fn watch_versions(self) {
         self.parts.versions.watch_versions().await;
@@ -372,6 +378,11 @@ impl Member {
     /// During a shortage the member refuses writes that take room.
     pub fn shortage(&self) -> watch::Receiver<Option<DiskShortage>> {
         self.shared().disk.space.shortage()
+    }
+
+    /// Returns whether this member is a learner without `--learner-serves-clients`.
+    pub(crate) fn refuses_as_learner(&self) -> bool {
+        self.is_learner() && !self.shared().cluster.roles.serves_as_learner
     }
 
     /// Returns whether this member is a learner, which serves almost no requests (LR-2).

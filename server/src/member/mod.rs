@@ -104,10 +104,17 @@ impl Member {
         config: impl Into<config::MemberConfig>,
         observer: Arc<dyn Observer>,
     ) -> Result<Member, StartError> {
+        Member::open_with_roles(config.into(), config::MemberRoles::default(), observer).await
+    }
+
+    pub(crate) async fn open_with_roles(
+        mut config: config::MemberConfig,
+        roles: config::MemberRoles,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Member, StartError> {
         compat::forward_lines(&observer);
-        let mut config = config.into();
         config.options.vfs = Arc::new(slow::TimedVfs::new(config.options.vfs.clone()));
-        let task = tokio::task::spawn_blocking(move || open::open(config));
+        let task = tokio::task::spawn_blocking(move || open::open(config, roles));
         let opened = match task.await {
             Ok(opened) => opened?,
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),

@@ -5,6 +5,7 @@
 //! Holds     the data directory is locked before a file in it changes.
 //! Never     starts a thread.
 
+use super::config::MemberRoles;
 use super::{
     TokenKind,
     config::{FailureKind, MemberConfig, MemberFailure, StartError},
@@ -31,6 +32,7 @@ const TIDY_PART: u64 = 8;
 /// An open data directory, and the parts of the member that work in it.
 pub(super) struct OpenMember {
     pub config: MemberConfig,
+    pub roles: MemberRoles,
     pub dir: DataDir,
     pub overlay_bytes: u64,
     pub space: SpaceTracker,
@@ -48,7 +50,7 @@ impl Stopwatch for LockClock {
     }
 }
 
-pub(super) fn open(config: MemberConfig) -> Result<OpenMember, StartError> {
+pub(super) fn open(config: MemberConfig, roles: MemberRoles) -> Result<OpenMember, StartError> {
     let jwt = match &config.auth.tokens {
         TokenKind::Jwt(keys) => Some(JwtProvider::open(keys.clone())?),
         TokenKind::Simple | TokenKind::None => None,
@@ -79,7 +81,7 @@ pub(super) fn open(config: MemberConfig) -> Result<OpenMember, StartError> {
     .map_err(start_error)?;
     reserves.started();
     let space = SpaceTracker::new(reserve_bytes, reserves, &dir);
-    Ok(OpenMember { config, dir, overlay_bytes, space, booted, jwt })
+    Ok(OpenMember { config, roles, dir, overlay_bytes, space, booted, jwt })
 }
 
 /// Removes the part of a snapshot that an earlier process received beside its store. No transfer continues it.

@@ -154,7 +154,7 @@ fn build_shared(
     opened: OpenMember,
     observer: Arc<dyn Observer>,
 ) -> Result<(Arc<SharedState>, State, MemberReplica), StartError> {
-    let OpenMember { config, dir, overlay_bytes, space, booted, jwt } = opened;
+    let OpenMember { config, roles, dir, overlay_bytes, space, booted, jwt } = opened;
     let BootedMember { member_id, cluster_id, db, wal, mut state, lessor, replica, .. } = booted;
     let (config, jwt, clock) = (Arc::new(config), jwt.map(Arc::new), MemberClock(Instant::now()));
     let (reader, users, limits) = (state.reader(), state.auth_cell(), state.limits_cell());
@@ -168,7 +168,7 @@ fn build_shared(
     let raft = Arc::new(RaftStatus::default());
     raft.set_applied(state.last_applied());
     let peers = Arc::new(Peers::new(Handle::current(), config.known_peers.clone(), config.named_peers.clone()));
-    let cluster = Arc::new(ClusterState::new(member_id, cluster_id, raft.clone(), peers.clone()));
+    let cluster = Arc::new(ClusterState::new(member_id, cluster_id, roles, raft.clone(), peers.clone()));
     let life = Arc::new(Lifecycle::new(cluster.clone(), admission.clone(), queues.clone()));
     let linearizer = part!(Linearizer: config, cluster, life, queues);
     let auth = part!(Authorizer: config, clock, cluster, linearizer, users, jwt);

@@ -241,8 +241,11 @@ impl Node {
         self.leadership.leads && self.wal.last_index() > self.replica.committed()
     }
 
-    /// Returns whether this member serves clients. Learners do not, and neither do members that have not heard of
-    /// their own addition yet (LR-2).
+    /// Returns whether this member has heard of its own addition. Learners serve as with `--learner-serves-clients`.
+    pub fn serves_clients(&self) -> bool {
+        self.state.cluster().members.get(self.id).is_some()
+    }
+
     pub fn is_voter(&self) -> bool {
         self.state.cluster().members.voters_and_learners().0.contains(&self.id)
     }

@@ -64,6 +64,8 @@ counts! {
     alarms,
     forbidden,
     over_quota,
+    /// Linearizable reads that a learner has begun.
+    learner_reads,
     defragmentations,
     /// Ranges with an order or a filter; watch responses in several fragments.
     sorted,

@@ -78,6 +78,7 @@ fn clusters_with_crashes_partitions_and_failing_disks_break_no_rule() {
         ("members that joined", stats.joined, 40),
         ("leases whose ids were given to others while they ended", stats.leases_anew, 10),
         ("learners promoted", stats.promoted, 10),
+        ("linearizable reads at learners", stats.learner_reads, 30),
         ("members removed", stats.removed, 30),
         ("machines lost", stats.lost, 14),
         ("pauses", stats.pauses, 300),

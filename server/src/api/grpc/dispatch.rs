@@ -35,7 +35,7 @@ impl GrpcCall {
         match self.route.rpc {
             Rpc::Range => {
                 let request: pb::RangeRequest = unary.decode()?;
-                if member.is_learner() && !request.serializable {
+                if member.refuses_as_learner() && !request.serializable {
                     return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
                 }
                 kv::range(self, request).await?.framed()

@@ -220,7 +220,7 @@ impl GrpcCall {
             .ok_or(errors::STOPPED)?
             .called_by(auth::caller_from_metadata(metadata, remote.user.as_ref()));
         // A learner serves only these calls, and only ranges that need no quorum (LR-2).
-        if member.is_learner()
+        if member.refuses_as_learner()
             && !matches!(route.method.name(), "Status" | "Range" | "Snapshot" | "Facts" | "Usage")
         {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());

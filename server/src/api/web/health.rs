@@ -171,7 +171,7 @@ async fn probe(member: &Member, probe: HealthProbe) -> Result<(), ProbeError> {
             let hung = member.hung_write().borrow().clone();
             if let Some(hung) = hung { Err(ProbeError::HungWrite(hung)) } else { read(member, false).await }
         }
-        HealthProbe::NonLearner if member.status().is_learner => Err(ProbeError::Learner),
+        HealthProbe::NonLearner if member.refuses_as_learner() => Err(ProbeError::Learner),
         HealthProbe::Corruption if member.status().alarms.iter().any(|a| a.alarm() == AlarmType::Corrupt) => {
             Err(ProbeError::Corrupt)
         }

@@ -10,6 +10,7 @@ pub(super) mod events;
 pub(super) mod first_election;
 pub(super) mod journal;
 pub(super) mod membership;
+pub(super) mod priority;
 pub(super) mod progress;
 pub(super) mod removed;
 mod rounds;

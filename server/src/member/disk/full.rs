@@ -11,6 +11,7 @@
 use crate::member::{
     cluster::membership::MembershipHandler,
     config::MemberConfig,
+    peers::dialer::PeerDialer,
     peers::{disk_space::peers_with_space, hashes::other_members},
     requests::proposer::Proposer,
     shared::{ClusterState, Lifecycle, MemberDisk},
@@ -60,12 +61,7 @@ impl FullDiskMonitor {
         if !voters.contains(&own) {
             return;
         }
-        let mut peers = other_members(&cluster, own);
-        peers.retain(|peer| voters.contains(&peer.id));
-        let dialer = &self.config.reach;
-        let with_space =
-            peers_with_space(dialer, self.cluster.cluster_id, self.cluster.member_id, &peers, PEER_TIMEOUT)
-                .await;
+        let with_space = voters_with_space(&self.cluster, &self.config.reach, &voters).await;
         if with_space.len() > voters.len() / 2 {
             if let Some(to) = self.cluster.longest_connected(&with_space).filter(|_| self.cluster.leads())
                 && let Err(error) = self.membership.move_leader(to).await
@@ -79,4 +75,15 @@ impl FullDiskMonitor {
             debug!(error = error.text, "failed to raise the alarm NOSPACE; the next round retries it");
         }
     }
+}
+
+/// Returns those of these voters that answer and have room, without this member.
+pub(in crate::member) async fn voters_with_space(
+    cluster: &ClusterState,
+    dialer: &PeerDialer,
+    voters: &[u64],
+) -> Vec<u64> {
+    let mut peers = other_members(&cluster.view(), cluster.member_id.0);
+    peers.retain(|peer| voters.contains(&peer.id));
+    peers_with_space(dialer, cluster.cluster_id, cluster.member_id, &peers, PEER_TIMEOUT).await
 }

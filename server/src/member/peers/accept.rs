@@ -10,7 +10,7 @@
 //! Never     judges what a message says: the replica does.
 
 use super::{
-    callers::{KNOWS_LIMITS, NAMES_ITSELF},
+    callers::{KNOWS_LIMITS, LEADER_PRIORITY, NAMES_ITSELF},
     pending, repair, snapshot,
     stats::PeerCounters,
     wire::{
@@ -75,6 +75,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let path = request.uri().path().to_owned();
     let names_itself = request.headers().contains_key(NAMES_ITSELF);
     let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
+    let priority = request.headers().get(LEADER_PRIORITY).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
     let greeted = async {
@@ -94,7 +95,10 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     shared.peers.features.set_knows_limits(hello.from, knows_limits);
     frames.allow(frame_bytes_max(&shared.config));
     match &path[..] {
-        TALK => serve_stream(shared, hello, frames).await,
+        TALK => {
+            shared.peers.features.set_leader_priority(hello.from, priority.unwrap_or_default());
+            serve_stream(shared, hello, frames).await
+        }
         RESEND => repair::serve_request(shared, &hello).await,
         _ => snapshot::receive(shared, &hello, frames).await,
     }

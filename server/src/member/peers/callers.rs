@@ -27,6 +27,8 @@ const TO: &str = "x-raft-to";
 pub(super) const NAMES_ITSELF: &str = "x-cairn-names-itself";
 /// A header of the handshake. It says that the sender can apply the entries about limits.
 pub(super) const KNOWS_LIMITS: &str = "x-cairn-knows-limits";
+/// A header of the handshake, with the sender's `--leader-priority`.
+pub(super) const LEADER_PRIORITY: &str = "x-cairn-leader-priority";
 
 /// The cluster, the sender and the receiver of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +60,7 @@ pub(super) struct PeerFeatures {
     /// The members that name themselves in every request.
     named: Mutex<BTreeSet<u64>>,
     knows_limits: Mutex<BTreeMap<u64, bool>>,
+    leader_priorities: Mutex<BTreeMap<u64, i64>>,
 }
 
 impl PeerFeatures {
@@ -83,6 +86,15 @@ impl PeerFeatures {
     /// Returns `None` for a member that has not called since this one started.
     pub fn knows_limits(&self, id: u64) -> Option<bool> {
         self.knows_limits.lock().expect("nothing fails under this lock").get(&id).copied()
+    }
+
+    pub fn set_leader_priority(&self, from: u64, priority: i64) {
+        self.leader_priorities.lock().expect("nothing fails under this lock").insert(from, priority);
+    }
+
+    /// Returns `None` for a member that has not called since this one started.
+    pub fn leader_priority(&self, id: u64) -> Option<i64> {
+        self.leader_priorities.lock().expect("nothing fails under this lock").get(&id).copied()
     }
 
     /// Returns whether all other members are known to name themselves.

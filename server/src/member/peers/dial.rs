@@ -8,7 +8,7 @@
 use super::{
     Lane, Peer,
     accept::REMOVED,
-    callers::{KNOWS_LIMITS, NAMES_ITSELF, PeerIdentity},
+    callers::{KNOWS_LIMITS, LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity},
     dialer::{ConnectError, PeerDialer, PeerSocket, TlsFailure},
     http::PeerResponse,
     limit_filter::LimitFilter,
@@ -102,6 +102,8 @@ pub(super) struct PeerConnection {
     authority: String,
     tls_failure: TlsFailure,
     driver: JoinHandle<()>,
+    /// This member's. A peer reads it only from the request for messages.
+    leader_priority: i64,
 }
 
 impl Drop for PeerConnection {
@@ -125,7 +127,7 @@ impl PeerConnection {
             .map_err(|error| tls_failure.explain(ConnectError::Http(error)))?;
         // Each request on the connection gets the connection's error as its own.
         let driver = tokio::spawn(async move { drop(driven.await) });
-        Ok(PeerConnection { send, authority, tls_failure, driver })
+        Ok(PeerConnection { send, authority, tls_failure, driver, leader_priority: 0 })
     }
 
     /// Returns whether the connection is open, as far as this end knows.
@@ -167,6 +169,7 @@ impl PeerConnection {
             .header(header::TE, "trailers")
             .header(NAMES_ITSELF, "true")
             .header(KNOWS_LIMITS, "true")
+            .header(LEADER_PRIORITY, self.leader_priority)
             .body(body(frames).boxed_unsync())
             .map_err(|error| ConnectError::Io(io::Error::other(error)))?;
         let response = self.send.send_request(request).await;
@@ -258,6 +261,7 @@ async fn stream_messages(
     let (frames, out) = mpsc::channel(FRAMES_AHEAD);
     let opening = async {
         let mut connection = PeerConnection::open(&shared.config.reach, url).await?;
+        connection.leader_priority = shared.cluster.roles.leader_priority;
         // The channel has room for the first frame.
         frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
         let response = connection.request(TALK, out).await?;

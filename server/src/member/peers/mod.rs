@@ -369,6 +369,11 @@ impl Peers {
         self.features.knows_limits(id) == Some(true)
     }
 
+    /// Returns a peer's `--leader-priority`. One that has not called yet outranks nobody.
+    pub(super) fn leader_priority(&self, id: u64) -> i64 {
+        self.features.leader_priority(id).unwrap_or(i64::MIN)
+    }
+
     /// Returns the URLs at which a peer answers plain HTTP.
     pub fn urls_of(&self, id: u64) -> Vec<String> {
         self.get(id).map(|peer| peer.urls()).unwrap_or_default()

@@ -6,6 +6,7 @@
 //! Never     proposes a change.
 
 use super::RaftStatus;
+use crate::member::config::MemberRoles;
 use crate::member::{
     cluster::{removed::RemovalLog, version::StorageVersion},
     peers::{PeerIdentity, Peers},
@@ -20,6 +21,7 @@ use std::{
 pub(in crate::member) struct ClusterState {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
+    pub roles: MemberRoles,
     pub raft: Arc<RaftStatus>,
     pub peers: Arc<Peers>,
     pub versions: StorageVersion,
@@ -31,11 +33,12 @@ impl ClusterState {
     pub fn new(
         member_id: MemberId,
         cluster_id: ClusterId,
+        roles: MemberRoles,
         raft: Arc<RaftStatus>,
         peers: Arc<Peers>,
     ) -> ClusterState {
         let (versions, removals, view) = Default::default();
-        ClusterState { member_id, cluster_id, raft, peers, versions, removals, view }
+        ClusterState { member_id, cluster_id, roles, raft, peers, versions, removals, view }
     }
 
     /// Returns the cluster as it is applied here.

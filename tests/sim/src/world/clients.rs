@@ -65,7 +65,7 @@ impl World {
     }
 
     pub(super) fn write(&mut self, at: usize) -> Result<(), StepError> {
-        if self.is_busy() || !self.node(at).is_voter() {
+        if self.is_busy() || !self.node(at).serves_clients() {
             return Ok(());
         }
         if let Some(id) = self.ending_lease()
@@ -152,14 +152,14 @@ impl World {
             return Ok(());
         }
         let range = self.traffic.range(&mut self.rng, self.model.revision());
-        // A learner answers only serializable reads (LR-2).
-        if self.rng.one_in(4) || !self.node(at).is_voter() {
+        if self.rng.one_in(4) || !self.node(at).serves_clients() {
             return self.read_now(at, &range, 0);
         }
         if self.node(at).reads_alone() && self.rng.one_in(2) {
             let after = self.seen_revision;
             return self.read_now(at, &range, after);
         }
+        self.stats.learner_reads += u64::from(!self.node(at).is_voter());
         let op = self.begin(at, ExpectedReply::Range(range));
         self.node(at).read_index(op);
         Ok(())
@@ -205,7 +205,7 @@ impl World {
     /// Renews a lease through a member that first confirms that it leads.
     pub(super) fn keep_alive(&mut self, at: usize) -> Result<(), StepError> {
         let ids = self.model.leases();
-        if ids.is_empty() || self.is_busy() || !self.node(at).is_voter() {
+        if ids.is_empty() || self.is_busy() || !self.node(at).serves_clients() {
             return Ok(());
         }
         let id = ids[self.rng.index(ids.len())];

@@ -36,7 +36,7 @@ impl World {
     /// Lets a client use this member. The client opens a stream if it has none, and then resumes, adds or cancels a
     /// watcher, or asks for progress.
     pub(super) fn watch(&mut self, at: usize) -> Result<(), StepError> {
-        if !self.node(at).is_voter() {
+        if !self.node(at).serves_clients() {
             return Ok(());
         }
         let client = self.rng.index(self.watch_clients.len());

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! docs/cluster.md: learners that serve clients, and priorities for the lead.
+//!
+//! Owns      the troubles of these clusters.
+//! Holds     the checker of histories judges every answer.
+//! Never     judges a time.
+
+use cairn_proto::etcdserverpb::MemberAddRequest;
+use cairn_tests::cluster::{accepted, goes_on, judge, leader};
+use cairn_tests::load::Load;
+use cairn_tests::scale;
+use cairn_tests::server::{Program, Server};
+use rustix::process::Signal;
+use tokio::time::{Duration, sleep, timeout};
+
+const WRITES: u64 = 300;
+const HUNG: Duration = Duration::from_secs(120);
+
+async fn add_learner(members: &mut Vec<Server>, program: &Program) {
+    let (mut learner, client) = (Server::idle(program.clone()), members[0].client().await);
+    let request = MemberAddRequest { peer_urls: vec![learner.peer_url()], is_learner: true };
+    accepted(async || client.cluster.clone().member_add(request.clone()).await).await;
+    let all = members.iter().chain([&learner]).enumerate();
+    let cluster = Vec::from_iter(all.map(|(at, member)| format!("m{at}={}", member.peer_url()))).join(",");
+    learner.give([
+        format!("--name=m{}", members.len()),
+        format!("--initial-cluster={cluster}"),
+        "--initial-cluster-state=existing".into(),
+    ]);
+    learner.start_learner().await;
+    members.push(learner);
+}
+
+#[tokio::test]
+async fn clients_of_learners_see_one_order_while_leaders_die_and_learners_freeze() {
+    let program = Program::cairn().arg("--max-learners=2").arg("--learner-serves-clients");
+    let mut members =
+        Vec::from_iter(Server::start_cluster(&program, 3).await.into_iter().map(|(_, member)| member));
+    for _ in 0..2 {
+        add_learner(&mut members, &program).await;
+    }
+    let load = Load::start(&[members[3].url(), members[4].url()], scale::seed());
+    for round in 0..scale::count(1, 20) {
+        goes_on(&load, WRITES, "through learners").await;
+        let (killed, frozen) = (leader(&members[..3]).await, 3 + round % 2);
+        members[killed].kill();
+        goes_on(&load, WRITES, "after the leader's death").await;
+        members[killed].restart().await;
+        members[frozen].signal(Signal::STOP);
+        goes_on(&load, WRITES, "beside a frozen learner").await;
+        members[frozen].signal(Signal::CONT);
+    }
+    goes_on(&load, WRITES, "through a learner that lags").await;
+    println!("{:?}", judge(load, &members, Vec::new()).await);
+}
+
+async fn wait_until_leads(members: &[Server], wanted: usize) {
+    let leads = async {
+        while leader(members).await != wanted {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(HUNG, leads).await.unwrap_or_else(|_| panic!("m{wanted} does not get the lead"));
+}
+
+#[tokio::test]
+async fn the_highest_priority_leads_and_any_voter_takes_over_from_it() {
+    let member = |priority| Server::idle(Program::cairn().arg(format!("--leader-priority={priority}")));
+    let mut members = [-1, 0, 5].map(member);
+    Server::found_cluster(&mut members).await;
+    let load = Load::start(&members.each_ref().map(Server::url), scale::seed());
+    wait_until_leads(&members, 2).await;
+
+    members[2].signal(Signal::STOP);
+    wait_until_leads(&members[..2], 1).await;
+    goes_on(&load, WRITES, "while the best member is frozen").await;
+    members[2].kill();
+    goes_on(&load, WRITES, "while the best member is dead").await;
+
+    // Only the member with the lowest priority has the whole log, so it must win.
+    members[1].kill();
+    members[2].begin();
+    goes_on(&load, WRITES, "with the worst member and one that lags").await;
+    members[1].restart().await;
+    wait_until_leads(&members, 2).await;
+    goes_on(&load, WRITES, "after the lead has returned").await;
+    println!("{:?}", judge(load, &members, Vec::new()).await);
+}
