@@ -97,6 +97,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     match &path[..] {
         TALK => {
             shared.peers.features.set_leader_priority(hello.from, priority.unwrap_or_default());
+            shared.peers.note_own_urls(&hello);
             serve_stream(shared, hello, frames).await
         }
         RESEND => repair::serve_request(shared, &hello).await,

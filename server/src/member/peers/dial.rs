@@ -213,7 +213,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
     let mut logged = None;
     let mut filter = LimitFilter::default();
     while !shared.life.is_ended() {
-        let urls = peer.urls();
+        let urls = peer.urls_to_dial();
         let Some(url) = urls.get(attempt % urls.len().max(1)) else {
             // The member has no URL. A later update may give it one (CL-6).
             tokio::time::sleep(RETRY).await;

@@ -203,6 +203,8 @@ impl PeerOutbox {
 struct Peer {
     id: MemberId,
     urls: Mutex<Vec<String>>,
+    /// Where the peer says that it has moved to, by a change that is not applied here.
+    moved_to: Mutex<Vec<String>>,
     data: PeerOutbox,
     urgent: PeerOutbox,
     counters: Arc<PeerCounters>,
@@ -210,6 +212,20 @@ struct Peer {
 }
 
 impl Peer {
+    fn set_urls(&self, urls: Vec<String>) {
+        let mut own = self.urls.lock().expect("nothing fails under this lock");
+        if *own != urls {
+            *own = urls;
+            self.moved_to.lock().expect("nothing fails under this lock").clear();
+        }
+    }
+
+    fn urls_to_dial(&self) -> Vec<String> {
+        let mut urls = self.urls();
+        urls.extend_from_slice(&self.moved_to.lock().expect("nothing fails under this lock"));
+        urls
+    }
+
     fn outbox(&self, lane: Lane) -> &PeerOutbox {
         match lane {
             Lane::Data => &self.data,
@@ -292,10 +308,20 @@ impl Peers {
         }
         for (id, urls) in wanted {
             match table.get(&id) {
-                Some(peer) => *peer.urls.lock().expect("nothing fails under this lock") = urls,
+                Some(peer) => peer.set_urls(urls),
                 None => drop(table.insert(id, self.start(shared, id, urls))),
             }
         }
+    }
+
+    /// Notes the URLs of a caller that its record here lacks, if the operator has named them. A member whose store is
+    /// from before the leader moved could otherwise never answer, and so never get that change.
+    fn note_own_urls(&self, hello: &wire::Hello) {
+        let Some(peer) = self.get(hello.from) else { return };
+        let known = peer.urls();
+        let mut moved_to = self.pending.named_among(&hello.peer_urls);
+        moved_to.retain(|url| !known.contains(url));
+        *peer.moved_to.lock().expect("nothing fails under this lock") = moved_to;
     }
 
     fn start(&self, shared: &Arc<SharedState>, id: u64, urls: Vec<String>) -> Arc<Peer> {
@@ -304,6 +330,7 @@ impl Peers {
         let peer = Arc::new(Peer {
             id: MemberId(id),
             urls: Mutex::new(urls),
+            moved_to: Mutex::default(),
             data: PeerOutbox::default(),
             urgent: PeerOutbox::default(),
             counters,

@@ -78,6 +78,11 @@ impl PendingPeers {
         self.callers.lock().expect("nothing fails under this lock")
     }
 
+    /// Returns those of these URLs that the operator has named.
+    pub(super) fn named_among(&self, urls: &[String]) -> Vec<String> {
+        self.named.iter().filter(|url| urls.contains(url)).cloned().collect()
+    }
+
     /// Returns the members to call that are not applied here.
     pub fn others(&self, members: &Members, own: u64) -> PeerUrls {
         let callers = self.callers();
