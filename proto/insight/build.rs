@@ -1,18 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Generates the messages, the client and the servers of `insight.proto` and `history.proto`.
+//! Generates the messages, the client and the servers of Cairn's own services.
 //!
 //! Owns      the attributes that give the facts their form in JSON.
 //! Holds     each message can get new fields, and the server's trait new methods, without breaking a program.
 //! Never     runs `protoc`: `protox` compiles the file.
 
+const FILES: [&str; 3] = ["certificates.proto", "history.proto", "insight.proto"];
 /// The messages with keys as bytes. The commands give these their form in JSON.
-const NOT_SERIALIZED: [&str; 8] =
-    ["Usage", "Revisions", "AuditQuery", "Change", "Access", "State", "Base", "Times"];
+const NOT_SERIALIZED: [&str; 9] =
+    ["Usage", "Revisions", "AuditQuery", "Change", "Access", "State", "Base", "Times", "Sign"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo::rerun-if-changed=insight.proto");
-    println!("cargo::rerun-if-changed=history.proto");
-    let set = protox::compile(["history.proto", "insight.proto"], ["."])?;
+    FILES.iter().for_each(|file| println!("cargo::rerun-if-changed={file}"));
+    let set = protox::compile(FILES, ["."])?;
     let mut builder = tonic_prost_build::configure()
         .bytes(".")
         .emit_rerun_if_changed(false)

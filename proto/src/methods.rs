@@ -221,9 +221,13 @@ const HISTORY: [Method; 3] = [
     row("/cairnpb.History/Base", ServerStream, "BaseRequest", "BaseResponse", "", ExecutionPath::ReadIndex, Permission::Root),
 ];
 
+#[rustfmt::skip]
+const SIGN: Method =
+    row("/cairnpb.Certificates/Sign", Unary, "SignRequest", "SignResponse", "", ExecutionPath::Local, Permission::Root);
+
 /// Returns the RPCs that a member serves to clients: [`ALL`], and then Cairn's own.
 pub fn served() -> impl Iterator<Item = &'static Method> {
-    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS]).chain(&INSIGHT).chain(&HISTORY)
+    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS]).chain(&INSIGHT).chain(&HISTORY).chain([&SIGN])
 }
 
 /// Returns the method for the path of a call. `None` if it does not exist.

@@ -5,7 +5,7 @@
 //! Never     decides the meaning of a flag.
 
 use cairn::{
-    commands::cert,
+    commands::{cert, setup},
     config::{
         Config, ExtraConfig, help,
         raw::{Invocation, RawConfig, RawConfigError},
@@ -27,6 +27,9 @@ fn main() {
         std::env::args_os().skip(1).map(|a| a.to_string_lossy().into_owned()).collect();
     if let Some(("cert", rest)) = arguments.split_first().map(|(first, rest)| (first.as_str(), rest)) {
         std::process::exit(certificates(rest) as i32);
+    }
+    if arguments.first().is_some_and(|first| setup::is_command(first)) {
+        std::process::exit(setup::run(&arguments) as i32);
     }
     if let Err(error) = signals::end_while_starting() {
         eprintln!("cannot handle signals: {error}");

@@ -1,28 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """Installs, runs, upgrades and removes the package on a fresh Debian with systemd.
 
-Owns      that system, and a control group for it below this program's own.
 Holds     the upgrade loses no acknowledged write, and keeps the operator's config file.
 Never     lets that system reach a network.
 """
 
 import os
-import shlex
-import signal
 import sys
-import tempfile
 from pathlib import Path
 
 from support import ROOT, says, sh, start, until
+from systems import booted
 
 DEBIAN, OLDER, NEWER = sys.argv[1:]
 WRITERS = 4
 # The writes that must be acknowledged before the upgrade, and again after it.
 WRITES_MIN = 100
-
-
-def inside(line: str) -> str:
-    return f"nsenter --target={init} --mount --pid --uts --ipc --cgroup bash -ec {shlex.quote(line)}"
 
 
 def install() -> None:
@@ -87,22 +80,27 @@ def remove() -> None:
     says(inside("systemctl unmask cairn; systemctl enable --now cairn; cairnctl get greeting"), "hello")
 
 
-sh(f"mkdir root groups; tar -xf {DEBIAN} -C root; cp {OLDER} root/srv; cp {NEWER} root/newer.deb")
-sh("mount -t cgroup2 none groups")
+def secure_in_place() -> None:
+    settings, cluster = sh(inside("cat /etc/cairn/cairn.yml")), sh(inside("cairnctl member list"))
+    token = sh(inside("cairn init --dir=/tmp/other --address=127.0.0.2 | grep -o cairn1-.*; rm -r ~/.config"))
+    for line in "init --address=127.0.0.1", f"join 127.0.0.2 --token={token.split()[-1]}":
+        says(inside(f"cairn {line}"), "keys. Nothing was changed", 1)
+    assert sh(inside("cat /etc/cairn/cairn.yml")) == settings and sh(inside("cairnctl member list")) == cluster
+    sh(inside("cairn init --address=127.0.0.1 --keep-data; systemctl restart cairn"))
+    says(inside("cairnctl get greeting; cairnctl auth status"), "hello\nAuthentication Status: true")
+    says(inside("cairnctl member list"), cluster.split(",")[0])
+    says(inside("cairnctl member list"), "https://127.0.0.1:2380")
+    sh(inside("cairnctl --endpoints=http://127.0.0.1:2379 --command-timeout=1s get greeting"), 1)
+    assert sh(inside("cat /etc/cairn/cairn.yml.before")) == settings
+    says(inside("cat /etc/cairn/cairn.yml"), "enable-console: true")
+
+
 os.environ["ETCDCTL_COMMAND_TIMEOUT"] = "60s"
-group = tempfile.mkdtemp(prefix="cairn-", dir="groups" + sh("sed -n s/^0:://p /proc/self/cgroup"))
-boot = f"unshare --cgroup --pid --mount --uts --ipc --fork --kill-child sh {ROOT}/tests/shipped/boot.sh"
-system = start(f"sh -c 'echo 0 >{group}/cgroup.procs && exec {boot}'", "boot")
-try:
-    until("its first process", lambda: sh(f"pgrep -P {system.pid} systemd", None))
-    init = int(sh(f"pgrep -P {system.pid}"))
-    until("systemd", lambda: sh(inside("systemctl is-active multi-user.target"), None) == "active")
+with booted(DEBIAN, ".") as inside:
+    sh(f"cp {OLDER} root/srv; cp {NEWER} root/newer.deb")
     install()
     back_up()
     upgrade()
     restore()
     remove()
-finally:
-    system.send_signal(signal.SIGKILL)
-    until("its end", lambda: "populated 0" in Path(group, "cgroup.events").read_text())
-    sh(f"find {group} -type d -delete")
+    secure_in_place()

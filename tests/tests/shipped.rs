@@ -8,6 +8,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 
 use cairn_tests::{scale, tools};
 use tempfile::tempdir;
@@ -93,22 +94,74 @@ fn every_command_in_every_format_equals_that_of_etcds_tools() {
     check("compare.py", &[&tools::cairn(), &tools::cairnctl(), &etcd, &theirs]);
 }
 
-#[test]
-fn a_fresh_debian_installs_runs_upgrades_and_removes_the_package() {
+/// Returns the archive of a fresh Debian with systemd, or `None` after counting a skip.
+fn debian() -> Option<PathBuf> {
+    static MAKING: Mutex<()> = Mutex::new(());
     let probe = "mount -t cgroup2 none /mnt; rmdir $(mktemp -dp /mnt$(sed -n s/^0:://p /proc/self/cgroup))";
     let programs = "type mmdebstrap; type dpkg-shlibdeps; type pgrep; test -x /usr/bin/python3";
     if !allowed(probe, "the namespaces and the control group that systemd needs")
         || !has_packages(programs, "mmdebstrap, dpkg-dev, procps and python3")
     {
-        return;
+        return None;
     }
-    let (dir, debian) = (tempdir().expect("a directory"), tools::target().join("debian.tar"));
+    let (_alone, debian) = (MAKING.lock(), tools::target().join("debian.tar"));
     if !debian.exists() {
         // The package needs the C library of the machine that built it, so this is the same release.
         let line = r#". /etc/os-release; mmdebstrap --variant=apt --include=systemd,passwd --format=tar \
                       $VERSION_CODENAME "$0.part" && mv "$0.part" "$0""#;
         must(Command::new("unshare").args(["--mount", "sh", "-c", line]).arg(&debian));
     }
+    Some(debian)
+}
+
+fn kubernetes() -> PathBuf {
+    installed("KUBERNETES_DIR", "kubernetes", |home| {
+        must(
+            Command::new("micromamba")
+                .args(["create", "-qy", "-c", "conda-forge", "kubernetes-server=1.34", "-p"])
+                .arg(home),
+        );
+    })
+}
+
+#[test]
+fn three_debians_become_a_secure_cluster_with_one_command_each() {
+    let Some((debian, etcd)) = debian().zip(tools::etcd()) else { return };
+    let dir = tempdir().expect("a directory");
+    let package = tools::release(dir.path()).debian(1).expect("the package is made");
+    let apiserver = scale::is_full().then(|| kubernetes().join("kube-apiserver"));
+    let arguments = [&debian, &package, &etcd.etcdctl].into_iter().chain(&apiserver);
+    check("three_debians.py", &Vec::from_iter(arguments.map(PathBuf::as_path)));
+}
+
+#[test]
+fn machines_join_through_kills_and_bad_tokens_change_nothing() {
+    if runs() {
+        check("joining.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
+#[test]
+fn certificates_renew_themselves_under_load_without_the_first_machine() {
+    if runs() && has_packages("type openssl", "openssl") {
+        check(
+            "renewing.py",
+            &[&tools::cairn(), &tools::cairnctl(), scale::count(8, 60).to_string().as_ref()],
+        );
+    }
+}
+
+#[test]
+fn a_cluster_to_try_things_on_leaves_nothing_behind() {
+    if runs() && has_packages("type pgrep", "procps") {
+        check("trying.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
+#[test]
+fn a_fresh_debian_installs_runs_upgrades_and_removes_the_package() {
+    let Some(debian) = debian() else { return };
+    let dir = tempdir().expect("a directory");
     let release = tools::release(dir.path());
     let [older, newer] = [1, 2].map(|revision| release.debian(revision).expect("the package is made"));
     check("debian.py", &[&debian, &older, &newer]);
@@ -127,16 +180,9 @@ fn kubernetes_accepts_the_manifests() {
     if !runs_in_full() {
         return;
     }
-    let kubernetes = installed("KUBERNETES_DIR", "kubernetes", |home| {
-        must(
-            Command::new("micromamba")
-                .args(["create", "-qy", "-c", "conda-forge", "kubernetes-server=1.34", "-p"])
-                .arg(home),
-        );
-    });
     let dir = tempdir().expect("a directory");
     let image = tools::release(dir.path()).image().expect("the image is made");
-    check("kubernetes.py", &[&image, &kubernetes]);
+    check("kubernetes.py", &[&image, &kubernetes()]);
 }
 
 #[test]

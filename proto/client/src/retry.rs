@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// Methods that a member may execute twice, without the package of their service.
-const REPEATABLE: [&str; 28] = [
+const REPEATABLE: [&str; 29] = [
     "KV/Range",
     "KV/RangeStream",
     "Watch/Watch",
@@ -47,6 +47,7 @@ const REPEATABLE: [&str; 28] = [
     "History/Times",
     "History/Changes",
     "History/Base",
+    "Certificates/Sign",
 ];
 
 /// What the path of a call says about it.

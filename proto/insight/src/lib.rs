@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn's own facts about a cluster, for the daemon, `cairnctl` and the console alike.
 //!
-//! Owns      the services `cairnpb.Insight` and `cairnpb.History`, the diagnosis of the facts,
+//! Owns      the services `Insight`, `History` and `Certificates` of `cairnpb`, the diagnosis of the facts,
 //!           and the lines of the audit log.
 //! Holds     every type can get new fields. [`message!`] builds one outside this crate.
 //! Never     opens a socket or a file, or reads a clock.

@@ -20,6 +20,7 @@ use crate::memory::{Account, MemoryBudget, default_budget_bytes};
 use crate::net::transport::buckets::AbuseLimiter;
 use crate::net::transport::response_memory::Room;
 pub use crate::net::transport::{buckets, connection};
+use crate::security::pki::{PkiDir, join::JoinServer};
 use crate::security::tls::ListenerTls;
 use crate::telemetry::metrics::Metrics;
 use grpc::logins::LoginLimiter;
@@ -106,6 +107,8 @@ pub struct ApiState {
     pub(crate) insight: Arc<Insight>,
     /// `None` if the console is off.
     console: Option<ConsoleConfig>,
+    /// `None` without `--pki-dir`.
+    join: Option<Arc<JoinServer>>,
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
@@ -152,6 +155,7 @@ impl ApiState {
             http_calls: web::HttpCallLimiter::new(config.max_concurrent_streams as usize),
             insight: Arc::new(Insight::new(&config, metrics.clone(), None)),
             console: None,
+            join: None,
             config,
             tls: TlsByRole::default(),
             log,
@@ -181,6 +185,10 @@ impl ApiState {
     #[must_use]
     pub(crate) fn with_console(self, console: Option<ConsoleConfig>) -> ApiState {
         ApiState { console, ..self }
+    }
+
+    pub(crate) fn with_pki(self, pki: Option<PkiDir>) -> ApiState {
+        ApiState { join: pki.map(|pki| Arc::new(JoinServer::new(pki))), ..self }
     }
 
     pub(crate) fn budget(&self) -> &MemoryBudget {

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The subcommands of `cairn` that run no member.
 //!
-//! Owns      `cairn cert`, `cairn gateway` and `cairn grpc-proxy`.
+//! Owns      `cairn init`, `join`, `token`, `dev`, `cert`, `gateway` and `grpc-proxy`.
 //! Never     opens a data directory.
 
 pub mod cert;
 pub mod proxy;
+pub mod setup;

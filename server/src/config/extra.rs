@@ -23,6 +23,7 @@ pub struct ExtraConfig {
     /// `None` without `--enable-console`.
     pub(crate) console: Option<ConsoleConfig>,
     pub(crate) audit: AuditConfig,
+    pub(crate) pki_dir: Option<PathBuf>,
     pub(crate) roles: MemberRoles,
 }
 
@@ -51,6 +52,7 @@ impl ExtraConfig {
             console: read
                 .bool("enable-console")
                 .then(|| ConsoleConfig { masked_prefixes: parse_list(read.text("console-masked-prefixes")) }),
+            pki_dir: Some(read.text("pki-dir")).filter(|path| !path.is_empty()).map(PathBuf::from),
             roles: MemberRoles {
                 leader_priority: read.int("leader-priority"),
                 serves_as_learner: read.bool("learner-serves-clients"),
@@ -77,6 +79,7 @@ impl Default for ExtraConfig {
             memory_budget_bytes: 0,
             console: None,
             audit,
+            pki_dir: None,
             roles: MemberRoles::default(),
         }
     }

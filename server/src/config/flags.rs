@@ -353,6 +353,8 @@ pub const FLAGS: &[Flag] = &[
         "CA bundle for client certificates"),
     flag("auto-tls", Security, Bool, "false", "client-transport-security.auto-tls", AsEtcd,
         "client listeners use a self-signed certificate made at start"),
+    flag("pki-dir", Security, Text, "", "pki-dir", Own,
+        "the directory that cairn init or cairn join made; the member renews its certificates there, admits new members by token, and signs certificates of users"),
     flag("peer-cert-file", Security, Text, "", "peer-transport-security.cert-file", AsEtcd,
         "certificate for peer traffic"),
     flag("peer-key-file", Security, Text, "", "peer-transport-security.key-file", AsEtcd,

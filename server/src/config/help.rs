@@ -16,7 +16,11 @@ const INDENT: usize = 8;
 pub fn help() -> String {
     let mut out = String::from(
         "cairn: a key-value store that speaks the etcd v3 API\n\n\
-         Usage: cairn [flags]\n       cairn cert init|issue|rotate    certificates, see cairn cert --help\n       \
+         Usage: cairn [flags]\n       \
+         cairn init                      found a secure cluster, see cairn init --help\n       \
+         cairn join ADDRESS --token T    add this machine to it; cairn token prints such a line\n       \
+         cairn dev [--members 3]         a cluster to try things on\n       \
+         cairn cert init|issue|rotate    certificates, see cairn cert --help\n       \
          cairn gateway start             one TCP address for a cluster, see cairn gateway --help\n       \
          cairn grpc-proxy start          a proxy that shares watches, see cairn grpc-proxy --help\n\n\
          By default it keeps its data in ./default.etcd and listens on localhost:2379 for clients. Flags are those\n\

@@ -9,7 +9,7 @@ use super::{
     RunningDaemon,
     listeners::ListenerTasks,
     stop::{exit_after_member, log_quarantine},
-    tls::{open_tls, watch_certificates},
+    tls::{open_tls, start_renewal, watch_certificates},
 };
 use crate::{
     ETCD_VERSION,
@@ -86,6 +86,7 @@ pub(super) async fn start(
         .map_err(|error| StartAbort::Failed(ExitStatus::DataForeign, error.to_string()))?;
     restrict_permissions(&config)?;
     warn_of_leftover(&config);
+    let pki = extra.pki_dir.clone().map(start_renewal).transpose().map_err(refused)?;
     let (secure, dialer) = open_tls(&config).map_err(refused)?;
     let config = data_dir_owner::check_owner(config, &dialer).await.map_err(refused)?;
     let config = discovery::add_members(config).await.map_err(refused)?;
@@ -97,7 +98,7 @@ pub(super) async fn start(
         tokio::spawn(cert_expiry::monitor(dial.clone(), CertificateRole::Dialled, metrics.clone()));
     }
     let api = ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes);
-    let api = Arc::new(api.with_audit_log(audit).with_console(extra.console.clone()));
+    let api = Arc::new(api.with_audit_log(audit).with_console(extra.console.clone()).with_pki(pki));
     let mut listeners = ListenerTasks::new(api.clone(), connections_max);
     let (early, clients): (Vec<_>, Vec<_>) = bound
         .into_iter()

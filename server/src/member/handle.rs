@@ -292,6 +292,15 @@ impl Member {
         priority::run(&self.parts.membership).await;
     }
 
+    pub(crate) fn voter_client_urls(&self) -> Vec<String> {
+        let cluster = self.shared().cluster.view();
+        let voters = cluster.members.iter().filter(|member| !cairn_core::state::members::is_learner(member));
+        voters
+            .filter_map(|member| member.member_attributes.as_ref())
+            .flat_map(|known| known.client_urls.clone())
+            .collect()
+    }
+
     /// Looks after versions, and after unfinished counts of limits, until the caller drops this future.
     pub async fn watch_versions(self) {
         self.parts.versions.watch_versions().await;

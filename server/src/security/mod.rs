@@ -6,4 +6,5 @@
 
 mod file_stamps;
 pub mod jwt;
+pub(crate) mod pki;
 pub mod tls;

@@ -198,8 +198,10 @@ fn every_method_sends_its_client_elsewhere_once_the_member_has_ended() {
             // A stream has ended without its request.
             sender.send(request(method, member_id)).ok();
             let outcome = outcome.await.expect("no panic");
+            // This member has no authority.
+            let served = if method.name() == "Sign" { Code::FailedPrecondition } else { Code::Ok };
             let is_served = matches!(method.route, ExecutionPath::Local | ExecutionPath::LocalOrReadIndex)
-                && outcome.has_code(Code::Ok);
+                && outcome.has_code(served);
             assert!(is_served || outcome.goes_elsewhere(method), "{} had begun: {outcome:?}", method.path);
         }
     });
@@ -224,7 +226,17 @@ fn every_method_is_served_or_sends_its_client_elsewhere_during_a_graceful_stop()
         }
         assert_eq!(
             sent_away,
-            ["Watch", "LeaseKeepAlive", "Authenticate", "Lock", "Campaign", "Observe", "Watch", "Usage"]
+            [
+                "Watch",
+                "LeaseKeepAlive",
+                "Authenticate",
+                "Lock",
+                "Campaign",
+                "Observe",
+                "Watch",
+                "Usage",
+                "Base"
+            ]
         );
         embedded.member.stop().await;
     });

@@ -64,6 +64,7 @@ const REQUIREMENTS: &[Requirement] = &[
     process_needs("ip", "command -v ip", &[Apt("iproute2")]),
     process_needs("mmdebstrap", "command -v mmdebstrap", &[Apt("mmdebstrap")]),
     process_needs("dpkg-shlibdeps", "command -v dpkg-shlibdeps", &[Apt("dpkg-dev")]),
+    process_needs("openssl", "command -v openssl", &[Apt("openssl")]),
     process_needs("pgrep", "command -v pgrep", &[Apt("procps")]),
     process_needs("umoci", "command -v umoci", &[Apt("umoci")]),
     process_needs("yaml", "/usr/bin/python3 -c 'import yaml'", &[Apt("python3-yaml")]),

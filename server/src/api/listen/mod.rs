@@ -18,9 +18,11 @@ use crate::net::transport::response_memory::Room;
 use crate::net::transport::slow_reader::until_abandoned;
 use crate::net::transport::{http1, http2, protocol};
 use crate::net::urls::{ListenAddress, ListenHost, ListenUrl};
+use crate::security::pki::join;
 use crate::security::tls::accept;
-use crate::security::tls::accept::HANDSHAKE_LIMIT;
+use crate::security::tls::accept::{AcceptedTls, HANDSHAKE_LIMIT};
 use crate::security::tls::gather::BatchingTlsStream;
+use crate::security::tls::handshake_error::HandshakeError;
 use crate::{api::Router, config::Config};
 use cairn_http2::budget::ListenerDebt;
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
@@ -372,13 +374,7 @@ async fn negotiate(
     if plain {
         return Some((MaybeTlsStream::Plain(socket), RemoteClient { address, user: None, secure: false }));
     }
-    let tls = api.tls_of(role).expect("a secure listener has what it shows");
-    let checked = match role {
-        ListenerRole::Metrics if !api.config.client_skip_address => socket.peer_address(),
-        ListenerRole::Peer if !api.config.peer_skip_address => socket.peer_address(),
-        _ => None,
-    };
-    match accept::accept(tls, socket, checked).await {
+    match accept::in_time(Box::pin(handshake(socket, api, role))).await.transpose()? {
         Ok(accepted) => Some((
             MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
             RemoteClient { address, user: accepted.user, secure: true },
@@ -388,6 +384,31 @@ async fn negotiate(
             None
         }
     }
+}
+
+/// Returns `None` for a caller of `cairn join`, which is served here.
+async fn handshake(
+    socket: RawSocket,
+    api: &ApiState,
+    role: ListenerRole,
+) -> Result<Option<AcceptedTls<RawSocket>>, HandshakeError> {
+    let (tls, address) =
+        (api.tls_of(role).expect("a secure listener has what it shows"), socket.peer_address());
+    let start = accept::read_hello(socket).await?;
+    if let Some(server) =
+        api.join.clone().filter(|_| role == ListenerRole::Peer && join::is_requested(&start))
+    {
+        server
+            .serve(start, address, api.member().map(|member| member.voter_client_urls()).unwrap_or_default())
+            .await;
+        return Ok(None);
+    }
+    let checked = match role {
+        ListenerRole::Metrics if !api.config.client_skip_address => address,
+        ListenerRole::Peer if !api.config.peer_skip_address => address,
+        _ => None,
+    };
+    accept::finish(tls, start, checked).await.map(Some)
 }
 
 pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {

@@ -14,6 +14,7 @@
 use super::revoked::RevocationList;
 use crate::{
     config::encoding,
+    security::pki::params::{self, unusable},
     security::tls::{
         load::{TlsError, certificates},
         self_signed::put,
@@ -22,10 +23,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_syntax::UnknownName;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::{
     fs::{self, DirBuilder},
@@ -36,9 +34,6 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// Certificates begin this long ago, and end this much later. So machines accept them even if their clocks are behind
-/// or ahead.
-const BEHIND: Duration = Duration::from_secs(60 * 60);
 const NAME: &str = "ca";
 /// File modes that let others change a directory: every user, or also its group.
 const OTHERS: u32 = 0o002;
@@ -141,11 +136,7 @@ impl CertificateAuthority {
             .map_err(|source| TlsError::Write { file: dir.to_path_buf(), source })?;
         check_not_writable_by_others(dir, OTHERS_AND_GROUP)?;
         check_absent(dir, NAME)?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = Default::default();
-        params.distinguished_name.push(DnType::CommonName, common_name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let mut params = params::authority(common_name);
         valid_for(&mut params, days);
         let key = KeyPair::generate().map_err(unusable)?;
         let cert = params.self_signed(&key).map_err(unusable)?;
@@ -258,12 +249,7 @@ impl CertificateAuthority {
                 paths(&self.dir, NAME).0.display()
             )));
         }
-        let mut params = CertificateParams::new(hosts).map_err(unusable)?;
-        params.distinguished_name = Default::default();
-        params.distinguished_name.push(DnType::CommonName, common_name);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = purpose.uses();
-        params.use_authority_key_identifier_extension = true;
+        let mut params = params::leaf(common_name, purpose.uses(), hosts)?;
         valid_for(&mut params, days);
         let authority_end = UNIX_EPOCH + Duration::from_secs(self.own.not_after_s.unsigned_abs());
         params.not_after = params.not_after.min(authority_end.into());
@@ -301,10 +287,9 @@ fn pem(der: &[u8]) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
 }
 
+/// The certificate ends a little later, so that machines whose clocks are ahead accept it for all its days.
 fn valid_for(params: &mut CertificateParams, days: u32) {
-    let now = SystemTime::now();
-    params.not_before = (now - BEHIND).into();
-    params.not_after = (now + Duration::from_secs(u64::from(days) * DAY_S) + BEHIND).into();
+    params::valid_for(params, Duration::from_secs(u64::from(days) * DAY_S) + params::CLOCK_SKEW);
 }
 
 fn store(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(), TlsError> {
@@ -350,8 +335,4 @@ fn read(file: &Path) -> Result<Zeroizing<String>, TlsError> {
     let bytes = bytes.map_err(|source| TlsError::Read { file: file.to_path_buf(), source })?;
     let text = encoding::decode(&bytes).map(Zeroizing::new);
     text.map_err(|error| TlsError::Content { file: file.to_path_buf(), why: error.to_string() })
-}
-
-fn unusable(error: rcgen::Error) -> TlsError {
-    TlsError::Unusable(format!("cannot make a certificate: {error}"))
 }

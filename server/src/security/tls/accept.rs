@@ -14,7 +14,7 @@ use tokio::{
     task::spawn_blocking,
     time::timeout,
 };
-use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::security_tls_accept::*;
@@ -38,23 +38,30 @@ pub async fn accept<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    match timeout(HANDSHAKE_LIMIT, handshake(tls, stream, address)).await {
-        Ok(result) => result,
-        Err(_) => Err(HandshakeError::new("i/o timeout")),
-    }
+    in_time(async { finish(tls, read_hello(stream).await?, address).await }).await
 }
 
-async fn handshake<S>(
+pub(crate) async fn in_time<T>(
+    handshake: impl Future<Output = Result<T, HandshakeError>>,
+) -> Result<T, HandshakeError> {
+    timeout(HANDSHAKE_LIMIT, handshake).await.map_err(|_| HandshakeError::new("i/o timeout"))?
+}
+
+pub(crate) async fn read_hello<S>(stream: S) -> Result<StartHandshake<S>, HandshakeError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(|error| HandshakeError::from(&error))
+}
+
+pub(crate) async fn finish<S>(
     tls: &Arc<ListenerTls>,
-    stream: S,
+    start: StartHandshake<S>,
     address: Option<IpAddr>,
 ) -> Result<AcceptedTls<S>, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
-        .await
-        .map_err(|error| HandshakeError::from(&error))?;
     let hello = start.client_hello();
     let server_name = hello.server_name().unwrap_or_default().to_owned();
     let speaks_http1_alone = hello.alpn().is_some_and(|protocols| {

@@ -4,7 +4,7 @@
 //! Owns      what is printed of users, roles and their permissions.
 //! Holds     a password is typed unseen, or comes from standard input; it is never printed.
 
-use super::{CommandAction, CommandSpec, Invocation, end_of_prefix};
+use super::{CommandAction, CommandSpec, Invocation, end_of_prefix, user_certificate};
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
@@ -58,6 +58,9 @@ pub const USER: &[CommandSpec] = &[
             INTERACTIVE,
             text("new-user-password", "", "Supply password from the command line flag"),
             switch("no-password", "Create a user without password (CN based auth only)"),
+            user_certificate::WITH_CERTIFICATE,
+            user_certificate::DIR,
+            user_certificate::TTL,
         ],
         user_add
     ),
@@ -201,7 +204,9 @@ fn new_password(call: &Invocation, user: &str) -> Outcome<String> {
 
 async fn user_add(call: Invocation) -> Outcome {
     let argument = one_argument(&call, "user add command requires user name as its argument")?;
-    let no_password = call.values.switch("no-password");
+    let with_certificate = user_certificate::is_wanted(&call.values)?;
+    let has_password = call.values.is_set("new-user-password") || argument.contains(':');
+    let no_password = call.values.switch("no-password") || with_certificate && !has_password;
     let (name, password) = if no_password {
         (argument, String::new())
     } else if call.values.is_set("new-user-password") {
@@ -221,6 +226,9 @@ async fn user_add(call: Invocation) -> Outcome {
         options: Some(UserAddOptions { no_password }),
         ..pb::AuthUserAddRequest::default()
     };
+    if with_certificate {
+        return user_certificate::add_user(&call, &client, request).await;
+    }
     let response = client.with_long_timeout().soon(client.auth().user_add(request)).await?;
     print_done(&call, format!("User {name} created"), response.header.as_ref(), &response)
 }

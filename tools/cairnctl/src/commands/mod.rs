@@ -31,6 +31,7 @@ mod snapshot;
 mod tree;
 mod txn;
 mod undo;
+mod user_certificate;
 mod watch;
 
 use crate::{

@@ -7,6 +7,7 @@
 use super::{FIRST_KEY, LONG_CALL_TIMEOUT};
 use crate::failure::{Failure, Outcome};
 use cairn_client::{Backoff, Channel, Endpoint, ResumingWatcher};
+use cairn_insight::certificates_client::CertificatesClient;
 use cairn_insight::{history_client::HistoryClient, insight_client::InsightClient};
 use cairn_proto::etcdserverpb::{
     RangeRequest, ResponseHeader, StatusRequest, WatchCreateRequest, auth_client::AuthClient,
@@ -56,6 +57,7 @@ impl Client {
         auth: AuthClient,
         insight: InsightClient,
         history: HistoryClient,
+        certificates: CertificatesClient,
     }
 
     /// A client for methods that have no generated one.

@@ -11,6 +11,7 @@
 //! Never     reads from a client, or writes to one.
 
 mod auth;
+mod certificates;
 mod cluster;
 mod election;
 mod health;
@@ -27,7 +28,7 @@ use super::{
 };
 use crate::net::transport::body::WhenUnread;
 use bytes::Bytes;
-use cairn_insight::{history_server, insight_server};
+use cairn_insight::{certificates_server, history_server, insight_server};
 use cairn_proto::{
     errors,
     etcdserverpb::{auth_server, cluster_server, maintenance_server},
@@ -98,6 +99,9 @@ async fn call_server(
     }
     let response = match method.service() {
         auth_server::SERVICE_NAME => call!(auth_server::AuthServer::new(auth::AuthService)),
+        certificates_server::SERVICE_NAME => {
+            call!(certificates_server::CertificatesServer::new(certificates::CertificatesService))
+        }
         cluster_server::SERVICE_NAME => call!(cluster_server::ClusterServer::new(cluster::ClusterService)),
         election_server::SERVICE_NAME => {
             call!(election_server::ElectionServer::new(election::ElectionService))

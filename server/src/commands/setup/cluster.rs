@@ -1,0 +1,211 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The calls that `cairn init` and `cairn join` make to a cluster.
+//!
+//! Owns      their repetition through elections and restarts, and its time limit.
+//! Holds     each call may be executed twice.
+//! Never     removes a member.
+
+use super::{error::SetupError, service::MemberService};
+use crate::{
+    member::peers::dialer::PeerDialer,
+    security::{
+        pki::PkiDir,
+        tls::{
+            DialTls,
+            settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
+        },
+    },
+};
+use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io};
+use cairn_core::RpcError;
+use cairn_proto::{
+    authpb::UserAddOptions,
+    errors,
+    etcdserverpb::{
+        self as pb, auth_client::AuthClient, cluster_client, kv_client::KvClient,
+        maintenance_client::MaintenanceClient,
+    },
+};
+use futures_util::future::BoxFuture;
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+/// A step fails after this time without progress.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A step that takes longer says what it waits for.
+const QUIET_TIME: Duration = Duration::from_secs(8);
+
+struct MemberDialer(PeerDialer);
+
+impl Dialer for MemberDialer {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(async move {
+            let connection = self.0.connect_at(endpoint.name(), address, "h2").await;
+            Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
+        })
+    }
+}
+
+fn endpoints(urls: &[String]) -> Vec<Endpoint> {
+    urls.iter().map(|url| Endpoint::new(url)).collect()
+}
+
+/// Takes the error that says that a change was made before for a success.
+fn unless_done<T>(result: Result<T, Status>, done: RpcError) -> Result<(), Status> {
+    result.map(drop).or_else(|status| if status.message() == done.text { Ok(()) } else { Err(status) })
+}
+
+pub struct ClusterClient {
+    channel: Channel,
+}
+
+impl ClusterClient {
+    pub fn new(urls: &[String], dialer: PeerDialer) -> ClusterClient {
+        let channel =
+            Channel::new(endpoints(urls), Arc::new(MemberDialer(dialer)), ConnectionOptions::default());
+        ClusterClient { channel }
+    }
+
+    /// Returns a client that shows the certificate of the user root.
+    pub fn as_root(urls: &[String], pki: &PkiDir) -> Result<ClusterClient, SetupError> {
+        let trust = ServerTrust::Authorities {
+            file: pki.file("ca.pem"),
+            revoked: None,
+            allowed: AllowedSubjects::Any,
+        };
+        let shown = Some((pki.file("root.pem"), pki.file("root.key")));
+        let tls = DialTls::new(DialTlsSettings { shown, trust, protocol: TlsProtocol::default() })?;
+        Ok(ClusterClient::new(urls, PeerDialer { tls: Some(Arc::new(tls)) }))
+    }
+
+    async fn attempt<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let late = || {
+            self.channel
+                .last_failure()
+                .map_or_else(|| "no answer in time".to_owned(), |error| error.to_string())
+        };
+        timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(Status::unavailable(late())))
+    }
+
+    /// Repeats a call until it succeeds, or until `service` has ended.
+    pub async fn retry<T>(
+        &self,
+        what: &'static str,
+        service: Option<&MemberService>,
+        call: impl AsyncFn() -> Result<T, Status>,
+    ) -> Result<T, SetupError> {
+        let (began, mut has_told) = (Instant::now(), false);
+        loop {
+            let reason = match self.attempt(call()).await {
+                Ok(response) => return Ok(response),
+                Err(status) => status.message().to_owned(),
+            };
+            service.map_or(Ok(()), MemberService::check_running)?;
+            if began.elapsed() > STEP_TIMEOUT {
+                return Err(SetupError::Stalled { what, reason });
+            }
+            if began.elapsed() > QUIET_TIME && !std::mem::replace(&mut has_told, true) {
+                eprintln!("Still trying to {what}: {reason}");
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn cluster(&self) -> cluster_client::ClusterClient<Channel> {
+        cluster_client::ClusterClient::new(self.channel.clone())
+    }
+
+    pub async fn members(
+        &self,
+        service: Option<&MemberService>,
+    ) -> Result<pb::MemberListResponse, SetupError> {
+        let list = async || self.cluster().member_list(pb::MemberListRequest { linearizable: true }).await;
+        Ok(self.retry("reach a member with a quorum", service, list).await?.into_inner())
+    }
+
+    /// Sends later calls to these voters.
+    pub fn follow(&self, members: &[pb::Member]) {
+        self.channel.set_endpoints(endpoints(&voter_urls(members)));
+    }
+
+    /// Returns `None` if authentication is on.
+    pub async fn count_keys(&self, service: &MemberService) -> Result<Option<u64>, SetupError> {
+        let all = pb::RangeRequest {
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            count_only: true,
+            ..Default::default()
+        };
+        let count = async || match KvClient::new(self.channel.clone()).range(all.clone()).await {
+            Err(status) if status.code() == Code::InvalidArgument => Ok(None),
+            counted => counted.map(|response| Some(response.get_ref().count.unsigned_abs())),
+        };
+        self.retry("count the keys of the member that is here", Some(service), count).await
+    }
+
+    /// Makes the user root, who has a certificate and no password, and turns authentication on.
+    pub async fn enable_auth(&self) -> Result<(), SetupError> {
+        let (root, options) = (|| "root".to_owned(), Some(UserAddOptions { no_password: true }));
+        let enable = async || {
+            let mut auth = AuthClient::new(self.channel.clone());
+            let user = pb::AuthUserAddRequest { name: root(), options, ..Default::default() };
+            unless_done(auth.user_add(user).await, errors::USER_ALREADY_EXIST)?;
+            unless_done(
+                auth.role_add(pb::AuthRoleAddRequest { name: root() }).await,
+                errors::ROLE_ALREADY_EXIST,
+            )?;
+            auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: root(), role: root() }).await?;
+            auth.auth_enable(pb::AuthEnableRequest {}).await.map(drop)
+        };
+        self.retry("turn authentication on", None, enable).await
+    }
+
+    pub async fn set_peer_url(&self, id: u64, url: String) -> Result<(), SetupError> {
+        let update = async || {
+            self.cluster()
+                .member_update(pb::MemberUpdateRequest { id, peer_urls: vec![url.clone()] })
+                .await
+                .map(drop)
+        };
+        self.retry("change the member's peer URL", None, update).await
+    }
+
+    pub async fn add_learner(&self, url: String) -> Result<(), SetupError> {
+        let request = pb::MemberAddRequest { peer_urls: vec![url], is_learner: true };
+        let add =
+            async || unless_done(self.cluster().member_add(request.clone()).await, errors::PEER_URL_EXIST);
+        self.retry("add a learner", None, add).await
+    }
+
+    pub async fn promote(&self, id: u64, service: &MemberService) -> Result<(), SetupError> {
+        let promote = async || {
+            unless_done(
+                self.cluster().member_promote(pb::MemberPromoteRequest { id }).await,
+                errors::MEMBER_NOT_LEARNER,
+            )
+        };
+        self.retry("promote the learner", Some(service), promote).await
+    }
+
+    /// Asks once.
+    pub async fn status(&self) -> Option<pb::StatusResponse> {
+        let mut maintenance = MaintenanceClient::new(self.channel.clone());
+        self.attempt(maintenance.status(pb::StatusRequest {})).await.ok().map(tonic::Response::into_inner)
+    }
+}
+
+pub fn voter_urls(members: &[pb::Member]) -> Vec<String> {
+    members.iter().filter(|member| !member.is_learner).flat_map(|member| member.client_urls.clone()).collect()
+}

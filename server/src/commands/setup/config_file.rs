@@ -1,0 +1,120 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The config file of a member that `cairn init` or `cairn join` sets up.
+//!
+//! Owns      the keys that they set.
+//! Holds     the operator's other keys stay, and a copy keeps the file as it was, with its comments.
+//! Never     leaves half a file.
+
+use super::error::SetupError;
+use crate::{
+    config::encoding,
+    security::pki::{MemberAddress, PkiDir, host_and_port},
+};
+use std::{
+    fs::{self, Permissions},
+    io::{self, Write as _},
+    net::IpAddr,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
+    path::{Path, PathBuf},
+};
+use yaml_rust2::{Yaml, YamlEmitter, YamlLoader, yaml::Hash};
+
+const HEADER: &str = "# `cairn init` or `cairn join` wrote this file. `man cairn` describes the keys.\n# After a change, restart the member.";
+/// Several machines can join at once, and learners can serve readers.
+const LEARNERS_MAX: i64 = 8;
+
+pub struct ConfigFile {
+    path: PathBuf,
+    keys: Hash,
+}
+
+pub fn text(value: impl ToString) -> Yaml {
+    Yaml::String(value.to_string())
+}
+
+impl ConfigFile {
+    /// A missing file has no keys.
+    pub fn read(path: &Path) -> Result<ConfigFile, SetupError> {
+        let bad = |reason: String| SetupError::Config { file: path.to_owned(), reason };
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| bad(error.to_string()))?,
+        };
+        let source = encoding::decode(&bytes).map_err(|error| bad(error.to_string()))?;
+        let documents = YamlLoader::load_from_str(&source).map_err(|error| bad(error.to_string()))?;
+        Ok(ConfigFile {
+            path: path.to_owned(),
+            keys: documents.into_iter().next().and_then(Yaml::into_hash).unwrap_or_default(),
+        })
+    }
+
+    pub fn has(&self, key: &str) -> bool {
+        self.keys.contains_key(&text(key))
+    }
+
+    pub fn get(&self, key: &str) -> Option<&Yaml> {
+        self.keys.get(&text(key))
+    }
+
+    pub fn set(&mut self, key: &str, value: Yaml) {
+        self.keys.replace(text(key), value);
+    }
+
+    pub fn set_default(&mut self, key: &str, value: Yaml) {
+        self.keys.entry(text(key)).or_insert(value);
+    }
+
+    /// Sets the member's name, addresses and certificates.
+    pub fn secure(&mut self, member: &MemberAddress, pki: &PkiDir) {
+        let is_loopback = member.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        let listen = |port| {
+            text(format_args!(
+                "https://{}",
+                host_and_port(if is_loopback { &member.host } else { "0.0.0.0" }, port)
+            ))
+        };
+        self.set("name", text(&member.name));
+        self.set("listen-client-urls", listen(member.client_port));
+        self.set("advertise-client-urls", text(member.client_url()));
+        self.set("listen-peer-urls", listen(member.peer_port));
+        self.set("initial-advertise-peer-urls", text(member.peer_url()));
+        self.set("pki-dir", text(pki.0.display()));
+        let security = |name: &str| {
+            let file = |name: &str| text(pki.file(name).display());
+            Hash::from_iter([
+                (text("cert-file"), file(&format!("{name}.pem"))),
+                (text("key-file"), file(&format!("{name}.key"))),
+                (text("trusted-ca-file"), file("ca.pem")),
+                (text("client-cert-auth"), Yaml::Boolean(true)),
+            ])
+        };
+        // Only members have certificates for the peer port, and a machine may call from any of its addresses.
+        let mut peers = security("peer");
+        peers.insert(text("skip-client-san-verification"), Yaml::Boolean(true));
+        self.set("client-transport-security", Yaml::Hash(security("server")));
+        self.set("peer-transport-security", Yaml::Hash(peers));
+        self.set_default("max-learners", Yaml::Integer(LEARNERS_MAX));
+        self.set_default("auto-compaction-retention", text("8h"));
+    }
+
+    pub fn write(&self) -> Result<(), SetupError> {
+        let mut yaml = String::new();
+        YamlEmitter::new(&mut yaml).dump(&Yaml::Hash(self.keys.clone())).expect("a string takes all");
+        let write = || -> io::Result<()> {
+            let dir = self.path.parent().unwrap_or(&self.path);
+            let mut new = tempfile::NamedTempFile::new_in(dir)?;
+            writeln!(new, "{HEADER}{}", yaml.trim_start_matches("---"))?;
+            if let Ok(old) = fs::metadata(&self.path) {
+                fchown(&new, Some(old.uid()), Some(old.gid()))?;
+                new.as_file().set_permissions(Permissions::from_mode(old.mode()))?;
+                if !ConfigFile::read(&self.path).is_ok_and(|old| old.has("pki-dir")) {
+                    fs::copy(&self.path, self.path.with_added_extension("before"))?;
+                }
+            }
+            new.as_file().sync_all()?;
+            new.persist(&self.path)?;
+            fs::File::open(dir)?.sync_all()
+        };
+        write().map_err(SetupError::io(format_args!("write {}", self.path.display())))
+    }
+}

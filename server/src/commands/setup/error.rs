@@ -1,0 +1,78 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Why `cairn init`, `join`, `token` or `dev` fails.
+//!
+//! Owns      the texts. Each names the cause and the next step.
+//! Never     has a token.
+
+use crate::security::{
+    pki::{join::JoinError, token::MistypedToken},
+    tls::load::TlsError,
+};
+use std::{fmt::Display, io, path::PathBuf};
+
+const CONTINUES: &str = "Remove the cause, and run the same command again. It continues from here.";
+
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    #[error("cannot {what}: {source}")]
+    Io { what: String, source: io::Error },
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("{}: {reason}", file.display())]
+    Config { file: PathBuf, reason: String },
+    #[error("the service of the Debian package needs root: use sudo, or run a member of your own with --dir")]
+    NeedsRoot,
+    #[error("another `cairn init` or `cairn join` works on this member: wait for it")]
+    Busy,
+    #[error("{0}: name the address at which other machines reach this one with --address")]
+    Address(String),
+    #[error("this machine has no usable name: give --name")]
+    NoName,
+    #[error("this member is set up as {name} at {url}: leave out the flags that say otherwise")]
+    OtherAddress { name: String, url: String },
+    #[error("this member is set up already, so --{flag} would change nothing: leave it out, or edit {}", file.display())]
+    TooLate { flag: &'static str, file: PathBuf },
+    #[error("this member was not set up by `cairn init` or `cairn join`: run one of them, or name its --dir")]
+    NotSetUp,
+    #[error("{} belongs to a cluster that this machine has joined: run `cairn join` again, or remove it", .0.display())]
+    HasJoined(PathBuf),
+    #[error("{} has the authority of another cluster. If that cluster is gone, remove it and the member's data", .0.display())]
+    OtherCluster(PathBuf),
+    #[error(
+        "the member here {0}. Nothing was changed.\n\
+         `cairn init --keep-data` secures it with its data. To give the data up, stop it and empty its data directory."
+    )]
+    HasData(String),
+    #[error("--keep-data needs a member, and there is none here")]
+    NoData,
+    #[error(
+        "the member here is one of {0}, and would lose the others. Nothing was changed. See docs/security-setup.md"
+    )]
+    NotAlone(usize),
+    #[error(
+        "give the token with --token, --token-file or CAIRN_JOIN_TOKEN. `cairn token` on a member prints one"
+    )]
+    NoToken,
+    #[error(transparent)]
+    Token(#[from] MistypedToken),
+    #[error("{server} {error}")]
+    Join { server: String, error: JoinError },
+    #[error("the cluster has a member named {0}: run the command again with another --name")]
+    NameTaken(String),
+    #[error(
+        "member {0} had this address, and its data are not here: run `cairnctl member remove {0}`, and join again"
+    )]
+    LostData(String),
+    #[error("this member was removed from its cluster: stop it, empty its data directory, and join again")]
+    Removed,
+    #[error("the member has ended. Its log ends with:\n{0}\n{CONTINUES}")]
+    Ended(String),
+    #[error("cannot {what}: {reason}\n{CONTINUES}")]
+    Stalled { what: &'static str, reason: String },
+}
+
+impl SetupError {
+    pub fn io(what: impl Display) -> impl FnOnce(io::Error) -> SetupError {
+        move |source| SetupError::Io { what: what.to_string(), source }
+    }
+}

@@ -1,0 +1,217 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The member of this machine: its files, and the step from a member without TLS to a secured one.
+//!
+//! Owns      their places, and the check that this step loses nothing.
+//! Holds     1. a member with keys, or one that cannot say, is never replaced;
+//!           2. a store is moved aside, and never removed.
+//! Never     asks another machine.
+
+use super::{
+    address,
+    cluster::ClusterClient,
+    config_file::{ConfigFile, text},
+    error::SetupError,
+    flags::{MachineFlags, MemberFlags},
+    service::{CONFIG_FILE, MemberService},
+};
+use crate::{
+    config::{
+        Config,
+        raw::{Invocation, RawConfig},
+    },
+    member::peers::{dialer::PeerDialer, members::fetch_members},
+    security::{
+        pki::{MemberAddress, PkiDir, PkiSettings},
+        tls::{DialTls, x509::unix_seconds},
+    },
+};
+use std::{
+    fs::{self, DirBuilder, File},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use yaml_rust2::Yaml;
+
+const UNIT: &str = "/usr/lib/systemd/system/cairn.service";
+/// It exists while systemd runs the machine.
+const SYSTEMD: &str = "/run/systemd/system";
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Machine {
+    pub service: MemberService,
+    pub pki: PkiDir,
+    pub config_file: PathBuf,
+    default_data_dir: PathBuf,
+}
+
+impl Machine {
+    pub fn find(flags: &MachineFlags) -> Result<Machine, SetupError> {
+        if flags.dir.is_none() && Path::new(UNIT).exists() && Path::new(SYSTEMD).exists() {
+            if !rustix::process::geteuid().is_root() {
+                return Err(SetupError::NeedsRoot);
+            }
+            let (pki, config_file) =
+                (PkiDir("/var/lib/cairn-pki".into()), Path::new("/etc/cairn").join(CONFIG_FILE));
+            return Ok(Machine {
+                service: MemberService::Systemd,
+                pki,
+                config_file,
+                default_data_dir: "/var/lib/cairn".into(),
+            });
+        }
+        let dir = std::path::absolute(flags.dir.as_deref().unwrap_or(Path::new("cairn-member")))
+            .map_err(SetupError::io("use --dir"))?;
+        let (pki, config_file, default_data_dir) =
+            (PkiDir(dir.join("pki")), dir.join(CONFIG_FILE), dir.join("data"));
+        Ok(Machine { service: MemberService::Background(dir), pki, config_file, default_data_dir })
+    }
+
+    /// Keeps other commands away while the result lives.
+    pub fn lock(&self) -> Result<File, SetupError> {
+        let dir = self.config_file.parent().unwrap_or(&self.config_file);
+        let file = DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| File::open(dir));
+        let file = file.map_err(SetupError::io(format_args!("make {}", dir.display())))?;
+        file.try_lock().map_err(|_| SetupError::Busy)?;
+        Ok(file)
+    }
+
+    /// Returns whether the config file is that of `init` or `join`.
+    pub fn is_set_up(&self) -> Result<bool, SetupError> {
+        Ok(ConfigFile::read(&self.config_file)?.has("pki-dir") && self.pki.settings_if_any()?.is_some())
+    }
+
+    pub fn has_secured_store(&self) -> Result<bool, SetupError> {
+        Ok(self.is_set_up()? && self.existing_member()?.is_some())
+    }
+
+    /// Returns the settings of the config file, if it names a member that has a store.
+    pub fn existing_member(&self) -> Result<Option<Config>, SetupError> {
+        Ok(self.config()?.filter(Config::has_member))
+    }
+
+    pub fn config(&self) -> Result<Option<Config>, SetupError> {
+        let bad = |reason: String| SetupError::Config { file: self.config_file.clone(), reason };
+        if !self.config_file.exists() {
+            return Ok(None);
+        }
+        let arguments = [format!("--config-file={}", self.config_file.display())];
+        let Invocation::Serve(raw) =
+            RawConfig::read(&arguments, std::iter::empty()).map_err(|error| bad(error.to_string()))?
+        else {
+            return Ok(None);
+        };
+        let (mut config, _) = Config::new(&raw).map_err(|error| bad(error.to_string()))?;
+        if let MemberService::Background(dir) = &self.service {
+            config.data_dir = dir.join(&config.data_dir);
+        }
+        Ok(Some(config))
+    }
+
+    /// Returns how others know this member. That cannot change once it is set up.
+    pub fn address(
+        &self,
+        flags: &MemberFlags,
+        earlier: Option<&PkiSettings>,
+        find_host: impl FnOnce() -> Result<String, SetupError>,
+    ) -> Result<MemberAddress, SetupError> {
+        self.check_unchanged("leader-priority", "leader-priority", flags.leader_priority.map(Yaml::Integer))?;
+        let earlier = earlier.map(|settings| &settings.member);
+        let chosen = address::choose(flags, earlier, find_host)?;
+        match earlier.filter(|earlier| **earlier != chosen) {
+            Some(earlier) if self.has_secured_store()? => {
+                Err(SetupError::OtherAddress { name: earlier.name.clone(), url: earlier.peer_url() })
+            }
+            _ => Ok(chosen),
+        }
+    }
+
+    /// Refuses a flag whose value differs from this key of a member that is set up.
+    pub fn check_unchanged(
+        &self,
+        flag: &'static str,
+        key: &str,
+        wanted: Option<Yaml>,
+    ) -> Result<(), SetupError> {
+        let differs = wanted.is_some() && ConfigFile::read(&self.config_file)?.get(key) != wanted.as_ref();
+        if differs && self.has_secured_store()? {
+            return Err(SetupError::TooLate { flag, file: self.config_file.clone() });
+        }
+        Ok(())
+    }
+
+    /// Refuses a member from before that belongs to a cluster, or that holds data which would not be kept.
+    pub async fn check_old_member(&self, keeps_data: bool) -> Result<(), SetupError> {
+        if self.is_set_up()? {
+            return Ok(());
+        }
+        let Some(old) = self.existing_member()? else {
+            return if keeps_data { Err(SetupError::NoData) } else { Ok(()) };
+        };
+        let was_running = self.service.is_running();
+        self.service.start().await?;
+        let verdict = self.ask_old_member(&old, keeps_data).await;
+        if !was_running {
+            self.service.stop().await?;
+        }
+        verdict
+    }
+
+    async fn ask_old_member(&self, old: &Config, keeps_data: bool) -> Result<(), SetupError> {
+        let dialer = PeerDialer { tls: old.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new) };
+        let client = ClusterClient::new(&old.advertise_client, PeerDialer::default());
+        let url = old.advertise_peer.first().map_or("", String::as_str);
+        let members = async || {
+            fetch_members(&dialer, url, MEMBERS_TIMEOUT)
+                .await
+                .map_err(|error| tonic::Status::unavailable(error.to_string()))
+        };
+        match client.retry("ask the member that is here", Some(&self.service), members).await?.0.len() {
+            count @ 2.. => Err(SetupError::NotAlone(count)),
+            _ if keeps_data => Ok(()),
+            _ if old.wal_dir.is_some() || old.client_tls.is_some() => {
+                Err(SetupError::HasData("has TLS or a wal-dir, and may hold keys".into()))
+            }
+            _ => match client.count_keys(&self.service).await? {
+                Some(0) => Ok(()),
+                Some(count) => {
+                    Err(SetupError::HasData(format!("holds {}", cairn_insight::text::counted(count, "key"))))
+                }
+                None => Err(SetupError::HasData("has users, and may hold keys".into())),
+            },
+        }
+    }
+
+    /// Stops a member from before, and moves its store aside unless it is kept.
+    pub async fn retire_old_member(&self, keeps_data: bool) -> Result<(), SetupError> {
+        self.check_old_member(keeps_data).await?;
+        self.service.enable()?;
+        self.service.stop().await?;
+        let is_kept = keeps_data || self.is_set_up()?;
+        if let Some(old) = self.existing_member()?.filter(|_| !is_kept) {
+            let aside = old.data_dir.join(format!("member.before-{}", unix_seconds(SystemTime::now())));
+            fs::rename(old.data_dir.join("member"), &aside)
+                .map_err(SetupError::io(format_args!("make {}", aside.display())))?;
+            eprintln!("Moved the empty store to {}. You can remove it.", aside.display());
+        }
+        Ok(())
+    }
+
+    /// Returns the config file with the keys that `init` and `join` both set.
+    pub fn secured_config(
+        &self,
+        member: &MemberAddress,
+        flags: &MemberFlags,
+    ) -> Result<ConfigFile, SetupError> {
+        let mut file = ConfigFile::read(&self.config_file)?;
+        // Without the key, the place of the data follows the name, which may change.
+        let data_dir = self.existing_member()?.map(|old| old.data_dir.clone());
+        file.set_default("data-dir", text(data_dir.as_ref().unwrap_or(&self.default_data_dir).display()));
+        file.secure(member, &self.pki);
+        if let Some(priority) = flags.leader_priority {
+            file.set("leader-priority", Yaml::Integer(priority));
+        }
+        Ok(file)
+    }
+}

@@ -1,0 +1,155 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The process of the member: the service of the Debian package, or a process in the background.
+//!
+//! Owns      its start, its stop, and the end of its log.
+//! Holds     it outlives the command, so an interrupted command never takes a voter with it.
+//! Never     signals a process that does not hold the lock of `member.pid`.
+
+use super::error::SetupError;
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Write as _},
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+use tokio::time::{sleep, timeout};
+
+pub const CONFIG_FILE: &str = "cairn.yml";
+const PID_FILE: &str = "member.pid";
+const LOG_FILE: &str = "member.log";
+const LOG_LINES: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub enum MemberService {
+    Systemd,
+    /// The directory has the config file, the log and the process id.
+    Background(PathBuf),
+}
+
+/// Returns the output of a command that succeeds.
+pub fn output(command: &mut Command) -> io::Result<String> {
+    let output = command.output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn systemctl(arguments: &[&str]) -> io::Result<String> {
+    output(Command::new("systemctl").args(arguments).arg("cairn.service"))
+}
+
+pub fn log_tail(file: &Path) -> String {
+    let text = fs::read_to_string(file).unwrap_or_else(|error| error.to_string());
+    let lines = Vec::from_iter(text.lines());
+    lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+}
+
+impl MemberService {
+    pub fn is_running(&self) -> bool {
+        match self {
+            MemberService::Systemd => {
+                systemctl(&["show", "--value", "--property=MainPID"]).is_ok_and(|pid| pid != "0")
+            }
+            MemberService::Background(dir) => {
+                File::open(dir.join(PID_FILE)).is_ok_and(|file| file.try_lock_shared().is_err())
+            }
+        }
+    }
+
+    pub fn check_running(&self) -> Result<(), SetupError> {
+        let log = match self {
+            _ if self.is_running() => return Ok(()),
+            MemberService::Systemd => {
+                let lines = format!("--lines={LOG_LINES}");
+                let log =
+                    output(Command::new("journalctl").args(["--identifier=cairn", "--output=cat", &lines]));
+                log.unwrap_or_else(|error| error.to_string())
+            }
+            MemberService::Background(dir) => log_tail(&dir.join(LOG_FILE)),
+        };
+        Err(SetupError::Ended(log))
+    }
+
+    /// Starts the member unless it runs. Does not wait until it is ready.
+    pub async fn start(&self) -> Result<(), SetupError> {
+        match self {
+            _ if self.is_running() => Ok(()),
+            MemberService::Systemd => {
+                // It fails for a unit that has not failed.
+                drop(systemctl(&["reset-failed"]));
+                systemctl(&["restart", "--no-block"]).map_err(SetupError::io("start cairn.service"))?;
+                // The caller finds out if it has not come.
+                drop(self.wait_until(true, START_TIMEOUT).await);
+                Ok(())
+            }
+            MemberService::Background(dir) => spawn(dir).map_err(SetupError::io("start the member")),
+        }
+    }
+
+    /// Lets the member start with the machine, where that is possible.
+    pub fn enable(&self) -> Result<(), SetupError> {
+        match self {
+            MemberService::Systemd => {
+                systemctl(&["enable"]).map(drop).map_err(SetupError::io("enable cairn.service"))
+            }
+            MemberService::Background(_) => Ok(()),
+        }
+    }
+
+    pub async fn stop(&self) -> Result<(), SetupError> {
+        let signalled = match self {
+            MemberService::Systemd => systemctl(&["stop"]).map(drop),
+            MemberService::Background(_) if !self.is_running() => Ok(()),
+            MemberService::Background(dir) => fs::read_to_string(dir.join(PID_FILE)).and_then(|pid| {
+                let pid = pid.trim().parse().ok().and_then(Pid::from_raw);
+                Ok(kill_process(
+                    pid.ok_or_else(|| io::Error::other("member.pid names no process"))?,
+                    Signal::TERM,
+                )?)
+            }),
+        };
+        signalled.map_err(SetupError::io("stop the member"))?;
+        self.wait_until(false, STOP_TIMEOUT).await.map_err(SetupError::io("stop the member"))
+    }
+
+    async fn wait_until(&self, is_running: bool, limit: Duration) -> io::Result<()> {
+        let wait = async {
+            while self.is_running() != is_running {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        Ok(timeout(limit, wait).await?)
+    }
+
+    /// Returns a sentence for the operator.
+    pub fn describe(&self) -> String {
+        match self {
+            MemberService::Systemd => {
+                "It runs as cairn.service, with the settings in /etc/cairn/cairn.yml.".into()
+            }
+            MemberService::Background(dir) => format!(
+                "It runs in the background. Its settings, log and process id are in\n{}. After a reboot, run this command again.",
+                dir.display()
+            ),
+        }
+    }
+}
+
+/// The member gets the locked file as its standard input, so the lock lasts as long as the member.
+fn spawn(dir: &Path) -> io::Result<()> {
+    let open = |name| OpenOptions::new().create(true).append(true).open(dir.join(name));
+    let (mut pid_file, log) = (open(PID_FILE)?, open(LOG_FILE)?);
+    pid_file.lock()?;
+    pid_file.set_len(0)?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg("--config-file").arg(dir.join(CONFIG_FILE)).current_dir(dir).process_group(0);
+    command.env_remove(super::flags::TOKEN_VARIABLE);
+    let child = command.stdin(pid_file.try_clone()?).stdout(log.try_clone()?).stderr(log).spawn()?;
+    writeln!(pid_file, "{}", child.id())
+}

@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What `cairn init`, `join` and `token` leave for the operator.
+//!
+//! Owns      the context of `cairnctl`, the words about the cluster, and the line for the next machine.
+//! Holds     a token goes to the standard output, and nowhere else.
+//! Never     writes the file of contexts itself: `cairnctl` does.
+
+use super::{
+    address::PEER_PORT,
+    cluster::voter_urls,
+    error::SetupError,
+    flags::MachineFlags,
+    machine::Machine,
+    service::{MemberService, output},
+};
+use crate::security::pki::{PkiDir, host_and_port};
+use cairn_insight::text::{counted, span};
+use cairn_proto::etcdserverpb as pb;
+use serde_json::{Value, json};
+use std::{io, process::Command};
+
+/// Returns the words for the next machine, and the same as JSON.
+fn invitation(machine: &Machine, flags: &MachineFlags) -> Result<(String, Value), SetupError> {
+    let member = machine.pki.settings_if_any()?.ok_or(SetupError::NotSetUp)?.member;
+    let token = machine.pki.create_token(flags.token_ttl)?.reveal();
+    let address = if member.peer_port == PEER_PORT {
+        member.host
+    } else {
+        host_and_port(&member.host, member.peer_port)
+    };
+    let sudo = if matches!(machine.service, MemberService::Systemd) { "sudo " } else { "" };
+    let ttl = span(flags.token_ttl.as_secs_f64() * 1000.0);
+    let words = format!(
+        "To add a machine, run this there within {ttl}. It works once:\n\n  {sudo}cairn join {address} --token {token}"
+    );
+    Ok((words, json!({"address": address, "token": token, "ttl_s": flags.token_ttl.as_secs()})))
+}
+
+pub fn print_token(machine: &Machine, flags: &MachineFlags) -> Result<(), SetupError> {
+    let (words, fields) = invitation(machine, flags)?;
+    println!("{}", if flags.json { fields.to_string() } else { words });
+    Ok(())
+}
+
+pub fn print(
+    machine: &Machine,
+    list: &pb::MemberListResponse,
+    flags: &MachineFlags,
+) -> Result<(), SetupError> {
+    let (member, endpoints) = (machine.pki.settings()?.member, voter_urls(&list.members).join(","));
+    let voters = list.members.iter().filter(|member| !member.is_learner).count();
+    let is_learner =
+        list.members.iter().any(|other| other.is_learner && other.peer_urls.contains(&member.peer_url()));
+    let context = format!("cairn-{:08x}", list.header.unwrap_or_default().cluster_id >> 32);
+    let context = leave_context(&context, &endpoints, &machine.pki).map(|()| context);
+    let context =
+        context.inspect_err(|error| eprintln!("Warning: cannot leave a context for cairnctl: {error}")).ok();
+    let (words, join) = invitation(machine, flags)?;
+    if flags.json {
+        let (name, url) = (&member.name, member.client_url());
+        println!(
+            "{}",
+            json!({"name": name, "url": url, "is_learner": is_learner, "voters": voters, "endpoints": endpoints, "context": context, "join": join})
+        );
+        return Ok(());
+    }
+    println!(
+        "\n{} is a {} at {}, with TLS and authentication.",
+        member.name,
+        if is_learner { "learner" } else { "voter" },
+        member.client_url()
+    );
+    println!("{}\n{}", machine.service.describe(), describe_voters(voters));
+    if let Some(context) = context {
+        println!("`cairnctl status` reaches it as root, through the context {context}.");
+    }
+    println!("\n{words}");
+    Ok(())
+}
+
+fn describe_voters(voters: usize) -> String {
+    match voters {
+        ..=1 => "The cluster has one voter, so it outlives no failure. Three voters outlive one.".into(),
+        2 => "The cluster has two voters. Two outlive no failure: it stops if either fails.\nAdd a third one now.".into(),
+        _ => format!("The cluster has {voters} voters, and outlives {}.", counted((voters as u64 - 1) / 2, "failure")),
+    }
+}
+
+fn leave_context(name: &str, endpoints: &str, pki: &PkiDir) -> io::Result<()> {
+    let beside = std::env::current_exe()?.with_file_name("cairnctl");
+    let cairnctl = |verb: &str| {
+        let mut command =
+            Command::new(if beside.exists() { beside.as_os_str() } else { "cairnctl".as_ref() });
+        let others =
+            std::env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"ETCDCTL_"));
+        command.env_clear().envs(others).args(["ctx", verb, name]);
+        command
+    };
+    let files = [("cacert", "ca.pem"), ("cert", "root.pem"), ("key", "root.key")];
+    let files = files.map(|(flag, file)| format!("--{flag}={}", pki.file(file).display()));
+    output(cairnctl("set").arg(format!("--endpoints={endpoints}")).args(files))?;
+    output(&mut cairnctl("use")).map(drop)
+}

@@ -1,0 +1,46 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The content of the certificates that Cairn makes.
+//!
+//! Owns      their names, uses and dates.
+//! Never     signs or stores one.
+
+use crate::security::tls::load::TlsError;
+use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
+use std::time::{Duration, SystemTime};
+
+/// Certificates begin this long ago, so that machines whose clocks are behind accept them.
+pub const CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
+
+pub fn authority(common_name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = Default::default();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+pub fn leaf(
+    common_name: &str,
+    uses: Vec<ExtendedKeyUsagePurpose>,
+    hosts: &[String],
+) -> Result<CertificateParams, TlsError> {
+    let mut params = CertificateParams::new(hosts).map_err(unusable)?;
+    params.distinguished_name = Default::default();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = uses;
+    params.use_authority_key_identifier_extension = true;
+    // rcgen's own number is a hash of the key, which a renewal keeps.
+    params.serial_number = Some(fastrand::u64(1..1 << 63).into());
+    Ok(params)
+}
+
+pub fn valid_for(params: &mut CertificateParams, ttl: Duration) {
+    let now = SystemTime::now();
+    (params.not_before, params.not_after) = ((now - CLOCK_SKEW).into(), (now + ttl).into());
+}
+
+pub fn unusable(error: rcgen::Error) -> TlsError {
+    TlsError::Unusable(format!("cannot make a certificate: {error}"))
+}

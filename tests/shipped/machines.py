@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Machines for `cairn init` and `cairn join`: each has a directory, a home and a loopback address.
+
+Owns      them, and a client that writes without end. The first two arguments are `cairn` and `cairnctl`.
+Never     gives a machine a network of its own: three_debians.py does.
+"""
+
+import itertools
+import json
+import os
+import signal
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+from support import sh, until
+
+NUMBERS = itertools.count(1)
+sh(f"ln -s {sys.argv[1]} bin/cairn; ln -s {sys.argv[2]} bin/cairnctl")
+
+
+class Machine:
+    def __init__(self, flags: str = "") -> None:
+        number = next(NUMBERS)
+        self.name, self.address = f"m{number}", f"127.0.1.{number}"
+        self.dir = Path(self.name).absolute()
+        self.flags = f"--dir={self.dir} --name={self.name} --address={self.address} {flags}"
+        self.env = f"env HOME={self.dir}.home"
+
+    def init(self, flags: str = "") -> "Machine":
+        print(sh(f"{self.env} cairn init {self.flags} {flags}"))
+        return self
+
+    def token(self, flags: str = "") -> str:
+        return str(json.loads(sh(f"cairn token --dir={self.dir} --json {flags}"))["token"])
+
+    def join_line(self, member: "Machine", token: str = "") -> str:
+        return f"{self.env} cairn join {member.address} --token={token or member.token()} {self.flags}"
+
+    def join(self, member: "Machine") -> "Machine":
+        sh(self.join_line(member))
+        return self
+
+    def ctl(self, line: str, status: int | None = 0) -> str:
+        """Asks this member alone."""
+        return sh(f"cairnctl {self.as_root()} --endpoints={self.address}:2379 --command-timeout=60s {line}", status)
+
+    def as_root(self) -> str:
+        return f"--cacert={self.dir}/pki/ca.pem --cert={self.dir}/pki/root.pem --key={self.dir}/pki/root.key"
+
+    def members(self) -> list[Any]:
+        return list(json.loads(self.ctl("member list -w json"))["members"])
+
+    def voters(self) -> list[str]:
+        return sorted(member["name"] for member in self.members() if not member.get("isLearner"))
+
+    def leads(self) -> bool:
+        status = json.loads(self.ctl("endpoint status -w json"))[0]["Status"]
+        return bool(status.get("leader") == status["header"]["member_id"])
+
+    def kill(self) -> None:
+        os.kill(int((self.dir / "member.pid").read_text()), signal.SIGKILL)
+        sh(f"flock {self.dir}/member.pid true")
+
+
+class Writer:
+    """Each write has a new connection."""
+
+    def __init__(self, members: list[Machine]) -> None:
+        endpoints = ",".join(f"{member.address}:2379" for member in members)
+        self.line = f"cairnctl {members[0].as_root()} --endpoints={endpoints} --command-timeout=60s"
+        self.prefix = f"load-{next(NUMBERS)}/"
+        self.acknowledged: set[str] = set()
+        self.failures: list[str] = []
+        self.ends = threading.Event()
+        self.thread = threading.Thread(target=self.write, daemon=True)
+        self.thread.start()
+
+    def write(self) -> None:
+        while not self.ends.wait(0.02):
+            key = f"{self.prefix}{len(self.acknowledged) + len(self.failures)}"
+            said = sh(f"{self.line} put {key} v", None)
+            if said == "OK":
+                self.acknowledged.add(key)
+            else:
+                self.failures.append(said)
+
+    def end(self, failures_max: int = 0) -> None:
+        count = len(self.acknowledged)
+        until("more writes", lambda: len(self.acknowledged) > count)
+        self.ends.set()
+        self.thread.join()
+        assert len(self.failures) <= failures_max, self.failures
+        assert self.acknowledged <= set(sh(f"{self.line} get --prefix {self.prefix} --keys-only").split())
+        print(f"{len(self.acknowledged)} writes, {len(self.failures)} failed")
