@@ -39,6 +39,12 @@ const OVERLAY_PART: u64 = 16;
 const OVERLAY_BYTES: u64 = 64 << 10;
 /// The pause before the end of an alarm is proposed again.
 const END_RETRY: Duration = Duration::from_secs(2);
+/// A store without room for a value of 1 KiB is full, even if that room is over a tenth of a tiny quota.
+const ROOM_BYTES_MIN: u64 = 1536;
+
+fn has_room(usage: QuotaUsage) -> bool {
+    !usage.is_full() && usage.admits(ROOM_BYTES_MIN)
+}
 
 /// What a member knows about its quota.
 #[derive(Default)]
@@ -136,7 +142,7 @@ impl QuotaEnforcer {
         // etcd raises the alarm again with each refusal. One entry in the log is enough.
         let raised = self.cluster.view().alarms.is_on(self.cluster.member_id.0, pb::AlarmType::Nospace);
         // A write that is too large for the room that is left does not stop smaller ones.
-        if raised || self.config.quota_auto_disarm && !usage.is_full() {
+        if raised || self.config.quota_auto_disarm && has_room(usage) {
             return Err(errors::NO_SPACE);
         }
         self.proposer.propose_as_member(client.id, self.nospace_alarm()).await?;
@@ -192,7 +198,7 @@ impl QuotaMonitor {
         {
             log_usage(shared, usage, percent);
         }
-        let has_space = usage.is_none_or(|usage| !usage.is_full()) && !shared.disk.space.is_short();
+        let has_space = usage.is_none_or(has_room) && !shared.disk.space.is_short();
         self.end_alarms(shared, has_space);
         shared.disk.quota.reclaiming_since().is_some() && reclaim(shared, usage, has_space)
     }
@@ -243,4 +249,17 @@ fn log_usage(shared: &SharedState, usage: QuotaUsage, percent: u64) {
         advice = "delete keys and compact, or raise --quota-backend-bytes",
         "the store nears its quota"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule: ALARM-2
+    #[test]
+    fn a_tiny_quota_is_full_once_a_small_write_does_not_fit() {
+        let room = |held_bytes, quota_bytes| has_room(QuotaUsage { held_bytes, quota_bytes });
+        assert!(room(3000, 5120) && !room(4000, 5120));
+        assert!(room(899_999, 1_000_000) && !room(900_000, 1_000_000));
+    }
 }
