@@ -151,11 +151,11 @@ impl Machine {
         };
         let was_running = self.service.is_running();
         self.service.start().await?;
-        let verdict = self.ask_old_member(&old, keeps_data).await;
+        let result = self.ask_old_member(&old, keeps_data).await;
         if !was_running {
             self.service.stop().await?;
         }
-        verdict
+        result
     }
 
     async fn ask_old_member(&self, old: &Config, keeps_data: bool) -> Result<(), SetupError> {

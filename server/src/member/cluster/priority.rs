@@ -18,7 +18,8 @@ use tracing::warn;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that keeps crashing does not get the lead.
 const CONNECTED_MIN: Duration = Duration::from_secs(5);
-/// The pause after an attempt doubles up to the second time, and begins anew after twice that time without one.
+/// The shortest and the longest pause after a transfer. The leader doubles the pause with each transfer.
+/// It returns to the shortest one after ten minutes without a transfer.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
 
 pub(in crate::member) async fn run(membership: &MembershipHandler) {

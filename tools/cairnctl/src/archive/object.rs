@@ -4,7 +4,7 @@
 //! Owns      compression with zstd, encryption with age, and the faults that an object can have.
 //! Holds     1. the checksum and the name can be checked without a key;
 //!           2. the header has no key and no value.
-//! Never     proves who wrote an object: whoever may write to the target can add a false one.
+//! Never     authenticates an object. A user with write access to the target can forge one.
 
 use super::name::ObjectName;
 use crate::{

@@ -67,7 +67,8 @@ impl ContinuousBackup {
         }
     }
 
-    /// Each copy of the command waits a little longer by its own number, so that one finds the base of the other.
+    /// Each run of the command adds a jitter of up to 10 % to `--base-every`.
+    /// So two runs seldom make a base at the same time.
     fn is_old(&self, base: BaseId, now: Position) -> bool {
         let every = self.base_every.mul_f64(1.0 + 0.1 * f64::from(self.writer) / f64::from(u32::MAX));
         now.time_ms.abs_diff(base.at.time_ms) >= every.as_millis() as u64
