@@ -257,6 +257,10 @@ impl Server {
         self.program.path = path.to_owned();
     }
 
+    pub fn program(&self) -> &Program {
+        &self.program
+    }
+
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }

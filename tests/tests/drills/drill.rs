@@ -92,6 +92,12 @@ impl Drill {
         }
     }
 
+    /// Returns whether a kill can cost this member an answered write. etcd 3.5.0 to 3.5.2 can commit the index of an
+    /// entry before its changes, and skip that entry after a crash (etcd's issue 13766).
+    pub fn can_lose_a_write(&self, member: &Server) -> bool {
+        member.program().path == self.etcd.etcd
+    }
+
     /// Returns the members of a new cluster, named `m0` and so on. None has a directory, and none runs.
     pub fn new_members(&self, program: &Program) -> Vec<Server> {
         let mut members: Vec<Server> =

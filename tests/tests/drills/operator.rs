@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use cairn_tests::server::Server;
 use cairn_tests::tools;
 use rand::Rng as _;
+use rand::seq::IndexedRandom as _;
 use rustix::process::Signal;
 
 use crate::drills::drill::Drill;
@@ -241,6 +242,7 @@ impl Drill {
         let victim = self.rng.random_range(0..members.len());
         match self.plan.trouble {
             Trouble::Member(interrupt) => {
+                let (victim, interrupt) = self.spare_old_etcd(members, victim, interrupt);
                 self.interrupt(&mut members[victim], interrupt).await;
                 members[victim].begin();
                 members[victim].spawned().await;
@@ -252,6 +254,21 @@ impl Drill {
             }
             _ => None,
         }
+    }
+
+    /// Turns a kill of etcd 3.5.1 to another member, or else into SIGTERM.
+    fn spare_old_etcd(
+        &mut self,
+        members: &[Server],
+        victim: usize,
+        interrupt: Interrupt,
+    ) -> (usize, Interrupt) {
+        if interrupt != Interrupt::Kill || !self.can_lose_a_write(&members[victim]) {
+            return (victim, interrupt);
+        }
+        let others =
+            Vec::from_iter((0..members.len()).filter(|other| !self.can_lose_a_write(&members[*other])));
+        others.choose(&mut self.rng).map_or((victim, Interrupt::Term), |other| (*other, Interrupt::Kill))
     }
 
     pub fn freeze(&mut self, member: &Server) {

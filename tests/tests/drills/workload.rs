@@ -42,11 +42,14 @@ static NOISE: LazyLock<Bytes> = LazyLock::new(|| {
 pub struct Workload {
     pub record: Rc<RefCell<Record>>,
     rng: Rc<RefCell<ChaCha8Rng>>,
+    /// Whether the mix has changes of users and roles. Each clone has its own setting.
+    pub changes_users: bool,
 }
 
 impl Workload {
     pub fn new(seed: u64) -> Workload {
-        Workload { record: Rc::default(), rng: Rc::new(RefCell::new(ChaCha8Rng::seed_from_u64(seed))) }
+        let rng = Rc::new(RefCell::new(ChaCha8Rng::seed_from_u64(seed)));
+        Workload { record: Rc::default(), rng, changes_users: true }
     }
 
     /// Returns the number of acknowledged operations.
@@ -112,7 +115,10 @@ impl Workload {
         let (rng, record) = (&mut *self.rng.borrow_mut(), self.record.borrow());
         let (state, number) = (&record.state, record.acknowledged.len());
         let drawn = match rng.random_range(0..100) {
-            0..12 => draw_catalog_change(rng, state, number),
+            0..12 => draw_catalog_change(rng, state, number).filter(|change| {
+                self.changes_users
+                    || matches!(change, Operation::GrantLease { .. } | Operation::RevokeLease(_))
+            }),
             12..14 if state.revision > state.compact_revision.max(1) => {
                 Some(Operation::Compact(rng.random_range(state.compact_revision.max(1) + 1..=state.revision)))
             }

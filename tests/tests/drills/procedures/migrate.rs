@@ -4,6 +4,8 @@
 //! Owns      their steps, and the work that etcd must then be able to do.
 //! Holds     after a cut-over with status 0, the source acknowledges no write that Cairn lacks.
 
+use std::path::PathBuf;
+
 use cairn_tests::server::Server;
 use cairn_tests::tools;
 use rand::Rng as _;
@@ -13,14 +15,18 @@ use super::backup::restore;
 use super::space::free_space;
 use crate::drills::drill::{Changes, Drill, abort, access, data_dirs, finish, restore_flags, start, urls};
 use crate::drills::operator::Step;
-use crate::drills::plan::Trouble;
+use crate::drills::plan::{Size, Trouble};
 use crate::drills::record::ROOT_PASSWORD;
 use crate::drills::session::Session;
+
+const OPERATIONS_AFTER_DATABASE: usize = 30;
 
 pub async fn from_live(drill: &mut Drill) {
     let mut members = drill.cluster_with_history(&drill.etcd_program()).await;
     let mut target = drill.new_members(&drill.cairn_program());
     start(&mut target).await;
+    // The fence does not stop changes of users and roles, so the manual asks for a pause of those.
+    drill.workload.changes_users = false;
     let mut writer = drill.start_writer(&members);
     let mut from = urls(&members);
     if drill.plan.trouble == Trouble::WrongMember {
@@ -55,6 +61,10 @@ pub async fn from_live(drill: &mut Drill) {
 
 pub async fn from_data_dir(drill: &mut Drill) {
     let mut old = drill.cluster_with_history(&drill.etcd_program()).await;
+    let databases = save_sound_databases(drill, &old).await;
+    if drill.plan.size != Size::Empty {
+        drill.workload.send_mixed(&mut Session::new(&old), OPERATIONS_AFTER_DATABASE).await;
+    }
     if matches!(drill.plan.trouble, Trouble::Frozen | Trouble::WrongMember) {
         drill.leave_behind(&old, 0).await;
         old[0].kill();
@@ -66,10 +76,30 @@ pub async fn from_data_dir(drill: &mut Drill) {
         drill.trouble_reached = true;
         raise_term(&mut old[0]).await;
     }
+    for (member, database) in old.iter().zip(databases) {
+        std::fs::rename(database, member.data_dir().join("member/snap/db")).expect("the drill's files");
+    }
 
     let mut new = drill.new_members(&drill.cairn_program());
     let bump = restore(drill, &mut new, &format!("migrate from-data-dir {}", data_dirs(&old))).await;
     drill.verify_restored(&new, drill.workload.count(), Changes { bump, ..Changes::default() }).await;
+}
+
+/// Saves the database of each idle member whose kill could spoil it. The drill puts these back after the kill, as if
+/// etcd had committed nothing since. So the later writes come from the log.
+async fn save_sound_databases(drill: &mut Drill, members: &[Server]) -> Vec<PathBuf> {
+    if !drill.can_lose_a_write(&members[0]) {
+        return Vec::new();
+    }
+    drill.compare(members, drill.workload.count(), Changes::default()).await;
+    let mut databases = Vec::new();
+    for (index, member) in members.iter().enumerate() {
+        let name = format!("m{index}.db");
+        let line = format!("{} snapshot save {name}", access([member]));
+        drill.run(Step::plain(drill.etcd.etcdctl.clone(), line), &mut []).await;
+        databases.push(drill.path(&name));
+    }
+    databases
 }
 
 /// Lets a member that is behind stand for election alone, until its term is the highest.
@@ -134,7 +164,7 @@ pub async fn back_to_etcd_from(drill: &mut Drill, members: &mut [Server]) {
     let mut etcd = drill.new_members(&drill.etcd_program());
     restore_with_etcdutl(drill, &mut etcd, "cairn.db").await;
     drill.verify(&etcd).await;
-    // etcd 3.5.1 can lose a write to a kill, so no trouble strikes its members here.
+    // No trouble strikes here, because this part tests etcd on its new files.
     let trouble = std::mem::replace(&mut drill.plan.trouble, Trouble::None);
     free_space(drill, &mut etcd, crate::drills::workload::FOLDERS / 2).await;
     drill.plan.trouble = trouble;
