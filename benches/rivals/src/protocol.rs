@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn commits_are_told_by_their_middle_and_their_slowest_hundredth() {
+    fn commits_are_reported_by_their_middle_and_their_slowest_hundredth() {
         let reply = Reply::Took(WorkTime::default()).with_commits((1..=200).rev().collect());
         assert_eq!(reply, Reply::Took(WorkTime { ns: 0, commit_p50_ns: 101, commit_p99_ns: 199 }));
     }

@@ -100,8 +100,9 @@ impl ClusterFacts {
 
     /// Returns what the continuous backup with the newest point has said last, and the member's present time.
     pub fn backup(&self) -> Option<(&BackupFacts, i64)> {
-        let heard = self.members.iter().filter_map(|member| Some((member.backup.as_ref()?, member.time_ms)));
-        heard.max_by_key(|(backup, _)| (backup.point_ms, backup.heard_ms))
+        let reports =
+            self.members.iter().filter_map(|member| Some((member.backup.as_ref()?, member.time_ms)));
+        reports.max_by_key(|(backup, _)| (backup.point_ms, backup.reported_ms))
     }
 
     /// Returns the events with their age in milliseconds, the newest first. All members notice most events, so only
@@ -110,10 +111,10 @@ impl ClusterFacts {
         let witness = self.members.iter().max_by_key(|member| member.events.len()).map(|member| &member.id);
         let mut events = Vec::new();
         for member in &self.members {
-            let tells =
+            let is_listed =
                 |event: &&ClusterEvent| Some(&member.id) == witness || event.kind() == EventKind::Snapshot;
-            let told = member.events.iter().rev().filter(tells);
-            events.extend(told.map(|event| (member.time_ms - event.time_ms, event)));
+            let listed = member.events.iter().rev().filter(is_listed);
+            events.extend(listed.map(|event| (member.time_ms - event.time_ms, event)));
         }
         events.sort_by_key(|(age_ms, _)| *age_ms);
         events

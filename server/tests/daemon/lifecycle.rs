@@ -261,7 +261,7 @@ fn a_directory_that_cannot_be_made_is_told() {
 }
 
 #[test]
-fn a_damaged_file_is_told_by_name() {
+fn a_damaged_file_is_reported_by_name() {
     run(async {
         let daemon = Daemon::start(&[]);
         daemon.kv().await.put(put("k")).await.expect("put");

@@ -36,6 +36,19 @@ pub enum Moment {
     Ago(i64),
 }
 
+/// Why a text names no moment. Each message continues a sentence that begins with that text.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+enum ParseMomentError {
+    #[error("is below revision 1")]
+    BelowFirstRevision,
+    #[error("has no fixed length: {FORMS}")]
+    NoFixedLength,
+    #[error("is no revision and no time: {FORMS}")]
+    UnknownForm,
+    #[error("falls into a change of the clocks: add an offset, such as +01:00")]
+    Ambiguous,
+}
+
 impl Moment {
     /// Returns the moment of a flag, if the flag was given.
     pub fn of_flag(values: &FlagValues, name: &str) -> Outcome<Option<Moment>> {
@@ -49,12 +62,12 @@ impl Moment {
             .map_err(|reason| Failure::arguments(format!("{} {reason}", quoted(text.as_bytes()))))
     }
 
-    fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Moment, String> {
+    fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Moment, ParseMomentError> {
         if let Ok(revision) = text.parse() {
             return if revision > 0 {
                 Ok(Moment::Revision(revision))
             } else {
-                Err("is below revision 1".to_owned())
+                Err(ParseMomentError::BelowFirstRevision)
             };
         }
         if let Some(span) = text.strip_suffix("ago").and_then(|span| span.trim_end().parse::<Span>().ok()) {
@@ -62,7 +75,7 @@ impl Moment {
             let seconds = seconds.ok().filter(|seconds| *seconds >= 0.0);
             return seconds
                 .map(|seconds| Moment::Ago(seconds.ceil() as i64))
-                .ok_or(format!("has no fixed length: {FORMS}"));
+                .ok_or(ParseMomentError::NoFixedLength);
         }
         // This is how `local_time` prints a time.
         let printed = Timestamp::strptime("%F %T %:z", text.split(" (").next().unwrap_or(text));
@@ -75,10 +88,9 @@ impl Moment {
             let today = now.date().to_datetime(text.parse()?);
             if today > now.datetime() { today.yesterday() } else { Ok(today) }
         });
-        let local = local.map_err(|_| format!("is no revision and no time: {FORMS}"))?;
+        let local = local.map_err(|_| ParseMomentError::UnknownForm)?;
         let timestamp = now.time_zone().to_ambiguous_timestamp(local).unambiguous();
-        let timestamp =
-            timestamp.map_err(|_| "falls into a change of the clocks: add an offset, such as +01:00")?;
+        let timestamp = timestamp.map_err(|_| ParseMomentError::Ambiguous)?;
         Ok(Moment::Second(timestamp.as_second()))
     }
 
@@ -207,7 +219,7 @@ mod tests {
     use super::*;
 
     /// Reads a text at noon of a day on which Berlin's clocks went back from three to two.
-    fn parse(text: &str) -> Result<Moment, String> {
+    fn parse(text: &str) -> Result<Moment, ParseMomentError> {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("a zone");
         Moment::parse_at(
             text,

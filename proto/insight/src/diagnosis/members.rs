@@ -35,7 +35,7 @@ pub(super) fn lost_quorum(facts: &ClusterFacts) -> Option<Finding> {
     );
     let finding = Finding::new("no-quorum", Severity::Critical, cause).measured(format!(
         "{} reaches {}, and a quorum is {needed}",
-        facts.told_by,
+        facts.reported_by,
         counted((voters - missing.len()) as u64, "voter")
     ));
     let finding = missing
@@ -62,7 +62,7 @@ pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
             spare => format!("{} may still fail", counted(spare as u64, "voter")),
         };
         Finding::new(id, Severity::Warning, cause)
-            .measured(format!("{} asked {name}: {}", facts.told_by, member.error))
+            .measured(format!("{} asked {name}: {}", facts.reported_by, member.error))
             .measured(spare)
             .then(format!("{step} If it is lost, see `cairnctl member replace --help`."))
     })

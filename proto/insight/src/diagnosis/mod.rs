@@ -107,11 +107,11 @@ impl Diagnosis {
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));
         findings.extend(facts.members.iter().filter_map(clients::dropped_audit_lines));
-        Diagnosis::new(findings, healthy_verdict(facts))
+        Diagnosis::new(findings, describe_healthy(facts))
     }
 }
 
-fn healthy_verdict(facts: &ClusterFacts) -> String {
+fn describe_healthy(facts: &ClusterFacts) -> String {
     match (facts.members.len(), facts.spare_voters) {
         (1, _) => "the only member is up.".to_owned(),
         (members, ..=0) => format!("all {members} members are up, and no voter may fail."),

@@ -149,7 +149,7 @@ pub(super) fn quota(facts: &ClusterFacts) -> Option<Finding> {
 
 pub(super) fn backup_behind(facts: &ClusterFacts) -> Option<Finding> {
     let (backup, now_ms) = facts.backup()?;
-    let (age_ms, silence_ms) = (now_ms - backup.point_ms, now_ms - backup.heard_ms);
+    let (age_ms, silence_ms) = (now_ms - backup.point_ms, now_ms - backup.reported_ms);
     let is_first_base = backup.point_ms == 0 && backup.error.is_empty() && silence_ms <= BACKUP_AGE_MS_MAX;
     if age_ms <= BACKUP_AGE_MS_MAX || is_first_base || silence_ms > BACKUP_FORGOTTEN_MS {
         return None;

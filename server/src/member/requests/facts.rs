@@ -40,7 +40,7 @@ pub(in crate::member) fn cluster_outline(shared: &SharedState) -> ClusterFacts {
     });
     message!(ClusterFacts {
         cluster_id: shared.cluster_id.to_string(),
-        told_by: printable(shared.label_of(shared.member_id.0)),
+        reported_by: printable(shared.label_of(shared.member_id.0)),
         members: members.collect(),
         alarms: alarms.collect(),
     })

@@ -68,14 +68,15 @@ impl BackupTracker {
     }
 
     /// Of two backups that run at once, the one with the newer point counts.
-    fn hear(&self, mut told: BackupFacts) {
-        (told.heard_ms, told.error) = (unix_ms(), printable(&told.error));
+    fn record(&self, mut facts: BackupFacts) {
+        (facts.reported_ms, facts.error) = (unix_ms(), printable(&facts.error));
         let mut known = lock(&self.facts);
         let is_better = |known: &BackupFacts| {
-            known.point_ms > told.point_ms && told.heard_ms - known.heard_ms < HOLD_TIME.as_millis() as i64
+            known.point_ms > facts.point_ms
+                && facts.reported_ms - known.reported_ms < HOLD_TIME.as_millis() as i64
         };
         if !known.as_ref().is_some_and(is_better) {
-            *known = Some(told);
+            *known = Some(facts);
         }
     }
 
@@ -137,7 +138,7 @@ impl HistoryHandler {
             return Err(errors::COMPACTED);
         }
         if let Some(facts) = request.backup.take() {
-            self.backups.hear(facts);
+            self.backups.record(facts);
         }
         self.linearizer.catch_up().await?;
         let (handler, caller) = (self.clone(), request.caller);

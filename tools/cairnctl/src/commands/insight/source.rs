@@ -60,8 +60,10 @@ impl FactsSource {
             && let Some((at, answer)) = answers.next().await
         {
             match answer {
-                Ok(told) if best.as_ref().is_none_or(|(best, _)| best.spare_voters < told.0.spare_voters) => {
-                    best = Some(told)
+                Ok(response)
+                    if best.as_ref().is_none_or(|(best, _)| best.spare_voters < response.0.spare_voters) =>
+                {
+                    best = Some(response)
                 }
                 Ok(_) => {}
                 Err(failure) => failures.push((&self.connector.endpoints[at], failure)),
@@ -151,7 +153,7 @@ async fn ask_as_etcd(client: &Client, quota_bytes: fn(&pb::StatusResponse) -> i6
     });
     let mut facts = message!(ClusterFacts { cluster_id: format!("{:x}", header.cluster_id) });
     for (member, status) in list.members.iter().zip(join_all(statuses).await) {
-        let mut told = match status {
+        let mut member_facts = match status {
             // An advertised address such as `localhost` may lead to another member.
             Some(Ok(status)) if status.header.is_none_or(|header| header.member_id != member.id) => {
                 absent(Presence::Older, "its client URL leads to another member")
@@ -163,14 +165,17 @@ async fn ask_as_etcd(client: &Client, quota_bytes: fn(&pb::StatusResponse) -> i6
             Some(Err(failure)) => absent(Presence::Down, &failure.text),
             None => absent(Presence::Silent, "no answer in time"),
         };
-        told.id = format!("{:x}", member.id);
-        told.name =
-            if member.name.is_empty() { told.id.clone() } else { escape_bytes(member.name.as_bytes()) };
-        told.set_role(if member.is_learner { Role::Learner } else { Role::Unknown });
+        member_facts.id = format!("{:x}", member.id);
+        member_facts.name = if member.name.is_empty() {
+            member_facts.id.clone()
+        } else {
+            escape_bytes(member.name.as_bytes())
+        };
+        member_facts.set_role(if member.is_learner { Role::Learner } else { Role::Unknown });
         if member.id == header.member_id {
-            facts.told_by.clone_from(&told.name);
+            facts.reported_by.clone_from(&member_facts.name);
         }
-        facts.members.push(told);
+        facts.members.push(member_facts);
     }
     facts.derive_from_members();
     Ok(facts)
