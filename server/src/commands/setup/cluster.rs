@@ -16,7 +16,7 @@ use crate::{
         },
     },
 };
-use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io};
+use cairn_client::{Channel, ConnectionOptions, Endpoint};
 use cairn_core::RpcError;
 use cairn_proto::{
     authpb::UserAddOptions,
@@ -26,10 +26,7 @@ use cairn_proto::{
         maintenance_client::MaintenanceClient,
     },
 };
-use futures_util::future::BoxFuture;
 use std::{
-    io,
-    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -42,21 +39,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A step that takes longer says what it waits for.
 const QUIET_TIME: Duration = Duration::from_secs(8);
-
-struct MemberDialer(PeerDialer);
-
-impl Dialer for MemberDialer {
-    fn dial<'a>(
-        &'a self,
-        endpoint: &'a Endpoint,
-        address: Option<SocketAddr>,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        Box::pin(async move {
-            let connection = self.0.connect_at(endpoint.name(), address, "h2").await;
-            Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
-        })
-    }
-}
 
 fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     urls.iter().map(|url| Endpoint::new(url)).collect()
@@ -73,8 +55,7 @@ pub struct ClusterClient {
 
 impl ClusterClient {
     pub fn new(urls: &[String], dialer: PeerDialer) -> ClusterClient {
-        let channel =
-            Channel::new(endpoints(urls), Arc::new(MemberDialer(dialer)), ConnectionOptions::default());
+        let channel = Channel::new(endpoints(urls), Arc::new(dialer), ConnectionOptions::default());
         ClusterClient { channel }
     }
 

@@ -156,6 +156,7 @@ fn members(entries: &[RegistryEntry], size: usize) -> Result<String, ServiceErro
     Ok(listed.join(","))
 }
 
+/// Logs each endpoint that fails.
 struct RegistryDialer(PeerDialer);
 
 impl Dialer for RegistryDialer {
@@ -164,10 +165,7 @@ impl Dialer for RegistryDialer {
         endpoint: &'a Endpoint,
         address: Option<SocketAddr>,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        Box::pin(async move {
-            let connection = self.0.connect_at(endpoint.name(), address, "h2").await;
-            Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
-        })
+        self.0.dial(endpoint, address)
     }
 
     fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {

@@ -16,7 +16,8 @@ use crate::{
         handshake_error::{HandshakeError, HandshakeSide, of_tls},
     },
 };
-use cairn_client::race;
+use cairn_client::{Dialer, Endpoint, Io, race};
+use futures_util::future::BoxFuture;
 use std::{
     fmt, io,
     net::SocketAddr,
@@ -37,6 +38,20 @@ pub use crate::compat::aliases::member_peers_dialer::*;
 pub struct PeerDialer {
     /// `None` if no trusted authorities are configured.
     pub tls: Option<Arc<DialTls>>,
+}
+
+/// Lets a client of etcd's API connect in the same way.
+impl Dialer for PeerDialer {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(async move {
+            let connection = self.connect_at(endpoint.name(), address, "h2").await;
+            Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
+        })
+    }
 }
 
 impl PartialEq for PeerDialer {
