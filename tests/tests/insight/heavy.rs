@@ -73,6 +73,7 @@ async fn top_and_du_find_one_heavy_user_and_prefix_among_many() {
     root.until(&["top"], |report| report["cluster"]["load"]["prefixes"][1]["name"] == "/t/z/").await;
     let (_, screen) = root.screen(&["top"]);
     assert!(screen.lines().count() <= 24 && screen.contains("\nheavy ") && screen.contains("  /t/z/ "));
+    assert_ne!(root.run(&["top", "--json", "--interval=1s"]).code, 0, "one screen has no interval");
     root.screen(&["du"]);
     let tree = root.json(&["du"]);
     let heavy = &tree["children"][0]["children"][0];

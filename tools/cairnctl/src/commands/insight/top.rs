@@ -36,6 +36,10 @@ pub async fn run(call: Invocation) -> Outcome {
     if interval < INTERVAL_MIN {
         return Err(Failure::arguments("--interval must be at least 100ms"));
     }
+    let prints_once = is_json || call.values.switch("once") || !io::stdout().is_terminal();
+    if prints_once && call.values.is_set("interval") {
+        return Err(Failure::arguments("--interval needs a terminal, and neither --once nor --json"));
+    }
     let source = FactsSource::new(&call.values)?;
     let report = source.report().await?;
     if report.cluster.as_ref().is_none_or(|facts| facts.load.is_none()) {
@@ -45,7 +49,7 @@ pub async fn run(call: Invocation) -> Outcome {
     if is_json {
         return print_json(&report);
     }
-    if call.values.switch("once") || !io::stdout().is_terminal() {
+    if prints_once {
         return print::write(
             TopScreen { report: &report, view: TopView::All, has_colour: false }.to_text().as_bytes(),
         );
