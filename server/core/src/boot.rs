@@ -316,6 +316,14 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<M
         return Err(BootError::StoreMissing { dir, wal_dir });
     }
     if wal.last_index() == 0 && !entries.is_empty() {
+        // With these entries the member would be missing from its own cluster, and wait for a leader for ever.
+        if member_id != MemberId::at_bootstrap(&config.peer_urls, &config.cluster_token) {
+            return Err(BootError::FirstEntry(format!(
+                "missing, because a first start with other peer URLs or another cluster token was interrupted: give \
+                 those flags again, or remove {}, which holds no data",
+                config.wal_dir.display()
+            )));
+        }
         RaftLog::append(&wal, &entries, Some(promise))?;
         wal.sync()?;
     }

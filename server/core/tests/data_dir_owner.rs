@@ -9,10 +9,10 @@ use cairn_core::{
     data_dir_owner::{DataDirOwner, OwnerClaim, abandon, is_abandoned},
 };
 use cairn_engine::{
-    Options,
+    InstallId, Options,
     io::Vfs,
     sim::{Explorer, SearchLimits, SimVfs},
-    wal::WalOptions,
+    wal::{LogBase, Wal, WalOptions},
 };
 use std::{
     path::{Path, PathBuf},
@@ -111,4 +111,18 @@ fn a_power_loss_while_a_directory_is_given_up_leaves_it_whole_or_marked() {
     explorer.check_crashes(workload, check).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{}", explorer.report());
     assert!(explorer.report().checks > 10);
+}
+
+#[test]
+fn the_empty_log_of_a_first_start_with_other_flags_is_refused_until_it_is_removed() {
+    const OTHER_ID: u64 = 5;
+    let disk = SimVfs::new();
+    let base = LogBase { index: 0, term: 0, install: InstallId(OTHER_ID) };
+    let options = WalOptions::new(Arc::new(disk.clone()), OTHER_ID, 0);
+    drop(Wal::create(Path::new(WAL_DIR), options, base).expect("a log"));
+
+    let refusal = start(&disk).err().expect("the member would not be among the founders");
+    assert!(refusal.contains("remove m/wal, which holds no data"), "{refusal}");
+    abandon(&disk, Path::new(DIR), Path::new(WAL_DIR)).expect("the log goes");
+    assert_ne!(start(&disk).expect("a new member").member_id.0, OTHER_ID);
 }
