@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""docs/cluster.md: machines join through kills, at once, and with tokens that are refused.
+"""docs/cluster.md: machines found and join through kills, at once, beside a frozen member, and with refused tokens.
 
 Holds     the cluster serves throughout, and no log has a token.
 Never     uses the package: three_debians.py does.
 """
 
 import json
+import signal
 import socket
 import ssl
 import subprocess
@@ -15,14 +16,30 @@ from pathlib import Path
 from machines import Machine, Writer
 from support import member, says, sh, until
 
-STEPS = ["Asking", "Adding", "Starting", "Catching up", "Becoming a voter"]
+INIT_STEPS = ["Making", "Starting", "Turning"]
+JOIN_STEPS = ["Asking", "Adding", "Starting", "Catching up", "Becoming a voter"]
 
 
 def begin(line: str, step: str) -> "subprocess.Popen[str]":
     """Returns once the command has announced this step, or has ended because the step was done before."""
     command = subprocess.Popen(line.split(), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
-    assert command.stderr and (any(step in said for said in command.stderr) or command.wait() == 0)
+    assert command.stderr
+    lines = []
+    for said in command.stderr:
+        if step in said:
+            return command
+        lines.append(said)
+    assert command.wait() == 0, (step, lines)
     return command
+
+
+def kill_at_each_step(line: str, steps: list[str]) -> None:
+    for step in steps:
+        for delay_s in 0, 0.01:
+            command = begin(line, step)
+            time.sleep(delay_s)
+            command.kill()
+            command.wait()
 
 
 def ask(request: bytes) -> bytes:
@@ -89,14 +106,11 @@ def one_of_several_addresses_is_asked_for() -> None:
     sh("kill $(cat asking/member.pid)")
 
 
-first, second = Machine().init(), Machine()
+first, second = Machine(), Machine()
+kill_at_each_step(first.init_line(), INIT_STEPS)
+assert first.init().voters() == [first.name]
 writer, used = Writer([first]), first.token()
-for step in STEPS:
-    for delay_s in 0, 0.01:
-        command = begin(second.join_line(first, used), step)
-        time.sleep(delay_s)
-        command.kill()
-        command.wait()
+kill_at_each_step(second.join_line(first, used), JOIN_STEPS)
 says(second.join_line(first, used), "Two outlive no failure")
 says(f"{second.env} cairnctl auth status", "Authentication Status: true")
 says(second.join_line(first, used) + " --leader-priority=3", "is set up already", 1)
@@ -124,6 +138,14 @@ sh(f"rm -r {fifth.dir}/data")
 says(fifth.join_line(voters[0]), f"cairnctl member remove {fifth.name}", 1)
 until("the removal", lambda: "removed" in voters[0].ctl(f"member remove {fifth.name}", None))
 until("the removal of the leader", lambda: "removed" in voters[0].ctl(f"member remove {leader.name}", None))
+
+frozen, sixth = next(voter for voter in voters[1:] if not voter.leads()), Machine()
+writer = Writer([voter for voter in voters if voter is not frozen])
+frozen.send_signal(signal.SIGSTOP)
+assert sixth.name in sixth.join(voters[0]).voters()
+writer.end()
+frozen.send_signal(signal.SIGCONT)
+
 says(fifth.join_line(voters[0]) + " --learner", "is a learner")
 assert fifth.name not in fifth.voters() and fifth.ctl("put through learner") == "OK"
 

@@ -29,8 +29,11 @@ class Machine:
         self.env = f"env HOME={self.dir}.home"
 
     def init(self, flags: str = "") -> "Machine":
-        print(sh(f"{self.env} cairn init {self.flags} {flags}"))
+        print(sh(self.init_line(flags)))
         return self
+
+    def init_line(self, flags: str = "") -> str:
+        return f"{self.env} cairn init {self.flags} {flags}"
 
     def token(self, flags: str = "") -> str:
         return str(json.loads(sh(f"cairn token --dir={self.dir} --json {flags}"))["token"])
@@ -59,8 +62,11 @@ class Machine:
         status = json.loads(self.ctl("endpoint status -w json"))[0]["Status"]
         return bool(status.get("leader") == status["header"]["member_id"])
 
+    def send_signal(self, number: signal.Signals) -> None:
+        os.kill(int((self.dir / "member.pid").read_text()), number)
+
     def kill(self) -> None:
-        os.kill(int((self.dir / "member.pid").read_text()), signal.SIGKILL)
+        self.send_signal(signal.SIGKILL)
         sh(f"flock {self.dir}/member.pid true")
 
 

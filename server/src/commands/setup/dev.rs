@@ -8,7 +8,7 @@
 use super::{
     cluster::{ClusterClient, RETRY_PAUSE},
     error::SetupError,
-    flags::MEMBER_COMMAND,
+    flags::DEV_MEMBER_COMMAND,
     service::log_tail,
 };
 use crate::{member::peers::dialer::PeerDialer, process::signals};
@@ -79,7 +79,7 @@ fn spawn(dir: &Path, count: usize) -> io::Result<Vec<DevMember>> {
         let log = dir.join(format!("{name}.log"));
         let mut command = Command::new(std::env::current_exe()?);
         command.args([
-            MEMBER_COMMAND,
+            DEV_MEMBER_COMMAND,
             &std::process::id().to_string(),
             "--",
             "--enable-console",

@@ -10,7 +10,8 @@ use rustls::pki_types::ServerName;
 use std::{path::PathBuf, time::Duration};
 
 pub const TOKEN_VARIABLE: &str = "CAIRN_JOIN_TOKEN";
-pub const MEMBER_COMMAND: &str = "dev-member";
+pub const DEV_MEMBER_COMMAND: &str = "dev-member";
+pub const BACKGROUND_MEMBER_COMMAND: &str = "background-member";
 
 #[derive(Parser)]
 #[command(name = "cairn", next_line_help = true)]
@@ -30,12 +31,14 @@ pub enum SetupCommand {
         #[arg(long)]
         json: bool,
     },
-    #[command(name = MEMBER_COMMAND, hide = true)]
+    #[command(name = DEV_MEMBER_COMMAND, hide = true)]
     DevMember {
         parent: i32,
         #[arg(last = true)]
         arguments: Vec<String>,
     },
+    #[command(name = BACKGROUND_MEMBER_COMMAND, hide = true)]
+    BackgroundMember { dir: PathBuf },
 }
 
 #[derive(Args)]

@@ -22,7 +22,7 @@ const CERTIFICATE_TTL_S: u64 = 90 * 24 * 3600;
 
 pub async fn run(flags: &InitFlags) -> Result<(), SetupError> {
     let machine = Machine::find(&flags.member.machine)?;
-    let (_lock, pki, earlier) = (machine.lock()?, &machine.pki, machine.pki.settings_if_any()?);
+    let (_lock, pki, earlier) = (machine.lock().await?, &machine.pki, machine.pki.settings_if_any()?);
     if earlier.as_ref().is_some_and(|settings| !settings.endpoints.is_empty()) {
         return Err(SetupError::HasJoined(pki.0.clone()));
     }
@@ -34,14 +34,18 @@ pub async fn run(flags: &InitFlags) -> Result<(), SetupError> {
         eprintln!("Making an authority and certificates.");
         pki.set_authority(&AuthorityPem::generate()?)?;
     }
-    if !machine.is_set_up()? || machine.existing_member()?.is_none() && !has_founded(&machine)? {
+    let was_set_up = machine.is_set_up()?;
+    if !was_set_up || machine.existing_member()?.is_none() && !has_founded(&machine)? {
         let certificate_ttl_s = ttl_s.unwrap_or(CERTIFICATE_TTL_S);
         machine.retire_old_member(flags.keep_data).await?;
         pki.set_settings(&PkiSettings { member: member.clone(), certificate_ttl_s, endpoints: Vec::new() })?;
         let mut file = machine.secured_config(&member, &flags.member)?;
         file.set("initial-cluster", text(format_args!("{}={}", member.name, member.peer_url())));
         file.set("initial-cluster-state", text("new"));
-        file.set("initial-cluster-token", text(format_args!("cairn-{:016x}", fastrand::u64(..))));
+        // The member's id follows from the token, and an interrupted start may have written that id to its log.
+        if !was_set_up {
+            file.set("initial-cluster-token", text(format_args!("cairn-{:016x}", fastrand::u64(..))));
+        }
         file.write()?;
     } else if ttl_s != earlier.map(|old| old.certificate_ttl_s) {
         return Err(SetupError::TooLate { flag: "certificate-ttl", file: pki.file(SETTINGS_FILE) });

@@ -44,7 +44,7 @@ const STARTS_MAX: usize = 5;
 
 pub async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
     let (token, machine) = (read_token(flags)?, Machine::find(&flags.member.machine)?);
-    let _lock = machine.lock()?;
+    let _lock = machine.lock().await?;
     machine.check_old_member(false).await?;
     machine.check_unchanged(
         "learner",

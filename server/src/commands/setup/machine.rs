@@ -8,7 +8,7 @@
 
 use super::{
     address,
-    cluster::ClusterClient,
+    cluster::{ClusterClient, RETRY_PAUSE},
     config_file::{ConfigFile, text},
     error::SetupError,
     flags::{MachineFlags, MemberFlags},
@@ -30,7 +30,7 @@ use std::{
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 use yaml_rust2::Yaml;
 
@@ -38,6 +38,8 @@ const UNIT: &str = "/usr/lib/systemd/system/cairn.service";
 /// It exists while systemd runs the machine.
 const SYSTEMD: &str = "/run/systemd/system";
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A process that a killed command has just forked shares the command's lock until it executes its program.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Machine {
     pub service: MemberService,
@@ -69,11 +71,17 @@ impl Machine {
     }
 
     /// Keeps other commands away while the result lives.
-    pub fn lock(&self) -> Result<File, SetupError> {
+    pub async fn lock(&self) -> Result<File, SetupError> {
         let dir = self.config_file.parent().unwrap_or(&self.config_file);
         let file = DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| File::open(dir));
         let file = file.map_err(SetupError::io(format_args!("make {}", dir.display())))?;
-        file.try_lock().map_err(|_| SetupError::Busy)?;
+        let began = Instant::now();
+        while file.try_lock().is_err() {
+            if began.elapsed() > LOCK_TIMEOUT {
+                return Err(SetupError::Busy);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         Ok(file)
     }
 

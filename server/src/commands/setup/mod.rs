@@ -24,7 +24,10 @@ use flags::SetupCommand;
 
 /// Returns whether this first argument of `cairn` names one of these commands.
 pub fn is_command(word: &str) -> bool {
-    matches!(word, "init" | "join" | "token" | "dev" | flags::MEMBER_COMMAND)
+    matches!(
+        word,
+        "init" | "join" | "token" | "dev" | flags::DEV_MEMBER_COMMAND | flags::BACKGROUND_MEMBER_COMMAND
+    )
 }
 
 /// Runs a command. `arguments` begin with its name.
@@ -57,5 +60,8 @@ async fn execute(command: SetupCommand) -> Result<(), SetupError> {
         SetupCommand::Token(flags) => summary::print_token(&machine::Machine::find(&flags)?, &flags),
         SetupCommand::Dev { members, json } => dev::run(members.into(), json).await,
         SetupCommand::DevMember { parent, arguments } => Err(dev::become_member(parent, &arguments)),
+        SetupCommand::BackgroundMember { dir } => {
+            Err(SetupError::io("start the member")(service::become_member(&dir)))
+        }
     }
 }

@@ -5,15 +5,18 @@
 //! Holds     it outlives the command, so an interrupted command never takes a voter with it.
 //! Never     signals a process that does not hold the lock of `member.pid`.
 
-use super::error::SetupError;
+use super::{
+    error::SetupError,
+    flags::{BACKGROUND_MEMBER_COMMAND, TOKEN_VARIABLE},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Write as _},
+    io,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
 
@@ -105,17 +108,26 @@ impl MemberService {
     pub async fn stop(&self) -> Result<(), SetupError> {
         let signalled = match self {
             MemberService::Systemd => systemctl(&["stop"]).map(drop),
-            MemberService::Background(_) if !self.is_running() => Ok(()),
-            MemberService::Background(dir) => fs::read_to_string(dir.join(PID_FILE)).and_then(|pid| {
-                let pid = pid.trim().parse().ok().and_then(Pid::from_raw);
-                Ok(kill_process(
-                    pid.ok_or_else(|| io::Error::other("member.pid names no process"))?,
-                    Signal::TERM,
-                )?)
-            }),
+            MemberService::Background(dir) => self.terminate(dir).await,
         };
         signalled.map_err(SetupError::io("stop the member"))?;
         self.wait_until(false, STOP_TIMEOUT).await.map_err(SetupError::io("stop the member"))
+    }
+
+    /// Sends SIGTERM to a member in the background. One that has just been spawned writes its process id first.
+    async fn terminate(&self, dir: &Path) -> io::Result<()> {
+        let began = Instant::now();
+        while self.is_running() {
+            let text = fs::read_to_string(dir.join(PID_FILE))?;
+            if let Some(pid) = text.strip_suffix('\n').and_then(|pid| Pid::from_raw(pid.parse().ok()?)) {
+                return Ok(kill_process(pid, Signal::TERM)?);
+            }
+            if began.elapsed() > START_TIMEOUT {
+                return Err(io::Error::other("member.pid names no process"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn wait_until(&self, is_running: bool, limit: Duration) -> io::Result<()> {
@@ -144,12 +156,25 @@ impl MemberService {
 /// The member gets the locked file as its standard input, so the lock lasts as long as the member.
 fn spawn(dir: &Path) -> io::Result<()> {
     let open = |name| OpenOptions::new().create(true).append(true).open(dir.join(name));
-    let (mut pid_file, log) = (open(PID_FILE)?, open(LOG_FILE)?);
+    let (pid_file, log) = (open(PID_FILE)?, open(LOG_FILE)?);
     pid_file.lock()?;
     pid_file.set_len(0)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg("--config-file").arg(dir.join(CONFIG_FILE)).current_dir(dir).process_group(0);
-    command.env_remove(super::flags::TOKEN_VARIABLE);
-    let child = command.stdin(pid_file.try_clone()?).stdout(log.try_clone()?).stderr(log).spawn()?;
-    writeln!(pid_file, "{}", child.id())
+    command
+        .arg(BACKGROUND_MEMBER_COMMAND)
+        .arg(dir)
+        .current_dir(dir)
+        .process_group(0)
+        .env_remove(TOKEN_VARIABLE);
+    command.stdin(pid_file).stdout(log.try_clone()?).stderr(log).spawn().map(drop)
+}
+
+/// Turns this process into the member, and returns only an error. It writes its own process id, because the command that
+/// has spawned it may be killed at any moment.
+pub fn become_member(dir: &Path) -> io::Error {
+    let written = fs::write(dir.join(PID_FILE), format!("{}\n", std::process::id()));
+    match written.and_then(|()| std::env::current_exe()) {
+        Ok(program) => Command::new(program).arg("--config-file").arg(dir.join(CONFIG_FILE)).exec(),
+        Err(error) => error,
+    }
 }
