@@ -16,6 +16,7 @@ use super::s3::{self, S3Server, TARGET};
 use super::{Cairnctl, member_flags};
 
 const QUOTA: &str = "--quota-backend-bytes=17179869184";
+const SLOW_BASE: &str = "--base-rate=12MiB";
 
 async fn run(mut command: Command) -> String {
     let output =
@@ -43,24 +44,28 @@ fn goal(name: &str, ours: f64, theirs: f64, ratio_max: f64) {
     println!("score: backup.{name} {ours:.2} / {theirs:.2} = {:.2} <={ratio_max} {verdict}", ours / theirs);
 }
 
-/// Measures the p99 without a backup, with one that only follows, and while a base is made.
+/// Measures the p99 without a backup, with one that only follows, and while a base is made at two rates.
 async fn measure_clients(member: &Server, tool: &Cairnctl) {
     let window = [format!("--seconds={}", scale::count(1, 15))];
-    let [mut alone, mut following, mut with_base] = [(); 3].map(|()| Vec::new());
+    let [mut alone, mut following, mut with_base, mut with_slow_base] = [(); 4].map(|()| Vec::new());
     for round in 0..scale::count(1, 5) {
         alone.push(load(member, &window).await);
         let backup = tool.start_backup(TARGET, "").await;
         following.push(load(member, &window).await);
         drop(backup);
         // A new line begins with a base, which takes longer than the window.
-        let backup = tool.spawn(&format!("backup s3://backups/unfinished-{round} --continuous"), "base.log");
-        with_base.push(load(member, &window).await);
-        drop(backup);
+        for (name, flags, p99s) in [("usual", "", &mut with_base), ("slow", SLOW_BASE, &mut with_slow_base)] {
+            let line = format!("backup s3://backups/{name}-{round} --continuous {flags}");
+            let _backup = tool.spawn(line.trim_end(), "base.log");
+            p99s.push(load(member, &window).await);
+        }
     }
-    println!("p99 in ms: alone {alone:.1?}, following {following:.1?}, with a base {with_base:.1?}");
+    println!("p99 in ms: alone {alone:.1?}, following {following:.1?}");
+    println!("p99 in ms: with a base {with_base:.1?}, with a slow one {with_slow_base:.1?}");
     let alone = median(alone);
     goal("p99-ms-while-following", median(following), alone, 1.2);
     goal("p99-ms-during-a-base", median(with_base), alone, 1.2);
+    goal("p99-ms-during-a-slow-base", median(with_slow_base), alone, 1.2);
 }
 
 #[tokio::test]
