@@ -40,6 +40,16 @@ enum ScrubPosition {
     Tree(usize, Vec<u8>),
 }
 
+impl Scrub {
+    /// Returns the position in a form that [`Db::resume_scrub`] takes: a CRC-32 of the rest, the checkpoint at which the
+    /// pass began, the index of the tree, and the next key. Returns `None` before the first tree.
+    pub fn to_bytes(&self) -> Option<Vec<u8>> {
+        let ScrubPosition::Tree(tree_index, key) = &self.at else { return None };
+        let body = [&self.began.0.to_le_bytes()[..], &(*tree_index as u64).to_le_bytes(), key].concat();
+        Some([&crc32fast::hash(&body).to_le_bytes()[..], &body].concat())
+    }
+}
+
 /// Data that the disk does not return as it was written.
 #[derive(Clone, Debug)]
 pub struct Damage {
@@ -62,6 +72,21 @@ pub struct ScrubStep {
 }
 
 impl Db {
+    /// Returns the scrub that [`Scrub::to_bytes`] has saved, also in an earlier process. Returns `None` if the bytes
+    /// are damaged, or name no tree of this store.
+    pub fn resume_scrub(&self, bytes: &[u8]) -> Option<Scrub> {
+        let (checksum, body) = bytes.split_first_chunk()?;
+        let (began, rest) = body.split_first_chunk()?;
+        let (tree_index, key) = rest.split_first_chunk()?;
+        let tree_index = usize::try_from(u64::from_le_bytes(*tree_index)).ok()?;
+        let is_valid = u32::from_le_bytes(*checksum) == crc32fast::hash(body)
+            && tree_index < self.shared().trees().len();
+        is_valid.then(|| Scrub {
+            at: ScrubPosition::Tree(tree_index, key.to_vec()),
+            began: CheckpointSeq(u64::from_le_bytes(*began)),
+        })
+    }
+
     /// Continues a scrub until about `budget` is read. Reads past the page cache and holds a lock only for a moment.
     /// It never fails: a page that cannot be read is reported as damage.
     pub fn scrub(&self, scrub: &mut Scrub, budget: Budget) -> ScrubStep {

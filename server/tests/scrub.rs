@@ -22,11 +22,11 @@ use tokio::sync::mpsc;
 const PAGE: u64 = 4096;
 const KEYS: usize = 400;
 
-/// Keeps the scrub's steps and the error lines, and reports the end of each pass.
+/// Keeps the scrub's steps and the error lines, and reports the end of each pass with all bytes read so far.
 struct ScrubEvents {
     steps: Mutex<ScrubStep>,
     errors: Mutex<Vec<String>>,
-    passes: mpsc::UnboundedSender<()>,
+    passes: mpsc::UnboundedSender<u64>,
 }
 
 #[expect(deprecated, reason = "released programs get their lines in this way")]
@@ -49,7 +49,7 @@ impl Observer for ScrubEvents {
         steps.damage.extend(step.damage.iter().cloned());
         if step.pass_ended {
             // The test may have ended, and then no longer listens.
-            self.passes.send(()).ok();
+            self.passes.send(steps.bytes).ok();
         }
     }
 }
@@ -60,7 +60,7 @@ fn run<T>(test: impl Future<Output = T>) -> T {
     runtime.expect("a runtime").block_on(bounded).expect("the test ends in time")
 }
 
-async fn start(dir: &Path, bytes_s: u64) -> (Member, Arc<ScrubEvents>, mpsc::UnboundedReceiver<()>) {
+async fn start(dir: &Path, bytes_s: u64) -> (Member, Arc<ScrubEvents>, mpsc::UnboundedReceiver<u64>) {
     let (passes, ended) = mpsc::unbounded_channel();
     let events = Arc::new(ScrubEvents { steps: Mutex::default(), errors: Mutex::default(), passes });
     let config = MemberConfig { scrub_bytes_s: bytes_s, ..MemberConfig::new(dir.to_path_buf(), 7) };
@@ -126,6 +126,36 @@ fn a_sound_store_is_read_whole_and_then_left_in_peace() {
         // step.
         member.defragment_store().await.expect("done");
         assert!(passes.try_recv().is_err(), "the next pass is an hour away");
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_restarted_member_finishes_its_pass_and_then_makes_a_whole_one() {
+    const SLOW_BYTES_S: u64 = 20_000;
+    run(async {
+        let dir = filled().await;
+        let position = dir.path().join("member/scrub.position");
+        let (member, _, mut passes) = start(dir.path(), SLOW_BYTES_S).await;
+        let mut polls = tokio::time::interval(Duration::from_millis(20));
+        while !position.exists() {
+            polls.tick().await;
+        }
+        member.stop().await;
+        assert!(passes.try_recv().is_err(), "the first process has not finished its pass");
+        drop(member);
+
+        let (member, _, mut passes) = start(dir.path(), 100_000_000).await;
+        let rest = passes.recv().await.expect("the interrupted pass");
+        let whole = passes.recv().await.expect("a whole pass") - rest;
+        assert!(whole > KEYS as u64 * 1000 && rest < whole, "{rest} of {whole} bytes");
+        assert!(!position.exists(), "the next start begins at the first page");
+        member.stop().await;
+        drop(member);
+
+        std::fs::write(&position, [7; 40]).expect("a damaged position");
+        let (member, _, mut passes) = start(dir.path(), 100_000_000).await;
+        assert!(passes.recv().await.expect("a pass") > KEYS as u64 * 1000);
         member.stop().await;
     });
 }

@@ -102,6 +102,27 @@ fn a_sound_store_passes_in_steps_of_any_size() {
 }
 
 #[test]
+fn a_saved_position_continues_the_pass_and_a_damaged_one_is_refused() {
+    let world = world(SEED, 8);
+    let (mut scrub, mut positions) = (Scrub::default(), 0);
+    assert_eq!(scrub.to_bytes(), None);
+    while !world.db.scrub(&mut scrub, Budget::bytes(10_000)).pass_ended {
+        let bytes = scrub.to_bytes().expect("the pass is in a tree");
+        assert_eq!(world.db.resume_scrub(&bytes).as_ref(), Some(&scrub));
+        for at in 0..bytes.len().min(64) {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert_eq!((world.db.resume_scrub(&flipped), world.db.resume_scrub(&bytes[..at])), (None, None));
+        }
+        positions += 1;
+    }
+    assert!(positions > SCHEMA.len(), "{positions} positions");
+    let body = [[0; 8], (SCHEMA.len() as u64).to_le_bytes()].concat();
+    let past_the_trees = [&crc32fast::hash(&body).to_le_bytes()[..], &body].concat();
+    assert_eq!(world.db.resume_scrub(&past_the_trees), None);
+}
+
+#[test]
 fn whatever_is_written_beside_a_pass_is_never_called_damage() {
     let mut steps = 0;
     for seed in seeds(6, 60) {

@@ -11,5 +11,6 @@ pub(super) mod logwrite;
 pub(super) mod quota;
 pub(super) mod reserve;
 pub(super) mod reserved;
+pub(super) mod scrub_position;
 pub(super) mod slow;
 pub(super) mod space;

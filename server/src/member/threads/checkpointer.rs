@@ -59,7 +59,7 @@ const LONE_LOG_BYTES: u64 = 64 << 20;
 
 pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     let mut messages = Vec::new();
-    let mut scrubber = Scrubber::new(shared.config.scrub_bytes_s, shared.now_ms());
+    let mut scrubber = Scrubber::new(shared);
     let mut scheduler = CheckpointScheduler::new(shared);
     let mut defragmentation = Defragmentation::default();
     // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.

@@ -7,11 +7,14 @@
 //!              store from a peer. If they cannot, it raises CORRUPT for itself, again after each pass that finds
 //!              damage;
 //!           3. damage that it finds at the start waits for the connections to the peers, because the alarm would stop
-//!              the writes of the whole cluster.
+//!              the writes of the whole cluster;
+//!           4. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
+//!              reaches the end of a store of any size, however often it restarts.
 //! Never     ends a member that is alone: its clients may never read the damaged part.
 
 use crate::member::{
     config::{EndReason, MemberFailure},
+    disk::scrub_position::ScrubPositionFile,
     shared::{ReplyTo, SharedState},
 };
 use cairn_core::{Command, repair};
@@ -29,6 +32,8 @@ const STEPS_S: u64 = 10;
 /// A step that is late makes up for at most this many, because checkpoints keep the thread busy for long.
 const STEPS_OWED_MAX: u64 = 8;
 const STEP_BYTES_MAX: u64 = 16 << 20;
+/// A pass that lasts this long saves its position, and again after each such time.
+const SAVE_EVERY_MS: u64 = 2_000;
 /// How long the scrub waits for the alarm before it asks for it again.
 const ALARM_EVERY_MS: u64 = 5_000;
 /// The time after the start in which the peers may still connect.
@@ -40,6 +45,10 @@ pub(super) struct Scrubber {
     pacer: Pacer,
     step_bytes: u64,
     scrub: Scrub,
+    position_file: ScrubPositionFile,
+    saved_ms: u64,
+    /// An earlier process began this pass.
+    is_resumed: bool,
     /// When the next step is due. `began_ms` is when the pass began.
     due_ms: u64,
     began_ms: u64,
@@ -52,13 +61,20 @@ pub(super) struct Scrubber {
 
 impl Scrubber {
     /// Returns `None` at a rate of 0.
-    pub(super) fn new(bytes_s: u64, now_ms: u64) -> Option<Scrubber> {
+    pub(super) fn new(shared: &SharedState) -> Option<Scrubber> {
+        let (bytes_s, now_ms) = (shared.config.scrub_bytes_s, shared.now_ms());
         (bytes_s > 0).then(|| {
+            let position_file =
+                ScrubPositionFile::new(shared.config.options.vfs.clone(), &shared.disk.dir.member);
+            let resumed = position_file.load(&shared.disk.db);
             let step = (bytes_s / STEPS_S).clamp(1, STEP_BYTES_MAX);
             Scrubber {
                 pacer: Pacer::new(bytes_s, step * STEPS_OWED_MAX, now_ms),
                 step_bytes: step,
-                scrub: Scrub::default(),
+                is_resumed: resumed.is_some(),
+                scrub: resumed.unwrap_or_default(),
+                position_file,
+                saved_ms: now_ms,
                 due_ms: now_ms,
                 began_ms: now_ms,
                 repairable: None,
@@ -85,8 +101,13 @@ impl Scrubber {
         let step = shared.disk.db.scrub(&mut self.scrub, budget);
         self.due_ms = now_ms + self.pacer.take(step.bytes, now_ms);
         if step.pass_ended {
-            self.began_ms = self.due_ms.max(self.began_ms + PASS_EVERY_MS);
+            let period_ms = if std::mem::take(&mut self.is_resumed) { 0 } else { PASS_EVERY_MS };
+            self.began_ms = self.due_ms.max(self.began_ms + period_ms);
             self.due_ms = self.began_ms;
+        }
+        if step.pass_ended || now_ms >= self.saved_ms.max(self.began_ms) + SAVE_EVERY_MS {
+            self.position_file.save(&self.scrub);
+            self.saved_ms = now_ms;
         }
         for damage in &step.damage {
             log_damage(damage);
