@@ -61,6 +61,18 @@ async fn a_stop_saves_the_last_changes_and_the_next_run_goes_on_without_a_base()
 }
 
 #[tokio::test]
+async fn the_bases_of_an_idle_cluster_leave_no_time_that_cannot_be_restored() {
+    let member = Server::start(Program::cairn()).await;
+    let tool = Cairnctl::new([&member]);
+    let revision = tool.put("k only").await;
+    let backup = tool.start_backup("b", "--interval=50ms --base-every=200ms").await;
+    let has_bases = async || (read(&backup.log).matches("saved a base").count() >= 3).then_some(());
+    until(has_bases, || read(&backup.log)).await;
+    drop(backup);
+    assert_eq!(spans(&tool).await, [[(revision, revision)]]);
+}
+
+#[tokio::test]
 async fn an_outage_is_bridged_by_the_buffer_and_beyond_it_leaves_a_gap_that_is_told() {
     let member = Server::start(Program::cairn()).await;
     let (tool, port) = (Cairnctl::new([&member]), free_port());

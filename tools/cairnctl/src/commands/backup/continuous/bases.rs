@@ -2,7 +2,8 @@
 //! Writes bases, and removes what retention gives up.
 //!
 //! Owns      when a base is due, its pace, and the listings that show whether the chain can be restored.
-//! Holds     1. a base gets its end only after the chain has passed it, so it belongs to the same history;
+//! Holds     1. a base gets its end only after a segment has passed it. So it belongs to the same history, and the
+//!              time since the segment before it can be restored;
 //!           2. a base of another copy of the command counts like one of this copy;
 //!           3. while the target stalls, no member keeps an old state for a base.
 //! Never     holds up the segments.
@@ -22,7 +23,10 @@ use cairn_insight::{BaseRequest, BaseResponse, ChangeBatch};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 use std::{cell::Cell, time::Duration};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 use tonic::Streaming;
 
 /// The line is listed this often, so that an object that was lost leads to a new base.
@@ -105,6 +109,8 @@ impl ContinuousBackup {
         let first = source.next_batch().await?;
         let state = first.state.as_ref().ok_or_else(|| Failure::error("the member sent no state"))?;
         let at = Position { revision: state.revision, index: state.index, time_ms: state.time_ms };
+        let (waiter, segment_saved) = oneshot::channel();
+        self.segment_waiter.set(Some(waiter));
         let (base, begun) = (BaseId { at, writer: self.writer }, Cell::new(0));
         let part_name = |number| ObjectName(line, ObjectId::Part(base, number));
         let save_part = async |batches: Outcome<Vec<ChangeBatch>>| {
@@ -125,6 +131,7 @@ impl ContinuousBackup {
             drop(timeout(CLEAN_UP_TIMEOUT, self.storage.delete(&names)).await);
             return saved.map(|_| (base, 0));
         };
+        segment_saved.await.map_err(|_| Failure::transient("the cluster's history broke during the base"))?;
         self.status.wait_for(|chain| chain.confirmed.includes(at)).await;
         let compacted_parts = parts.iter().take_while(|(_, is_compacted)| *is_compacted).count() as u32;
         let end = ObjectName(line, ObjectId::End(base, begun.get()));

@@ -23,7 +23,7 @@ use cairn_insight::{
 use prost::Message as _;
 use std::time::Duration;
 use tokio::{
-    sync::{SemaphorePermit, mpsc::UnboundedSender},
+    sync::{SemaphorePermit, mpsc::UnboundedSender, oneshot},
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tonic::Code;
@@ -51,6 +51,8 @@ pub struct FeedItem<'b> {
     pub to: Position,
     pub fingerprint: Option<RevisionFingerprint>,
     pub permit: SemaphorePermit<'b>,
+    /// Is told when the item is saved.
+    pub waiter: Option<oneshot::Sender<()>>,
 }
 
 /// How the cluster stands to a saved revision.
@@ -159,9 +161,10 @@ impl<'b> ChangeFeed<'b> {
         let mut request = message!(ChangesRequest { after_revision: start.after.revision });
         let (mut fingerprint, mut time_ms, mut batches) =
             (start.fingerprint, start.after.time_ms, Vec::new());
-        let (mut compact_revision, mut heartbeat_at) = (0, Instant::now());
+        let (mut compact_revision, mut heartbeat_at, mut waiter) = (0, Instant::now(), None);
         loop {
             let (began, is_last) = (Instant::now(), self.backup.is_stopping.get());
+            waiter = self.backup.segment_waiter.take().or(waiter);
             let response = self.ask_until_answered(&request).await?;
             if continuity(start.line, fingerprint, &response) != Continuity::Continues {
                 return Ok(());
@@ -175,7 +178,8 @@ impl<'b> ChangeFeed<'b> {
             let is_news = std::mem::replace(&mut compact_revision, state.compact_revision)
                 != state.compact_revision
                 || !(batch.changes.is_empty() && state.leases.is_empty() && state.access.is_none())
-                || began >= heartbeat_at;
+                || began >= heartbeat_at
+                || waiter.is_some();
             (request.after_revision, request.next_sub, request.cursor) =
                 (response.revision, response.next_sub, response.cursor);
             fingerprint = response.last;
@@ -189,7 +193,8 @@ impl<'b> ChangeFeed<'b> {
                 Position { revision: response.revision, index, time_ms },
                 self.reserve(batches.as_deref()).await,
             );
-            if items.send(FeedItem { batches, to, fingerprint, permit }).is_err() || is_last && is_present {
+            let item = FeedItem { batches, to, fingerprint, permit, waiter: waiter.take() };
+            if items.send(item).is_err() || is_last && is_present {
                 return Ok(());
             }
             if is_present && !self.backup.is_stopping.get() {

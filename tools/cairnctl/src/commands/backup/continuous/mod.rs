@@ -28,7 +28,7 @@ use feed::{ChainStart, ChangeFeed};
 use status::{BackupStatus, Trouble};
 use std::{cell::Cell, pin::pin, time::Duration};
 use tokio::{
-    sync::{Semaphore, mpsc},
+    sync::{Semaphore, mpsc, oneshot},
     time::timeout,
 };
 
@@ -62,6 +62,8 @@ struct ContinuousBackup {
     buffer: Semaphore,
     thinning: ThinningPolicy,
     status: BackupStatus,
+    /// Set by a base. The feed's next question then leads to a segment, also if nothing has changed.
+    segment_waiter: Cell<Option<oneshot::Sender<()>>>,
     is_stopping: Cell<bool>,
 }
 
@@ -112,6 +114,7 @@ impl ContinuousBackup {
             writer: fastrand::u32(..),
             command_timeout: values.duration("command-timeout"),
             buffer: Semaphore::new(buffer_bytes as usize),
+            segment_waiter: Cell::new(None),
             is_stopping: Cell::new(false),
             interval,
             base_every,

@@ -44,6 +44,7 @@ impl ContinuousBackup {
             {
                 next.batches.take().into_iter().for_each(|more| batches.get_or_insert_default().extend(more));
                 next.permit.merge(last.permit);
+                next.waiter = next.waiter.or(last.waiter);
                 last = next;
             }
             let Some(batches) = batches else {
@@ -60,6 +61,10 @@ impl ContinuousBackup {
             }
             self.status.set_trouble(Trouble::Target, None)?;
             self.status.note_segment(last.to, object.len() as u64);
+            if let Some(waiter) = last.waiter {
+                // The base may have failed.
+                waiter.send(()).ok();
+            }
             from = Position { time_ms: 0, ..last.to };
         }
         Ok(())
