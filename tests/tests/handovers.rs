@@ -2,8 +2,9 @@
 //! How often a lone write wakes a thread, as Linux counts it.
 //!
 //! Owns      the bounds for a member alone, a leader and a follower.
-//! Holds     the logs are in memory, so no sync adds a wake-up. The median of many puts leaves out those that met a
-//!           timer.
+//! Holds     1. the logs are in memory, so no sync adds a wake-up;
+//!           2. a timer, a contended lock or a busy machine adds wake-ups to some puts, and a hand-over adds them to
+//!              all. So the 20th percentile of many puts counts.
 //! Never     judges a time.
 
 use cairn_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
@@ -16,7 +17,7 @@ use std::{fs, path::PathBuf, time::Duration};
 use tempfile::TempDir;
 use tokio_stream::StreamExt as _;
 
-const PUTS: usize = 101;
+const PUTS: usize = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A second heartbeat in the time of one put is rare then, also on a busy machine.
 const TIMERS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=2500"];
@@ -25,7 +26,7 @@ const TIMERS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=2500"
 #[tokio::test]
 async fn a_lone_put_wakes_two_threads_however_many_connections_watch_it() {
     let Some((members, _logs)) = start(1).await else { return };
-    assert_eq!(median_wake_ups(&members, 0).await, [2]);
+    assert_eq!(undisturbed_wake_ups(&members, 0).await, [2]);
 }
 
 /// A follower wakes a connection's thread and a storage thread, for the entry and again for its commit. The leader
@@ -34,7 +35,7 @@ async fn a_lone_put_wakes_two_threads_however_many_connections_watch_it() {
 async fn a_lone_put_wakes_at_most_five_threads_of_the_leader_and_four_of_a_follower() {
     let Some((members, _logs)) = start(3).await else { return };
     let leader = cluster::leader(&members).await;
-    let wake_ups = median_wake_ups(&members, leader).await;
+    let wake_ups = undisturbed_wake_ups(&members, leader).await;
     for (place, count) in wake_ups.iter().enumerate() {
         let bound = if place == leader { 5 } else { 4 };
         assert!((1..=bound).contains(count), "{wake_ups:?}, and member {leader} leads");
@@ -56,7 +57,7 @@ async fn start(count: usize) -> Option<(Vec<Server>, TempDir)> {
 }
 
 /// Puts through one member, while two connections watch each member. Returns the wake-ups of each for one put.
-async fn median_wake_ups(members: &[Server], through: usize) -> Vec<u64> {
+async fn undisturbed_wake_ups(members: &[Server], through: usize) -> Vec<u64> {
     let mut watches = Vec::new();
     for member in members.iter().chain(members) {
         let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
@@ -79,7 +80,7 @@ async fn median_wake_ups(members: &[Server], through: usize) -> Vec<u64> {
         }
         before = after;
     }
-    samples.iter_mut().map(|samples| *samples.select_nth_unstable(PUTS / 2).1).collect()
+    samples.iter_mut().map(|samples| *samples.select_nth_unstable(PUTS / 5).1).collect()
 }
 
 /// Waits until the members rest. Returns how often the threads of each have gone to sleep.
