@@ -83,12 +83,12 @@ impl Admin {
 
     /// Writes until the logs of the members no longer hold what they have now.
     pub async fn write_past_the_log(&self) {
-        const ROUNDS: usize = 4;
         const LARGE_PUTS: usize = 8;
-        // All rounds together exceed the 512 messages that a leader sends to a silent follower.
-        const SMALL_PUTS: usize = 150;
-        for _ in 0..ROUNDS {
-            for bytes in [[1; SMALL_PUTS].as_slice(), &[1 << 20; LARGE_PUTS]].concat() {
+        // A leader sends 512 messages to a silent follower. The first round exceeds them, so that whole segments of
+        // the log follow the first entry that was not sent.
+        const SMALL_PUTS: [usize; 4] = [520, 50, 50, 50];
+        for small_puts in SMALL_PUTS {
+            for bytes in [vec![1; small_puts], vec![1 << 20; LARGE_PUTS]].concat() {
                 let put = put("ballast", vec![0; bytes].into());
                 self.call(put, async |mut client, request| client.kv.put(request).await).await;
             }
