@@ -12,6 +12,14 @@ pub fn is_full() -> bool {
     std::env::var_os("CAIRN_FULL").is_some_and(|v| v == "1")
 }
 
+/// Returns [`is_full`], and counts the test as skipped in a default run.
+pub fn is_full_run() -> bool {
+    if !is_full() {
+        crate::tools::not_here("only `cargo xtask full` runs it");
+    }
+    is_full()
+}
+
 /// Returns the number for CI, or the large one.
 pub fn count(ci: usize, full: usize) -> usize {
     if is_full() { full } else { ci }

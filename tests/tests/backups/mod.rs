@@ -9,6 +9,7 @@ mod continuity;
 mod disaster;
 mod faults;
 mod large;
+mod outage;
 mod points;
 mod s3;
 mod times;
@@ -28,7 +29,8 @@ use tempfile::TempDir;
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
-const LIFE_S: u32 = 1_800;
+/// Outlasts the longest outage.
+const LIFE_S: u32 = 4_500;
 
 /// `cairnctl` in a directory of its own, with the flags for one cluster.
 struct Cairnctl {

@@ -8,7 +8,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_tests::scale::is_full;
+use cairn_tests::scale::is_full_run;
 use cairn_tests::server::Program;
 use cairn_tests::tools;
 
@@ -20,14 +20,6 @@ use crate::clients::tonic_client;
 const ALL: &[Transport] = &[Tcp, Tls, Unix, Members];
 /// A client that takes longer on one transport hangs.
 const LIMIT_S: u64 = 180;
-
-/// Counts the test as skipped in a default run.
-pub fn is_full_run() -> bool {
-    if !is_full() {
-        tools::not_here("only `cargo xtask full` runs it");
-    }
-    is_full()
-}
 
 async fn check(name: &str, built: Built, transports: &[Transport]) {
     let (program, args) = match built {

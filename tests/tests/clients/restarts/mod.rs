@@ -12,12 +12,11 @@ mod scenario;
 use std::io::Write as _;
 use std::time::Duration;
 
-use cairn_tests::scale::is_full;
+use cairn_tests::scale::{is_full, is_full_run};
 use cairn_tests::server::Program;
 use cairn_tests::tools;
 
 use crate::clients::build::{self, Built};
-use crate::clients::transports::is_full_run;
 use application::Library;
 use scenario::Outcome;
 
