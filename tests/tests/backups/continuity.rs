@@ -91,8 +91,11 @@ async fn an_outage_is_bridged_by_the_buffer_and_beyond_it_leaves_a_gap_that_is_t
     until(told, || "the cluster hears nothing of it".to_owned()).await;
     tool.ok(&format!("compaction {} --physical", tool.put("k buffered-too").await)).await;
 
-    // The buffer fills. The member then keeps nothing for the backup: a physical compaction ends.
+    // The buffer fills, also if the backup meets all transactions at once. The member then keeps nothing for the
+    // backup: a physical compaction ends.
+    backup.process.signal(Signal::STOP);
     fill(&member, "bulk/", 1000, 10_000).await;
+    backup.process.signal(Signal::CONT);
     let compacted = tool.put("k lost").await;
     tool.ok(&format!("compaction {compacted} --physical")).await;
     bring_target_back(&tool);

@@ -26,7 +26,7 @@ use std::{
 };
 
 const MARKS_PER_RESPONSE_MAX: u32 = 16_384;
-/// A response ends with the change that takes it past this size.
+/// A response ends, at the latest, with the change that takes it past this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// How long a purge waits for the next call of a backup.
 const HOLD_TIME: Duration = Duration::from_secs(5);
@@ -246,17 +246,29 @@ pub(super) fn change_record(change: StoredChange<'_>) -> ChangeRecord {
 }
 
 /// Returns the changes from `from` on, and the revision of the one after them. Returns `None` if a revision is missing.
+///
+/// A page ends inside a revision only if it has no other one. A backup must gather pages until one ends with a
+/// revision, and would otherwise gather its whole backlog.
 fn read_page(
     stored: &InspectedStore,
     from: Revision,
 ) -> Result<Option<(Vec<ChangeRecord>, Revision)>, OpError> {
     let (mut changes, mut bytes, mut is_whole) = (Vec::new(), 0, true);
     let (mut last_main, mut next) = (from.main - i64::from(from.sub == 0), None);
+    // How many of `changes` come before the revision `last_main`.
+    let mut before_last = 0;
     stored.changes::<OpError>(from, |change| {
         is_whole &= change.revision.main <= last_main + 1;
         if bytes >= PAGE_BYTES || !is_whole {
             next = Some(change.revision);
+            if change.revision.main == last_main && before_last > 0 {
+                changes.truncate(before_last);
+                next = Some(Revision::new(last_main, 0));
+            }
             return Ok(ControlFlow::Break(()));
+        }
+        if change.revision.main != last_main {
+            before_last = changes.len();
         }
         (last_main, bytes) = (change.revision.main, bytes + change.kv.encoded_len());
         changes.push(change_record(change));
