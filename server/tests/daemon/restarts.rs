@@ -147,7 +147,8 @@ impl Embedded {
 
     async fn call(&mut self, method: &Method, message: Vec<u8>) -> Outcome {
         let (sender, outcome) = self.begin(method);
-        sender.send(message).expect("the call waits for it");
+        // A member that refuses the call may have answered already.
+        sender.send(message).ok();
         outcome.await.expect("no panic")
     }
 }
