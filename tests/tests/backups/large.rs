@@ -46,9 +46,9 @@ fn goal(name: &str, ours: f64, theirs: f64, ratio_max: f64) {
 
 /// Measures the p99 without a backup, with one that only follows, and while a base is made at two rates.
 async fn measure_clients(member: &Server, tool: &Cairnctl) {
-    let window = [format!("--seconds={}", scale::count(1, 15))];
+    let window = [format!("--seconds={}", scale::count(1, 5))];
     let [mut alone, mut following, mut with_base, mut with_slow_base] = [(); 4].map(|()| Vec::new());
-    for round in 0..scale::count(1, 5) {
+    for round in 0..scale::count(1, 15) {
         alone.push(load(member, &window).await);
         let backup = tool.start_backup(TARGET, "").await;
         following.push(load(member, &window).await);
