@@ -5,7 +5,7 @@
 //! Holds     a drill's members keep their data in memory where the machine allows it, so its disk raises nothing.
 //! Never     changes a limit of the diagnosis.
 
-use super::{HOSTILE, Operator, WAIT_MAX, fill, put};
+use super::{HOSTILE, Operator, fill, put};
 use cairn_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use cairn_tests::{
     server::{Program, Server},
@@ -17,7 +17,6 @@ use serde_json::Value;
 use std::{
     path::{Path, PathBuf},
     process::Command,
-    time::Instant,
 };
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -54,19 +53,16 @@ impl Drill {
 
     /// Waits until `doctor` names this cause first. Checks that `status` does the same, on one screen.
     async fn expect(&self, id: &str, exit_code: i32, words: &str) -> Value {
-        let began = Instant::now();
-        // A cause that is measured as a rate may pause between two commands.
-        let (report, [doctor, status]) = loop {
-            let report = self.operator.until(&["doctor"], |report| report["findings"][0]["id"] == id).await;
-            let screens = ["doctor", "status"].map(|command| self.operator.screen(&[command]));
-            let names_it = |(code, screen): &(i32, String)| {
-                *code == exit_code && screen.lines().next().is_some_and(|verdict| verdict.contains(words))
-            };
-            if screens.iter().all(names_it) {
-                break (report, screens.map(|(_, screen)| screen));
-            }
-            assert!(began.elapsed() < WAIT_MAX, "no status {exit_code} with {words:?} in the verdict");
-        };
+        let report = self.operator.until(&["doctor"], |report| report["findings"][0]["id"] == id).await;
+        let [doctor, status] = ["doctor", "status"].map(|command| {
+            let (code, screen) = self.operator.screen(&[command]);
+            assert_eq!(code, exit_code);
+            assert!(
+                screen.lines().next().is_some_and(|verdict| verdict.contains(words)),
+                "no {words:?} in the verdict"
+            );
+            screen
+        });
         assert!(doctor.contains("\n  - ") && doctor.contains("\n  Next: "), "measurements and a next step");
         assert!(status.lines().count() <= 24 && status.contains("\nTo do "));
         report["findings"][0].clone()
