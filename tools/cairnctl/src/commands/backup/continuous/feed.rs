@@ -51,7 +51,7 @@ pub struct FeedItem<'b> {
     pub to: Position,
     pub fingerprint: Option<RevisionFingerprint>,
     pub permit: SemaphorePermit<'b>,
-    /// Is told when the item is saved.
+    /// `upload` signals this once it has saved the item.
     pub waiter: Option<oneshot::Sender<()>>,
 }
 

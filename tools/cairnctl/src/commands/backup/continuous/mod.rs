@@ -62,7 +62,7 @@ struct ContinuousBackup {
     buffer: Semaphore,
     thinning: ThinningPolicy,
     status: BackupStatus,
-    /// Set by a base. The feed's next question then leads to a segment, also if nothing has changed.
+    /// `bases` sets this. `feed` then passes on its next response as a segment, also if nothing has changed.
     segment_waiter: Cell<Option<oneshot::Sender<()>>>,
     is_stopping: Cell<bool>,
 }
