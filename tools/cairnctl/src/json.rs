@@ -1,92 +1,82 @@
 // SPDX-License-Identifier: Apache-2.0
 //! JSON as etcd's tools write it: fields in the order of their structs, zeros left out (OF-1).
 //!
-//! This is not a set of `serde` structs. Go leaves out zeros, so most fields would need an attribute, a declaration
-//! and a conversion, where they take one line here. `serde_json` still escapes the strings.
-//!
-//! Owns      the order and the spelling of Go's `encoding/json`.
+//! Owns      the points in which Go's `encoding/json` differs from `serde_json`.
+//! Holds     `serde_json` writes every value, so no text can break the syntax.
+//! Never     prints.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use std::fmt::Display;
+use base64::{display::Base64Display, engine::general_purpose::STANDARD};
+use serde::{Serialize, Serializer};
+use serde_json::value::{RawValue, to_raw_value};
+use std::fmt::{self, Display, Formatter};
 
-/// An object while it is written.
-pub struct Object(String);
+/// The values that Go's `omitempty` leaves out.
+const EMPTY_VALUES: [&str; 5] = ["0", "false", "\"\"", "[]", "null"];
+/// The characters that Go escapes for the sake of HTML. JSON has them only inside strings.
+const HTML_CHARACTERS: [char; 5] = ['<', '>', '&', '\u{2028}', '\u{2029}'];
 
-impl Default for Object {
-    fn default() -> Object {
-        Object("{".to_owned())
-    }
-}
+/// An object that keeps its fields in the order in which they are added.
+#[derive(Default)]
+pub struct Object(Vec<(String, Box<RawValue>)>);
 
 impl Object {
     pub fn new() -> Object {
         Object::default()
     }
 
-    /// A field that is always there.
-    pub fn raw(mut self, name: &str, json: impl Display) -> Object {
-        if self.0.len() > 1 {
-            self.0.push(',');
-        }
-        self.0.push_str(&format!("\"{name}\":{json}"));
+    pub fn field(mut self, name: &str, value: impl Serialize) -> Object {
+        self.0.push((name.to_owned(), to_raw_value(&value).expect("all keys are strings")));
         self
     }
 
-    /// A field that is left out if it is zero.
-    pub fn number(self, name: &str, value: impl Into<i128>) -> Object {
-        match value.into() {
-            0 => self,
-            value => self.raw(name, value),
-        }
-    }
-
-    pub fn switch(self, name: &str, value: bool) -> Object {
-        if value { self.raw(name, true) } else { self }
-    }
-
-    pub fn text(self, name: &str, value: &str) -> Object {
-        if value.is_empty() { self } else { self.raw(name, string(value)) }
-    }
-
-    pub fn bytes(self, name: &str, value: &[u8]) -> Object {
-        if value.is_empty() { self } else { self.raw(name, bytes(value)) }
-    }
-
-    pub fn object(self, name: &str, value: Option<String>) -> Object {
-        match value {
-            Some(value) => self.raw(name, value),
-            None => self,
-        }
-    }
-
-    pub fn list(self, name: &str, values: impl IntoIterator<Item = String>) -> Object {
-        let values: Vec<String> = values.into_iter().collect();
-        if values.is_empty() { self } else { self.raw(name, format_args!("[{}]", values.join(","))) }
-    }
-
-    pub fn end(mut self) -> String {
-        self.0.push('}');
-        self.0
+    /// Adds a field unless its value is zero, false, empty or `None`.
+    pub fn optional(self, name: &str, value: impl Serialize) -> Object {
+        let mut object = self.field(name, value);
+        object.0.pop_if(|(_, value)| EMPTY_VALUES.contains(&value.get()));
+        object
     }
 }
 
-pub fn list(values: impl IntoIterator<Item = String>) -> String {
-    format!("[{}]", values.into_iter().collect::<Vec<_>>().join(","))
+impl Serialize for Object {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
+    }
 }
 
-/// A text, with the characters that Go escapes for the sake of HTML.
-pub fn string(value: &str) -> String {
-    let plain = serde_json::Value::from(value).to_string();
-    plain
-        .replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026")
-        .replace('\u{2028}', "\\u2028")
-        .replace('\u{2029}', "\\u2029")
+impl Display for Object {
+    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&to_string(self))
+    }
 }
 
-pub fn bytes(value: &[u8]) -> String {
-    format!("\"{}\"", STANDARD.encode(value))
+/// An array of the items of an iterator. Only one item exists at a time.
+pub struct Array<I>(pub I);
+
+impl<I: Iterator<Item: Serialize> + Clone> Serialize for Array<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
+}
+
+/// Returns `None` for no items: Go writes a slice to which nothing was added as `null`.
+pub fn array_or_null<I: ExactSizeIterator>(items: I) -> Option<Array<I>> {
+    (items.len() > 0).then_some(Array(items))
+}
+
+pub struct Base64<'a>(pub &'a [u8]);
+
+impl Serialize for Base64<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
+    }
+}
+
+pub fn to_string(value: &impl Serialize) -> String {
+    let escape = |json: String, character: char| match json.contains(character) {
+        true => json.replace(character, &format!("\\u{:04x}", u32::from(character))),
+        false => json,
+    };
+    HTML_CHARACTERS.into_iter().fold(serde_json::to_string(value).expect("all keys are strings"), escape)
 }
 
 #[cfg(test)]
@@ -96,11 +86,21 @@ mod tests {
     // rule: OF-1
     #[test]
     fn fields_stand_in_order_and_zeros_are_left_out() {
-        let inner = Object::new().text("a", "<b>&\"").bytes("k", b"foo").end();
-        let object = Object::new().number("z", 7).number("n", 0).switch("m", false).object("o", Some(inner));
+        let inner = Object::new().optional("a", "<b>&\"\u{2028}").optional("k", Base64(b"foo"));
+        let object = Object::new().optional("z", 7).optional("n", 0).optional("m", false).field("o", inner);
         assert_eq!(
-            object.list("l", [string("x"), string("y")]).end(),
-            r#"{"z":7,"o":{"a":"\u003cb\u003e\u0026\"","k":"Zm9v"},"l":["x","y"]}"#
+            object.optional("l", Array(["x", "y"].iter())).to_string(),
+            r#"{"z":7,"o":{"a":"\u003cb\u003e\u0026\"\u2028","k":"Zm9v"},"l":["x","y"]}"#
         );
+    }
+
+    // rule: OF-1
+    #[test]
+    fn only_an_empty_value_is_left_out_and_no_text_that_spells_one() {
+        let empty = Object::new().optional("s", "").optional("b", Base64(b"")).optional("o", None::<Object>);
+        assert_eq!(empty.optional("l", Array([0; 0].iter())).to_string(), "{}");
+        let kept = Object::new().optional("s", "0").optional("o", Some(Object::new())).field("n", 0);
+        let kept = kept.field("l", array_or_null([0; 0].iter()));
+        assert_eq!(kept.to_string(), r#"{"s":"0","o":{},"n":0,"l":null}"#);
     }
 }

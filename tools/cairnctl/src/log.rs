@@ -5,7 +5,7 @@
 //! Never     prints a result.
 
 use crate::{
-    json::{Object, string},
+    json::{self, Object},
     program::ProgramName,
     text::timestamp,
 };
@@ -16,13 +16,13 @@ pub fn line(level: &str, message: &str, fields: &[(&str, &str)]) {
     let caller = format!("{}:{}", location.file().rsplit("src/").next().unwrap_or_default(), location.line());
     if ProgramName::called() == ProgramName::Etcdutl {
         let fields: Vec<String> =
-            fields.iter().map(|(name, value)| format!("\"{name}\": {}", string(value))).collect();
+            fields.iter().map(|(name, value)| format!("\"{name}\": {}", json::to_string(value))).collect();
         let fields = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };
         return eprintln!("{time}\t{level}\t{caller}\t{message}{fields}");
     }
     let head = [("level", level), ("ts", &time), ("caller", &caller), ("msg", message)];
     eprintln!(
         "{}",
-        head.iter().chain(fields).fold(Object::new(), |line, (name, value)| line.text(name, value)).end()
+        head.iter().chain(fields).fold(Object::new(), |line, (name, value)| line.optional(name, value))
     );
 }

@@ -7,13 +7,14 @@
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
-    json::Object,
+    json::{Base64, Object},
     program::stands_in,
     text::{hex_escaped, quoted, visible_yaml},
 };
 use cairn_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
 use prost::Message;
 use std::{
+    fmt::Display,
     io::{self, IsTerminal as _, Write as _},
     sync::atomic::{AtomicBool, Ordering},
 };
@@ -169,8 +170,8 @@ pub fn write_or_fail(bytes: &[u8]) -> Outcome {
 
 /// # Errors
 /// If it cannot be written.
-pub fn line(text: impl AsRef<str>) -> Outcome {
-    write(formatted_line(text.as_ref()).as_bytes())
+pub fn line(text: impl Display) -> Outcome {
+    write(formatted_line(&text.to_string()).as_bytes())
 }
 
 /// Returns a line with its end, as YAML if the user has asked for that.
@@ -185,35 +186,29 @@ pub fn protobuf(message: &impl Message) -> Outcome {
     write(&message.encode_to_vec())
 }
 
-/// The object of a header.
-pub fn header(header: Option<&ResponseHeader>) -> String {
-    flat_header(header).end()
-}
-
-/// An object that begins with the fields of a header.
-pub fn flat_header(header: Option<&ResponseHeader>) -> Object {
+/// The object of a header. Some responses add their own fields to it.
+pub fn header(header: Option<&ResponseHeader>) -> Object {
     let Some(header) = header else { return Object::new() };
     Object::new()
-        .number("cluster_id", header.cluster_id)
-        .number("member_id", header.member_id)
-        .number("revision", header.revision)
-        .number("raft_term", header.raft_term)
+        .optional("cluster_id", header.cluster_id)
+        .optional("member_id", header.member_id)
+        .optional("revision", header.revision)
+        .optional("raft_term", header.raft_term)
 }
 
 /// An object that begins with its header.
 pub fn with_header(head: Option<&ResponseHeader>) -> Object {
-    Object::new().object("header", head.map(|_| header(head)))
+    Object::new().optional("header", head.map(|_| header(head)))
 }
 
-pub fn pair(kv: &KeyValue) -> String {
+pub fn pair(kv: &KeyValue) -> Object {
     Object::new()
-        .bytes("key", &kv.key)
-        .number("create_revision", kv.create_revision)
-        .number("mod_revision", kv.mod_revision)
-        .number("version", kv.version)
-        .bytes("value", &kv.value)
-        .number("lease", kv.lease)
-        .end()
+        .optional("key", Base64(&kv.key))
+        .optional("create_revision", kv.create_revision)
+        .optional("mod_revision", kv.mod_revision)
+        .optional("version", kv.version)
+        .optional("value", Base64(&kv.value))
+        .optional("lease", kv.lease)
 }
 
 /// Lines `"Name" : value`.
@@ -221,7 +216,7 @@ pub fn pair(kv: &KeyValue) -> String {
 pub struct FieldLines(pub String);
 
 impl FieldLines {
-    pub fn add(&mut self, name: &str, value: impl std::fmt::Display) {
+    pub fn add(&mut self, name: &str, value: impl Display) {
         self.0.push_str(&format!("\"{name}\" : {value}\n"));
     }
 

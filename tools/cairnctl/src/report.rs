@@ -46,7 +46,8 @@ impl EventReporter {
     /// Prints an event. Its JSON has the `fields`, the `name` and the sentence.
     pub fn event(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
         self.erase()?;
-        let json = self.json.then(|| fields.text("event", name).text("message", sentence).end());
+        let json =
+            self.json.then(|| fields.optional("event", name).optional("message", sentence).to_string());
         print::write_or_fail(print::formatted_line(json.as_deref().unwrap_or(sentence)).as_bytes())
     }
 

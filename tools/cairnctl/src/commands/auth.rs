@@ -9,7 +9,7 @@ use crate::{
     connect::Client,
     failure::{Failure, Outcome},
     flags::{FlagSpec, switch, text},
-    json::{Object, bytes, string},
+    json::{Array, Base64, Object},
     print::{self, FieldLines, OutputFormat, with_header},
     prompt, raw,
     text::quoted,
@@ -108,7 +108,7 @@ fn print_done(
 ) -> Outcome {
     match call.printer.format {
         OutputFormat::Simple => print::line(sentence),
-        OutputFormat::Json => print::line(with_header(header).end()),
+        OutputFormat::Json => print::line(with_header(header)),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, header);
@@ -176,9 +176,8 @@ async fn status(call: Invocation) -> Outcome {
         )),
         OutputFormat::Json => print::line(
             with_header(response.header.as_ref())
-                .switch("enabled", response.enabled)
-                .number("authRevision", response.auth_revision)
-                .end(),
+                .optional("enabled", response.enabled)
+                .optional("authRevision", response.auth_revision),
         ),
         OutputFormat::Protobuf => print::protobuf(&response),
         _ => Err(call.printer.unsupported()),
@@ -259,11 +258,9 @@ async fn user_get(call: Invocation) -> Outcome {
             let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
             print::line(format!("User: {name}\nRoles:{roles}"))
         }
-        OutputFormat::Json => print::line(
-            with_header(response.header.as_ref())
-                .list("roles", response.roles.iter().map(|role| string(role)))
-                .end(),
-        ),
+        OutputFormat::Json => {
+            print::line(with_header(response.header.as_ref()).optional("roles", &response.roles))
+        }
         OutputFormat::Protobuf => print::protobuf(&response),
         _ => Err(call.printer.unsupported()),
     }
@@ -288,9 +285,7 @@ fn names(
         OutputFormat::Simple => {
             print::write(names.iter().map(|name| format!("{name}\n")).collect::<String>().as_bytes())
         }
-        OutputFormat::Json => {
-            print::line(with_header(header).list(what, names.iter().map(|name| string(name))).end())
-        }
+        OutputFormat::Json => print::line(with_header(header).optional(what, names)),
         OutputFormat::Fields if what == "roles" => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, header);
@@ -366,15 +361,13 @@ async fn print_role(call: &Invocation, client: &Client, name: &str) -> Outcome {
         OutputFormat::Json => {
             let permission = |permission: &Permission| {
                 Object::new()
-                    .number("permType", permission.perm_type)
-                    .raw("key", bytes(&permission.key))
-                    .bytes("range_end", &permission.range_end)
-                    .end()
+                    .optional("permType", permission.perm_type)
+                    .field("key", Base64(&permission.key))
+                    .optional("range_end", Base64(&permission.range_end))
             };
             print::line(
                 with_header(response.header.as_ref())
-                    .list("perm", response.perm.iter().map(permission))
-                    .end(),
+                    .optional("perm", Array(response.perm.iter().map(permission))),
             )
         }
         OutputFormat::Fields => {

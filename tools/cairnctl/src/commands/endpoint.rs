@@ -9,7 +9,7 @@ use crate::{
     connect::{Client, Connector, Endpoint},
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, number, switch},
-    json::{self, Object, string},
+    json::{self, Array, Object, array_or_null},
     print::{self, FieldLines, OutputFormat, header, with_header},
     program::stands_in,
     table,
@@ -94,11 +94,13 @@ async fn health(call: Invocation) -> Outcome {
                 }
             }
         }
-        OutputFormat::Json => print::line(json::list(rows.iter().map(|(name, healthy, took, error)| {
-            let object =
-                Object::new().raw("endpoint", string(name)).raw("health", healthy).raw("took", string(took));
-            object.text("error", error).end()
-        })))?,
+        OutputFormat::Json => {
+            print::line(json::to_string(&Array(rows.iter().map(|(name, healthy, took, error)| {
+                let object =
+                    Object::new().field("endpoint", name).field("health", healthy).field("took", took);
+                object.optional("error", error)
+            }))))?
+        }
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             for (name, healthy, took, error) in &rows {
@@ -174,11 +176,6 @@ fn ended(failed: bool) -> Outcome {
     if failed { Err(Failure::new(FailureCode::Error, "")) } else { Ok(()) }
 }
 
-/// Go writes a list to which nothing was added as `null`.
-fn json_responses(responses: impl ExactSizeIterator<Item = String>) -> String {
-    if responses.len() == 0 { "null".to_owned() } else { json::list(responses) }
-}
-
 const STATUS_HEAD: [&str; 16] = [
     "endpoint",
     "ID",
@@ -222,24 +219,23 @@ fn status_row(name: &str, status: &pb::StatusResponse) -> Vec<String> {
     ]
 }
 
-fn json_status(status: &pb::StatusResponse) -> String {
+fn json_status(status: &pb::StatusResponse) -> Object {
     let downgrade = status.downgrade_info.as_ref().map(|info| {
-        Object::new().switch("enabled", info.enabled).text("targetVersion", &info.target_version).end()
+        Object::new().optional("enabled", info.enabled).optional("targetVersion", &info.target_version)
     });
     with_header(status.header.as_ref())
-        .text("version", &status.version)
-        .number("dbSize", status.db_size)
-        .number("leader", status.leader)
-        .number("raftIndex", status.raft_index)
-        .number("raftTerm", status.raft_term)
-        .number("raftAppliedIndex", status.raft_applied_index)
-        .list("errors", status.errors.iter().map(|error| string(error)))
-        .number("dbSizeInUse", status.db_size_in_use)
-        .switch("isLearner", status.is_learner)
-        .text("storageVersion", &status.storage_version)
-        .number("dbSizeQuota", status.db_size_quota)
-        .object("downgradeInfo", downgrade)
-        .end()
+        .optional("version", &status.version)
+        .optional("dbSize", status.db_size)
+        .optional("leader", status.leader)
+        .optional("raftIndex", status.raft_index)
+        .optional("raftTerm", status.raft_term)
+        .optional("raftAppliedIndex", status.raft_applied_index)
+        .optional("errors", &status.errors)
+        .optional("dbSizeInUse", status.db_size_in_use)
+        .optional("isLearner", status.is_learner)
+        .optional("storageVersion", &status.storage_version)
+        .optional("dbSizeQuota", status.db_size_quota)
+        .optional("downgradeInfo", downgrade)
 }
 
 /// The columns that an operator reads first, and then the errors. `--write-out=table` has all columns.
@@ -289,9 +285,11 @@ async fn status(call: Invocation) -> Outcome {
             print::write(short_status(&responses, members.get_or_init(Vec::new)).as_bytes())?
         }
         OutputFormat::Table => print::write(table::draw(&STATUS_HEAD, &rows).as_bytes())?,
-        OutputFormat::Json => print::line(json_responses(responses.iter().map(|(name, status)| {
-            Object::new().raw("Endpoint", string(name)).raw("Status", json_status(status)).end()
-        })))?,
+        OutputFormat::Json => {
+            print::line(json::to_string(&array_or_null(responses.iter().map(|(name, status)| {
+                Object::new().field("Endpoint", name).field("Status", json_status(status))
+            }))))?
+        }
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             for (name, status) in &responses {
@@ -351,14 +349,16 @@ async fn hash_kv(call: Invocation) -> Outcome {
         OutputFormat::Table => {
             print::write(table::draw(&["endpoint", "hash", "hash_revision"], &rows).as_bytes())?;
         }
-        OutputFormat::Json => print::line(json_responses(responses.iter().map(|(name, hash)| {
-            let response = Object::new()
-                .raw("header", header(hash.header.as_ref()))
-                .number("hash", hash.hash)
-                .number("compact_revision", hash.compact_revision)
-                .number("hash_revision", hash.hash_revision);
-            Object::new().raw("Endpoint", string(name)).raw("HashKV", response.end()).end()
-        })))?,
+        OutputFormat::Json => {
+            print::line(json::to_string(&array_or_null(responses.iter().map(|(name, hash)| {
+                let response = Object::new()
+                    .field("header", header(hash.header.as_ref()))
+                    .optional("hash", hash.hash)
+                    .optional("compact_revision", hash.compact_revision)
+                    .optional("hash_revision", hash.hash_revision);
+                Object::new().field("Endpoint", name).field("HashKV", response)
+            }))))?
+        }
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             for (name, hash) in &responses {
@@ -400,12 +400,11 @@ async fn alarm(call: Invocation, action: AlarmAction) -> Outcome {
         }
         OutputFormat::Json => {
             let object = |alarm: &pb::AlarmMember| {
-                Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
+                Object::new().optional("memberID", alarm.member_id).optional("alarm", alarm.alarm)
             };
             print::line(
                 with_header(response.header.as_ref())
-                    .list("alarms", response.alarms.iter().map(object))
-                    .end(),
+                    .optional("alarms", Array(response.alarms.iter().map(object))),
             )
         }
         OutputFormat::Fields => {
@@ -477,7 +476,7 @@ pub async fn move_leader(call: Invocation) -> Outcome {
     let moved = client.soon(client.maintenance().move_leader(pb::MoveLeaderRequest { target_id })).await?;
     match call.printer.format {
         OutputFormat::Simple => print::line(format!("Leadership transferred from {own:x} to {target_id:x}")),
-        OutputFormat::Json => print::line(with_header(moved.header.as_ref()).end()),
+        OutputFormat::Json => print::line(with_header(moved.header.as_ref())),
         OutputFormat::Protobuf => print::protobuf(&moved),
         _ => Err(call.printer.unsupported()),
     }
@@ -505,7 +504,7 @@ pub async fn downgrade(call: Invocation, action: pb::downgrade_request::Downgrad
             print::line(format!("Downgrade {name} success, cluster version {}", response.version))
         }
         OutputFormat::Json => {
-            print::line(with_header(response.header.as_ref()).text("version", &response.version).end())
+            print::line(with_header(response.header.as_ref()).optional("version", &response.version))
         }
         OutputFormat::Protobuf => print::protobuf(&response),
         _ => Err(call.printer.unsupported()),

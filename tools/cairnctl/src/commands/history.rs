@@ -182,7 +182,9 @@ impl HistoryPrinter<'_> {
         let second = self.marks.as_deref().and_then(|marks| second_of(marks, revision));
         if self.is_json {
             let time = second.map(utc_time).unwrap_or_default();
-            return print::line(change.json(Object::new().raw("revision", revision).text("time", &time)));
+            return print::line(
+                change.json(Object::new().field("revision", revision).optional("time", &time)),
+            );
         }
         let mut head = format!("{revision:>0$}", self.revision_columns);
         if self.shows_times {

@@ -8,6 +8,7 @@ use crate::{
     connect::Client,
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, FlagValues, number, switch, text},
+    json::{Array, Object},
     moment::revision_at_flag,
     print::{self, FieldLines, OutputFormat, Printer, with_header},
     program::stands_in,
@@ -211,12 +212,11 @@ pub fn simple_range(printer: &Printer, response: &pb::RangeResponse, out: &mut V
     response.kvs.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_range(response: &pb::RangeResponse) -> String {
+pub fn json_range(response: &pb::RangeResponse) -> Object {
     with_header(response.header.as_ref())
-        .list("kvs", response.kvs.iter().map(print::pair))
-        .switch("more", response.more)
-        .number("count", response.count)
-        .end()
+        .optional("kvs", Array(response.kvs.iter().map(print::pair)))
+        .optional("more", response.more)
+        .optional("count", response.count)
 }
 
 pub fn fields_of_range(printer: &Printer, response: &pb::RangeResponse, fields: &mut FieldLines) {
@@ -291,8 +291,8 @@ pub fn simple_put(printer: &Printer, response: &pb::PutResponse, out: &mut Vec<u
     response.prev_kv.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_put(response: &pb::PutResponse) -> String {
-    with_header(response.header.as_ref()).object("prev_kv", response.prev_kv.as_ref().map(print::pair)).end()
+pub fn json_put(response: &pb::PutResponse) -> Object {
+    with_header(response.header.as_ref()).optional("prev_kv", response.prev_kv.as_ref().map(print::pair))
 }
 
 pub fn fields_of_put(printer: &Printer, response: &pb::PutResponse, fields: &mut FieldLines) {
@@ -377,11 +377,10 @@ pub fn simple_delete(printer: &Printer, response: &pb::DeleteRangeResponse, out:
     response.prev_kvs.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_delete(response: &pb::DeleteRangeResponse) -> String {
+pub fn json_delete(response: &pb::DeleteRangeResponse) -> Object {
     with_header(response.header.as_ref())
-        .number("deleted", response.deleted)
-        .list("prev_kvs", response.prev_kvs.iter().map(print::pair))
-        .end()
+        .optional("deleted", response.deleted)
+        .optional("prev_kvs", Array(response.prev_kvs.iter().map(print::pair)))
 }
 
 pub fn fields_of_delete(printer: &Printer, response: &pb::DeleteRangeResponse, fields: &mut FieldLines) {

@@ -8,8 +8,8 @@ use crate::{
     connect::LONG_CALL_TIMEOUT,
     failure::{Failure, FailureCode, Outcome},
     flags::{parse_time_as_seconds, switch},
-    json::{Object, bytes, list},
-    print::{self, FieldLines, OutputFormat, flat_header, with_header},
+    json::{Array, Base64, Object, array_or_null},
+    print::{self, FieldLines, OutputFormat, header, with_header},
     text::quoted,
 };
 use cairn_client::{renew_lease, wait_for_renewal};
@@ -84,11 +84,10 @@ async fn grant(call: Invocation) -> Outcome {
             print::line(format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl))
         }
         OutputFormat::Json => print::line(
-            flat_header(response.header.as_ref())
-                .raw("ID", response.id)
-                .raw("TTL", response.ttl)
-                .raw("Error", crate::json::string(&response.error))
-                .end(),
+            header(response.header.as_ref())
+                .field("ID", response.id)
+                .field("TTL", response.ttl)
+                .field("Error", &response.error),
         ),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
@@ -109,7 +108,7 @@ async fn revoke(call: Invocation) -> Outcome {
         revoked.map_err(|error| Failure::new(error.code, format!("failed to revoke lease ({error})")))?;
     match call.printer.format {
         OutputFormat::Simple => print::line(format!("lease {id:016x} revoked")),
-        OutputFormat::Json => print::line(with_header(response.header.as_ref()).end()),
+        OutputFormat::Json => print::line(with_header(response.header.as_ref())),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
@@ -146,18 +145,13 @@ async fn time_to_live(call: Invocation) -> Outcome {
             print::line(text)
         }
         OutputFormat::Json => {
-            let keys = if response.keys.is_empty() {
-                "null".into()
-            } else {
-                list(response.keys.iter().map(|key| bytes(key)))
-            };
+            let keys = array_or_null(response.keys.iter().map(|key| Base64(key)));
             print::line(
-                flat_header(response.header.as_ref())
-                    .raw("id", response.id)
-                    .raw("ttl", response.ttl)
-                    .raw("granted-ttl", response.granted_ttl)
-                    .raw("keys", keys)
-                    .end(),
+                header(response.header.as_ref())
+                    .field("id", response.id)
+                    .field("ttl", response.ttl)
+                    .field("granted-ttl", response.granted_ttl)
+                    .field("keys", keys),
             )
         }
         OutputFormat::Fields => {
@@ -186,14 +180,12 @@ async fn leases(call: Invocation) -> Outcome {
             response.leases.iter().for_each(|lease| text.push_str(&format!("{:016x}\n", lease.id)));
             print::write(text.as_bytes())
         }
-        OutputFormat::Json => print::line(
-            flat_header(response.header.as_ref())
-                .raw(
-                    "leases",
-                    list(response.leases.iter().map(|lease| Object::new().raw("id", lease.id).end())),
-                )
-                .end(),
-        ),
+        OutputFormat::Json => {
+            print::line(header(response.header.as_ref()).field(
+                "leases",
+                Array(response.leases.iter().map(|lease| Object::new().field("id", lease.id))),
+            ))
+        }
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
@@ -230,7 +222,7 @@ async fn keep_alive(call: Invocation) -> Outcome {
                 print::line(format!("lease {id:016x} keepalived with TTL({})", response.ttl))?
             }
             OutputFormat::Json => print::line(
-                flat_header(response.header.as_ref()).raw("ID", response.id).raw("TTL", response.ttl).end(),
+                header(response.header.as_ref()).field("ID", response.id).field("TTL", response.ttl),
             )?,
             OutputFormat::Fields => {
                 let mut fields = FieldLines::default();

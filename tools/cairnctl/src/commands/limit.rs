@@ -10,7 +10,7 @@ use crate::{
     connect::Client,
     failure::{Failure, Outcome},
     flags::{FlagSpec, number, text},
-    json::{self, Object},
+    json::{Array, Base64, Object},
     print::{self, OutputFormat},
     raw,
     report::JSON,
@@ -100,7 +100,7 @@ async fn remove(call: Invocation) -> Outcome {
     let client = call.client().await?;
     client.soon(send(&client, &CHANGE_LIMIT, ChangeRequest::removal(subject.clone()))).await?;
     if format == OutputFormat::Json {
-        return print::line(Object::new().raw("removed", subject_json(&subject).end()).end());
+        return print::line(Object::new().field("removed", subject_json(&subject)));
     }
     print::line(format!("Limit of {} removed", subject_text(&call, &subject)))
 }
@@ -168,7 +168,7 @@ fn show(call: &Invocation, format: OutputFormat, list: &LimitList) -> Outcome {
         eprintln!("Warning: the limits of users apply only after `cairnctl auth enable`");
     }
     if format == OutputFormat::Json {
-        return print::line(Object::new().raw("limits", json::list(list.limits.iter().map(to_json))).end());
+        return print::line(Object::new().field("limits", Array(list.limits.iter().map(to_json))));
     }
     let rows: Vec<_> = list.limits.iter().map(|status| row(call, status)).collect();
     let head = ["limit", "mode", "count", "bytes", "exceeded"];
@@ -195,29 +195,29 @@ fn row(call: &Invocation, status: &LimitStatus) -> Vec<String> {
     ]
 }
 
-fn to_json(status: &LimitStatus) -> String {
+fn to_json(status: &LimitStatus) -> Object {
     let Limit { subject, count_max, bytes_max, .. } = &status.limit;
     let (count, bytes) =
         if subject.is_prefix() { ("keys", "bytes") } else { ("requests_per_second", "bytes_per_second") };
     let object = subject_json(subject)
-        .text("mode", mode(&status.limit))
-        .raw("max", Object::new().number(count, *count_max).number(bytes, *bytes_max).end())
-        .raw("usage", Object::new().raw(count, status.count).raw(bytes, status.bytes).end())
-        .raw("refused", status.refused)
-        .raw("reported", status.reported);
+        .optional("mode", mode(&status.limit))
+        .field("max", Object::new().optional(count, *count_max).optional(bytes, *bytes_max))
+        .field("usage", Object::new().field(count, status.count).field(bytes, status.bytes))
+        .field("refused", status.refused)
+        .field("reported", status.reported);
     if subject.is_prefix() {
-        object.raw("counting", status.is_counting).end()
+        object.field("counting", status.is_counting)
     } else {
-        object.raw("delayed", status.delayed).raw("waiting", status.waiting).end()
+        object.field("delayed", status.delayed).field("waiting", status.waiting)
     }
 }
 
 /// A prefix is in base64, like every key in JSON.
 fn subject_json(subject: &Subject) -> Object {
     if subject.is_prefix() {
-        Object::new().raw("prefix", json::bytes(&subject.name))
+        Object::new().field("prefix", Base64(&subject.name))
     } else {
-        Object::new().raw("user", json::string(&String::from_utf8_lossy(&subject.name)))
+        Object::new().field("user", String::from_utf8_lossy(&subject.name))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
     connect::{Client, Connector},
     failure::{Failure, Outcome},
     flags::{FlagKind, FlagSpec, switch, text},
-    json::{Object, string},
+    json::{Array, Object},
     print::{self, FieldLines, OutputFormat, Printer, header},
     program::stands_in,
     table,
@@ -99,31 +99,32 @@ pub async fn resolve(client: &Client, name: &str) -> Outcome<u64> {
     }
 }
 
-fn json_member(printer: &Printer, member: &pb::Member) -> String {
-    let urls = |urls: &[String]| urls.iter().map(|url| string(url)).collect::<Vec<_>>();
-    let id = if printer.hex { string(&format!("{:x}", member.id)) } else { member.id.to_string() };
-    Object::new()
-        .raw("ID", id)
-        .text("name", &member.name)
-        .list("peerURLs", urls(&member.peer_urls))
-        .list("clientURLs", urls(&member.client_urls))
-        .switch("isLearner", member.is_learner)
-        .end()
+fn json_member(printer: &Printer, member: &pb::Member) -> Object {
+    let object = match printer.hex {
+        true => Object::new().field("ID", format!("{:x}", member.id)),
+        false => Object::new().field("ID", member.id),
+    };
+    object
+        .optional("name", &member.name)
+        .optional("peerURLs", &member.peer_urls)
+        .optional("clientURLs", &member.client_urls)
+        .optional("isLearner", member.is_learner)
 }
 
 /// A header whose ids are texts with `--hex` (OF-8).
 fn json_header(printer: &Printer, head: Option<&pb::ResponseHeader>) -> Object {
-    let Some(head) = head.filter(|_| printer.hex) else { return Object::new().raw("header", header(head)) };
+    let Some(head) = head.filter(|_| printer.hex) else { return Object::new().field("header", header(head)) };
     let head = Object::new()
-        .raw("cluster_id", string(&format!("{:x}", head.cluster_id)))
-        .raw("member_id", string(&format!("{:x}", head.member_id)))
-        .number("revision", head.revision)
-        .number("raft_term", head.raft_term);
-    Object::new().raw("header", head.end())
+        .field("cluster_id", format!("{:x}", head.cluster_id))
+        .field("member_id", format!("{:x}", head.member_id))
+        .optional("revision", head.revision)
+        .optional("raft_term", head.raft_term);
+    Object::new().field("header", head)
 }
 
 fn json(printer: &Printer, head: Option<&pb::ResponseHeader>, members: &[pb::Member]) -> Object {
-    json_header(printer, head).list("members", members.iter().map(|member| json_member(printer, member)))
+    json_header(printer, head)
+        .optional("members", Array(members.iter().map(|member| json_member(printer, member))))
 }
 
 async fn add(call: Invocation) -> Outcome {
@@ -164,9 +165,12 @@ async fn add(call: Invocation) -> Outcome {
         }
         OutputFormat::Json => {
             let head = json_header(&call.printer, response.header.as_ref())
-                .raw("member", json_member(&call.printer, &member));
+                .field("member", json_member(&call.printer, &member));
             print::line(
-                head.list("members", response.members.iter().map(|m| json_member(&call.printer, m))).end(),
+                head.optional(
+                    "members",
+                    Array(response.members.iter().map(|m| json_member(&call.printer, m))),
+                ),
             )
         }
         OutputFormat::Protobuf => print::protobuf(&response),
@@ -188,7 +192,7 @@ fn changed(
             let cluster = head.map_or(0, |header| header.cluster_id);
             print::line(format!("Member {id:16x} {what} cluster {cluster:16x}"))
         }
-        OutputFormat::Json => print::line(json(&call.printer, head, members).end()),
+        OutputFormat::Json => print::line(json(&call.printer, head, members)),
         OutputFormat::Protobuf => print::protobuf(message),
         _ => Err(call.printer.unsupported()),
     }
@@ -239,9 +243,7 @@ async fn members(call: Invocation) -> Outcome {
             let head = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
             print::write(table::draw(&head, &rows).as_bytes())
         }
-        OutputFormat::Json => {
-            print::line(json(&call.printer, response.header.as_ref(), &response.members).end())
-        }
+        OutputFormat::Json => print::line(json(&call.printer, response.header.as_ref(), &response.members)),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());

@@ -57,11 +57,10 @@ impl<'a> KeyChange<'a> {
         self.before.or(self.after).map_or(&[], |pair| &pair.key)
     }
 
-    pub fn json(&self, head: Object) -> String {
-        head.text("change", self.word)
-            .object("prev_kv", self.before.map(print::pair))
-            .object("kv", self.after.map(print::pair))
-            .end()
+    pub fn json(&self, head: Object) -> Object {
+        head.optional("change", self.word)
+            .optional("prev_kv", self.before.map(print::pair))
+            .optional("kv", self.after.map(print::pair))
     }
 
     pub fn word(&self) -> String {
@@ -121,7 +120,7 @@ pub(super) fn line_columns(call: &Invocation) -> Option<usize> {
 /// Returns a change with its key, as one line.
 pub(super) fn key_line(call: &Invocation, json: bool, changed: &KeyChange<'_>) -> String {
     if json {
-        return changed.json(Object::new());
+        return changed.json(Object::new()).to_string();
     }
     let key = call.printer.display(changed.key());
     let columns = line_columns(call).map(|all| all.saturating_sub(key.chars().count() + WORD_COLUMNS));

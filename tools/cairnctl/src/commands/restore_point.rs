@@ -95,7 +95,7 @@ async fn run(mut call: Invocation) -> Outcome {
         None if version.is_some() => return Err(Failure::arguments("--storage-version needs --snapshot")),
         None => make_member(&call.values, &address, goal).await?,
     };
-    print::line(if is_json { report.json.end() } else { report.text })
+    print::line(if is_json { report.json.to_string() } else { report.text })
 }
 
 async fn make_member(values: &FlagValues, address: &str, goal: Option<Moment>) -> Outcome<PointReport> {
@@ -124,7 +124,7 @@ async fn make_member(values: &FlagValues, address: &str, goal: Option<Moment>) -
     if cluster["members"].as_array().is_some_and(|members| members.len() > 1) && goal.is_none() {
         report.text += &format!("\nrestore the other members with --to {}", report.revision);
     }
-    Ok(PointReport { json: report.json.text("data_dir", &dir).raw("new_cluster", cluster), ..report })
+    Ok(PointReport { json: report.json.optional("data_dir", &dir).field("new_cluster", cluster), ..report })
 }
 
 async fn make_snapshot(
@@ -154,7 +154,7 @@ async fn make_snapshot(
     part.finish(Path::new(file))?;
     Ok(PointReport {
         text: format!("{}\nSnapshot saved at {file}", report.text),
-        json: report.json.text("snapshot", file),
+        json: report.json.optional("snapshot", file),
         ..report
     })
 }
@@ -179,15 +179,19 @@ impl PointReport {
             [(keys, "key"), (leases as u64, "lease"), (users as u64, "user"), (roles as u64, "role")];
         let counts = counts.map(|(count, noun)| counted(count, noun)).join(", ");
         let json = Object::new()
-            .text("line", &line)
-            .raw("revision", revision)
-            .text("time", &second.map(utc_time).unwrap_or_default());
+            .optional("line", &line)
+            .field("revision", revision)
+            .optional("time", second.map(utc_time).unwrap_or_default());
         PointReport {
             revision,
             text: format!(
                 "line         {line}\npoint        revision {revision}{time}\n             {counts}\n"
             ),
-            json: json.raw("keys", keys).raw("leases", leases).raw("users", users).raw("roles", roles),
+            json: json
+                .field("keys", keys)
+                .field("leases", leases)
+                .field("users", users)
+                .field("roles", roles),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, text},
     image::{self, PartialFile, SnapshotStatus, inspect},
-    json::{Object, string},
+    json::Object,
     log,
     print::{self, FieldLines, OutputFormat},
     program::stands_in,
@@ -145,12 +145,11 @@ fn status(call: &Invocation) -> Outcome {
         }
         OutputFormat::Json => print::line(
             Object::new()
-                .raw("hash", hash)
-                .raw("revision", revision)
-                .raw("totalKey", keys)
-                .raw("totalSize", bytes)
-                .raw("version", string(&version))
-                .end(),
+                .field("hash", hash)
+                .field("revision", revision)
+                .field("totalKey", keys)
+                .field("totalSize", bytes)
+                .field("version", &version),
         ),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();

@@ -7,7 +7,7 @@ use super::{Invocation, kv};
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
-    json::{self, Object},
+    json::{Array, Object},
     print::{self, FieldLines, OutputFormat, Printer, with_header},
     program::stands_in,
     text::unquoted,
@@ -159,7 +159,7 @@ fn simple(printer: &Printer, txn: &pb::TxnResponse, out: &mut Vec<u8>) {
     }
 }
 
-fn json_txn(txn: &pb::TxnResponse) -> String {
+fn json_txn(txn: &pb::TxnResponse) -> Object {
     let response = |op: &pb::ResponseOp| {
         let (name, json) = match op.response.as_ref()? {
             Response::ResponseRange(inner) => ("response_range", kv::json_range(inner)),
@@ -167,12 +167,11 @@ fn json_txn(txn: &pb::TxnResponse) -> String {
             Response::ResponseDeleteRange(inner) => ("response_delete_range", kv::json_delete(inner)),
             Response::ResponseTxn(inner) => ("response_txn", json_txn(inner)),
         };
-        Some(Object::new().raw("Response", Object::new().raw(name, json).end()).end())
+        Some(Object::new().field("Response", Object::new().field(name, json)))
     };
     with_header(txn.header.as_ref())
-        .switch("succeeded", txn.succeeded)
-        .list("responses", txn.responses.iter().filter_map(response))
-        .end()
+        .optional("succeeded", txn.succeeded)
+        .optional("responses", Array(txn.responses.iter().filter_map(response)))
 }
 
 fn fields_of(printer: &Printer, txn: &pb::TxnResponse, fields: &mut FieldLines) {
@@ -186,17 +185,6 @@ fn fields_of(printer: &Printer, txn: &pb::TxnResponse, fields: &mut FieldLines) 
             Response::ResponseTxn(inner) => fields_of(printer, inner, fields),
         }
     }
-}
-
-/// The objects of the events of a watch.
-pub fn json_events(events: &[cairn_proto::mvccpb::Event]) -> String {
-    json::list(events.iter().map(|event| {
-        Object::new()
-            .number("type", event.r#type)
-            .object("kv", event.kv.as_ref().map(print::pair))
-            .object("prev_kv", event.prev_kv.as_ref().map(print::pair))
-            .end()
-    }))
 }
 
 #[cfg(test)]

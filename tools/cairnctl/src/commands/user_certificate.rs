@@ -84,8 +84,9 @@ fn print_result(
     let [cacert, cert, key] = files.map(|file| file.display().to_string());
     let endpoints = Vec::from_iter(client.channel.endpoints().iter().map(ToString::to_string)).join(",");
     if call.printer.format == OutputFormat::Json {
-        let fields = Object::new().text("user", name).raw("created", is_new).text("endpoints", &endpoints);
-        return print::line(fields.text("cacert", &cacert).text("cert", &cert).text("key", &key).end());
+        let fields =
+            Object::new().optional("user", name).field("created", is_new).optional("endpoints", &endpoints);
+        return print::line(fields.optional("cacert", &cacert).optional("cert", &cert).optional("key", &key));
     }
     print::line(if is_new {
         format!(

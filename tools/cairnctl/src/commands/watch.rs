@@ -3,12 +3,12 @@
 //!
 //! Owns      the requests of a watch, and what is printed of its answers (WT-1 to WT-7).
 
-use super::{Invocation, end_of_prefix, revision_flag, txn};
+use super::{Invocation, end_of_prefix, revision_flag};
 use crate::{
     child,
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, FlagValues, switch},
-    json::{Object, string},
+    json::{Object, array_or_null},
     moment::revision_at_flag,
     print::{self, FieldLines, OutputFormat, Printer, header},
     program::stands_in,
@@ -17,7 +17,10 @@ use crate::{
     words,
 };
 use cairn_client::ResumingWatcher;
-use cairn_proto::{etcdserverpb as pb, mvccpb::event::EventType};
+use cairn_proto::{
+    etcdserverpb as pb,
+    mvccpb::{Event, event::EventType},
+};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{io::BufRead as _, sync::Arc};
 use tokio::sync::{Notify, mpsc};
@@ -151,20 +154,12 @@ fn show(printer: &Printer, response: &pb::WatchResponse) -> Outcome {
         }
         OutputFormat::Json => print::line(
             Object::new()
-                .raw("Header", header(response.header.as_ref()))
-                .raw(
-                    "Events",
-                    if response.events.is_empty() {
-                        "null".into()
-                    } else {
-                        txn::json_events(&response.events)
-                    },
-                )
-                .raw("CompactRevision", response.compact_revision)
-                .raw("Canceled", response.canceled)
-                .raw("Created", response.created)
-                .raw("CancelReason", string(&response.cancel_reason))
-                .end(),
+                .field("Header", header(response.header.as_ref()))
+                .field("Events", array_or_null(response.events.iter().map(json_event)))
+                .field("CompactRevision", response.compact_revision)
+                .field("Canceled", response.canceled)
+                .field("Created", response.created)
+                .field("CancelReason", &response.cancel_reason),
         ),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
@@ -185,12 +180,19 @@ fn show(printer: &Printer, response: &pb::WatchResponse) -> Outcome {
     }
 }
 
-fn name(event: &cairn_proto::mvccpb::Event) -> &'static str {
+fn json_event(event: &Event) -> Object {
+    Object::new()
+        .optional("type", event.r#type)
+        .optional("kv", event.kv.as_ref().map(print::pair))
+        .optional("prev_kv", event.prev_kv.as_ref().map(print::pair))
+}
+
+fn name(event: &Event) -> &'static str {
     if event.r#type == EventType::Delete as i32 { "DELETE" } else { "PUT" }
 }
 
 /// WT-4. The revision is the event's own: the header has a later one if the response holds several revisions.
-async fn execute(command: &[String], event: &cairn_proto::mvccpb::Event) -> Outcome {
+async fn execute(command: &[String], event: &Event) -> Outcome {
     let kv = event.kv.clone().unwrap_or_default();
     let environment = [
         ("ETCD_WATCH_REVISION", kv.mod_revision.to_string()),

@@ -14,7 +14,7 @@ use crate::{
     },
     commands::Invocation,
     failure::{Failure, Outcome},
-    json::{self, Object},
+    json::{Array, Object},
     moment::{short_time, utc_time, zone_name},
     print,
     report::EventReporter,
@@ -31,9 +31,8 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
     let mut lines = Vec::from_iter(&catalog.lines);
     lines.sort_by_key(|(_, objects)| objects.newest().map(|newest| newest.time_ms));
     if is_json {
-        let lines = json::list(lines.iter().map(|(line, objects)| line_json(**line, objects)));
-        let foreign = json::list(catalog.foreign.iter().map(|path| json::string(path)));
-        return print::line(Object::new().raw("lines", lines).raw("foreign", foreign).end());
+        let lines = Array(lines.iter().map(|(line, objects)| line_json(**line, objects)));
+        return print::line(Object::new().field("lines", lines).field("foreign", &catalog.foreign));
     }
     if lines.is_empty() {
         return Err(Failure::error(format!(
@@ -82,22 +81,20 @@ fn line_table(line: LineId, objects: &LineCatalog) -> String {
     text
 }
 
-fn line_json(line: LineId, objects: &LineCatalog) -> String {
+fn line_json(line: LineId, objects: &LineCatalog) -> Object {
     let span = |span: &Span| {
         let (from, to) = seconds(span);
         Object::new()
-            .raw("from_revision", span.from.revision)
-            .raw("to_revision", span.to.revision)
-            .text("from_time", &utc_time(from))
-            .text("to_time", &utc_time(to))
-            .raw("bases", span.bases)
-            .end()
+            .field("from_revision", span.from.revision)
+            .field("to_revision", span.to.revision)
+            .optional("from_time", utc_time(from))
+            .optional("to_time", utc_time(to))
+            .field("bases", span.bases)
     };
     Object::new()
-        .text("line", &line.to_string())
-        .raw("bytes", objects.bytes())
-        .raw("segments", objects.segments.len())
-        .raw("newest_revision", objects.newest().unwrap_or_default().revision)
-        .raw("spans", json::list(objects.spans().iter().map(span)))
-        .end()
+        .optional("line", line.to_string())
+        .field("bytes", objects.bytes())
+        .field("segments", objects.segments.len())
+        .field("newest_revision", objects.newest().unwrap_or_default().revision)
+        .field("spans", Array(objects.spans().iter().map(span)))
 }

@@ -89,7 +89,7 @@ impl<'a> BackupJob<'a> {
                 Err(failure) => {
                     let time = timestamp();
                     let sentence = format!("failed: {time}: {failure}");
-                    self.report.event("failed", Object::new().text("time", &time), &sentence)?;
+                    self.report.event("failed", Object::new().optional("time", &time), &sentence)?;
                 }
             }
             tokio::time::sleep_until(began + pause).await;
@@ -107,8 +107,11 @@ impl<'a> BackupJob<'a> {
         let (name, content, bytes) = saved?;
         self.has_saved = true;
         let (file, BackupContent { revision, keys, .. }) = (self.path_of(&name), content);
-        let fields =
-            Object::new().text("file", &file).raw("revision", revision).raw("keys", keys).raw("bytes", bytes);
+        let fields = Object::new()
+            .optional("file", &file)
+            .field("revision", revision)
+            .field("keys", keys)
+            .field("bytes", bytes);
         let text = format!("saved and checked {file}: revision {revision}, {keys} keys, {}", size(bytes));
         self.report.event("saved", fields, &text)?;
         self.prune(&name, content).await.map_err(|failure| failure.at("remove old backups"))
@@ -133,12 +136,20 @@ impl<'a> BackupJob<'a> {
         for name in &decision.expired {
             self.backup_dir.remove(name)?;
             let file = self.path_of(name);
-            self.report.event("removed", Object::new().text("file", &file), &format!("removed {file}"))?;
+            self.report.event(
+                "removed",
+                Object::new().optional("file", &file),
+                &format!("removed {file}"),
+            )?;
         }
         for (name, reason) in &decision.held {
             let file = self.path_of(name);
             let text = format!("kept {file}:\n  {reason}\n  restore it, or remove it if that was intended");
-            self.report.event("kept", Object::new().text("file", &file).text("reason", reason), &text)?;
+            self.report.event(
+                "kept",
+                Object::new().optional("file", &file).optional("reason", reason),
+                &text,
+            )?;
         }
         Ok(())
     }

@@ -71,10 +71,10 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
         }
     };
     let fields = Object::new()
-        .raw("revision", revision)
-        .raw("keys", keys)
-        .raw("hash", hash)
-        .raw("faulty_objects", faults);
+        .field("revision", revision)
+        .field("keys", keys)
+        .field("hash", hash)
+        .field("faulty_objects", faults);
     report.event(verdict, fields, &sentence)?;
     match if faults > 0 { Some(FailureCode::Different) } else { code } {
         Some(code) => Err(Failure::new(code, "")),

@@ -200,7 +200,7 @@ async fn compare_users(
 }
 
 pub fn report_over(context: &MigrationContext<'_>, revision: i64, equality: EqualityProof) -> Outcome {
-    let fields = || Object::new().raw("revision", revision);
+    let fields = || Object::new().field("revision", revision);
     let text = format!("the {} are equal at revision {revision}", equality.subject());
     context.report.event("equal", fields(), &text)?;
     context.report.event("over", fields(), "the migration is over: Cairn is open")

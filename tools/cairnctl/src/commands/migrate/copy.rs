@@ -79,7 +79,7 @@ pub async fn send(
     while let Some(step) = made.recv().await {
         target.step(step).await?;
         let (revision, goal) = (target.mirror_status.revision, goal.max(target.mirror_status.revision));
-        let fields = Object::new().raw("revision", revision).raw("lag", goal - revision);
+        let fields = Object::new().field("revision", revision).field("lag", goal - revision);
         report.status("copying", fields, &format!("copying: revision {revision} of {goal}"))?;
     }
     cutting.await.map_err(|error| Failure::error(error.to_string()))?

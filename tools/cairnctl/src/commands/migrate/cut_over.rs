@@ -139,7 +139,7 @@ impl CutOver {
             (true, false) => "waiting until the source's writers stop, then fencing it",
             (false, _) => "checking that the source is quiet",
         };
-        let fields = Object::new().raw("revision", revision);
+        let fields = Object::new().field("revision", revision);
         follower.context.report.event("ready", fields, &format!("ready: {next}"))
     }
 
@@ -247,7 +247,7 @@ impl CutOver {
         check_late_writes(context, opening).await?;
         let (by, compare_ms) = (equality.subject(), self.took.as_millis());
         let next = if self.fences { "the source stays fenced" } else { "stop the source now" };
-        let fields = Object::new().raw("revision", revision).raw("compare_ms", compare_ms);
+        let fields = Object::new().field("revision", revision).field("compare_ms", compare_ms);
         context.report.event(
             "equal",
             fields,
@@ -303,7 +303,7 @@ pub async fn repeat(
 async fn report_fenced(context: &MigrationContext<'_>, others: &OtherMembers) -> Outcome {
     let (checked, voters) = (1 + others.check().await.map_err(at_source)?, others.voters);
     let rest = if checked < voters { "; the others get the fence by their log" } else { "" };
-    let fields = Object::new().raw("checked", checked).raw("members", voters);
+    let fields = Object::new().field("checked", checked).field("members", voters);
     context.report.event(
         "fenced",
         fields,
@@ -313,7 +313,7 @@ async fn report_fenced(context: &MigrationContext<'_>, others: &OtherMembers) ->
 
 fn report_open(context: &MigrationContext<'_>, revision: i64, pause: Duration) -> Outcome {
     let pause_ms = pause.as_millis();
-    let fields = Object::new().raw("revision", revision).raw("pause_ms", pause_ms);
+    let fields = Object::new().field("revision", revision).field("pause_ms", pause_ms);
     let text = format!("Cairn is open at revision {revision}: writers paused for {pause_ms} ms");
     context.report.event("open", fields, &text)
 }

@@ -108,7 +108,8 @@ impl<'a> SourceFollower<'a> {
     fn show_lag(&mut self, follows: bool, goal: i64) -> Outcome {
         let (revision, lag) = (self.revision(), goal - self.revision());
         let (name, words) = if follows { ("following", "following") } else { ("behind", "catching up") };
-        let fields = Object::new().raw("revision", revision).raw("lag", lag).raw("leases", self.leases.len());
+        let fields =
+            Object::new().field("revision", revision).field("lag", lag).field("leases", self.leases.len());
         let text = format!("{words}: revision {revision}, lag {lag}");
         // A status may be left out, and a change of the state must not be.
         if std::mem::replace(&mut self.reported_following, follows) == follows {
@@ -187,7 +188,7 @@ impl<'a> SourceFollower<'a> {
                  compacts too fast: let it keep more history, or slow its writers"
             )));
         }
-        let fields = Object::new().raw("revision", self.revision());
+        let fields = Object::new().field("revision", self.revision());
         report.event("snapshot", fields, &format!("copying a snapshot of the source{reason}"))?;
         if self.revision() == 1 {
             let granted = BTreeMap::from([(FIRST_COPY_LEASE, 1)]);
@@ -199,7 +200,7 @@ impl<'a> SourceFollower<'a> {
         let revision = self.revision();
         report.event(
             "copied",
-            Object::new().raw("revision", revision),
+            Object::new().field("revision", revision),
             &format!("copied up to revision {revision}"),
         )
     }

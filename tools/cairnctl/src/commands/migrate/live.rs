@@ -57,7 +57,7 @@ impl MigrationContext<'_> {
 }
 
 pub fn report_skipped(report: &EventReporter, what: &str, reason: &str) -> Outcome {
-    report.event("skipped", Object::new().text("what", what), &format!("not compared: {what}: {reason}"))
+    report.event("skipped", Object::new().optional("what", what), &format!("not compared: {what}: {reason}"))
 }
 
 struct LiveMigration<'a> {
@@ -202,5 +202,5 @@ pub async fn force_open(call: Invocation) -> Outcome {
     target.step(MirrorStep::Leases(leases)).await?;
     target.step(MirrorStep::Open(())).await?;
     let text = format!("Cairn is open at revision {revision}: later writes of the source are lost");
-    report.event("open", Object::new().raw("revision", revision), &text)
+    report.event("open", Object::new().field("revision", revision), &text)
 }

@@ -219,7 +219,7 @@ impl DifferenceReport {
         if self.count > self.named_max {
             return Ok(());
         }
-        self.report.event("difference", Object::new().text("what", what), &format!("{what}: {how}"))
+        self.report.event("difference", Object::new().optional("what", what), &format!("{what}: {how}"))
     }
 
     fn key(&mut self, pairs: &[Option<KeyValue>; 2]) -> Outcome {
@@ -281,7 +281,7 @@ impl DifferenceReport {
     }
 
     fn end(&self, revision: i64, compared: &str) -> Outcome {
-        let fields = Object::new().raw("revision", revision).raw("differences", self.count);
+        let fields = Object::new().field("revision", revision).field("differences", self.count);
         if self.count == 0 {
             return self.report.event("same", fields, &format!("same at revision {revision}: {compared}"));
         }

@@ -125,8 +125,8 @@ fn log_event(call: &Invocation, level: &str, message: &str, fields: &[(&str, &st
     print::line(if call.printer.format == OutputFormat::Json {
         fields
             .iter()
-            .fold(Object::new().text("message", message), |all, (name, value)| all.text(name, value))
-            .end()
+            .fold(Object::new().optional("message", message), |all, (name, value)| all.optional(name, value))
+            .to_string()
     } else {
         fields.iter().fold(message.to_owned(), |all, (name, value)| format!("{all}\n  {name:20} {value}"))
     })
@@ -173,10 +173,9 @@ async fn hash_kv(call: Invocation) -> Outcome {
         OutputFormat::Table => print::write(table::draw(&head, &[cells.to_vec()]).as_bytes()),
         OutputFormat::Json => print::line(
             Object::new()
-                .raw("hash", &cells[0])
-                .raw("hashRevision", &cells[1])
-                .raw("compactRevision", &cells[2])
-                .end(),
+                .field("hash", done.hash)
+                .field("hashRevision", done.hash_revision)
+                .field("compactRevision", done.compact_revision),
         ),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();

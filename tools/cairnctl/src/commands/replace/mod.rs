@@ -101,7 +101,7 @@ impl Replacement {
             }
             let waited_s = began.elapsed().as_secs();
             let sentence = format!("waiting: {failure} ({})", text::duration(Duration::from_secs(waited_s)));
-            self.report.status("waiting", Object::new().raw("waited_seconds", waited_s), &sentence)?;
+            self.report.status("waiting", Object::new().field("waited_seconds", waited_s), &sentence)?;
             tokio::time::sleep(SURVEY_PAUSE).await;
         }
         Ok(())
@@ -206,7 +206,7 @@ impl Replacement {
     /// Scripts take every flag in the first line, and add their own addresses. So the addresses have another line.
     fn explain_start(&self, members: &[MemberProbe]) -> Outcome {
         let announce = |event: &str, words: &str, flags: String| {
-            self.report.event(event, Object::new().text("flags", &flags), &format!("{words}: {flags}"))
+            self.report.event(event, Object::new().optional("flags", &flags), &format!("{words}: {flags}"))
         };
         announce(
             "start",
@@ -252,7 +252,7 @@ impl Replacement {
         }
         let endpoints = self.endpoints();
         let sentence = format!("give clients and contexts these endpoints: {endpoints}");
-        self.report.event("endpoints", Object::new().text("endpoints", &endpoints), &sentence)?;
+        self.report.event("endpoints", Object::new().optional("endpoints", &endpoints), &sentence)?;
         self.event("done", &format!("done: {new_name} is one of {} members", self.members.len()))
     }
 

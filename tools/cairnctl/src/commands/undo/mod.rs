@@ -15,7 +15,7 @@ use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, FlagValues, joined, number, switch, text},
     interrupt::until_signal,
-    json::Object,
+    json::{Array, Base64, Object},
     moment::Moment,
     print, prompt,
     report::{EventReporter, JSON},
@@ -104,7 +104,7 @@ async fn undo(call: Invocation) -> Outcome {
     confirm(values, &again)?;
     if !writer.is_atomic() {
         let sentence = format!("After an interruption, this continues:\n  {again}");
-        report.event("writing", Object::new().text("continue_with", &again), &sentence)?;
+        report.event("writing", Object::new().optional("continue_with", &again), &sentence)?;
     }
     let written = until_signal(writer.run()).await;
     let done = format!("{} of {}", writer.done, counted(plan.steps.len() as u64, "key"));
@@ -145,10 +145,11 @@ fn show(call: &Invocation, report: &EventReporter, plan: &UndoPlan, is_atomic: b
             false => "That takes several transactions, so clients will see a part of it first.".to_owned(),
         });
     }
-    let fields = Object::new().raw("to", plan.to).raw("planned_at", plan.planned_at).raw("atomic", is_atomic);
-    let fields = fields.raw("restore", restore).raw("revert", revert).raw("delete", delete);
-    let gone = plan.gone_leases.keys().map(|lease| format!("\"{lease:016x}\""));
-    report.event("planned", fields.list("gone_leases", gone), &lines.join("\n"))
+    let fields =
+        Object::new().field("to", plan.to).field("planned_at", plan.planned_at).field("atomic", is_atomic);
+    let fields = fields.field("restore", restore).field("revert", revert).field("delete", delete);
+    let gone = plan.gone_leases.keys().map(|lease| format!("{lease:016x}"));
+    report.event("planned", fields.optional("gone_leases", Array(gone)), &lines.join("\n"))
 }
 
 fn confirm(values: &FlagValues, again: &str) -> Outcome {
@@ -165,16 +166,16 @@ fn finish(call: &Invocation, report: &EventReporter, plan: &UndoPlan, writer: &U
     for lease in &writer.ended_leases {
         let sentence =
             format!("Lease {lease:016x} has ended meanwhile, so its keys came back without a lease.");
-        report.event("lease-ended", Object::new().text("lease", &format!("{lease:016x}")), &sentence)?;
+        report.event("lease-ended", Object::new().optional("lease", format!("{lease:016x}")), &sentence)?;
     }
     for UndoStep { key, .. } in &writer.changed {
         let sentence = format!("left     {}  changed after the plan", call.printer.display(key));
-        report.event("left", Object::new().bytes("key", key), &sentence)?;
+        report.event("left", Object::new().optional("key", Base64(key)), &sentence)?;
     }
     let fields = Object::new()
-        .raw("keys", writer.done)
-        .raw("left", writer.changed.len())
-        .raw("revision", writer.revision);
+        .field("keys", writer.done)
+        .field("left", writer.changed.len())
+        .field("revision", writer.revision);
     let (done, revision) = (counted(writer.done as u64, "key"), writer.revision);
     if writer.changed.is_empty() {
         return report.event(

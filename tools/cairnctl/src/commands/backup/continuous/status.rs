@@ -128,12 +128,12 @@ impl BackupStatus {
 
     fn event(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
         let time = timestamp();
-        self.report.event(name, fields.text("time", &time), &format!("{time} {sentence}"))
+        self.report.event(name, fields.optional("time", &time), &format!("{time} {sentence}"))
     }
 
     pub fn begin_chain(&self, line: LineId, revision: i64, address: &str) -> Outcome {
         self.change_chain(|chain| *chain = ChainProgress::default());
-        let fields = Object::new().text("line", &line.to_string()).raw("revision", revision);
+        let fields = Object::new().optional("line", line.to_string()).field("revision", revision);
         self.event(
             "following",
             fields,
@@ -158,7 +158,7 @@ impl BackupStatus {
             }
             (None, Some(base)) => {
                 let sentence = format!("continuing the base at {}", describe(base));
-                self.event("continuing", Object::new().raw("revision", base.revision), &sentence)
+                self.event("continuing", Object::new().field("revision", base.revision), &sentence)
             }
             _ => Ok(()),
         }
@@ -166,7 +166,7 @@ impl BackupStatus {
 
     pub fn report_base(&self, at: Position, bytes: u64) -> Outcome {
         self.change_chain(|chain| chain.base = Some(at));
-        let fields = Object::new().raw("revision", at.revision).raw("bytes", bytes);
+        let fields = Object::new().field("revision", at.revision).field("bytes", bytes);
         self.event("base", fields, &format!("saved a base at revision {}, {}", at.revision, size(bytes)))
     }
 
@@ -179,7 +179,7 @@ impl BackupStatus {
             counted(objects as u64, "old object"),
             counted(bases as u64, "base")
         );
-        self.event("removed", Object::new().raw("objects", objects).raw("bases", bases), &sentence)
+        self.event("removed", Object::new().field("objects", objects).field("bases", bases), &sentence)
     }
 
     pub fn report_gap(&self, after: i64, until: i64) -> Outcome {
@@ -187,18 +187,22 @@ impl BackupStatus {
         let sentence = format!(
             "gap: the cluster compacted the changes after revision {after} before they were saved, so a new base follows"
         );
-        self.event("gap", Object::new().raw("after_revision", after).raw("until_revision", until), &sentence)
+        self.event(
+            "gap",
+            Object::new().field("after_revision", after).field("until_revision", until),
+            &sentence,
+        )
     }
 
     pub fn report_new_line(&self, line: LineId) -> Outcome {
         self.progress.send_modify(|progress| progress.point = Position::default());
         let sentence =
             format!("this cluster continues no history in the target, so it begins the line {line}");
-        self.event("new-line", Object::new().text("line", &line.to_string()), &sentence)
+        self.event("new-line", Object::new().optional("line", line.to_string()), &sentence)
     }
 
     pub fn report_fault(&self, name: ObjectName, fault: &ObjectFault) -> Outcome {
-        self.event("fault", Object::new().text("object", &name.to_string()), &format!("{name} {fault}"))
+        self.event("fault", Object::new().optional("object", name.to_string()), &format!("{name} {fault}"))
     }
 
     pub fn set_trouble(&self, part: Trouble, failure: Option<&Failure>) -> Outcome {
