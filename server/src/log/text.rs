@@ -36,17 +36,9 @@ fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
     Cow::Owned(format!("{}...({} bytes)", &text[..end], text.len()))
 }
 
-/// Returns true for a character that may control a terminal or that a reader cannot see: control characters, format
-/// characters such as U+202E, and others that are not printed. `\n` and tab are allowed, because they end a line and
-/// separate its parts.
+/// Returns true for a hidden character other than `\n` and tab, which end a line and separate its parts.
 fn is_hidden(c: char) -> bool {
-    if c.is_ascii() {
-        return c.is_ascii_control() && !matches!(c, '\n' | '\t');
-    }
-    // The standard library knows which characters are printed. It also escapes a combining mark that stands alone, so
-    // a letter comes before it.
-    let pair = ['a', c].iter().collect::<String>();
-    pair.escape_debug().nth(1) == Some('\\')
+    cairn_syntax::is_hidden(c) && !matches!(c, '\n' | '\t')
 }
 
 /// Escapes each hidden character of a finished line as in JSON.

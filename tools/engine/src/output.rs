@@ -9,9 +9,9 @@
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
+use cairn_syntax::escape_hidden_in_json;
 use serde::Serialize;
 
-use crate::bytes::is_hidden;
 use crate::outcome::{Failure, Outcome};
 use crate::spool::OutputSpool;
 
@@ -102,28 +102,12 @@ impl Output {
             return Ok(());
         }
         let text = serde_json::to_string(value).expect("keys are strings and numbers are finite");
-        self.line(&visible(text))
+        self.line(&escape_hidden_in_json(text))
     }
 
     pub fn flush(&mut self) -> Outcome<()> {
         self.to.flush().map_err(|e| write_failure(&e))
     }
-}
-
-/// Escapes the characters that JSON allows but a terminal may obey, or nobody sees. They stand inside strings alone.
-fn visible(json: String) -> String {
-    if json.is_ascii() {
-        return json;
-    }
-    let mut out = String::with_capacity(json.len());
-    for c in json.chars() {
-        if is_hidden(c) {
-            c.encode_utf16(&mut [0; 2]).iter().for_each(|unit| out.push_str(&format!("\\u{unit:04x}")));
-        } else {
-            out.push(c);
-        }
-    }
-    out
 }
 
 pub fn write_failure(error: &io::Error) -> Failure {
