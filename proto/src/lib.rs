@@ -10,6 +10,7 @@
 
 mod compat;
 pub mod errors;
+pub mod keys;
 pub mod methods;
 pub mod txn;
 

@@ -5,13 +5,9 @@
 //! Holds     a sync never leaves the proxy without endpoints, and never takes it from TLS to plain text.
 //! Never     changes the membership.
 
-use crate::{
-    log,
-    namespace::{Namespace, end_of},
-    upstream::Upstream,
-};
+use crate::{log, namespace::Namespace, upstream::Upstream};
 use bytes::Bytes;
-use cairn_proto::etcdserverpb as pb;
+use cairn_proto::{etcdserverpb as pb, keys::end_of_prefix};
 use serde_json::{Value, json};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -97,8 +93,12 @@ impl ProxyRegistration {
         if let Some((prefix, _)) = &self.shared {
             let mut key = Bytes::from(format!("{prefix}/"));
             namespace.add(&mut key);
-            let range =
-                pb::RangeRequest { range_end: end_of(&key), key, limit: PROXIES_MAX, ..Default::default() };
+            let range = pb::RangeRequest {
+                range_end: end_of_prefix(&key).into(),
+                key,
+                limit: PROXIES_MAX,
+                ..Default::default()
+            };
             let found = upstream.own_call::<pb::RangeResponse>("/etcdserverpb.KV/Range", range).await;
             let found = found
                 .inspect_err(|status| debug!(error = status.message(), "cannot list the proxies"))

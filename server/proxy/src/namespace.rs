@@ -9,6 +9,7 @@ use crate::codec::{decode, encode};
 use bytes::Bytes;
 use cairn_proto::{
     etcdserverpb::{self as pb, request_op::Request, response_op::Response},
+    keys::end_of_prefix,
     methods::Method,
     mvccpb::KeyValue,
     v3electionpb as election, v3lockpb as lock,
@@ -95,7 +96,7 @@ impl Namespace {
         match &end[..] {
             [] if key.is_empty() => return,
             [] => {}
-            [0] => *end = end_of(&self.0),
+            [0] => *end = end_of_prefix(&self.0).into(),
             _ => self.add(end),
         }
         self.add(key);
@@ -136,14 +137,6 @@ impl Namespace {
                 Response::ResponseTxn(r) => self.strip_txn(r),
             }
         }
-    }
-}
-
-/// Returns the end of the range of all keys with this prefix.
-pub fn end_of(prefix: &[u8]) -> Bytes {
-    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
-        None => Bytes::from_static(&[0]),
     }
 }
 

@@ -4,7 +4,7 @@
 //! Owns      what is printed of users, roles and their permissions.
 //! Holds     a password is typed unseen, or comes from standard input; it is never printed.
 
-use super::{CommandAction, CommandSpec, Invocation, end_of_prefix, user_certificate};
+use super::{CommandAction, CommandSpec, Invocation, user_certificate};
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
@@ -17,6 +17,7 @@ use crate::{
 use cairn_proto::{
     authpb::{Permission, UserAddOptions, permission::Type},
     etcdserverpb as pb,
+    keys::end_of_prefix,
 };
 use std::io::BufRead as _;
 

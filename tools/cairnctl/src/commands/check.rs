@@ -5,7 +5,7 @@
 //! Holds     the keys are deleted at the end, also after a signal.
 //! Never     writes below a prefix that has keys.
 
-use super::{CommandAction, CommandSpec, Invocation, end_of_prefix, hold::interrupted};
+use super::{CommandAction, CommandSpec, Invocation, hold::interrupted};
 use crate::{
     connect::{Client, Connector},
     failure::{Failure, FailureCode, Outcome},
@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
-use cairn_proto::etcdserverpb as pb;
+use cairn_proto::{etcdserverpb as pb, keys::end_of_prefix};
 use futures_util::future::{Either, join_all, select};
 use std::{
     cell::{Cell, RefCell},

@@ -6,7 +6,7 @@
 //!           and that no command takes for a flag.
 //! Never     asks for a password, or prints an error.
 
-use super::{CommandAction, CommandMatch, CommandSpec, Invocation, end_of_prefix, global, settings};
+use super::{CommandAction, CommandMatch, CommandSpec, Invocation, global, settings};
 use crate::{
     connect::Connector,
     contexts::ContextFile,
@@ -16,7 +16,7 @@ use crate::{
     program::ProgramName,
     words,
 };
-use cairn_proto::etcdserverpb::RangeRequest;
+use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix};
 use std::time::Duration;
 
 pub const HIDDEN: &str = "__complete";

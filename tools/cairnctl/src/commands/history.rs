@@ -23,6 +23,7 @@ use crate::{
 use cairn_insight::{TimeMark, times::second_of};
 use cairn_proto::{
     etcdserverpb::{RangeRequest, WatchCreateRequest},
+    keys::end_of_prefix,
     mvccpb::event::EventType,
 };
 use std::{collections::VecDeque, pin::pin, time::Duration};
@@ -61,11 +62,9 @@ async fn history(call: Invocation) -> Outcome {
     let (is_json, client) = (EventReporter::new(&call.values)?.json, call.client().await?);
     let keys = match (raw::bytes(key), call.values.switch("prefix")) {
         (key, true) if key.is_empty() => everything(0),
-        (key, true) => RangeRequest {
-            range_end: super::end_of_prefix(&key).into(),
-            key: key.into(),
-            ..Default::default()
-        },
+        (key, true) => {
+            RangeRequest { range_end: end_of_prefix(&key).into(), key: key.into(), ..Default::default() }
+        }
         (key, false) => RangeRequest { key: key.into(), ..Default::default() },
     };
     let now = client.read_at(&keys.key, 0).await?.revision;

@@ -5,7 +5,7 @@
 //! Holds     one revision becomes one transaction, unless it has more than `--max-txn-ops` changes.
 //! Never     keeps revisions or leases (`migrate live` does), or shows the source's login to the destination.
 
-use super::{CommandAction, CommandSpec, Invocation, end_of_prefix};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     connect::{Client, Connector, FIRST_KEY, LONG_CALL_TIMEOUT},
     failure::{Failure, Outcome},
@@ -18,6 +18,7 @@ use crate::{
 use cairn_client::Backoff;
 use cairn_proto::{
     errors, etcdserverpb as pb,
+    keys::end_of_prefix,
     mvccpb::{Event, event::EventType},
 };
 use pb::request_op::Request;

@@ -45,7 +45,7 @@ use crate::{
     suggest::did_you_mean,
     text::quoted,
 };
-use cairn_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use cairn_proto::{etcdserverpb::downgrade_request::DowngradeAction, keys::end_of_prefix};
 use futures_util::future::LocalBoxFuture;
 
 /// A command, or a group of them.
@@ -477,18 +477,6 @@ fn hex_id(text: &str, what: &str) -> Outcome<u64> {
     })
 }
 
-/// The end of the range of all keys that begin with `prefix`; a zero byte where there is none.
-pub fn end_of_prefix(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end;
-        }
-    }
-    vec![0]
-}
-
 /// Key and end of a range as `--prefix` and `--from-key` make them: an empty key is the first one.
 fn range_of(values: &FlagValues, key: &str, end: Option<&String>) -> (Vec<u8>, Vec<u8>) {
     let (prefix, from) = (values.switch("prefix"), values.switch("from-key"));
@@ -530,12 +518,5 @@ mod tests {
         assert_eq!(next_name(&words("--endpoints a:1 -w json --hex get k")), Some((5, "get".into())));
         assert_eq!(next_name(&words("--endpoints=a:1 put")), Some((1, "put".into())));
         assert_eq!(next_name(&words("--hex")), None);
-    }
-
-    #[test]
-    fn the_end_of_a_prefix_is_the_next_key_that_does_not_begin_with_it() {
-        assert_eq!(end_of_prefix(b"ab"), b"ac");
-        assert_eq!(end_of_prefix(b"a\xff\xff"), b"b");
-        assert_eq!(end_of_prefix(b"\xff"), b"\0");
     }
 }

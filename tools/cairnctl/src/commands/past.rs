@@ -5,7 +5,7 @@
 //! Holds     a pipe gets every change whole, as it is read.
 //! Never     needs more than etcd's API, except for a time.
 
-use super::{CommandAction, CommandSpec, Invocation, end_of_prefix};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     failure::{Failure, Outcome},
     flags::{FlagSpec, switch},
@@ -16,7 +16,7 @@ use crate::{
     report::{EventReporter, JSON},
     text::size,
 };
-use cairn_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
+use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix, mvccpb::KeyValue};
 
 pub(super) const FULL: FlagSpec = switch("full", "Show everything also on a terminal");
 

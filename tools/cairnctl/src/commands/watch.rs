@@ -3,7 +3,7 @@
 //!
 //! Owns      the requests of a watch, and what is printed of its answers (WT-1 to WT-7).
 
-use super::{Invocation, end_of_prefix, revision_flag};
+use super::{Invocation, revision_flag};
 use crate::{
     child,
     failure::{Failure, FailureCode, Outcome},
@@ -19,6 +19,7 @@ use crate::{
 use cairn_client::ResumingWatcher;
 use cairn_proto::{
     etcdserverpb as pb,
+    keys::end_of_prefix,
     mvccpb::{Event, event::EventType},
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};

@@ -8,8 +8,8 @@
 use super::{
     DetachedStream, ServiceResult, authorize, respond_with_stream,
     wait_queue::{
-        QueueEntry, created_at, decode_pair, delete_if_created_at, end_of_prefix, ensure_lease,
-        first_created, first_key, get, key_of, op, pair_at_index, prefix_of, respond_without_code,
+        QueueEntry, created_at, decode_pair, delete_if_created_at, ensure_lease, first_created, first_key,
+        get, key_of, op, pair_at_index, prefix_of, respond_without_code,
     },
 };
 use crate::{
@@ -22,6 +22,7 @@ use cairn_insight::audit::AuditOperation;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion},
+    keys::end_of_prefix,
     mvccpb::{Event, event::EventType},
     serve::{LeaderResponse, TxnResponse, election_server},
     v3electionpb::*,
@@ -202,7 +203,7 @@ impl LeaderObserver {
                 self.state = ObserverState::Leader(watch);
             }
             None => {
-                let end = end_of_prefix(&self.prefix);
+                let end = Bytes::from(end_of_prefix(&self.prefix));
                 let watch = open_watch(&self.member, self.prefix.clone(), end, header.revision).await;
                 self.state = ObserverState::Candidates(watch);
             }

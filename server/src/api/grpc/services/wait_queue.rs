@@ -23,6 +23,7 @@ use cairn_proto::{
         watch_create_request::FilterType,
         watch_request::RequestUnion,
     },
+    keys::end_of_prefix,
     mvccpb::KeyValue,
     serve::{TxnResponse, response_op::Response},
 };
@@ -57,23 +58,11 @@ pub fn key_of(prefix: &[u8], lease: i64) -> Bytes {
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
-/// Returns the first key after all keys that begin with `prefix` (KV-5).
-pub fn end_of_prefix(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
-}
-
 /// Asks for the pair with the lowest create revision under the prefix. That is the owner.
 pub fn first_created(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
-        range_end: end_of_prefix(prefix),
+        range_end: end_of_prefix(prefix).into(),
         limit: 1,
         sort_order: SortOrder::Ascend.into(),
         sort_target: SortTarget::Create.into(),
@@ -266,13 +255,5 @@ mod tests {
             assert_eq!(key_of(&prefix_of(name.as_bytes()), lease), key);
         }
         assert_eq!(key_of(b"/", i64::MIN), "/-8000000000000000");
-    }
-
-    // rule: KV-5
-    #[test]
-    fn a_prefix_ends_before_the_next_one() {
-        assert_eq!(end_of_prefix(b"a/"), "a0");
-        assert_eq!(end_of_prefix(b"a\xff"), "b");
-        assert_eq!(end_of_prefix(b"\xff\xff"), "\0");
     }
 }

@@ -6,6 +6,7 @@
 //! Never     makes a call.
 
 use bytes::Bytes;
+use cairn_proto::keys::end_of_prefix;
 use http::{HeaderName, Method, header, request::Parts};
 use percent_encoding::percent_decode_str;
 
@@ -60,7 +61,9 @@ impl KeyQuery {
         };
         for parameter in head.uri.query().unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             match parameter.split_once('=').unwrap_or((parameter, "true")) {
-                ("prefix", "true") if head.method != Method::PUT => query.range_end = end_of(&query.key),
+                ("prefix", "true") if head.method != Method::PUT => {
+                    query.range_end = end_of_prefix(&query.key).into()
+                }
                 ("watch", "true") if reads => query.watches = true,
                 ("rev", text) if reads => query.revision = revision(text).ok_or(QueryError::Revision)?,
                 _ => return Err(QueryError::Parameter(head.method.clone(), parameter.into())),
@@ -97,11 +100,4 @@ fn tag(head: &Parts, name: HeaderName) -> Result<Option<EntityTag>, QueryError> 
 
 fn revision(text: &str) -> Option<i64> {
     text.parse().ok().filter(|revision| *revision >= 0)
-}
-
-fn end_of(prefix: &[u8]) -> Bytes {
-    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
-        None => Bytes::from_static(&[0]),
-    }
 }

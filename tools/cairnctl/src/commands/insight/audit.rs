@@ -7,7 +7,6 @@
 
 use super::{Invocation, bounded_flag, check_usage, explain, layout::wrapped, print_json};
 use crate::{
-    commands::end_of_prefix,
     failure::{Failure, FailureCode, Outcome},
     print, raw,
 };
@@ -18,6 +17,7 @@ use cairn_insight::{
     message,
     text::counted,
 };
+use cairn_proto::keys::end_of_prefix;
 use cairn_syntax::escape_bytes;
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
