@@ -9,6 +9,7 @@
 
 pub mod answers;
 pub mod auth;
+pub mod child;
 pub mod client;
 pub mod cluster;
 pub mod failpoints;

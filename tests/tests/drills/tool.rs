@@ -8,15 +8,16 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use cairn_tests::child::ChildGuard;
+use rustix::process::Signal;
 
 /// A program has had the time to install its signal handlers after this many clock ticks of CPU time.
 const STARTUP_TICKS: u64 = 10;
 
 pub struct Tool {
-    child: Child,
+    child: ChildGuard,
     stdout: PathBuf,
     stderr: PathBuf,
 }
@@ -26,22 +27,22 @@ impl Tool {
     pub fn spawn(program: &Path, line: &str, input: &str, dir: &Path) -> Tool {
         let (stdout, stderr) = (dir.join("stdout"), dir.join("stderr"));
         let create = |path| File::create(path).expect("a file for the output");
-        let mut child = Command::new(program)
-            .args(line.split_whitespace())
-            .current_dir(dir)
-            .env("CAIRNCTL_CONTEXTS", dir.join("contexts.json"))
-            .stdin(Stdio::piped())
-            .stdout(create(&stdout))
-            .stderr(create(&stderr))
-            .spawn()
-            .expect("the program runs");
+        let mut child = ChildGuard::spawn(
+            Command::new(program)
+                .args(line.split_whitespace())
+                .current_dir(dir)
+                .env("CAIRNCTL_CONTEXTS", dir.join("contexts.json"))
+                .stdin(Stdio::piped())
+                .stdout(create(&stdout))
+                .stderr(create(&stderr)),
+        );
         let written = child.stdin.take().expect("piped").write_all(input.as_bytes());
-        assert!(written.is_ok() || child.try_wait().is_ok_and(|status| status.is_some()), "{written:?}");
+        assert!(written.is_ok() || child.status().is_some(), "{written:?}");
         Tool { child, stdout, stderr }
     }
 
     pub fn status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("the tool is our child")
+        self.child.status()
     }
 
     pub fn stdout(&self) -> String {
@@ -53,7 +54,7 @@ impl Tool {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("the tool is our child");
+        self.child.signal(signal);
     }
 
     /// Returns whether the tool handles `signal`, or has had the time to prepare for it.
@@ -69,12 +70,6 @@ impl Tool {
             || caught.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
             || ticks >= STARTUP_TICKS
             || !self.stdout().is_empty()
-    }
-}
-
-impl Drop for Tool {
-    fn drop(&mut self) {
-        self.child.kill().and_then(|()| self.child.wait()).expect("the tool is our child");
     }
 }
 

@@ -15,11 +15,12 @@ mod process;
 mod table;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::io::{Read, Write};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use cairn_tests::child::ChildGuard;
 use cairn_tests::scale::score;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};
@@ -139,7 +140,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 struct Running {
-    child: Child,
+    _child: ChildGuard,
     lines: Receiver<String>,
     /// Stays open while the command runs, because `watch -i` ends with its input.
     _input: ChildStdin,
@@ -217,19 +218,15 @@ impl Teller {
                 format!("exit {code}\n{}{}", self.mask(&out), self.mask(&err))
             }
             Step::Start { name, args, input } => {
-                let mut child = self.command(args).spawn().expect("etcdctl starts");
+                let mut child = ChildGuard::spawn(&mut self.command(args));
                 let mut stdin = child.stdin.take().expect("piped");
                 stdin.write_all(input.as_bytes()).expect("etcdctl reads its input");
-                let (sender, lines) = channel();
-                let out = BufReader::new(child.stdout.take().expect("piped"));
-                std::thread::spawn(move || {
-                    out.lines().map_while(Result::ok).try_for_each(|l| sender.send(l))
-                });
-                self.running.insert(name.clone(), Running { child, lines, _input: stdin });
+                let lines = child.stdout_lines();
+                self.running.insert(name.clone(), Running { _child: child, lines, _input: stdin });
                 String::new()
             }
             Step::End { name, lines } => {
-                let mut running = self.running.remove(name).expect("it was started");
+                let running = self.running.remove(name).expect("it was started");
                 let (mut shown, deadline) = (String::new(), Instant::now() + HUNG);
                 for _ in 0..*lines {
                     match running.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
@@ -238,8 +235,6 @@ impl Teller {
                         Err(RecvTimeoutError::Disconnected) => shown.push_str("(ended)\n"),
                     }
                 }
-                running.child.kill().expect("it can be ended");
-                running.child.wait().expect("it ends");
                 self.mask(&shown)
             }
         }

@@ -7,11 +7,12 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use rustix::process::{Pid, Signal, kill_process};
+use cairn_tests::child::ChildGuard;
+use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -22,7 +23,7 @@ use crate::large::requests::POLL_INTERVAL;
 const LOAD_STARTED: &str = "load: started";
 
 pub struct ToolProcess {
-    child: Child,
+    child: ChildGuard,
     output: File,
     has_started: Arc<AtomicBool>,
 }
@@ -32,7 +33,7 @@ impl ToolProcess {
     pub fn spawn(command: &mut Command) -> ToolProcess {
         let output = tempfile::tempfile().expect("a temporary file");
         command.stdin(Stdio::null()).stdout(output.try_clone().expect("a handle")).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let mut child = ChildGuard::spawn(command);
         let lines = BufReader::new(child.stderr.take().expect("a pipe")).lines();
         let has_started = Arc::new(AtomicBool::new(false));
         let flag = has_started.clone();
@@ -46,7 +47,7 @@ impl ToolProcess {
     }
 
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("the tool is our child")
+        self.child.status()
     }
 
     /// Waits until the load of Kubernetes has made its objects and its lists.
@@ -60,7 +61,7 @@ impl ToolProcess {
     /// Tells the load of Kubernetes to end, check and report.
     pub fn end_load(&mut self) {
         if self.exit_status().is_none() {
-            kill_process(Pid::from_child(&self.child), Signal::USR1).expect("the tool is our child");
+            self.child.signal(Signal::USR1);
         }
     }
 
@@ -78,11 +79,5 @@ impl ToolProcess {
             .and_then(|()| self.output.read_to_string(&mut text))
             .expect("the output is text");
         (status, serde_json::from_str(&text).unwrap_or_default())
-    }
-}
-
-impl Drop for ToolProcess {
-    fn drop(&mut self) {
-        self.child.kill().and_then(|()| self.child.wait()).expect("the tool is our child");
     }
 }

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Runs the programs, fills a server, and reads everything from it.
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
+use cairn_tests::child::ChildGuard;
 use cairn_tests::client::Client;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};
@@ -65,7 +65,7 @@ pub fn etcdctl(server: &Server, line: &str) -> String {
 
 /// A `cairnctl` that runs beside the test. Dropping it sends SIGKILL.
 pub struct Running {
-    child: Child,
+    child: ChildGuard,
     lines: mpsc::Receiver<String>,
 }
 
@@ -74,10 +74,8 @@ impl Running {
         println!("$ cairnctl {line} &");
         let mut command = Command::new(tools::cairnctl());
         let mut child =
-            command.args(line.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("runs");
-        let (out, (sender, lines)) = (BufReader::new(child.stdout.take().expect("piped")), mpsc::channel());
-        std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        Running { child, lines }
+            ChildGuard::spawn(command.args(line.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()));
+        Running { lines: child.stdout_lines(), child }
     }
 
     /// Waits for the next line with these words.
@@ -95,12 +93,6 @@ impl Running {
 
     pub fn succeeds(mut self) {
         assert!(self.child.wait().expect("our child").success());
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.child.kill().and_then(|()| self.child.wait()).expect("our child");
     }
 }
 

@@ -8,8 +8,9 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use cairn_tests::child::ChildGuard;
 use tempfile::TempDir;
 
 /// The lines of a program's log that a failed test prints.
@@ -27,7 +28,7 @@ pub struct Application {
     /// The number of members whose addresses it has.
     pub endpoints: usize,
     pub lock: String,
-    process: Child,
+    process: ChildGuard,
     dir: TempDir,
 }
 
@@ -39,7 +40,7 @@ impl Application {
         let mut command = Command::new(program);
         command.args(args).args([&endpoints.join(","), &lock]);
         command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("log"));
-        let process = command.spawn().expect("the client starts");
+        let process = ChildGuard::spawn(&mut command);
         Application { library: library.name, endpoints: endpoints.len(), lock, process, dir }
     }
 
@@ -85,7 +86,6 @@ impl std::fmt::Display for Application {
 
 impl Drop for Application {
     fn drop(&mut self) {
-        self.process.kill().and_then(|()| self.process.wait()).expect("the client is our child");
         if std::thread::panicking() {
             let log = self.read("log");
             let lines: Vec<&str> = log.lines().collect();

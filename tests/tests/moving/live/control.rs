@@ -7,12 +7,13 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use cairn_tests::child::ChildGuard;
 use cairn_tests::{server::Server, tools};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::moving::support::until;
 
@@ -73,7 +74,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, chosen: &[u8], trap: &Trap) -
 
 /// A `cairnctl` that runs beside the test. Dropping it sends SIGKILL.
 pub struct Job {
-    child: Mutex<Child>,
+    child: Mutex<ChildGuard>,
     /// Standard output and standard error.
     output: tempfile::NamedTempFile,
 }
@@ -85,11 +86,11 @@ impl Job {
         let [stdout, stderr] = [(); 2].map(|()| output.as_file().try_clone().expect("a descriptor"));
         let mut command = Command::new(tools::cairnctl());
         command.args(line.split(' ')).arg("--command-timeout=120s").stdin(Stdio::null());
-        Job { child: Mutex::new(command.stdout(stdout).stderr(stderr).spawn().expect("runs")), output }
+        Job { child: Mutex::new(ChildGuard::spawn(command.stdout(stdout).stderr(stderr))), output }
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child.lock().expect("no panic")), signal).expect("our child");
+        self.child.lock().expect("no panic").signal(signal);
     }
 
     fn said(&self) -> String {
@@ -102,19 +103,12 @@ impl Job {
 
     /// Waits for the end, which must have this status and these words in its last line. Returns the output.
     pub async fn ends(self, status: i32, words: &str) -> String {
-        let ended = || self.child.lock().expect("no panic").try_wait().expect("our child");
+        let ended = || self.child.lock().expect("no panic").status();
         until("cairnctl ends", async || ended().is_some()).await;
         let (code, said) = (ended().and_then(|ended| ended.code()), self.said());
         println!("{said}");
         assert_eq!(code, Some(status));
         assert!(said.lines().last().is_some_and(|last| last.contains(words)), "wanted {words:?}");
         said
-    }
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        let child = self.child.get_mut().expect("no panic");
-        child.kill().and_then(|()| child.wait()).expect("our child");
     }
 }
