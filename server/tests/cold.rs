@@ -16,6 +16,7 @@ use cairn_mvcc::{
     SCHEMA, Store,
 };
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::txn;
 use futures_util::future::poll_immediate;
 use rustix::fs::OFlags;
 use std::{
@@ -303,11 +304,6 @@ fn put(n: usize) -> pb::PutRequest {
 
 fn get(n: usize) -> pb::RangeRequest {
     pb::RangeRequest { key: key(n), serializable: true, ..Default::default() }
-}
-
-fn txn(requests: impl IntoIterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
-    let success = requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect();
-    pb::TxnRequest { success, ..Default::default() }
 }
 
 #[test]

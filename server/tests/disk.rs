@@ -18,6 +18,7 @@ use cairn::{
 };
 use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, StdVfs, VFile, Vfs};
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::get;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
 use std::{
@@ -200,10 +201,6 @@ impl RunningMember {
 
 fn put(key: &'static str, bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), value: vec![7; bytes].into(), ..Default::default() }
-}
-
-fn get(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.into(), ..Default::default() }
 }
 
 fn run<T>(test: impl Future<Output = T>) -> T {

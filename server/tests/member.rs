@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use cairn::member::{Caller, EndReason, Member, Observer, StartError, WatchStream, config::MemberConfig};
 use cairn_proto::{etcdserverpb as pb, mvccpb, serve};
+use cairn_tests::request::{all_keys, get, op, put};
 use pb::{request_op::Request, watch_request::RequestUnion};
 use prost::Message;
 use std::{future::Future, path::Path, sync::Arc, time::Duration};
@@ -32,19 +33,6 @@ async fn start(config: MemberConfig) -> Member {
 
 fn bytes(text: &str) -> Bytes {
     Bytes::from(text.to_owned())
-}
-
-fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
-}
-
-fn get(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest { key: bytes(key), ..Default::default() }
-}
-
-fn all() -> pb::RangeRequest {
-    let zero = Bytes::from_static(b"\0");
-    pb::RangeRequest { key: zero.clone(), range_end: zero, ..Default::default() }
 }
 
 fn pairs(response: &serve::RangeResponse) -> Vec<(String, String)> {
@@ -76,7 +64,7 @@ fn writes_are_read_back_and_survive_a_restart() {
         member.put(put("b", "2")).await.expect("put");
         let deleted = member.delete_range(pb::DeleteRangeRequest { key: bytes("a"), ..Default::default() });
         assert_eq!(deleted.await.expect("delete").deleted, 1);
-        let found = member.range(all()).await.expect("range");
+        let found = member.range(all_keys()).await.expect("range");
         assert_eq!(pairs(&found), [("b".to_owned(), "2".to_owned())]);
         member.stop().await;
         assert_eq!(member.ended().await, EndReason::Stopped);
@@ -88,7 +76,10 @@ fn writes_are_read_back_and_survive_a_restart() {
 
         let restarted = start(config(dir.path())).await;
         assert_eq!(restarted.header().revision, 4);
-        assert_eq!(pairs(&restarted.range(all()).await.expect("range")), [("b".to_owned(), "2".to_owned())]);
+        assert_eq!(
+            pairs(&restarted.range(all_keys()).await.expect("range")),
+            [("b".to_owned(), "2".to_owned())]
+        );
         let listed = restarted.member_list(pb::MemberListRequest::default()).await.expect("members");
         assert_eq!(listed.header.expect("a header").revision, 0);
         assert_eq!((listed.members.len(), listed.members[0].name.as_str()), (1, "default"));
@@ -138,7 +129,7 @@ fn a_watcher_gets_the_past_and_the_present_once() {
     run(async {
         let member = start(config(dir.path())).await;
         for n in 0..50 {
-            member.put(put("k", &n.to_string())).await.expect("put");
+            member.put(put("k", n.to_string())).await.expect("put");
         }
         let stream = member.watch_stream();
         let create = pb::WatchCreateRequest {
@@ -149,7 +140,7 @@ fn a_watcher_gets_the_past_and_the_present_once() {
         };
         watch(&stream, create).await;
         for n in 50..100 {
-            member.put(put("k", &n.to_string())).await.expect("put");
+            member.put(put("k", n.to_string())).await.expect("put");
         }
         let mut seen = Vec::new();
         while seen.len() < 100 {
@@ -228,7 +219,7 @@ fn compaction_cuts_at_once_and_physical_waits_for_the_purge() {
     run(async {
         let member = start(config(dir.path())).await;
         for n in 0..500 {
-            member.put(put("k", &n.to_string())).await.expect("put");
+            member.put(put("k", n.to_string())).await.expect("put");
         }
         let at = |revision| member.range(pb::RangeRequest { revision, ..get("k") });
         let compact = |physical| member.compact(pb::CompactionRequest { revision: 300, physical });
@@ -389,7 +380,7 @@ fn a_write_that_is_larger_than_what_is_left_does_not_stop_others() {
         let mut config = config(dir.path());
         config.quota_bytes = 256 << 10;
         let member = start(config).await;
-        member.put(put("k", &"x".repeat(300 << 10))).await.expect_err("it is larger than the quota");
+        member.put(put("k", "x".repeat(300 << 10))).await.expect_err("it is larger than the quota");
         assert_eq!(member.status().alarms, []);
         member.put(put("k", "small")).await.expect("there is room");
         member.stop().await;
@@ -439,7 +430,7 @@ fn a_defragmentation_of_a_member_at_rest_takes_a_few_checkpoints() {
         let checkpoints = || member.status().store.checkpoints;
         for round in 0..30 {
             for n in 0..4 {
-                member.put(put(&format!("k{round}-{n}"), &big)).await.expect("put");
+                member.put(put(format!("k{round}-{n}"), &big)).await.expect("put");
             }
             let before = checkpoints();
             member.defragment_store().await.expect("defragment");
@@ -458,7 +449,7 @@ fn a_defragmentation_holds_up_nobody_and_is_answered_once_the_file_is_small() {
         let big = "x".repeat(256 << 10);
         for round in 0..4 {
             for n in 0..30 {
-                member.put(put(&format!("k{n}"), &format!("{round}{big}"))).await.expect("put");
+                member.put(put(format!("k{n}"), format!("{round}{big}"))).await.expect("put");
             }
         }
         // All versions are in the file before most of them are compacted.
@@ -476,7 +467,7 @@ fn a_defragmentation_holds_up_nobody_and_is_answered_once_the_file_is_small() {
         let beside = async {
             let (mut puts, mut gets) = (0, 0);
             loop {
-                member.put(put("beside", &puts.to_string())).await.expect("put");
+                member.put(put("beside", puts.to_string())).await.expect("put");
                 if defragmented.get() {
                     return (puts, gets);
                 }
@@ -508,7 +499,7 @@ fn a_request_that_is_too_large_or_ill_formed_is_refused_at_the_door() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let member = start(config(dir.path())).await;
-        let large = member.put(put("k", &"x".repeat(1_572_864))).await.expect_err("too large");
+        let large = member.put(put("k", "x".repeat(1_572_864))).await.expect_err("too large");
         assert_eq!(large.text, "etcdserver: request is too large");
         assert_eq!(
             member.put(put("", "v")).await.expect_err("no key").text,
@@ -531,9 +522,9 @@ fn a_stream_of_chunks_is_the_range_in_pieces() {
     run(async {
         let member = start(config(dir.path())).await;
         for n in 0..47 {
-            member.put(put(&format!("k{n:02}"), "v")).await.expect("put");
+            member.put(put(format!("k{n:02}"), "v")).await.expect("put");
         }
-        let mut chunks = member.range_stream(all()).await.expect("stream");
+        let mut chunks = member.range_stream(all_keys()).await.expect("stream");
         let (mut sizes, mut last) = (Vec::new(), None);
         while let Some(chunk) = chunks.next().await {
             let response = chunk.expect("a chunk").range_response.expect("set");
@@ -555,11 +546,12 @@ fn chunks_stay_small_when_large_values_follow_small_ones() {
         let member = start(config(dir.path())).await;
         for n in 0..40 {
             member
-                .put(put(&format!("k{n:02}"), &"v".repeat(if n < 30 { 1 } else { 100_000 })))
+                .put(put(format!("k{n:02}"), "v".repeat(if n < 30 { 1 } else { 100_000 })))
                 .await
                 .expect("put");
         }
-        let mut chunks = member.range_stream(pb::RangeRequest { limit: 38, ..all() }).await.expect("stream");
+        let mut chunks =
+            member.range_stream(pb::RangeRequest { limit: 38, ..all_keys() }).await.expect("stream");
         let mut seen = Vec::new();
         while let Some(chunk) = chunks.next().await {
             let response = chunk.expect("a chunk").range_response.expect("set");
@@ -578,11 +570,11 @@ fn a_stream_with_any_sort_target_and_no_order_has_the_pairs_of_the_same_range() 
         let member = start(config(dir.path())).await;
         for n in 0..60 {
             let value = format!("{:02}", n * 11 % 47).repeat(2_000);
-            member.put(put(&format!("k{:02}", n * 7 % 47), &value)).await.expect("put");
+            member.put(put(format!("k{:02}", n * 7 % 47), &value)).await.expect("put");
         }
         for sort_target in 0..=pb::range_request::SortTarget::Value as i32 {
             for (limit, count_only) in [(0, false), (30, false), (0, true)] {
-                let request = pb::RangeRequest { sort_target, limit, count_only, ..all() };
+                let request = pb::RangeRequest { sort_target, limit, count_only, ..all_keys() };
                 let mut chunks = member.range_stream(request.clone()).await.expect("stream");
                 let mut joined = cairn_proto::serve::RangeResponse::default();
                 while let Some(chunk) = chunks.next().await {
@@ -609,7 +601,7 @@ fn many_writers_at_once_lose_nothing_and_share_syncs() {
                 let member = member.clone();
                 tokio::spawn(async move {
                     for n in 0..EACH {
-                        let done = member.put(put(&format!("{w}/{n}"), "v")).await.expect("put");
+                        let done = member.put(put(format!("{w}/{n}"), "v")).await.expect("put");
                         assert!(done.header.expect("a header").revision > 1);
                     }
                 })
@@ -624,7 +616,7 @@ fn many_writers_at_once_lose_nothing_and_share_syncs() {
         drop(member);
         let restarted = start(config(dir.path())).await;
         let count =
-            restarted.range(pb::RangeRequest { count_only: true, ..all() }).await.expect("count").count;
+            restarted.range(pb::RangeRequest { count_only: true, ..all_keys() }).await.expect("count").count;
         assert_eq!(count, (WRITERS * EACH) as i64);
         restarted.stop().await;
     });
@@ -647,10 +639,6 @@ fn a_directory_in_use_or_of_etcd_is_refused() {
         let left: Vec<_> = std::fs::read_dir(etcd.path().join("member")).expect("read").collect();
         assert_eq!(left.len(), 1, "nothing was added");
     });
-}
-
-fn op(request: Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
 }
 
 /// Starts a member with authentication on. Returns its handle for `root`, and the one for a caller without a login.

@@ -19,6 +19,7 @@ pub mod load;
 pub mod namespaces;
 pub mod process;
 pub mod proxy;
+pub mod request;
 pub mod scale;
 pub mod script;
 pub mod server;

@@ -17,6 +17,7 @@ use cairn_proto::etcdserverpb as pb;
 use cairn_proto::{health, methods, v3electionpb, v3lockpb};
 use cairn_tests::client::Client;
 use cairn_tests::hostile::wire::Connection;
+use cairn_tests::request::{op, put};
 use cairn_tests::server::{Program, Server};
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
@@ -75,14 +76,6 @@ fn by_root(rows: Vec<Row>) -> impl Iterator<Item = Row> {
     rows.into_iter().map(|row| Row { user: "root", ..row })
 }
 
-fn put(key: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() }
-}
-
-fn op(request: Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
-}
-
 /// Returns a transaction that checks the existence of all keys, with `nested` transactions of the same kind inside.
 fn compares(nested: usize) -> pb::TxnRequest {
     let all = pb::Compare {
@@ -94,7 +87,7 @@ fn compares(nested: usize) -> pb::TxnRequest {
     };
     let inner = pb::TxnRequest { compare: vec![all], ..Default::default() };
     let ops = (0..nested).map(|_| op(Request::RequestTxn(inner.clone())));
-    pb::TxnRequest { success: ops.chain([op(Request::RequestPut(put("k/txn")))]).collect(), ..inner }
+    pb::TxnRequest { success: ops.chain([op(Request::RequestPut(put("k/txn", "v")))]).collect(), ..inner }
 }
 
 fn kv() -> Vec<Row> {
@@ -115,10 +108,10 @@ fn kv() -> Vec<Row> {
         row("KV/Range", "a sorted page", With("keys of the interval"), sorted),
         row("KV/Range", "all", With("pairs"), all()),
         row("KV/RangeStream", "all", With("pairs"), all()),
-        row("KV/Put", "one key", Not, put("k/put")),
-        row("KV/Put", "many versions", Not, pb::PutRequest { prev_kv: true, ..put("k/hot") }),
-        row("KV/Put", "a lease of many keys", Not, pb::PutRequest { lease: 1, ..put("k/put") }),
-        row("KV/Put", "many watchers", With("its watchers"), put("k/watched")),
+        row("KV/Put", "one key", Not, put("k/put", "v")),
+        row("KV/Put", "many versions", Not, pb::PutRequest { prev_kv: true, ..put("k/hot", "v") }),
+        row("KV/Put", "a lease of many keys", Not, pb::PutRequest { lease: 1, ..put("k/put", "v") }),
+        row("KV/Put", "many watchers", With("its watchers"), put("k/watched", "v")),
         row("KV/DeleteRange", "one key", Not, delete),
         row("KV/DeleteRange", "many", With("deleted keys"), many),
         row("KV/Txn", "compares all keys", With("keys of the interval"), compares(0)),
@@ -235,8 +228,9 @@ fn rows() -> Vec<Row> {
 /// Puts `keys` keys under a prefix.
 async fn fill(client: &mut Client, prefix: &str, keys: usize, lease: i64) {
     for first in (0..keys).step_by(100) {
-        let puts = (first..keys.min(first + 100))
-            .map(|n| op(Request::RequestPut(pb::PutRequest { lease, ..put(&format!("{prefix}{n:06}")) })));
+        let puts = (first..keys.min(first + 100)).map(|n| {
+            op(Request::RequestPut(pb::PutRequest { lease, ..put(format!("{prefix}{n:06}"), "v") }))
+        });
         let txn = pb::TxnRequest { success: puts.collect(), ..Default::default() };
         client.kv.txn(txn).await.expect("put");
     }
@@ -302,10 +296,10 @@ async fn costs(factor: usize) -> Vec<(u64, u32)> {
     fill(&mut client, "k/l", KEYS * factor, 1).await;
     fill(&mut client, "d/", KEYS * factor, 0).await;
     for _ in 0..VERSIONS * factor {
-        client.kv.put(put("k/hot")).await.expect("put");
+        client.kv.put(put("k/hot", "v")).await.expect("put");
     }
     // The hub keeps 1 MiB of events while nobody watches. After this put, both sizes find the past in the store.
-    client.kv.put(pb::PutRequest { value: vec![0; 1 << 20].into(), ..put("large") }).await.expect("put");
+    client.kv.put(put("large", vec![0; 1 << 20])).await.expect("put");
     let create = pb::WatchCreateRequest { key: "k/watched".into(), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let creates = tokio_stream::iter(vec![create; WATCHERS * factor]).chain(tokio_stream::pending());

@@ -18,9 +18,10 @@ use cairn_proto::{
     methods::{self, Permission as MethodPermission},
     v3electionpb, v3lockpb,
 };
+use cairn_tests::request::{framed, get, put, watch, with_token};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use pb::{request_op::Request as Op, watch_request::RequestUnion};
+use pb::request_op::Request as Op;
 use prost::Message as _;
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use tonic::{Request, Status, transport::Channel};
@@ -36,14 +37,6 @@ pub type Granted = (Type, &'static str, &'static str);
 pub struct Users {
     auth: AuthClient<Channel>,
     pub tokens: BTreeMap<&'static str, String>,
-}
-
-pub fn with<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    if !token.is_empty() {
-        request.metadata_mut().insert("token", token.parse().expect("a header"));
-    }
-    request
 }
 
 impl Users {
@@ -86,7 +79,7 @@ impl Users {
     }
 
     fn as_root<T>(&self, message: T) -> Request<T> {
-        with(&self.tokens["root"], message)
+        with_token(&self.tokens["root"], message)
     }
 }
 
@@ -100,21 +93,13 @@ async fn grant(
 ) -> Result<(), Status> {
     let perm = Permission { perm_type: kind as i32, key: key.into(), range_end: end.into() };
     let r = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) };
-    auth.role_grant_permission(with(token, r)).await.map(drop)
-}
-
-fn put(key: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }
-}
-
-fn get(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.into(), ..Default::default() }
+    auth.role_grant_permission(with_token(token, r)).await.map(drop)
 }
 
 /// Returns a transaction whose only operation is `depth` transactions deep.
 fn txn(depth: usize) -> pb::TxnRequest {
     let op = |request| vec![pb::RequestOp { request: Some(request) }];
-    let innermost = pb::TxnRequest { failure: op(Op::RequestPut(put("k"))), ..Default::default() };
+    let innermost = pb::TxnRequest { failure: op(Op::RequestPut(put("k", "v"))), ..Default::default() };
     (0..depth).fold(innermost, |inner, _| pb::TxnRequest {
         success: op(Op::RequestTxn(inner)),
         ..Default::default()
@@ -131,7 +116,7 @@ fn messages(method: &str) -> Vec<Vec<u8>> {
     let leader = || v3electionpb::LeaderKey { name: "c".into(), key: "c/1".into(), rev: 1, lease: 1 };
     match method {
         "Range" | "RangeStream" => one(&|| get("k").encode_to_vec()),
-        "Put" => one(&|| put("k").encode_to_vec()),
+        "Put" => one(&|| put("k", "v").encode_to_vec()),
         "DeleteRange" => one(&|| {
             pb::DeleteRangeRequest { key: "k".into(), prev_kv: true, ..Default::default() }.encode_to_vec()
         }),
@@ -159,7 +144,7 @@ fn messages(method: &str) -> Vec<Vec<u8>> {
         "Leader" | "Observe" => one(&|| v3electionpb::LeaderRequest { name: "c".into() }.encode_to_vec()),
         "Check" => one(&|| health::HealthCheckRequest { service: String::new() }.encode_to_vec()),
         // Two services have a method of this name. Each ignores the fields of the other's request.
-        "Watch" => one(&|| create("k", "").encode_to_vec()),
+        "Watch" => one(&|| watch("k", "").encode_to_vec()),
         // The fields of these requests do not matter for permissions.
         "LeaseLeases"
         | "MemberAdd"
@@ -346,7 +331,7 @@ fn check_matrix(
         users.log_in("other").await.expect("logged in");
         // A token with all permissions that has not been used since.
         let expired = users.token_of("root", PASSWORD).await.expect("logged in");
-        users.auth.auth_status(with(&expired, pb::AuthStatusRequest {})).await.expect("it is good");
+        users.auth.auth_status(with_token(&expired, pb::AuthStatusRequest {})).await.expect("it is good");
         tokio::time::sleep(Duration::from_secs(TTL_S)).await;
         users.log_in("root").await.expect("logged in");
         let bad = [("nobody", String::new()), ("garbage", "garbage.1".into()), ("ended", ended)];
@@ -366,14 +351,13 @@ fn check_matrix(
                         users.log_in("root").await.expect("logged in");
                         let grant = users.as_root(pb::LeaseGrantRequest { ttl: 100, id: LEASE });
                         lease.lease_grant(grant).await.ok();
-                        let put = pb::PutRequest { lease: LEASE, ..put("k") };
+                        let put = pb::PutRequest { lease: LEASE, ..put("k", "v") };
                         kv.put(users.as_root(put)).await.expect("put");
                     }
                     if USERS.contains(&caller) && !last(&method) {
                         users.log_in(caller).await.expect("logged in");
                     }
-                    let framed = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
-                    let (code, text) = call(&daemon, method, &users.tokens[caller], framed).await;
+                    let (code, text) = call(&daemon, method, &users.tokens[caller], framed(&message)).await;
                     let composed = method.permission == MethodPermission::AsInnerCalls;
                     match expected {
                         None => {
@@ -399,7 +383,7 @@ fn check_matrix(
         let cells = CALLERS.len() * (tried.len() + messages("Txn").len() - 1);
         assert_eq!(refused + allowed, cells, "every method by every caller, transactions to every depth");
         println!("{refused} refused, {allowed} allowed");
-        kv.put(put("anything")).await.expect("it is off");
+        kv.put(put("anything", "v")).await.expect("it is off");
         Cells { refused, allowed }
     })
 }
@@ -412,25 +396,27 @@ fn a_request_is_judged_by_quota_and_shape_before_its_sender_is() {
         let daemon = Daemon::start(&["--bcrypt-cost=4", "--quota-backend-bytes=10000000"]);
         let _users = Users::of(&daemon, &[]).await;
         let mut kv = daemon.kv().await;
-        let error = kv.put(put("")).await.expect_err("no key");
+        let error = kv.put(put("", "v")).await.expect_err("no key");
         assert_eq!(error.message(), errors::EMPTY_KEY.text);
         let error = kv.range(get("")).await.expect_err("no key");
         assert_eq!(error.message(), errors::EMPTY_KEY.text);
-        let twice = [put("k"), put("k")].map(|put| pb::RequestOp { request: Some(Op::RequestPut(put)) });
+        let twice =
+            [put("k", "v"), put("k", "v")].map(|put| pb::RequestOp { request: Some(Op::RequestPut(put)) });
         let twice = pb::TxnRequest { success: twice.to_vec(), ..Default::default() };
         let error = kv.txn(twice).await.expect_err("a key twice");
         assert_eq!(error.message(), errors::DUPLICATE_KEY.text);
-        let error = kv.put(put("k")).await.expect_err("nobody");
+        let error = kv.put(put("k", "v")).await.expect_err("nobody");
         assert_eq!(error.message(), errors::USER_EMPTY.text);
         kv.txn(pb::TxnRequest::default()).await.expect("it needs no right");
-        let error = kv.txn(with("garbage.1", pb::TxnRequest::default())).await.expect_err("a false token");
+        let error =
+            kv.txn(with_token("garbage.1", pb::TxnRequest::default())).await.expect_err("a false token");
         assert_eq!(error.message(), errors::INVALID_AUTH_TOKEN.text);
 
         let tight = Daemon::start(&["--bcrypt-cost=4", "--quota-backend-bytes=1"]);
         let _users = Users::of(&tight, &[]).await;
         let mut kv = tight.kv().await;
         for key in ["", "k"] {
-            let error = kv.put(put(key)).await.expect_err("no room");
+            let error = kv.put(put(key, "v")).await.expect_err("no room");
             assert_eq!(error.message(), errors::NO_SPACE.text, "{key:?}");
         }
     });
@@ -447,16 +433,11 @@ fn alarms_are_changed_by_root_alone() {
         for (user, action, may) in
             [("alice", 0, true), ("alice", 1, false), ("alice", 2, false), ("root", 2, true)]
         {
-            let alarm = with(&users.tokens[user], pb::AlarmRequest { action, member_id: 0, alarm: 1 });
+            let alarm = with_token(&users.tokens[user], pb::AlarmRequest { action, member_id: 0, alarm: 1 });
             let response = maintenance.alarm(alarm).await;
             assert_eq!(response.is_ok(), may, "{user} {action}: {response:?}");
         }
     });
-}
-
-fn create(key: &'static str, end: &'static str) -> pb::WatchRequest {
-    let create = pb::WatchCreateRequest { key: key.into(), range_end: end.into(), ..Default::default() };
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 // rule: WATCH-8
@@ -483,8 +464,8 @@ fn a_watch_is_refused_inside_its_stream_which_goes_on() {
             ("root", "", "\0", ""),
         ];
         for (user, key, end, reason) in cases {
-            let requests = tokio_stream(vec![create(key, end), create(key, end)]);
-            let request = with(&users.tokens[user], requests);
+            let requests = tokio_stream(vec![watch(key, end), watch(key, end)]);
+            let request = with_token(&users.tokens[user], requests);
             let mut stream = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
             for turn in 0..2 {
                 let response = stream.message().await.expect("it goes on").expect("an answer");
@@ -514,11 +495,12 @@ fn a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
             .lease_grant(users.as_root(pb::LeaseGrantRequest { ttl: 100, id: LEASE }))
             .await
             .expect("granted");
-        kv.put(users.as_root(pb::PutRequest { lease: LEASE, ..put("k") })).await.expect("put");
+        kv.put(users.as_root(pb::PutRequest { lease: LEASE, ..put("k", "v") })).await.expect("put");
 
-        let request = with(&users.tokens["alice"], tokio_stream(vec![create("k", ""), create("k1", "k2")]));
+        let request =
+            with_token(&users.tokens["alice"], tokio_stream(vec![watch("k", ""), watch("k1", "k2")]));
+        let of_root = users.as_root(tokio_stream(vec![watch("k", "")]));
         let mut watch = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
-        let of_root = users.as_root(tokio_stream(vec![create("k", "")]));
         let mut of_root = daemon.watch().await.watch(of_root).await.expect("a stream").into_inner();
         for stream in [&mut watch, &mut of_root] {
             assert!(stream.message().await.expect("it goes on").expect("an answer").created);
@@ -528,7 +510,7 @@ fn a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
         let renewals = futures_util::stream::unfold(renewals, |mut renewals| async {
             renewals.recv().await.map(|request| (request, renewals))
         });
-        let renewals = with(&users.tokens["alice"], renewals);
+        let renewals = with_token(&users.tokens["alice"], renewals);
         renew.send(pb::LeaseKeepAliveRequest { id: LEASE }).await.expect("it is read");
         let mut kept = lease.lease_keep_alive(renewals).await.expect("a stream").into_inner();
         assert_eq!(kept.message().await.expect("it goes on").expect("an answer").ttl, 100);
@@ -539,7 +521,7 @@ fn a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
             range_end: "l".into(),
         });
         users.auth.role_revoke_permission(revoke).await.expect("revoked");
-        kv.put(users.as_root(pb::PutRequest { lease: LEASE, ..put("k") })).await.expect("put");
+        kv.put(users.as_root(pb::PutRequest { lease: LEASE, ..put("k", "v") })).await.expect("put");
         for watch_id in [0, 1] {
             let end = watch.message().await.expect("it goes on").expect("an answer");
             assert_eq!((end.watch_id, end.canceled, end.events.len()), (watch_id, true, 0));
@@ -558,12 +540,12 @@ fn a_watch_outlives_its_right_where_etcds_way_is_asked_for() {
     run(async {
         let daemon = Daemon::start(&["--bcrypt-cost=4", "--auth-revoke-watches=false"]);
         let mut users = Users::of(&daemon, &[("alice", &[(Type::Read, "k", "")])]).await;
-        let request = with(&users.tokens["alice"], tokio_stream(vec![create("k", "")]));
+        let request = with_token(&users.tokens["alice"], tokio_stream(vec![watch("k", "")]));
         let mut watch = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
         assert!(watch.message().await.expect("it goes on").expect("an answer").created);
         let delete = users.as_root(pb::AuthUserDeleteRequest { name: "alice".into() });
         users.auth.user_delete(delete).await.expect("deleted");
-        daemon.kv().await.put(users.as_root(put("k"))).await.expect("put");
+        daemon.kv().await.put(users.as_root(put("k", "v"))).await.expect("put");
         assert_eq!(watch.message().await.expect("it goes on").expect("an event").events.len(), 1);
     });
 }
@@ -572,7 +554,7 @@ fn a_watch_outlives_its_right_where_etcds_way_is_asked_for() {
 fn a_watch_of_nobody_ends_when_authentication_is_switched_on() {
     run(async {
         let daemon = Daemon::start(FLAGS);
-        let request = tokio_stream(vec![create("k", "")]);
+        let request = tokio_stream(vec![watch("k", "")]);
         let mut watch = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
         assert!(watch.message().await.expect("it goes on").expect("an answer").created);
         let _users = Users::of(&daemon, &[]).await;
@@ -592,14 +574,14 @@ fn a_token_that_is_not_used_ends_and_one_that_is_lives() {
         // Longer than an unused token lives, with shorter pauses between the uses.
         while begin.elapsed() < Duration::from_millis(1500) {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            let used = kv.range(with(&users.tokens["alice"], get("k"))).await;
+            let used = kv.range(with_token(&users.tokens["alice"], get("k"))).await;
             if used.is_err() {
                 // The machine paused for a second, so the token may have expired.
                 break;
             }
         }
         tokio::time::sleep(Duration::from_millis(1001)).await;
-        let error = kv.range(with(&users.tokens["root"], get("k"))).await.expect_err("it ended");
+        let error = kv.range(with_token(&users.tokens["root"], get("k"))).await.expect_err("it ended");
         assert_eq!((error.code() as u32, error.message()), (16, errors::INVALID_AUTH_TOKEN.text));
     });
 }
@@ -613,12 +595,13 @@ fn a_restart_keeps_users_and_forgets_tokens() {
         let users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "")])]).await;
         let daemon = Daemon::start_in(daemon.stop(), FLAGS);
         let mut kv = daemon.kv().await;
-        let error = kv.put(with(&users.tokens["alice"], put("k"))).await.expect_err("it ended");
+        let error = kv.put(with_token(&users.tokens["alice"], put("k", "v"))).await.expect_err("it ended");
         assert_eq!(error.message(), errors::INVALID_AUTH_TOKEN.text);
         let mut again = Users { auth: AuthClient::new(daemon.channel().await), tokens: BTreeMap::new() };
         again.log_in("alice").await.expect("logged in");
-        kv.put(with(&again.tokens["alice"], put("k"))).await.expect("put");
-        let error = kv.put(with(&again.tokens["alice"], put("other"))).await.expect_err("no right");
+        kv.put(with_token(&again.tokens["alice"], put("k", "v"))).await.expect("put");
+        let error =
+            kv.put(with_token(&again.tokens["alice"], put("other", "v"))).await.expect_err("no right");
         assert_eq!(error.message(), errors::PERMISSION_DENIED.text);
         // The health check reads the store as the member itself, so it needs no login (AU-22).
         let health = page(&daemon, "/health").await;
@@ -683,7 +666,7 @@ fn failed_logins_leave_a_line_and_passwords_and_tokens_nothing() {
         });
         users.auth.user_change_password(change).await.expect("changed");
         let token = users.token_of("alice", "a changed password").await.expect("logged in");
-        daemon.kv().await.put(with(&token, put("k"))).await.expect("put");
+        daemon.kv().await.put(with_token(&token, put("k", "v"))).await.expect("put");
         daemon.wait_for("invalid authentication was requested");
         let line = daemon.log.iter().find(|line| line["msg"] == "invalid authentication was requested");
         let line = line.expect("it was said");

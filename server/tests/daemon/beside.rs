@@ -15,11 +15,11 @@
 //! Never     fails because of a time.
 
 use crate::{
-    cluster::by,
     frames::{DATA, END_HEADERS, HEADERS, PREFACE, SETTINGS, WINDOW_UPDATE, field, frame},
     support::{Daemon, WAIT_MAX, run},
 };
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
+use cairn_tests::request::with_token;
 use std::{
     fs,
     sync::{
@@ -257,9 +257,9 @@ async fn put_and_get(kv: &mut KvClient<Channel>, token: &str, value: String) -> 
     let put = pb::PutRequest { key: KEY.into(), value: value.clone().into(), ..Default::default() };
     let get = pb::RangeRequest { key: KEY.into(), ..Default::default() };
     let begin = Instant::now();
-    kv.put(by(put, token)).await.expect("others are served");
+    kv.put(with_token(token, put)).await.expect("others are served");
     let put_took = begin.elapsed();
-    let found = kv.range(by(get, token)).await.expect("others are served").into_inner().kvs;
+    let found = kv.range(with_token(token, get)).await.expect("others are served").into_inner().kvs;
     let both_took = begin.elapsed();
     assert_eq!(found[0].value, value, "a get returns what was put before it");
     [put_took, both_took - put_took]

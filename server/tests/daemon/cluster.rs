@@ -11,6 +11,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
+use cairn_tests::request::{put, with_token};
 use futures_util::{StreamExt as _, stream};
 use rustix::process::Signal;
 use std::{
@@ -21,13 +22,9 @@ use std::{
     },
     time::Duration,
 };
-use tonic::{Code, Request, Status, transport::Channel};
+use tonic::{Code, Status, transport::Channel};
 
 const MEMBERS: usize = 3;
-
-pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
-}
 
 pub fn get(key: impl Into<Bytes>, serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest { key: key.into(), serializable, ..Default::default() }
@@ -313,15 +310,6 @@ fn a_member_that_comes_back_with_an_empty_disk_is_refused() {
 /// The password of the user `root`.
 pub const PASSWORD: &str = "a password of root";
 
-/// Adds this user's token to a request. An empty one is left out.
-pub fn by<M>(message: M, token: &str) -> Request<M> {
-    let mut request = Request::new(message);
-    if !token.is_empty() {
-        request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
-    }
-    request
-}
-
 pub async fn log_in(urls: &MemberUrls) -> String {
     let root = pb::AuthenticateRequest { name: "root".into(), password: PASSWORD.into() };
     let mut auth = urls.auth().await;
@@ -351,12 +339,12 @@ pub async fn write_past_the_log(trio: &Members, through: &[usize]) -> (String, i
     for n in 1..=WRITES {
         let key = format!("big{n}");
         let big = put(key.clone(), vec![n; 1 << 20]);
-        let done = kv.put(by(big, &token)).await.expect("two of three take it").into_inner();
+        let done = kv.put(with_token(&token, big)).await.expect("two of three take it").into_inner();
         last = (key, done.header.expect("a header").revision);
         // The log drops entries once an older checkpoint than the newest holds them.
         for i in through.iter().filter(|_| n % WRITES_PER_FOLD == 0) {
             let mut maintenance = trio.urls(*i).maintenance().await;
-            maintenance.defragment(by(pb::DefragmentRequest {}, &token)).await.expect("folded");
+            maintenance.defragment(with_token(&token, pb::DefragmentRequest {})).await.expect("folded");
         }
     }
     last
@@ -369,11 +357,11 @@ pub async fn check_follows(trio: &mut Members, behind: usize, (key, revision): (
     let urls = trio.urls(behind);
     let token = log_in(&urls).await;
     let mut kv = urls.kv().await;
-    let found = kv.range(by(get(key, false), &token)).await.expect("read").into_inner();
+    let found = kv.range(with_token(&token, get(key, false))).await.expect("read").into_inner();
     assert_eq!(found.kvs[0].mod_revision, revision);
     let refused = kv.range(get("big1", true)).await.expect_err("a stranger");
     assert_eq!(refused.message(), "etcdserver: user name is empty");
-    urls.auth().await.auth_disable(by(pb::AuthDisableRequest {}, &token)).await.expect("off");
+    urls.auth().await.auth_disable(with_token(&token, pb::AuthDisableRequest {})).await.expect("off");
     assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
 }
 
@@ -409,7 +397,7 @@ fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
         close_to_strangers(&trio.urls(leader)).await;
         let (urls, token) = (trio.urls(behind), log_in(&trio.urls(leader)).await);
         let mut kv = urls.kv().await;
-        kv.range(by(get("k", false), &token)).await.expect("it knows the token");
+        kv.range(with_token(&token, get("k", false))).await.expect("it knows the token");
         trio.member(behind).signal(Signal::STOP);
         // Messages on their way to the member are lost when the others close their connections.
         let url = trio.urls(behind).peer;
@@ -423,13 +411,14 @@ fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
         trio.member(behind).signal(Signal::CONT);
         tokio::task::block_in_place(|| trio.member(behind).wait_for("receiving database snapshot"));
         // The member could not answer this write before its restart, so it must not propose it.
-        let refused = kv.put(by(put("meanwhile", "v"), &token)).await.expect_err("the member is behind");
+        let refused =
+            kv.put(with_token(&token, put("meanwhile", "v"))).await.expect_err("the member is behind");
         let has_restarted =
             refused.code() == Code::Unauthenticated || std::error::Error::source(&refused).is_some();
         assert!(is_repeated(&refused) || has_restarted, "{refused:?}");
         tokio::task::block_in_place(|| trio.member(behind).wait_for("starts anew from it"));
         assert_asks_for_a_login(&urls, &token).await;
-        let found = trio.urls(leader).kv().await.range(by(get("meanwhile", false), &token)).await;
+        let found = trio.urls(leader).kv().await.range(with_token(&token, get("meanwhile", false))).await;
         assert_eq!(found.expect("read").into_inner().count, 0);
         check_follows(&mut trio, behind, last).await;
     });

@@ -10,13 +10,13 @@
 use crate::{
     auth::{FLAGS, Users},
     beside::{self, BesideScript, KEY, Span, is_full},
-    cluster::by,
     http,
     members::Members,
     support::{Daemon, memory_of, quiet_end, run, until},
 };
 use ::http::uri::PathAndQuery;
 use cairn_proto::{authpb::permission::Type, etcdserverpb as pb};
+use cairn_tests::request::{op, with_token};
 use futures_util::{
     StreamExt as _,
     future::{join, join_all},
@@ -85,10 +85,6 @@ impl Sizes {
             Sizes { keys: 8 * PUTS, transactions: 16, closed: 2_000 }
         }
     }
-}
-
-fn op(request: Op) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
 }
 
 /// Fills the prefix.
@@ -172,7 +168,10 @@ impl Script {
             let path = PathAndQuery::from_static("/etcdserverpb.KV/Range");
             // The answer is one message. As a stream, it is only read when the caller asks for it.
             let codec = ProstCodec::<pb::RangeRequest, pb::RangeResponse>::default();
-            grpc.server_streaming(by(all(), &self.token), path, codec).await.expect("it begins").into_inner()
+            grpc.server_streaming(with_token(&self.token, all()), path, codec)
+                .await
+                .expect("it begins")
+                .into_inner()
         });
         join_all(lists).await
     }
@@ -188,7 +187,7 @@ impl Script {
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = stream::iter(vec![create; count]).chain(stream::pending());
         let mut client = WatchClient::new(connect(address).await).max_decoding_message_size(usize::MAX);
-        let mut responses = client.watch(by(requests, &self.token)).await.expect("open").into_inner();
+        let mut responses = client.watch(with_token(&self.token, requests)).await.expect("open").into_inner();
         let mut created = 0;
         while created < count {
             let response = responses.message().await.expect("no failure").expect("no end");
@@ -204,7 +203,8 @@ impl Script {
         let some = (0..AT_ONCE).map(|_| async {
             let mut kv = kv.clone();
             for _ in 0..self.sizes.transactions / AT_ONCE {
-                let response = kv.txn(by(request.clone(), &self.token)).await.expect("answered").into_inner();
+                let response =
+                    kv.txn(with_token(&self.token, request.clone())).await.expect("answered").into_inner();
                 assert_eq!(response.responses.len(), NESTED);
                 for inner in response.responses {
                     let Some(Done::ResponseTxn(inner)) = inner.response else { panic!("a transaction") };
@@ -220,7 +220,7 @@ impl Script {
 }
 
 async fn term(daemon: &Daemon, token: &str) -> u64 {
-    let status = daemon.maintenance().await.status(by(pb::StatusRequest {}, token)).await;
+    let status = daemon.maintenance().await.status(with_token(token, pb::StatusRequest {})).await;
     status.expect("answered").into_inner().raft_term
 }
 
@@ -270,8 +270,13 @@ fn the_worst_requests_of_a_reader_stop_neither_the_member_nor_its_other_clients(
         wait_for_no_watchers(&daemon).await;
         assert_eq!(term(&daemon, &users.tokens["root"]).await, term_before, "there was an election");
         let get = pb::RangeRequest { key: KEY.into(), ..Default::default() };
-        let found =
-            daemon.kv().await.range(by(get, &users.tokens["writer"])).await.expect("read").into_inner();
+        let found = daemon
+            .kv()
+            .await
+            .range(with_token(&users.tokens["writer"], get))
+            .await
+            .expect("read")
+            .into_inner();
         assert_eq!(found.kvs[0].version, seen.puts, "each put was answered, and done once");
     });
     report(&seen);

@@ -5,7 +5,6 @@
 //! Never     sleeps: it waits for the line.
 
 use crate::{
-    cluster::put,
     members::{MemberUrls, Members, run},
     membership::{add, remove},
     support::{Daemon, until},
@@ -14,6 +13,7 @@ use cairn_proto::etcdserverpb::{
     self as pb, AlarmType,
     alarm_request::AlarmAction::{self, Activate, Deactivate},
 };
+use cairn_tests::request::put;
 use serde_json::Value;
 use tokio::task::block_in_place;
 

@@ -20,6 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::framed;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2::SendRequest;
 use prost::Message as _;
@@ -323,10 +324,6 @@ async fn flood(address: &str, path: &str, token: &str, body: &[u8], code: u32) -
     }
     assert!(!driver.is_finished(), "{path}: the connection was ended");
     count
-}
-
-fn framed(message: &[u8]) -> Vec<u8> {
-    [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
 
 #[test]

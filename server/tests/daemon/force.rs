@@ -11,10 +11,7 @@ use crate::{
     support::{Daemon, run_to_end},
 };
 use cairn_proto::etcdserverpb as pb;
-
-fn put(key: String) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }
-}
+use cairn_tests::request::put;
 
 async fn count(urls: &MemberUrls) -> i64 {
     let all =
@@ -40,7 +37,7 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
         let learner = MemberUrls::new("learner");
         add(&members.urls(0), &learner, true).await;
         for i in 0..30 {
-            members.urls(i % 3).kv().await.put(put(format!("k{i:02}"))).await.expect("written");
+            members.urls(i % 3).kv().await.put(put(format!("k{i:02}"), "v")).await.expect("written");
         }
         let left = members.urls(1);
         let before = ids(&left).await;
@@ -61,7 +58,7 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
             list.iter().map(|member| (member.id, &member.name[..])).collect::<Vec<_>>(),
             [(before.1, "m1")]
         );
-        left.kv().await.put(put("k30".to_owned())).await.expect("it is its own quorum");
+        left.kv().await.put(put("k30", "v")).await.expect("it is its own quorum");
 
         // The flag is still set at the next start.
         let dir = members.kill(1);
@@ -78,7 +75,7 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
             members.restart(new, tempfile::tempdir().expect("a directory"));
         }
         let leader = members.leader().await;
-        members.urls(leader).kv().await.put(put("k31".to_owned())).await.expect("three are one store");
+        members.urls(leader).kv().await.put(put("k31", "v")).await.expect("three are one store");
         assert_eq!(members.hashes().await.len(), 1, "they have what the first has");
         assert_eq!(members.list(1).await.len(), 3);
 

@@ -12,6 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb, v3electionpb};
+use cairn_tests::request::framed;
 use http_body_util::Full;
 use prost::Message;
 use std::{
@@ -96,11 +97,6 @@ fn odd_paths_reach_no_method() {
         assert_eq!((found.count, found.header.expect("a header").revision), (0, 1), "nothing was written");
     });
     quiet_end(daemon);
-}
-
-/// Puts gRPC's five bytes before a message.
-fn framed(message: &[u8]) -> Vec<u8> {
-    [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
 
 /// Returns a transaction whose only operation is a transaction, and so on, `depth` deep.

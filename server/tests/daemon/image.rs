@@ -7,14 +7,11 @@ use crate::{
 };
 use cairn_core::etcd::EtcdDatabase;
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::put;
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
 
 const KEYS: usize = 300;
-
-fn put(key: &str, value: Vec<u8>) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() }
-}
 
 // rule: SN-1, SN-2, SN-3, SN-4
 #[test]
@@ -23,7 +20,7 @@ fn a_snapshot_is_an_image_of_etcds_database_in_pieces_and_its_checksum() {
         let daemon = Daemon::start(&[]);
         let mut kv = daemon.kv().await;
         for n in 0..KEYS {
-            kv.put(put(&format!("key-{n}"), vec![7; 500])).await.expect("put");
+            kv.put(put(format!("key-{n}"), vec![7; 500])).await.expect("put");
         }
         let mut stream =
             daemon.maintenance().await.snapshot(pb::SnapshotRequest {}).await.expect("begins").into_inner();
@@ -55,7 +52,7 @@ fn a_caller_that_leaves_ends_its_snapshot_and_others_get_theirs() {
         let daemon = Daemon::start(&[]);
         let mut kv = daemon.kv().await;
         for n in 0..20 {
-            kv.put(put(&format!("key-{n}"), vec![7; 400_000])).await.expect("put");
+            kv.put(put(format!("key-{n}"), vec![7; 400_000])).await.expect("put");
         }
         let mut maintenance = daemon.maintenance().await;
         for _ in 0..20 {
@@ -82,7 +79,7 @@ fn an_image_of_values_of_4_kb_is_little_larger_than_they_are() {
         let daemon = Daemon::start(&[]);
         let mut kv = daemon.kv().await;
         for n in 0..KEYS {
-            kv.put(put(&format!("key-{n}"), vec![n as u8; VALUE_BYTES])).await.expect("put");
+            kv.put(put(format!("key-{n}"), vec![n as u8; VALUE_BYTES])).await.expect("put");
         }
         let file = image_of(&daemon).await;
         let (image, checksum) = file.split_last_chunk::<32>().expect("a checksum");

@@ -9,9 +9,10 @@ use crate::{
     support::{Daemon, assert_hidden, run, run_to_end, until},
 };
 use cairn_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
+use cairn_tests::request::with_token;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::path::Path;
-use tonic::{Request, transport::Channel};
+use tonic::transport::Channel;
 
 /// Writes a key pair. Returns the options for the private and the public key.
 fn keys(dir: &Path) -> (String, String) {
@@ -21,12 +22,6 @@ fn keys(dir: &Path) -> (String, String) {
         format!("priv-key={}", files.put("jwt.key", pair.serialize_pem())),
         format!("pub-key={}", files.put("jwt.pub", pair.public_key_pem())),
     )
-}
-
-fn with<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token.parse().expect("a header"));
-    request
 }
 
 /// Creates root with a password, and turns authentication on.
@@ -46,7 +41,7 @@ async fn log_in(auth: &mut AuthClient<Channel>) -> Result<String, tonic::Status>
 
 /// Returns the result of a put with this token.
 async fn put(daemon: &Daemon, token: &str) -> Result<(), (u32, String)> {
-    let put = with(token, pb::PutRequest { key: "k".into(), ..Default::default() });
+    let put = with_token(token, pb::PutRequest { key: "k".into(), ..Default::default() });
     let response = daemon.kv().await.put(put).await;
     response.map(|_| ()).map_err(|status| (status.code() as u32, status.message().to_owned()))
 }
@@ -69,7 +64,7 @@ fn a_token_is_good_until_rights_change_or_it_ends_and_over_a_restart() {
         assert_eq!(old.split('.').count(), 3, "{old}");
         assert_eq!(put(&daemon, &old).await, Ok(()));
         let add = pb::AuthUserAddRequest { name: "alice".into(), password: "p".into(), ..Default::default() };
-        auth.user_add(with(&old, add)).await.expect("added");
+        auth.user_add(with_token(&old, add)).await.expect("added");
         assert_eq!(put(&daemon, &old).await, Err((3, OLD.into())), "rights have changed");
         let token = log_in(&mut auth).await.expect("logged in again");
         assert_eq!(put(&daemon, &token).await, Ok(()));
@@ -113,10 +108,11 @@ fn who_has_the_public_key_alone_takes_tokens_and_gives_none() {
             (2, "auth: token signing attempted with verify-only key")
         );
         let mut lease = daemon.lease().await;
-        let grant = with(&token, pb::LeaseGrantRequest { ttl: 1, id: 7 });
+        let grant = with_token(&token, pb::LeaseGrantRequest { ttl: 1, id: 7 });
         lease.lease_grant(grant).await.expect("granted");
         until(async || {
-            let leases = daemon.lease().await.lease_leases(with(&token, pb::LeaseLeasesRequest {})).await;
+            let leases =
+                daemon.lease().await.lease_leases(with_token(&token, pb::LeaseLeasesRequest {})).await;
             leases.expect("listed").into_inner().leases.is_empty().then_some(())
         })
         .await;

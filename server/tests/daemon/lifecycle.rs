@@ -11,6 +11,7 @@ use cairn_engine::{
 };
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
+use cairn_tests::request::put;
 use futures_util::stream;
 use prost::Message as _;
 use rustix::process::Signal;
@@ -22,10 +23,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tonic::Code;
-
-fn put(key: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }
-}
 
 /// Returns level, message and cause of the last line.
 fn last(err: &str) -> [String; 3] {
@@ -41,7 +38,7 @@ fn last(err: &str) -> [String; 3] {
 fn a_signal_ends_streams_answers_requests_and_loses_nothing() {
     run(async {
         let mut daemon = Daemon::start(&[]);
-        daemon.kv().await.put(put("k")).await.expect("put");
+        daemon.kv().await.put(put("k", "v")).await.expect("put");
         let requests = stream::pending::<pb::WatchRequest>();
         let mut watch = daemon.watch().await.watch(requests).await.expect("open").into_inner();
         let mut lock = daemon.lock().await;
@@ -121,14 +118,14 @@ fn a_member_whose_data_directory_is_removed_stops_within_half_a_minute_and_says_
         let mut daemon = Daemon::start(&[]);
         let begin = run(async {
             let mut kv = daemon.kv().await;
-            kv.put(put("k")).await.expect("put");
+            kv.put(put("k", "v")).await.expect("put");
             let begin = Instant::now();
             // The member may make a file there at the same moment.
             while daemon.data_dir().exists() {
                 fs::remove_dir_all(daemon.data_dir()).ok();
             }
             // Under writes, the log soon needs a new file there.
-            let large = pb::PutRequest { value: vec![7; 1 << 20].into(), ..put("k") };
+            let large = put("k", vec![7; 1 << 20]);
             while writes && kv.put(large.clone()).await.is_ok() {}
             begin
         });
@@ -231,7 +228,7 @@ fn a_directory_in_use_is_refused_at_once() {
         assert_eq!((&level[..], &message[..]), ("fatal", "discovery failed"));
         assert!(cause.contains("in use by another process"), "{err}");
         assert!(begin.elapsed() < WAIT_MAX / 2);
-        daemon.kv().await.put(put("k")).await.expect("the first one is unharmed");
+        daemon.kv().await.put(put("k", "v")).await.expect("the first one is unharmed");
     });
 }
 
@@ -264,7 +261,7 @@ fn a_directory_that_cannot_be_made_is_told() {
 fn a_damaged_file_is_reported_by_name() {
     run(async {
         let daemon = Daemon::start(&[]);
-        daemon.kv().await.put(put("k")).await.expect("put");
+        daemon.kv().await.put(put("k", "v")).await.expect("put");
         daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
         let dir = daemon.stop();
         let mut files = Vec::new();
@@ -292,7 +289,7 @@ fn a_store_cut_from_outside_ends_the_process_with_one_line_that_names_it() {
     run(async {
         let mut daemon = Daemon::start(&[]);
         let mut kv = daemon.kv().await;
-        kv.put(put("k")).await.expect("put");
+        kv.put(put("k", "v")).await.expect("put");
         daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
         let get = || pb::RangeRequest { key: "k".into(), ..Default::default() };
         // The first read checks its pages. Later reads trust them.
@@ -358,7 +355,7 @@ fn unix_sockets_serve_clients_and_go_with_the_process() {
             }
         });
         let channel = endpoint.connect_with_connector(connector).await.expect("it listens");
-        pb::kv_client::KvClient::new(channel).put(put("k")).await.expect("put");
+        pb::kv_client::KvClient::new(channel).put(put("k", "v")).await.expect("put");
         daemon.signal(Signal::TERM);
         daemon.wait();
         assert!(!path.exists());

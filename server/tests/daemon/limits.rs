@@ -6,7 +6,7 @@
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{
-    auth::{FLAGS, Users, with},
+    auth::{FLAGS, Users},
     http,
     members::{MemberUrls, Members, run},
     membership, metrics,
@@ -26,6 +26,7 @@ use cairn_proto::{
     health::HealthCheckRequest,
     methods::{CHANGE_LIMIT, LIST_LIMITS, Method},
 };
+use cairn_tests::request::with_token;
 use futures_util::{future::join_all, stream};
 use prost::Message;
 use std::time::{Duration, Instant};
@@ -40,7 +41,7 @@ async fn call(
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await.expect("a connection");
     let path = method.path.parse().expect("a path");
-    Ok(grpc.unary(with(token, request), path, tonic_prost::ProstCodec::default()).await?.into_inner())
+    Ok(grpc.unary(with_token(token, request), path, tonic_prost::ProstCodec::default()).await?.into_inner())
 }
 
 fn limit(subject: Subject, count: u64, bytes: u64) -> ChangeRequest {
@@ -214,7 +215,7 @@ fn requests_over_the_rate_of_a_user_wait_and_then_are_refused() {
         assert_eq!(refused.message(), errors::PERMISSION_DENIED.text);
         call(channel, &root, &CHANGE_LIMIT, rate).await.expect("set");
         let flood = async |token: &str| {
-            let reads = (0..50).map(async |_| kv.clone().range(with(token, everything())).await);
+            let reads = (0..50).map(async |_| kv.clone().range(with_token(token, everything())).await);
             join_all(reads).await.into_iter().partition::<Vec<_>, _>(Result::is_ok)
         };
         let since = Instant::now();
@@ -236,21 +237,25 @@ fn responses_use_up_a_rate_but_keep_alives_probes_and_the_removal_of_the_limit_p
     run(async {
         let (daemon, root, _) = with_users().await;
         let (channel, mut kv, mut leases) = (daemon.channel().await, daemon.kv().await, daemon.lease().await);
-        leases.lease_grant(with(&root, pb::LeaseGrantRequest { ttl: 600, id: 7 })).await.expect("granted");
-        kv.put(with(&root, put("big", 1 << 20))).await.expect("put");
+        leases
+            .lease_grant(with_token(&root, pb::LeaseGrantRequest { ttl: 600, id: 7 }))
+            .await
+            .expect("granted");
+        kv.put(with_token(&root, put("big", 1 << 20))).await.expect("put");
         let subject = Subject::user("root");
         call(channel.clone(), &root, &CHANGE_LIMIT, limit(subject.clone(), 0, 1000)).await.expect("set");
-        kv.range(with(&root, everything())).await.expect("the first list passes");
-        assert_exhausted(kv.range(with(&root, everything())).await, "1000 bytes a second");
-        assert_exhausted(kv.range_stream(with(&root, everything())).await, "1000 bytes a second");
+        kv.range(with_token(&root, everything())).await.expect("the first list passes");
+        assert_exhausted(kv.range(with_token(&root, everything())).await, "1000 bytes a second");
+        assert_exhausted(kv.range_stream(with_token(&root, everything())).await, "1000 bytes a second");
 
         let renewals = stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
-        let mut renewed = leases.lease_keep_alive(with(&root, renewals)).await.expect("opens").into_inner();
+        let mut renewed =
+            leases.lease_keep_alive(with_token(&root, renewals)).await.expect("opens").into_inner();
         assert_eq!(renewed.message().await.expect("goes on").expect("an answer").ttl, 600);
-        daemon.health().await.check(with(&root, HealthCheckRequest::default())).await.expect("healthy");
+        daemon.health().await.check(with_token(&root, HealthCheckRequest::default())).await.expect("healthy");
         assert_eq!(http::get(&daemon.clients[0], "/health").await.status, 200);
         call(channel, &root, &CHANGE_LIMIT, ChangeRequest::removal(subject)).await.expect("removed");
-        kv.range(with(&root, everything())).await.expect("it has no limit");
+        kv.range(with_token(&root, everything())).await.expect("it has no limit");
     });
 }
 
@@ -261,12 +266,12 @@ fn a_stream_keeps_to_the_rate_of_its_user() {
         let (daemon, root, alice) = with_users().await;
         let mut kv = daemon.kv().await;
         for n in 0..20 {
-            kv.put(with(&root, put(format!("k{n}"), RATE as usize / 10))).await.expect("put");
+            kv.put(with_token(&root, put(format!("k{n}"), RATE as usize / 10))).await.expect("put");
         }
         let rate = limit(Subject::user("alice"), 0, RATE);
         call(daemon.channel().await, &root, &CHANGE_LIMIT, rate).await.expect("set");
         let (since, mut bytes) = (Instant::now(), 0);
-        let mut chunks = kv.range_stream(with(&alice, everything())).await.expect("opens").into_inner();
+        let mut chunks = kv.range_stream(with_token(&alice, everything())).await.expect("opens").into_inner();
         while let Some(chunk) = chunks.message().await.expect("goes on") {
             bytes += chunk.encoded_len() as u64;
         }

@@ -10,6 +10,7 @@ use crate::{
     support::until,
 };
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::put;
 use futures_util::stream;
 use http_body_util::{BodyExt as _, Full};
 use std::{
@@ -70,10 +71,6 @@ pub async fn remove(through: &MemberUrls, id: u64) -> pb::MemberRemoveResponse {
     .await
 }
 
-fn put(key: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() }
-}
-
 // rule: BO-5, BO-7, CL-1, CL-2, CL-4, CL-11, ID-5, SD-13, SR-4, SR-7
 #[test]
 fn a_member_that_is_lost_is_replaced_by_another() {
@@ -81,7 +78,7 @@ fn a_member_that_is_lost_is_replaced_by_another() {
         let mut members = Members::start(3, &[]);
         let through = members.urls(0);
         for i in 0..20 {
-            through.kv().await.put(put(&format!("k{i}"))).await.expect("written");
+            through.kv().await.put(put(format!("k{i}"), "v")).await.expect("written");
         }
         let lost = members.id(2).await;
         let dir = members.kill(2);
@@ -104,7 +101,7 @@ fn a_member_that_is_lost_is_replaced_by_another() {
         let names: Vec<String> = members.list(new).await.into_iter().map(|member| member.name).collect();
         assert_eq!(names.len(), 3);
         assert!(names.iter().all(|name| ["m0", "m1", "m3"].contains(&&name[..])), "{names:?}");
-        members.urls(new).kv().await.put(put("new")).await.expect("it takes writes");
+        members.urls(new).kv().await.put(put("new", "v")).await.expect("it takes writes");
         assert_eq!(members.hashes().await.len(), 1, "it has what the others have");
         let taken = pb::MemberAddRequest { peer_urls: vec![members.urls(1).peer], is_learner: false };
         let refused = healthy_refusal(&through, taken).await;
@@ -162,7 +159,7 @@ fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
         assert!(status.into_inner().is_learner);
         let no = (Code::FailedPrecondition, "etcdserver: rpc not supported for learner".to_owned());
         let mut kv = learner.kv().await;
-        assert_eq!(told(kv.put(put("k")).await), no);
+        assert_eq!(told(kv.put(put("k", "v")).await), no);
         let all = pb::RangeRequest { key: "k".into(), ..Default::default() };
         assert_eq!(told(kv.range(all.clone()).await), no);
         kv.range(pb::RangeRequest { serializable: true, ..all }).await.expect("this it may");
@@ -190,7 +187,7 @@ fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
         });
         let promoted = promoted.await.into_inner().members;
         assert!(promoted.len() == 4 && promoted.iter().all(|member| !member.is_learner));
-        until(|| async { learner.kv().await.put(put("k")).await.ok() }).await;
+        until(|| async { learner.kv().await.put(put("k", "v")).await.ok() }).await;
         assert_eq!(get(address, "/readyz").await.status, 200);
         assert_eq!(members.hashes().await.len(), 1);
 
@@ -222,7 +219,7 @@ fn a_member_that_is_removed_says_so_and_ends_also_if_it_leads() {
         );
         drop(gone.stop_ended());
         let next = members.leader().await;
-        members.urls(next).kv().await.put(put("k")).await.expect("two go on");
+        members.urls(next).kv().await.put(put("k", "v")).await.expect("two go on");
         let of_one =
             told(members.urls(next).cluster().await.member_remove(pb::MemberRemoveRequest { id }).await);
         assert_eq!(
@@ -460,7 +457,7 @@ fn the_peer_port_answers_as_etcds_does() {
         assert_eq!(other, (412, "cluster ID mismatch\n".to_owned()));
         let mut kv = members.urls(0).kv().await;
         for _ in 0..3 {
-            kv.put(put("k")).await.expect("put");
+            kv.put(put("k", "v")).await.expect("put");
         }
         kv.compact(pb::CompactionRequest { revision: 3, physical: true }).await.expect("compacted");
         let gone = http_request(&url, "GET", "/members/hashkv", "{\"revision\":2}").await;

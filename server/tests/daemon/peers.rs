@@ -14,6 +14,7 @@ use bytes::Bytes;
 use cairn::member::peers::wire::{Hello, MESSAGES_MAX, MessageBatch, SNAPSHOT, TALK, body, frame, raw_frame};
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::put;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, client::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -140,7 +141,7 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
             assert_eq!(told.0, status, "{path}");
         }
 
-        urls.kv().await.put(put("k")).await.expect("it goes on");
+        urls.kv().await.put(put("k", "v")).await.expect("it goes on");
         let after = status(&urls).await;
         assert_eq!((after.raft_term, after.leader), (before.raft_term, before.leader), "nothing was read");
 
@@ -225,7 +226,7 @@ fn what_no_member_sends_ends_its_connection_and_nothing_else() {
         daemon.read_all();
         let told = daemon.log.iter().filter(|line| line["msg"] == "refused a message of a peer").count();
         assert!(told < nonsense.len(), "{told} lines");
-        urls.kv().await.put(put("k")).await.expect("it goes on");
+        urls.kv().await.put(put("k", "v")).await.expect("it goes on");
         assert_eq!(status(&urls).await.raft_term, term);
         assert_eq!(members.hashes().await.len(), 1);
     });
@@ -260,7 +261,7 @@ fn no_member_ends_because_who_took_the_address_of_another_says_that_it_was_remov
             block_in_place(|| members.member(i).wait_for(said));
         }
         for i in members.live() {
-            members.urls(i).kv().await.put(put("k")).await.expect("they go on");
+            members.urls(i).kv().await.put(put("k", "v")).await.expect("they go on");
         }
         denying.abort();
         denying.await.expect_err("it was ended");
@@ -294,10 +295,6 @@ fn one_member_has_few_connections_to_another() {
     });
 }
 
-fn put(key: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() }
-}
-
 // rule: BO-7, RT-5
 #[test]
 fn a_member_that_was_away_follows_a_leader_that_it_never_heard_of() {
@@ -326,11 +323,11 @@ fn a_member_that_was_away_follows_a_leader_that_it_never_heard_of() {
 
         members.restart(away, dir);
         assert_eq!(members.leader().await, new, "it is followed");
-        members.urls(new).kv().await.put(put("k")).await.expect("written");
+        members.urls(new).kv().await.put(put("k", "v")).await.expect("written");
         assert_eq!(members.hashes().await.len(), 1, "it has what the others have");
         // The new member counts: without it the cluster has no quorum.
         drop(members.kill(stays));
-        until(|| async { members.urls(new).kv().await.put(put("l")).await.ok() }).await;
+        until(|| async { members.urls(new).kv().await.put(put("l", "v")).await.ok() }).await;
         assert_eq!(members.hashes().await.len(), 1);
     });
 }

@@ -2,7 +2,7 @@
 //! Tests `cairn grpc-proxy` and `cairn gateway` in front of members.
 
 use crate::{
-    auth::{FLAGS, Users, with},
+    auth::{FLAGS, Users},
     certs::{Authority, Client, ClientOptions, files},
     discovery::Dns,
     members::{self, MemberUrls, Members},
@@ -10,6 +10,7 @@ use crate::{
     web::{metric, metric_becomes, send},
 };
 use cairn_proto::{authpb::permission::Type, errors, etcdserverpb as pb, v3lockpb};
+use cairn_tests::request::{all_keys, put, with_token};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 
@@ -36,18 +37,10 @@ fn assert_refused(command: &str, flags: &[&str], reason: &str) {
     assert_eq!(proxy.wait().code(), Some(1));
 }
 
-fn put(key: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), ..Default::default() }
-}
-
-fn everything() -> pb::RangeRequest {
-    pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }
-}
-
 async fn keys(of: &Daemon) -> Vec<bytes::Bytes> {
     of.kv()
         .await
-        .range(everything())
+        .range(all_keys())
         .await
         .expect("read")
         .into_inner()
@@ -75,7 +68,10 @@ impl Watch {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let stream = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = at.watch().await.max_decoding_message_size(usize::MAX);
-        Watch { requests, responses: client.watch(with(token, stream)).await.expect("a stream").into_inner() }
+        Watch {
+            requests,
+            responses: client.watch(with_token(token, stream)).await.expect("a stream").into_inner(),
+        }
     }
 
     async fn of_k(at: &Daemon, start_revision: i64) -> Watch {
@@ -142,7 +138,7 @@ fn watchers_of_one_range_cost_the_member_one_watcher() {
         let (mut kv, mut watches) = (proxy.kv().await, Vec::new());
         for next in 2..22 {
             watches.extend([(next, Watch::of_k(&proxy, 0).await), (2, Watch::of_k(&proxy, 1).await)]);
-            kv.put(put("k")).await.expect("put");
+            kv.put(put("k", "")).await.expect("put");
         }
         for (first, watch) in &mut watches {
             watch.sees(*first..=21).await;
@@ -162,7 +158,7 @@ fn a_watcher_that_does_not_read_holds_up_no_other_and_misses_nothing() {
         let (mut kv, mut slow, mut fast) =
             (member.kv().await, Watch::of_k(&proxy, 0).await, Watch::of_k(&proxy, 0).await);
         for revision in 2..=200 {
-            kv.put(pb::PutRequest { value: vec![0; 100_000].into(), ..put("k") }).await.expect("put");
+            kv.put(put("k", vec![0; 100_000])).await.expect("put");
             fast.sees(revision..=revision).await;
         }
         slow.sees(2..=200).await;
@@ -180,9 +176,7 @@ fn a_large_revision_comes_in_fragments_if_the_watcher_asks() {
         let mut watch = Watch::open(&proxy, "").await;
         let cut = pb::WatchCreateRequest { range_end: "z".into(), fragment: true, ..Default::default() };
         watch.ask(RequestUnion::CreateRequest(cut)).await;
-        let large = |key| {
-            pb::request_op::Request::RequestPut(pb::PutRequest { value: vec![0; 600_000].into(), ..put(key) })
-        };
+        let large = |key| pb::request_op::Request::RequestPut(put(key, vec![0; 600_000]));
         let success = ["a", "b"].map(|key| pb::RequestOp { request: Some(large(key)) }).into();
         proxy.kv().await.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("put");
         let parts = [watch.next().await, watch.next().await];
@@ -208,7 +202,7 @@ fn a_client_that_leaves_with_thousands_of_watchers_breaks_no_call_of_another() {
         }
         drop(leaving);
         metric_becomes(&member, WATCHERS, 1).await;
-        member.kv().await.put(put("e/1")).await.expect("put");
+        member.kv().await.put(put("e/1", "")).await.expect("put");
         assert!(other.message().await.expect("the connection to the member stands").is_some());
     });
 }
@@ -223,7 +217,7 @@ fn watchers_beyond_the_streams_of_a_member_hold_up_no_call() {
             let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
             assert!(!watch.ask(RequestUnion::CreateRequest(create)).await.canceled);
         }
-        proxy.kv().await.put(put("k")).await.expect("put");
+        proxy.kv().await.put(put("k", "")).await.expect("put");
         watch.sees(2..=2).await;
     });
 }
@@ -242,7 +236,7 @@ fn a_proxy_refuses_watchers_beyond_their_share_and_a_budget_that_is_too_small() 
         }
         assert!(reasons[0].is_empty() && reasons[39].contains("--memory-budget-bytes"), "{reasons:?}");
         let mut other = Watch::of_k(&proxy, 0).await;
-        proxy.kv().await.put(put("k")).await.expect("put");
+        proxy.kv().await.put(put("k", "")).await.expect("put");
         other.sees(2..=2).await;
     });
 }
@@ -257,7 +251,12 @@ fn both_proxies_read_endpoints_as_etcd_does() {
         {
             for command in ["gateway", "grpc-proxy"] {
                 let proxy = start(command, &["--endpoints", &endpoints]);
-                proxy.kv().await.put(put("k")).await.unwrap_or_else(|status| panic!("{endpoints}: {status}"));
+                proxy
+                    .kv()
+                    .await
+                    .put(put("k", ""))
+                    .await
+                    .unwrap_or_else(|status| panic!("{endpoints}: {status}"));
             }
         }
         assert_refused("grpc-proxy", &["--endpoints=,"], "--endpoints is empty");
@@ -270,7 +269,7 @@ fn ids_progress_and_compaction_are_the_same_through_the_proxy() {
         let member = Daemon::start(&[]);
         let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
         for key in ["a", "b", "c"] {
-            member.kv().await.put(put(key)).await.expect("put");
+            member.kv().await.put(put(key, "")).await.expect("put");
         }
         proxy
             .kv()
@@ -310,14 +309,22 @@ fn both_proxies_go_on_when_a_member_dies() {
         let (mut watch, mut answered) = (Watch::of_k(&proxy, 0).await, std::collections::BTreeSet::new());
         for _ in 0..2 {
             answered.extend(
-                gateway.kv().await.put(put("k")).await.expect("put").into_inner().header.map(|h| h.member_id),
+                gateway
+                    .kv()
+                    .await
+                    .put(put("k", ""))
+                    .await
+                    .expect("put")
+                    .into_inner()
+                    .header
+                    .map(|h| h.member_id),
             );
         }
         assert_eq!(answered.len(), 2, "the members take turns");
         proxy.wait_for("took the endpoints from the list of members");
         let _dir = cluster.kill((leader + 1) % 3);
         for _ in 0..2 {
-            gateway.kv().await.put(put("k")).await.expect("put");
+            gateway.kv().await.put(put("k", "")).await.expect("put");
         }
         watch.sees(2..=5).await;
         assert_eq!(keys(&proxy).await, ["k"]);
@@ -336,15 +343,17 @@ fn a_namespace_holds_every_key_of_its_clients() {
             (proxy.kv().await, proxy.lease().await, Watch::of_k(&proxy, 0).await);
         lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("granted");
         for key in ["k", "z"] {
-            member.kv().await.put(pb::PutRequest { lease: 7, ..put(key) }).await.expect("put");
+            member.kv().await.put(pb::PutRequest { lease: 7, ..put(key, "") }).await.expect("put");
         }
         let txn = |request| pb::TxnRequest {
             success: vec![pb::RequestOp { request: Some(request) }],
             ..Default::default()
         };
-        kv.txn(txn(pb::request_op::Request::RequestTxn(txn(pb::request_op::Request::RequestPut(put("k"))))))
-            .await
-            .expect("put");
+        kv.txn(txn(pb::request_op::Request::RequestTxn(txn(pb::request_op::Request::RequestPut(put(
+            "k", "",
+        ))))))
+        .await
+        .expect("put");
         let seen = watch.next().await.events.remove(0).kv.expect("a pair");
         assert_eq!((seen.key, seen.mod_revision), ("k".into(), 4));
         let lock = proxy.lock().await.lock(v3lockpb::LockRequest { name: "l".into(), lease: 7 }).await;
@@ -363,7 +372,7 @@ fn a_namespace_holds_every_key_of_its_clients() {
             .await
             .expect("deleted");
         assert_eq!(keys(&member).await, ["k", "z"]);
-        let large = kv.put(pb::PutRequest { value: vec![0; 1_600_000].into(), ..put("k") }).await;
+        let large = kv.put(put("k", vec![0; 1_600_000])).await;
         assert!(large.expect_err("too large").message().contains("--max-send-bytes"));
     });
 }
@@ -376,7 +385,7 @@ fn a_client_of_the_proxy_has_its_own_rights_and_no_others() {
         let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
         let mut alice = Watch::open(&proxy, &users.tokens["alice"]).await;
         assert!(!alice.ask(create("k", 0)).await.canceled);
-        proxy.kv().await.range(with(&users.tokens["root"], everything())).await.expect("root may");
+        proxy.kv().await.range(with_token(&users.tokens["root"], all_keys())).await.expect("root may");
         for (token, rejection) in
             [(users.tokens["bob"].as_str(), errors::PERMISSION_DENIED), ("", errors::USER_EMPTY)]
         {
@@ -389,7 +398,7 @@ fn a_client_of_the_proxy_has_its_own_rights_and_no_others() {
                     .ends_with(rejection.text)
             );
             assert_eq!(
-                proxy.kv().await.range(with(token, everything())).await.expect_err("refused").message(),
+                proxy.kv().await.range(with_token(token, all_keys())).await.expect_err("refused").message(),
                 rejection.text
             );
         }
@@ -474,7 +483,7 @@ fn a_proxy_uses_only_endpoints_that_prove_who_they_are() {
     run(async {
         let channel =
             Client::new(&authority, None).channel(&gateway.clients[0]).await.expect("TLS from end to end");
-        pb::kv_client::KvClient::new(channel).put(put("k")).await.expect("put");
+        pb::kv_client::KvClient::new(channel).put(put("k", "")).await.expect("put");
         assert_eq!(keys(&proxy).await, ["k"]);
     });
     assert_eq!(endpoints(&start("gateway", &[by_dns[0], by_dns[1], "--insecure-discovery"])).len(), 4);

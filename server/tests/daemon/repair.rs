@@ -7,13 +7,14 @@
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{
-    cluster::{get, put},
+    cluster::get,
     members::{MemberUrls, Members, run},
     membership::{add, remove},
     support::{Daemon, until},
     web::metric,
 };
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::put;
 use rustix::process::Signal;
 use std::{
     fs,

@@ -8,7 +8,7 @@
 
 use crate::{
     auth::{FLAGS, Users},
-    cluster::{by, close_to_strangers, get, log_in, put},
+    cluster::{close_to_strangers, get, log_in},
     members::{MemberUrls, Members, run},
     support::{Daemon, until},
     web::metric_becomes,
@@ -34,6 +34,7 @@ use cairn_proto::{
     v3electionpb::{self, election_client::ElectionClient},
     v3lockpb::{self, lock_client::LockClient},
 };
+use cairn_tests::request::{put, with_token};
 use futures_util::{StreamExt as _, future::join_all, stream, stream::FuturesUnordered};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -364,15 +365,15 @@ async fn watch_with(urls: &MemberUrls, token: &str) -> Streaming<pb::WatchRespon
     let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
     let requests =
         stream::iter([pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }]);
-    urls.watch().await.watch(by(requests, token)).await.expect("a stream").into_inner()
+    urls.watch().await.watch(with_token(token, requests)).await.expect("a stream").into_inner()
 }
 
 /// Checks that a member refuses a token in the words after which clients log in again.
 pub async fn assert_asks_for_a_login(urls: &MemberUrls, token: &str) {
     let invalid = "etcdserver: invalid auth token";
-    let status = urls.kv().await.put(by(put("k", "v"), token)).await.expect_err("a forgotten token");
+    let status = urls.kv().await.put(with_token(token, put("k", "v"))).await.expect_err("a forgotten token");
     assert_eq!((status.code(), status.message()), (Code::Unauthenticated, invalid));
-    let lock = by(v3lockpb::LockRequest { name: "q".into(), lease: 0 }, token);
+    let lock = with_token(token, v3lockpb::LockRequest { name: "q".into(), lease: 0 });
     let status = LockClient::new(urls.channel().await).lock(lock).await.expect_err("a forgotten token");
     assert_eq!(status.message(), invalid);
     let refused = watch_with(urls, token).await.message().await.expect("no failure").expect("an answer");
@@ -388,11 +389,11 @@ fn a_restarted_member_takes_a_token_or_asks_for_a_login() {
         let (other, restarts) = (trio.urls(leader), (leader + 1) % 3);
         close_to_strangers(&other).await;
         let (urls, before) = (trio.urls(restarts), log_in(&other).await);
-        urls.kv().await.put(by(put("k", "v"), &before)).await.expect("every member knows it");
+        urls.kv().await.put(with_token(&before, put("k", "v"))).await.expect("every member knows it");
         let dir = block_in_place(|| trio.take(restarts).stop());
         let meanwhile = log_in(&other).await;
         block_in_place(|| trio.restart(restarts, dir));
-        urls.kv().await.put(by(put("k", "v"), &meanwhile)).await.expect("it has applied that login");
+        urls.kv().await.put(with_token(&meanwhile, put("k", "v"))).await.expect("it has applied that login");
         assert_asks_for_a_login(&urls, &before).await;
     });
 }

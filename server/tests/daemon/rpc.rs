@@ -2,8 +2,8 @@
 //! Tests what all calls share: metadata, sizes, deadlines, and the refusal of unknown calls.
 
 use crate::support::{Daemon, raw_call, run};
-use bytes::Bytes;
 use cairn_proto::{etcdserverpb as pb, health, methods};
+use cairn_tests::request::{get, put};
 use http::uri::PathAndQuery;
 use std::time::Duration;
 use tonic::{
@@ -13,14 +13,6 @@ use tonic::{
     transport::Channel,
 };
 use tonic_prost::ProstCodec;
-
-fn put(key: &'static str, value: impl Into<Bytes>) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
-}
-
-fn get(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.into(), ..Default::default() }
-}
 
 /// Calls any path with an empty message.
 async fn call(channel: &Channel, path: &str) -> Result<(), Status> {

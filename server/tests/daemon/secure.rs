@@ -7,13 +7,12 @@
 
 use crate::{
     certs::{Authority, ClientOptions, Files, Issued, files, peer_certificate},
-    cluster::{
-        CATCH_UP, PASSWORD, by, check_follows, close_to_strangers, get, log_in, put, write_past_the_log,
-    },
+    cluster::{CATCH_UP, PASSWORD, check_follows, close_to_strangers, get, log_in, write_past_the_log},
     members::{MemberUrls, Members, run},
     support::{Daemon, assert_hidden, run_to_end, until},
 };
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request::{put, with_token};
 use rustix::process::Signal;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::{fs, path::Path};
@@ -158,7 +157,7 @@ fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_t
             (Code::InvalidArgument, "etcdserver: user name is empty")
         );
         until(|| {
-            let (mut cluster, wanted) = (cluster.clone(), by(wanted.clone(), &token));
+            let (mut cluster, wanted) = (cluster.clone(), with_token(&token, wanted.clone()));
             async move { cluster.member_add(wanted).await.ok() }
         })
         .await;

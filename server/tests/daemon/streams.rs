@@ -7,19 +7,10 @@ use crate::{
 };
 use cairn_core::watch::outbox::BUSY_RESPONSES;
 use cairn_proto::{etcdserverpb as pb, mvccpb};
+use cairn_tests::request::{put, watch};
 use futures_util::{future::join_all, stream};
-use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tonic::{Code, Streaming};
-
-fn put(key: String, value: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
-}
-
-fn create(key: &'static str, end: &'static str) -> pb::WatchRequest {
-    let create = pb::WatchCreateRequest { key: key.into(), range_end: end.into(), ..Default::default() };
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
-}
 
 /// Opens a watch stream. Returns the sender for its requests, and its responses.
 async fn open(daemon: &Daemon) -> (mpsc::UnboundedSender<pb::WatchRequest>, Streaming<pb::WatchResponse>) {
@@ -46,7 +37,7 @@ fn a_watch_goes_on_after_the_clients_half_close() {
         let (requests, mut responses) = open(&daemon).await;
         requests.send(pb::WatchRequest { request_union: None }).expect("open");
         for key in ["a", "b", "c"] {
-            requests.send(create(key, "")).expect("open");
+            requests.send(watch(key, "")).expect("open");
         }
         drop(requests);
         for id in 0..3 {
@@ -55,7 +46,7 @@ fn a_watch_goes_on_after_the_clients_half_close() {
         }
         let mut kv = daemon.kv().await;
         for round in 2..5 {
-            kv.put(put("b".into(), "v")).await.expect("put");
+            kv.put(put("b", "v")).await.expect("put");
             let event = next(&mut responses).await;
             assert_eq!((event.watch_id, event.events.len()), (1, 1));
             assert_eq!(event.header.expect("a header").revision, round);
@@ -73,7 +64,7 @@ fn a_client_that_does_not_read_neither_loses_events_nor_holds_up_others() {
         let daemon = Daemon::start(&[]);
         let (requests, mut slow) = open(&daemon).await;
         for _ in 0..300 {
-            requests.send(create("k", "l")).expect("open");
+            requests.send(watch("k", "l")).expect("open");
         }
         let mut kv = daemon.kv().await;
         for i in 0..PUTS {
@@ -104,7 +95,7 @@ fn a_cancelled_call_is_counted_as_cancelled() {
     run(async {
         let daemon = Daemon::start(&[]);
         let (requests, mut responses) = open(&daemon).await;
-        requests.send(create("a", "")).expect("open");
+        requests.send(watch("a", "")).expect("open");
         next(&mut responses).await;
         drop((requests, responses));
         let row = "grpc_server_handled_total{grpc_code=\"Canceled\",grpc_method=\"Watch\",\
@@ -154,7 +145,7 @@ fn a_lease_past_its_deadline_is_not_revived() {
         let (requests, mut responses) = open(&daemon).await;
         let mut kv = daemon.kv().await;
         kv.put(pb::PutRequest { key: "l".into(), lease: 7, ..Default::default() }).await.expect("put");
-        requests.send(create("l", "")).expect("open");
+        requests.send(watch("l", "")).expect("open");
         next(&mut responses).await;
         let deleted = next(&mut responses).await;
         assert_eq!(deleted.events[0].r#type(), mvccpb::event::EventType::Delete);
@@ -233,7 +224,7 @@ fn a_range_in_chunks_joins_to_the_whole() {
 /// Makes this many puts at once.
 async fn put_at_once(daemon: &Daemon, puts: usize) {
     let kv = daemon.kv().await;
-    let one = async |_| kv.clone().put(put("k".into(), "v")).await.expect("put");
+    let one = async |_| kv.clone().put(put("k", "v")).await.expect("put");
     join_all((0..puts).map(one)).await;
 }
 
@@ -257,7 +248,7 @@ fn thirty_simultaneous_puts_make_thirty_responses_over_grpc_and_json() {
     run(async {
         let daemon = Daemon::start(&[]);
         let (requests, mut responses) = open(&daemon).await;
-        requests.send(create("k", "")).expect("open");
+        requests.send(watch("k", "")).expect("open");
         assert!(next(&mut responses).await.created);
         let mut lines = send(&daemon, "POST /v3/watch", &[], r#"{"create_request":{"key":"aw=="}}"#).await;
         assert_eq!(lines.json().await["result"]["created"], true);
@@ -282,7 +273,7 @@ fn a_busy_stream_gathers_revisions_unless_the_flag_forbids_it() {
         for gathers in [true, false] {
             let daemon = Daemon::start(if gathers { &[] } else { &["--watch-gather-revisions=false"] });
             let (requests, mut responses) = open(&daemon).await;
-            (0..WATCHERS).for_each(|_| requests.send(create("k", "")).expect("open"));
+            (0..WATCHERS).for_each(|_| requests.send(watch("k", "")).expect("open"));
             for _ in 0..WATCHERS {
                 assert!(next(&mut responses).await.created);
             }

@@ -4,11 +4,9 @@
 //! Owns      a collector that refuses its first batch, and counts the spans of puts in the others.
 //! Never     decodes a span: `tests/tests/http.rs` does, with OpenTelemetry's own package.
 
-use crate::{
-    cluster::put,
-    support::{Daemon, quiet_end, run, until},
-};
+use crate::support::{Daemon, quiet_end, run, until};
 use bytes::Bytes;
+use cairn_tests::request::put;
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 use hyper::{Request, Response, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -74,11 +72,11 @@ fn no_span_is_lost_by_a_refused_batch_or_by_the_stop() {
             &address,
         ]);
         let mut kv = daemon.kv().await;
-        kv.put(put("k".to_owned(), "v")).await.expect("put");
+        kv.put(put("k", "v")).await.expect("put");
         until(|| async { (collector.puts.load(SeqCst) == 1).then_some(()) }).await;
         // These spans wait in the queue, because the member pauses after a batch.
         for _ in 0..3 {
-            kv.put(put("k".to_owned(), "v")).await.expect("put");
+            kv.put(put("k", "v")).await.expect("put");
         }
         tokio::task::spawn_blocking(move || quiet_end(daemon)).await.expect("it stops");
         assert_eq!(collector.puts.load(SeqCst), 4);

@@ -2,7 +2,7 @@
 //! Tests the snapshot for a new member over a link that is slow, stands still or breaks.
 
 use crate::{
-    cluster::{get, put},
+    cluster::get,
     http,
     members::{MemberUrls, Members, run},
     support::until,
@@ -10,6 +10,7 @@ use crate::{
 use cairn_engine::sim::SplitMix;
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::process::free_port;
+use cairn_tests::request::put;
 use std::{
     fs, io,
     path::Path,
@@ -99,7 +100,7 @@ async fn write(members: &Members, prefix: &str, mebibytes: u64) {
     }
     // More entries than the log keeps for a follower.
     for _ in 0..20 {
-        kv.put(put(prefix.to_owned(), "v")).await.expect("put");
+        kv.put(put(prefix, "v")).await.expect("put");
     }
     maintenance.defragment(pb::DefragmentRequest {}).await.expect("folded");
 }

@@ -8,13 +8,14 @@
 use cairn_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use cairn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request as Op};
+use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 
 use crate::findings::process::cpu_us;
 use crate::findings::support::{
-    PASSWORD, all, filled, login, measure, txn, until, watch_all, watchers, with_users,
+    PASSWORD, all, filled, login, measure, until, watch_all, watchers, with_users,
 };
 
 const GROWTH_MAX: u64 = 5;

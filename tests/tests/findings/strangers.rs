@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use cairn_proto::errors;
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request as Op};
+use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 use tokio::task::JoinSet;
@@ -20,7 +21,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObj
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::findings::process::rests;
-use crate::findings::support::{PASSWORD, connect, get, login, measure, txn, until, with_users};
+use crate::findings::support::{PASSWORD, connect, get, login, measure, until, with_users};
 
 const OK: &str = "HTTP/1.1 200";
 

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion};
+use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -77,11 +78,6 @@ pub async fn with_users(program: Program, others: &[String]) -> Server {
 
 pub fn login(name: &str, password: &str) -> pb::AuthenticateRequest {
     pb::AuthenticateRequest { name: name.into(), password: password.into() }
-}
-
-pub fn txn(ops: impl IntoIterator<Item = Op>) -> pb::TxnRequest {
-    let success = ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
-    pb::TxnRequest { success, ..Default::default() }
 }
 
 pub fn all() -> pb::RangeRequest {

@@ -5,12 +5,13 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
+use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{cluster, tools};
 use serde_json::Value;
 
 use crate::moving::support::{
-    Content, cairnctl, etcdctl, etcds, fill, into, must, protect, put, refused, txn, until, write,
+    Content, cairnctl, etcdctl, etcds, fill, into, must, protect, put, refused, until, write,
 };
 
 // rule: WA-1, WA-2, WA-3, WA-4, BC-2

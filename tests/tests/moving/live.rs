@@ -11,6 +11,7 @@ use cairn_proto::etcdserverpb::{self as pb, request_op::Request, watch_request::
 use cairn_tests::client::Client;
 use cairn_tests::cluster::{everything, leader};
 use cairn_tests::history::Event;
+use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 use rand::{Rng as _, SeedableRng as _};
@@ -19,8 +20,7 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 
 use crate::moving::support::{
-    Content, Running, cairnctl, etcdctl, etcds, fill, must, protect, put, refused, revision, txn, until,
-    write,
+    Content, Running, cairnctl, etcdctl, etcds, fill, must, protect, put, refused, revision, until, write,
 };
 
 /// The lease that a client renews all the time.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
 use cairn_tests::child::ChildGuard;
 use cairn_tests::client::Client;
+use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};
 use cairn_tests::{cluster::RETRY, scale};
@@ -131,11 +132,6 @@ pub fn put(key: String, bytes: usize, lease: i64) -> pb::PutRequest {
     let mut value = key.repeat(bytes / key.len() + 1);
     value.truncate(bytes);
     pb::PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() }
-}
-
-pub fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
-    let success = requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect();
-    pb::TxnRequest { success, ..Default::default() }
 }
 
 /// Writes the keys with these numbers, a hundred in each revision.
