@@ -115,7 +115,8 @@ fn messages(method: &str) -> Vec<Vec<u8>> {
     let empty = || vec![Vec::new()];
     let leader = || v3electionpb::LeaderKey { name: "c".into(), key: "c/1".into(), rev: 1, lease: 1 };
     match method {
-        "Range" | "RangeStream" => one(&|| get("k").encode_to_vec()),
+        // The key is the first field of `Revisions` too.
+        "Range" | "RangeStream" | "Revisions" => one(&|| get("k").encode_to_vec()),
         "Put" => one(&|| put("k", "v").encode_to_vec()),
         "DeleteRange" => one(&|| {
             pb::DeleteRangeRequest { key: "k".into(), prev_kv: true, ..Default::default() }.encode_to_vec()
@@ -175,6 +176,10 @@ fn messages(method: &str) -> Vec<Vec<u8>> {
         | "RoleGrantPermission"
         | "RoleRevokePermission"
         | "List" => empty(),
+        // The same holds for these methods, which etcd lacks.
+        "Step" | "Change" | "Facts" | "Usage" | "SearchAudit" | "Times" | "Changes" | "Base" | "Sign" => {
+            empty()
+        }
         other => panic!("the matrix does not know {other}: say how it is tried"),
     }
 }
@@ -222,8 +227,8 @@ fn rejection(method: &methods::Method, caller: &str) -> Option<WireError> {
 }
 
 /// The number of methods times callers, and three more depths of transactions. It can only grow.
-const CELLS_MIN: usize = 440;
-/// The same without RangeStream and the health service, which have no JSON route.
+const CELLS_MIN: usize = 528;
+/// The same without RangeStream, the health service and Cairn's own methods, which have no JSON route.
 const JSON_CELLS_MIN: usize = 408;
 
 /// Returns the code and text with which a watch was refused inside its stream, or zero if it was not refused.
@@ -255,7 +260,7 @@ const REFUSALS: [WireError; 4] =
 // rule: LOCK-13
 #[test]
 fn every_method_refuses_whom_the_table_says() {
-    let cells = check_matrix(&methods::ALL.iter().collect::<Vec<_>>(), over_grpc);
+    let cells = check_matrix(&methods::served().collect::<Vec<_>>(), over_grpc);
     assert!(cells.refused > 320 && cells.allowed > 100);
     println!("score: auth-matrix-cells {} >={CELLS_MIN} ok", cells.refused + cells.allowed);
     assert!(cells.refused + cells.allowed >= CELLS_MIN);
