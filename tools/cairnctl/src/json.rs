@@ -7,8 +7,10 @@
 
 use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use serde::{Serialize, Serializer};
-use serde_json::value::{RawValue, to_raw_value};
-use std::fmt::{self, Display, Formatter};
+use std::{
+    fmt::{self, Display, Formatter},
+    io,
+};
 
 /// The values that Go's `omitempty` leaves out.
 const EMPTY_VALUES: [&str; 5] = ["0", "false", "\"\"", "[]", "null"];
@@ -17,7 +19,7 @@ const HTML_CHARACTERS: [char; 5] = ['<', '>', '&', '\u{2028}', '\u{2029}'];
 
 /// An object that keeps its fields in the order in which they are added.
 #[derive(Default)]
-pub struct Object(Vec<(String, Box<RawValue>)>);
+pub struct Object(Vec<(String, EncodedJson)>);
 
 impl Object {
     pub fn new() -> Object {
@@ -25,14 +27,14 @@ impl Object {
     }
 
     pub fn field(mut self, name: &str, value: impl Serialize) -> Object {
-        self.0.push((name.to_owned(), to_raw_value(&value).expect("all keys are strings")));
+        self.0.push((name.to_owned(), EncodedJson::new(&value)));
         self
     }
 
     /// Adds a field unless its value is zero, false, empty or `None`.
     pub fn optional(self, name: &str, value: impl Serialize) -> Object {
         let mut object = self.field(name, value);
-        object.0.pop_if(|(_, value)| EMPTY_VALUES.contains(&value.get()));
+        object.0.pop_if(|(_, value)| EMPTY_VALUES.contains(&value.0.as_str()));
         object
     }
 }
@@ -76,7 +78,34 @@ pub fn to_string(value: &impl Serialize) -> String {
         true => json.replace(character, &format!("\\u{:04x}", u32::from(character))),
         false => json,
     };
-    HTML_CHARACTERS.into_iter().fold(serde_json::to_string(value).expect("all keys are strings"), escape)
+    HTML_CHARACTERS.into_iter().fold(EncodedJson::new(value).0, escape)
+}
+
+/// A value that is JSON already. It goes through `serde` as bytes, which [`VerbatimBytes`] writes as they are.
+///
+/// `RawValue` of `serde_json` does the same, but the daemon must not get its feature: `deny.toml` says why.
+struct EncodedJson(String);
+
+impl EncodedJson {
+    fn new(value: &impl Serialize) -> EncodedJson {
+        let mut serializer = serde_json::Serializer::with_formatter(Vec::new(), VerbatimBytes);
+        value.serialize(&mut serializer).expect("all keys are strings");
+        EncodedJson(String::from_utf8(serializer.into_inner()).expect("JSON is UTF-8"))
+    }
+}
+
+impl Serialize for EncodedJson {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0.as_bytes())
+    }
+}
+
+struct VerbatimBytes;
+
+impl serde_json::ser::Formatter for VerbatimBytes {
+    fn write_byte_array<W: ?Sized + io::Write>(&mut self, writer: &mut W, json: &[u8]) -> io::Result<()> {
+        writer.write_all(json)
+    }
 }
 
 #[cfg(test)]
