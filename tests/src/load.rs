@@ -27,6 +27,7 @@ use tonic::{IntoRequest, Request as Call, Status};
 
 use crate::client::Client;
 use crate::history::{Answer, Event, LiveKey, Op, Request};
+use crate::request::put;
 
 /// The prefix of the keys under load.
 pub const PREFIX: &str = "k/";
@@ -274,10 +275,6 @@ async fn ask(mut client: Client, request: &Request) -> Result<Answer, Status> {
             Ok(Answer::Read(revision(answer.header), answer.kvs.first().map(LiveKey::from_pair)))
         }
     }
-}
-
-fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
 }
 
 async fn transact(
