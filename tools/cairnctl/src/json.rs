@@ -2,7 +2,7 @@
 //! JSON as etcd's tools write it: fields in the order of their structs, zeros left out (OF-1).
 //!
 //! Owns      the points in which Go's `encoding/json` differs from `serde_json`.
-//! Holds     `serde_json` writes every value, so no text can break the syntax.
+//! Holds     `serde_json` writes every value, so no string can break the syntax.
 //! Never     prints.
 
 use base64::{display::Base64Display, engine::general_purpose::STANDARD};
@@ -26,6 +26,7 @@ impl Object {
         Object::default()
     }
 
+    /// Wrap bytes in [`Base64`]. A value that serializes as bytes would count as JSON, and go out unchanged.
     pub fn field(mut self, name: &str, value: impl Serialize) -> Object {
         self.0.push((name.to_owned(), EncodedJson::new(&value)));
         self
