@@ -1,41 +1,49 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The network between the members of a test: every connection between two members passes through this proxy.
+//! The network of a test: connections between members, and those of clients and tools, pass through this proxy.
 //!
-//! Owns      a listening port for each member, at which the others reach it, and the behaviour of each direction
-//!           between two members.
+//! Owns      a listening port for each server, at which others reach it; the link and the faults of each direction;
+//!           the thread that moves the bytes, so that a test may block.
 //! Holds     1. the process at the other end of a connection tells which member dialled, so a fault can affect a
 //!              single direction;
 //!           2. held bytes are not lost: they continue when the fault is healed, or end with their connection;
 //!           3. each order to corrupt changes at most one byte.
 //! Never     keeps a connection whose ends are closed.
 
+mod connection;
+mod dialler;
+mod link;
+
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use rustix::process::Pid;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::net::TcpSocket;
+use tokio::runtime::Runtime;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
-/// Bytes that are moved at a time.
-const PART_BYTES: usize = 16 << 10;
+pub use crate::proxy::link::Link;
+use crate::proxy::link::Wire;
 
-/// How often to look for the dialling process, and the pause between two looks.
-const TRIES: u32 = 20;
-const WAIT: Duration = Duration::from_millis(25);
+/// The number of a machine that is no member, such as the one on which tools run.
+pub const OUTSIDE: usize = usize::MAX;
 
-/// The behaviour of one direction between two members.
+const LISTEN_BACKLOG: u32 = 1024;
+
+/// The kernel's own buffers would hide a slow link from its sender for many seconds.
+const RECEIVE_BUFFER_BYTES: u32 = 32 << 10;
+
+/// The fault of one direction between two members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Way {
     #[default]
     Open,
-    /// Nothing arrives.
+    /// Nothing arrives, not even the end of a connection.
     Held,
-    /// Everything arrives after this delay, one part after the other.
+    /// Everything arrives later by this time.
     Slow(Duration),
 }
 
@@ -44,12 +52,66 @@ pub type Direction = (usize, usize);
 
 #[derive(Default)]
 struct NetState {
+    seed: u64,
     ways: BTreeMap<Direction, Way>,
+    /// The link of each direction that has none in `links`.
+    default_link: Link,
+    links: BTreeMap<Direction, Link>,
+    wires: BTreeMap<Direction, Wire>,
+    /// The direction in which each connection was dialled, and the order to reset it.
+    connections: Vec<(Direction, oneshot::Sender<()>)>,
     /// Directions whose next part gets one wrong bit.
     to_corrupt: Vec<Direction>,
     corrupted: usize,
     /// The process of each member, by its number.
     pids: BTreeMap<usize, Pid>,
+}
+
+impl NetState {
+    fn way(&self, direction: Direction) -> Way {
+        self.ways.get(&direction).copied().unwrap_or_default()
+    }
+
+    /// Returns the link of a direction, with the delay of its fault.
+    fn link(&self, direction: Direction) -> Link {
+        let mut link = self.links.get(&direction).copied().unwrap_or(self.default_link);
+        if let Way::Slow(delay) = self.way(direction) {
+            link.delay += delay;
+        }
+        link
+    }
+
+    fn wire(&mut self, direction: Direction) -> &mut Wire {
+        self.wires.entry(direction).or_insert_with(|| Wire::new(self.seed, direction))
+    }
+}
+
+/// What the handles of a network share with its tasks.
+struct Shared {
+    state: Mutex<NetState>,
+    ways_changed: watch::Sender<()>,
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, NetState> {
+        self.state.lock().expect("no panic under it")
+    }
+}
+
+/// A runtime that may be dropped inside another one.
+struct BackgroundRuntime(Option<Runtime>);
+
+impl Drop for BackgroundRuntime {
+    fn drop(&mut self) {
+        self.0.take().expect("it is dropped once").shutdown_background();
+    }
+}
+
+/// The network. Its ports and connections close with its last handle.
+#[derive(Clone)]
+pub struct Net {
+    shared: Arc<Shared>,
+    runtime: Arc<BackgroundRuntime>,
 }
 
 impl std::fmt::Debug for Net {
@@ -58,159 +120,151 @@ impl std::fmt::Debug for Net {
     }
 }
 
-/// The network. It ends with its last handle, and its tasks end with the runtime.
-#[derive(Clone)]
-pub struct Net {
-    shared: Arc<Mutex<NetState>>,
-    changed: watch::Sender<u64>,
-}
-
 impl Default for Net {
     fn default() -> Net {
-        Net { shared: Arc::default(), changed: watch::Sender::new(0) }
+        Net::with_seed(0)
     }
 }
 
 impl Net {
+    /// Returns a network without delays or faults. The seed chooses the jitter of later links.
+    ///
+    /// # Panics
+    /// If it gets no thread.
+    pub fn with_seed(seed: u64) -> Net {
+        let state = Mutex::new(NetState { seed, ..NetState::default() });
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        Net {
+            shared: Arc::new(Shared { state, ways_changed: watch::Sender::new(()) }),
+            runtime: Arc::new(BackgroundRuntime(Some(runtime.expect("a thread for the network")))),
+        }
+    }
+
     /// Forwards connections to member `to`, which listens at `port`. Returns the port that the other members dial.
     ///
     /// # Errors
     /// If the loopback has no free port.
     pub async fn expose(&self, to: usize, port: u16) -> io::Result<u16> {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
-        let own = listener.local_addr()?.port();
-        let net = self.clone();
-        tokio::spawn(async move {
-            while let Ok((dialler, from)) = listener.accept().await {
-                let net = net.clone();
-                tokio::spawn(async move {
-                    // If the member is down, the connection ends here. That happens often, and then the search for
-                    // the dialling member is not needed.
-                    let Ok(target) = TcpStream::connect(("127.0.0.1", port)).await else { return };
-                    let Some(from) = net.dialler(from.port(), own).await else { return };
-                    net.join(dialler, target, (from, to)).await;
-                });
-            }
-        });
-        Ok(own)
+        self.expose_peer(to, port)
+    }
+
+    /// Does what [`Net::expose`] does, for a caller without a runtime.
+    ///
+    /// # Errors
+    /// If the loopback has no free port.
+    pub fn expose_peer(&self, to: usize, port: u16) -> io::Result<u16> {
+        self.listen(None, to, port)
+    }
+
+    /// Forwards connections to the server `to`, which listens at `port`. They all count as coming from `from`.
+    /// Returns the port to dial.
+    ///
+    /// # Errors
+    /// If the loopback has no free port.
+    pub fn expose_to(&self, from: usize, to: usize, port: u16) -> io::Result<u16> {
+        self.listen(Some(from), to, port)
     }
 
     /// Records that member `number` now runs as process `pid`.
     pub fn runs(&self, number: usize, pid: Pid) {
-        self.shared().pids.insert(number, pid);
+        self.shared.state().pids.insert(number, pid);
     }
 
-    /// Sets the behaviour of directions, from now on and also for bytes on their way.
+    /// Sets the link of all directions that have none of their own.
+    pub fn set_all_links(&self, link: Link) {
+        self.shared.state().default_link = link;
+    }
+
+    /// Gives directions a link of their own. Bytes on their way keep their time of arrival.
+    pub fn set_links(&self, directions: impl IntoIterator<Item = Direction>, link: Link) {
+        self.shared.state().links.extend(directions.into_iter().map(|direction| (direction, link)));
+    }
+
+    /// Sets the fault of directions. A cut also holds the bytes on their way.
     pub fn set(&self, directions: impl IntoIterator<Item = Direction>, way: Way) {
-        let mut shared = self.shared();
-        for direction in directions {
-            shared.ways.insert(direction, way);
-        }
-        drop(shared);
-        self.changed.send_modify(|n| *n += 1);
+        self.shared.state().ways.extend(directions.into_iter().map(|direction| (direction, way)));
+        self.shared.ways_changed.send_replace(());
     }
 
-    /// Opens all directions again.
+    /// Ends all faults. The links stay as they are.
     pub fn heal(&self) {
-        let mut shared = self.shared();
-        shared.ways.clear();
-        shared.to_corrupt.clear();
-        drop(shared);
-        self.changed.send_modify(|n| *n += 1);
+        let mut state = self.shared.state();
+        state.ways.clear();
+        state.to_corrupt.clear();
+        drop(state);
+        self.shared.ways_changed.send_replace(());
+    }
+
+    /// Resets both ends of each connection that carries one of these directions. Returns their number.
+    pub fn reset(&self, directions: impl IntoIterator<Item = Direction>) -> usize {
+        let directions: Vec<Direction> = directions.into_iter().collect();
+        self.reset_where(|(from, to)| directions.contains(&(from, to)) || directions.contains(&(to, from)))
+    }
+
+    /// Resets all connections. Returns their number.
+    pub fn reset_all(&self) -> usize {
+        self.reset_where(|_| true)
     }
 
     /// Corrupts one bit in the next part that takes each of these directions.
     pub fn corrupt(&self, directions: impl IntoIterator<Item = Direction>) {
-        self.shared().to_corrupt.extend(directions);
+        self.shared.state().to_corrupt.extend(directions);
     }
 
     /// Returns the number of corrupted bits so far.
     pub fn corrupted(&self) -> usize {
-        self.shared().corrupted
+        self.shared.state().corrupted
     }
 
-    fn shared(&self) -> MutexGuard<'_, NetState> {
-        self.shared.lock().expect("no panic under it")
+    /// Returns the bytes that a direction has delivered so far.
+    pub fn carried(&self, direction: Direction) -> u64 {
+        self.shared.state().wire(direction).carried_bytes
     }
 
-    /// Returns the member whose process owns the connection between two ports. A new process may become known only a
-    /// moment later, and a read of a busy table of sockets may skip lines, so this tries several times. `None` if the
-    /// process has ended.
-    async fn dialler(&self, from: u16, to: u16) -> Option<usize> {
-        for _ in 0..TRIES {
-            let pids = self.shared().pids.clone();
-            let find_member = move || {
-                let inode = inode_of(from, to)?;
-                pids.into_iter().find(|(_, pid)| has_socket(*pid, &inode))
-            };
-            if let Some((member, _)) = tokio::task::spawn_blocking(find_member).await.ok()? {
-                return Some(member);
+    fn reset_where(&self, is_chosen: impl Fn(Direction) -> bool) -> usize {
+        let mut state = self.shared.state();
+        let chosen = state.connections.extract_if(.., |(direction, _)| is_chosen(*direction));
+        // A connection that has ended takes no order.
+        chosen.filter_map(|(_, order)| order.send(()).ok()).count()
+    }
+
+    /// Without `from`, the process that dials tells where a connection comes from.
+    fn listen(&self, from: Option<usize>, to: usize, port: u16) -> io::Result<u16> {
+        let runtime = self.runtime.0.as_ref().expect("it lives as long as its handles");
+        let _context = runtime.enter();
+        let socket = new_socket()?;
+        socket.bind(loopback(0))?;
+        let listener = socket.listen(LISTEN_BACKLOG)?;
+        let own_port = listener.local_addr()?.port();
+        let shared = self.shared.clone();
+        runtime.spawn(async move {
+            while let Ok((dialler, address)) = listener.accept().await {
+                let dialled_at = Instant::now();
+                let shared = shared.clone();
+                tokio::spawn(async move {
+                    // If the server is down, the connection ends here. That happens often, and then the search for
+                    // the dialling member is not needed.
+                    let target = new_socket().ok()?.connect(loopback(port)).await.ok()?;
+                    let from = match from {
+                        Some(from) => from,
+                        None => dialler::find(&shared, address.port(), own_port).await?,
+                    };
+                    connection::forward(&shared, dialler, target, (from, to), dialled_at).await.ok()
+                });
             }
-            tokio::time::sleep(WAIT).await;
-        }
-        None
-    }
-
-    async fn join(&self, dialler: TcpStream, target: TcpStream, (from, to): Direction) {
-        let latencies = [dialler.set_nodelay(true), target.set_nodelay(true)];
-        if latencies.iter().any(Result::is_err) {
-            return;
-        }
-        let (dialler_in, dialler_out) = dialler.into_split();
-        let (target_in, target_out) = target.into_split();
-        // When one end closes, close the other too.
-        tokio::select! {
-            _ = self.carry(dialler_in, target_out, (from, to)) => {}
-            _ = self.carry(target_in, dialler_out, (to, from)) => {}
-        }
-    }
-
-    async fn carry(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, way: Direction) -> io::Result<()> {
-        let mut changed = self.changed.subscribe();
-        let mut part = vec![0; PART_BYTES];
-        loop {
-            let len = from.read(&mut part).await?;
-            if len == 0 {
-                return Ok(());
-            }
-            loop {
-                changed.mark_unchanged();
-                let now = self.shared().ways.get(&way).copied().unwrap_or_default();
-                match now {
-                    Way::Open => break,
-                    Way::Held => changed.changed().await.map_err(io::Error::other)?,
-                    Way::Slow(delay) => {
-                        tokio::time::sleep(delay).await;
-                        break;
-                    }
-                }
-            }
-            self.spoil(&mut part[..len], way);
-            to.write_all(&part[..len]).await?;
-        }
-    }
-
-    /// Flips a bit in the middle of `part` if this direction has an order to corrupt.
-    fn spoil(&self, part: &mut [u8], way: Direction) {
-        let mut shared = self.shared();
-        let Some(position) = shared.to_corrupt.iter().position(|ordered| *ordered == way) else { return };
-        shared.to_corrupt.swap_remove(position);
-        shared.corrupted += 1;
-        let middle = part.len() / 2;
-        part[middle] ^= 0x10;
+        });
+        Ok(own_port)
     }
 }
 
-/// Returns the inode of the socket between two loopback ports. Sockets to other ports may send from the same one.
-fn inode_of(from: u16, to: u16) -> Option<String> {
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let ends = format!(" 0100007F:{from:04X} 0100007F:{to:04X} ");
-    let line = table.lines().find(|line| line.contains(&ends))?;
-    Some(line.split_whitespace().nth(9)?.to_owned())
+fn loopback(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
 }
 
-fn has_socket(pid: Pid, inode: &str) -> bool {
-    let socket = format!("socket:[{inode}]");
-    let Ok(files) = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())) else { return false };
-    files.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|to| to.to_string_lossy() == socket))
+fn new_socket() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    // A sender sizes its buffer by its segments, and those of the loopback have 64 KiB.
+    socket2::SockRef::from(&socket).set_tcp_mss(link::SEGMENT_BYTES as u32)?;
+    Ok(socket)
 }

@@ -8,6 +8,7 @@
 
 pub mod check;
 mod drill;
+mod links;
 mod operator;
 mod plan;
 mod procedures;
