@@ -8,7 +8,9 @@
 //!           3. after each restart, every acknowledged write of the round is read back at its own revision, unless a
 //!              compaction removed it. The newest value of each key is the last acknowledged one, or the one whose
 //!              request was still open.
-//! Never     tests a power loss: the page cache survives a kill. The engine's crash explorer removes unsynced writes.
+//! Never     tests a power loss: the page cache survives a kill. `power` does that.
+
+mod volumes;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
