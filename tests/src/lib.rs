@@ -11,6 +11,7 @@ pub mod answers;
 pub mod auth;
 pub mod child;
 pub mod client;
+pub mod clock;
 pub mod cluster;
 pub mod failpoints;
 pub mod history;

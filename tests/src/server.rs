@@ -18,11 +18,13 @@ use tempfile::TempDir;
 use cairn_proto::etcdserverpb::RangeRequest;
 
 use crate::client::Client;
+use crate::clock::WallClock;
 use crate::failpoints::Failpoints;
 pub use crate::process::anonymous_memory;
 use crate::process::{ServerProcess, append_to, bounded_command, cluster_flags, free_port, url_flags};
 use crate::proxy::Net;
 use crate::tools::Etcd;
+use crate::volume::Volume;
 
 /// The longest life of a server, unless its test sets another.
 const LIFE_S: u32 = 1_800;
@@ -106,6 +108,9 @@ enum StartError {
 pub struct Server {
     program: Program,
     dir: TempDir,
+    data_dir: PathBuf,
+    /// `None` for the clock of the machine.
+    clock: Option<WallClock>,
     /// The address that it listens on.
     host: String,
     /// The command prefix that runs the program.
@@ -130,7 +135,9 @@ impl Server {
         let (client_port, peer_port) = free_ports();
         Server {
             program,
+            data_dir: dir.path().join("data"),
             dir,
+            clock: None,
             host: "127.0.0.1".to_owned(),
             within: Vec::new(),
             client_port,
@@ -202,7 +209,8 @@ impl Server {
     pub async fn spawned(&self) {
         let begin = Instant::now();
         let name = |pid: Pid| fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero())).ok();
-        while self.find_pid().and_then(name).is_none_or(|name| name.trim() == "timeout") {
+        let is_wrapper = |name: String| matches!(name.trim(), "timeout" | "sh" | "env");
+        while self.find_pid().and_then(name).is_none_or(is_wrapper) {
             assert!(begin.elapsed() < STOP, "the server does not run\n{}", self.log());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -226,6 +234,19 @@ impl Server {
     /// Sets how long the server may run, from the next start on.
     pub fn set_life(&mut self, life: Duration) {
         self.life_s = life.as_secs().try_into().unwrap_or(u32::MAX);
+    }
+
+    /// Puts the data directory on a volume, before the first start. The log stays where it is.
+    pub fn store_on(&mut self, volume: &Volume) {
+        assert!(!self.data_dir.exists(), "it has data already");
+        // Several servers may use one volume.
+        let name = self.dir.path().file_name().expect("a temporary directory has a name");
+        self.data_dir = volume.path().join(name);
+    }
+
+    /// Gives the server this wall clock, from the next start on.
+    pub fn set_clock(&mut self, clock: &WallClock) {
+        self.clock = Some(clock.clone());
     }
 
     /// Sets a variable for the next start, or removes it.
@@ -339,7 +360,7 @@ impl Server {
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.path().join("data")
+        self.data_dir.clone()
     }
 
     /// Returns everything that it has printed so far, over all its starts.
@@ -390,6 +411,7 @@ impl Server {
         let mut command = bounded_command(self.life_s);
         command
             .args(&self.within)
+            .args(self.clock.iter().flat_map(WallClock::prefix))
             .arg(&self.program.path)
             .args(cluster_flags("test", &[format!("test={peer}")]))
             .arg(format!("--data-dir={}", self.data_dir().display()))

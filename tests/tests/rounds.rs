@@ -9,7 +9,9 @@
 //!           3. after each fault the whole cluster continues. In the end the history is strictly serializable, every
 //!              watcher saw each event once and in order, locks excluded each other, and all members hold the same
 //!              data.
-//! Never     tests a power loss: the page cache survives a kill. The simulator removes unsynced writes.
+//! Never     tests a power loss: the page cache survives a kill. `kill::power` does that.
+
+mod clocks;
 
 use std::time::Duration;
 
