@@ -182,10 +182,17 @@ impl Server {
     /// If the loopback has no free port.
     pub async fn idle_behind(program: Program, net: &Net, number: usize) -> Server {
         let mut server = Server::idle(program);
-        let port = net.expose(number, server.peer_port).await.expect("the loopback has ports");
-        server.advertised_port = port;
-        server.net = Some((net.clone(), number));
+        server.put_behind(net, number);
         server
+    }
+
+    /// Makes its peers reach the server through `net` as member `number`, before the first start.
+    ///
+    /// # Panics
+    /// If the loopback has no free port.
+    pub fn put_behind(&mut self, net: &Net, number: usize) {
+        self.advertised_port = net.expose_peer(number, self.peer_port).expect("the loopback has ports");
+        self.net = Some((net.clone(), number));
     }
 
     /// Returns a server that is not started yet, with another address than the loopback, to be run by the command
