@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use rustix::process::Pid;
 use tokio::net::TcpSocket;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -133,7 +133,8 @@ impl Net {
     /// If it gets no thread.
     pub fn with_seed(seed: u64) -> Net {
         let state = Mutex::new(NetState { seed, ..NetState::default() });
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime =
+            Builder::new_multi_thread().worker_threads(1).max_blocking_threads(1).enable_all().build();
         Net {
             shared: Arc::new(Shared { state, ways_changed: watch::Sender::new(()) }),
             runtime: Arc::new(BackgroundRuntime(Some(runtime.expect("a thread for the network")))),
