@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Election timeouts: they come from the seed, and make voters campaign one after the other.
 //!
-//! Owns      how long a member waits for its leader before it campaigns.
+//! Owns      how long a member waits for its leader before it campaigns, or forgets it if it has no vote.
 //! Holds     a timeout stays the same for one term, role and leader, and is below two election timeouts.
 //! Never     uses random numbers that differ between two runs of one seed.
 
@@ -27,6 +27,16 @@ impl<W, R> Replica<W, R> {
             self.timeout = self.election_ticks + spread as usize;
         }
         self.node.raft.set_randomized_election_timeout(self.timeout);
+    }
+
+    /// Makes a member without a vote forget a leader that has been silent for its election timeout. A voter does that
+    /// by its campaign. Clients that require a leader can then move to another member (LIMIT-12).
+    pub(super) fn forget_silent_leader(&mut self) {
+        let raft = &mut self.node.raft;
+        let follows = raft.state == StateRole::Follower && raft.leader_id != 0;
+        if follows && !raft.promotable() && raft.pass_election_timeout() {
+            raft.become_follower(raft.term, 0);
+        }
     }
 
     /// Returns this voter's place among the voters that remain without `leader`.

@@ -134,6 +134,8 @@ pub struct Replica<W, R> {
     /// The newest change of the membership that is committed, as far as this member knows.
     change_committed: u64,
     reads: PendingReads<R>,
+    /// The newest term in which this member has seen the leader commit an entry.
+    readable_term: u64,
     leadership: Leadership,
     /// The last index of the log when this member became the only one in this run. Until then, lost members may have
     /// shown clients entries up to there.
@@ -204,7 +206,7 @@ impl<W, R> Replica<W, R> {
             election_ticks: config.election_ticks,
             timeout: config.election_ticks,
             timeout_ms: config.patience_ms,
-            proposals: PendingProposals::default(),
+            proposals: PendingProposals::new(config.election_ticks),
             gathered: ProposalBuffer::default(),
             in_sync: VecDeque::new(),
             durable_term: promise.term,
@@ -214,6 +216,7 @@ impl<W, R> Replica<W, R> {
             leaving: None,
             change_committed: 0,
             reads: PendingReads::new(config.boot_nonce),
+            readable_term: 0,
             leadership: Leadership { term: promise.term, ..Leadership::default() },
             alone_after: 0,
             was_alone: true,
@@ -347,7 +350,9 @@ impl<W, R> Replica<W, R> {
             self.propose_gathered(now_ms, effects);
             self.handle_readies(effects);
             self.note_behind(effects);
-            if !self.note_leadership(now_ms, effects) || effects.failed.is_some() {
+            let has_proposed = self.note_leadership(now_ms, effects);
+            let has_requested = self.continue_reads(now_ms);
+            if !(has_proposed || has_requested) || effects.failed.is_some() {
                 break;
             }
         }
@@ -375,9 +380,11 @@ impl<W, R> Replica<W, R> {
         // while its own log is being written.
         if self.leads() || self.is_persisted() || planted("campaign-during-a-write-of-the-log") {
             self.node.tick();
+            self.forget_silent_leader();
         }
         let mut late = Vec::new();
-        effects.slow_reads += self.reads.tick(now_ms, self.timeout_ms, &mut late);
+        let is_slow = self.reads.tick(now_ms, self.timeout_ms, &mut late);
+        effects.slow_reads += u64::from(is_slow);
         effects.refused_reads.extend(late.into_iter().map(|read| (read, errors::TIMEOUT)));
         let has_leader = self.reachable_leader().is_some();
         self.proposals.tick(now_ms, self.timeout_ms, has_leader, &mut effects.refused);
@@ -411,10 +418,22 @@ impl<W, R> Replica<W, R> {
         self.request_read_index(now_ms);
     }
 
-    fn request_read_index(&mut self, now_ms: u64) {
-        if let Some(context) = self.reads.begin(now_ms) {
-            self.node.read_index(context);
+    /// Requests an index for the reads that had to wait for a round, or for the leader's first commit: until then a
+    /// leader drops all requests (RT-3). Returns whether it made a request.
+    fn continue_reads(&mut self, now_ms: u64) -> bool {
+        let raft = &self.node.raft;
+        if self.readable_term < raft.term && raft.leader_id != 0 && raft.commit_to_current_term() {
+            self.readable_term = raft.term;
+            self.reads.repeat();
         }
+        self.request_read_index(now_ms)
+    }
+
+    /// Returns whether it made a request.
+    fn request_read_index(&mut self, now_ms: u64) -> bool {
+        let Some(context) = self.reads.begin(now_ms) else { return false };
+        self.node.read_index(context);
+        true
     }
 
     fn on_durable(&mut self, batch: u64, effects: &mut Effects<W, R>) {

@@ -40,6 +40,8 @@ pub(super) struct PendingProposals<W> {
     changes: VecDeque<(Bytes, Option<(u64, W)>)>,
     /// The highest term of a committed entry.
     decided_term: u64,
+    /// The ticks in which a proposal that may be lost can still appear in the log.
+    doubted_ticks_max: usize,
 }
 
 struct ForwardedProposal<W> {
@@ -50,24 +52,25 @@ struct ForwardedProposal<W> {
     /// The term of the leader that got it.
     term: u64,
     /// Ticks since this member learned that the proposal may be lost.
-    doubted: Option<u32>,
+    doubted: Option<usize>,
 }
 
-/// A proposal that may be lost has this many ticks to appear in the log. It may still be on its way from the old
-/// leader to the new one.
-const DOUBTED_TICKS: u32 = 2;
+/// A proposal that may be lost has this part of an election timeout to appear in the log. That is two round trips
+/// with etcd's advised settings. It may still be on its way to a quorum, or from the old leader to the new one.
+const DOUBTED_ELECTION_PART: usize = 5;
+const DOUBTED_TICKS_MIN: usize = 2;
 
 impl<W> ForwardedProposal<W> {
     /// Counts a tick, and returns whether the proposal must be lost. It may be lost if an entry of a later term is
     /// committed, or if the connection broke. It counts as lost if it then does not appear in time. Ticks without a
     /// leader do not count, because no entry can appear then.
-    fn is_lost(&mut self, decided_term: u64, has_leader: bool) -> bool {
+    fn is_lost(&mut self, decided_term: u64, has_leader: bool, ticks_max: usize) -> bool {
         if self.term < decided_term {
             self.doubted.get_or_insert(0);
         }
         let Some(ticks) = self.doubted.as_mut().filter(|_| has_leader) else { return false };
         *ticks += 1;
-        *ticks > DOUBTED_TICKS
+        *ticks > ticks_max
     }
 }
 
@@ -80,8 +83,8 @@ fn id_of(is_normal: bool, data: &Bytes) -> Option<u64> {
     }
 }
 
-impl<W> Default for PendingProposals<W> {
-    fn default() -> Self {
+impl<W> PendingProposals<W> {
+    pub fn new(election_ticks: usize) -> Self {
         PendingProposals {
             proposed: VecDeque::new(),
             deposed_ms: None,
@@ -89,11 +92,10 @@ impl<W> Default for PendingProposals<W> {
             leaderless: VecDeque::new(),
             changes: VecDeque::new(),
             decided_term: 0,
+            doubted_ticks_max: (election_ticks / DOUBTED_ELECTION_PART).max(DOUBTED_TICKS_MIN),
         }
     }
-}
 
-impl<W> PendingProposals<W> {
     pub fn len(&self) -> usize {
         self.proposed.len() + self.forwarded.len() + self.leaderless.len() + self.changes.len()
     }
@@ -252,7 +254,7 @@ impl<W> PendingProposals<W> {
         }
         let decided_term = self.decided_term;
         let expired = self.forwarded.extract_if(.., |_, forwarded| {
-            forwarded.is_lost(decided_term, has_leader) || late(forwarded.since_ms)
+            forwarded.is_lost(decided_term, has_leader, self.doubted_ticks_max) || late(forwarded.since_ms)
         });
         refused.extend(expired.map(|(_, forwarded)| {
             let error = if late(forwarded.since_ms) {

@@ -1,0 +1,106 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Replicas whose messages take long, or never arrive.
+//!
+//! Holds     a late response counts, and a silent leader is forgotten.
+//! Never     measures time, only ticks, messages and bytes.
+
+use super::*;
+
+impl Cluster {
+    /// Takes the messages that a member has sent. They arrive only with [`Cluster::deliver`].
+    fn take_sent(&mut self, id: u64) -> Vec<PeerMessage> {
+        self.work(id);
+        std::mem::take(&mut self.member(id).effects.messages)
+    }
+
+    fn deliver(&mut self, messages: Vec<PeerMessage>) {
+        for message in messages {
+            self.step(message.to, Input::Received(Box::new(message)));
+        }
+    }
+
+    fn served_reads(&mut self, id: u64) -> Vec<u32> {
+        self.member(id).reads.iter().map(|(_, read)| *read).collect()
+    }
+}
+
+// rule: RT-3
+#[test]
+fn a_late_response_serves_the_reads_that_began_before_its_request_and_no_others() {
+    let mut cluster = Cluster::led(3);
+    cluster.tick(1);
+    cluster.step(3, Input::Read(vec![1]));
+    let first = cluster.take_sent(3);
+    cluster.now_ms += 600;
+    cluster.step(3, Input::Tick);
+    let repeated = cluster.take_sent(3);
+    assert_eq!(Vec::from_iter(repeated.iter().map(PeerMessage::kind)), [Some(MessageKind::ReadIndex)]);
+    cluster.step(3, Input::Read(vec![2]));
+    cluster.take_sent(3);
+
+    cluster.deliver(first);
+    cluster.settle();
+    assert_eq!(cluster.served_reads(3), [1]);
+    cluster.deliver(repeated);
+    cluster.settle();
+    assert_eq!(cluster.served_reads(3), [1], "the second read began after both requests");
+
+    cluster.step(3, Input::Read(vec![3]));
+    cluster.settle();
+    assert_eq!(cluster.served_reads(3), [1, 2, 3], "a later request makes up for a lost one");
+}
+
+// rule: RT-3
+#[test]
+fn reads_that_found_no_free_round_begin_one_with_the_next_response() {
+    let mut cluster = Cluster::led(3);
+    cluster.tick(1);
+    for read in 0..10 {
+        cluster.step(3, Input::Read(vec![read]));
+    }
+    cluster.settle();
+    assert_eq!(cluster.served_reads(3), Vec::from_iter(0..10), "without a tick");
+}
+
+// rule: RT-3
+#[test]
+fn a_read_before_the_first_commit_of_a_leader_is_served_with_that_commit() {
+    let mut cluster = Cluster::led(3);
+    cluster.tick(1);
+    cluster.step(1, Input::Transfer { to: 2 });
+    for from in [1, 2, 3] {
+        let sent = cluster.take_sent(from);
+        cluster.deliver(sent);
+    }
+    assert!(cluster.leadership(2).leads);
+    cluster.step(2, Input::Read(vec![1]));
+    cluster.settle();
+    assert_eq!(cluster.served_reads(2), [1], "without a tick");
+}
+
+// rule: LIMIT-12
+#[test]
+fn a_learner_forgets_a_silent_leader_and_knows_it_again_with_its_next_heartbeat() {
+    let mut cluster = Cluster::led(1);
+    let data = change(ChangeKind::AddLearner, 2).encode();
+    let proposal =
+        Proposal { id: 77, kind: EntryKind::ConfChangeV2, leader_only: false, data, carried: "add" };
+    cluster.step(1, Input::Propose(vec![proposal]));
+    cluster.start(2, Arc::default(), 0, Vec::new());
+    for _ in 0..30 {
+        cluster.tick(1);
+        cluster.tick(2);
+    }
+    assert_eq!(cluster.last(2), cluster.last(1));
+    let led = cluster.leadership(2);
+    assert_eq!(led.leader, 1);
+
+    cluster.tick(1);
+    let silent_ticks = (1..100).find(|_| {
+        cluster.tick(2);
+        cluster.leadership(2).leader == 0
+    });
+    assert!(silent_ticks.is_some_and(|ticks| (10..20).contains(&ticks)), "{silent_ticks:?}");
+    cluster.tick(1);
+    assert_eq!(cluster.leadership(2), led);
+}
