@@ -5,7 +5,7 @@
 //! Holds     the checker of histories judges every answer.
 //! Never     judges a time.
 
-use cairn_proto::etcdserverpb::MemberAddRequest;
+use cairn_proto::etcdserverpb::{MemberAddRequest, StatusRequest};
 use cairn_tests::cluster::{accepted, goes_on, judge, leader};
 use cairn_tests::load::Load;
 use cairn_tests::scale;
@@ -85,4 +85,25 @@ async fn the_highest_priority_leads_and_any_voter_takes_over_from_it() {
     wait_until_leads(&members, 2).await;
     goes_on(&load, WRITES, "after the lead has returned").await;
     println!("{:?}", judge(load, &members, Vec::new()).await);
+}
+
+#[tokio::test]
+async fn a_leader_that_stops_hands_over_to_the_highest_priority() {
+    let member = |priority| Server::idle(Program::cairn().arg(format!("--leader-priority={priority}")));
+    let mut members = [-1, 0, 5].map(member);
+    Server::found_cluster(&mut members).await;
+    wait_until_leads(&members, 2).await;
+    // The leader's connection to the worst member is now its oldest.
+    members[1].kill();
+    members[1].restart().await;
+    wait_until_leads(&members, 2).await;
+
+    let client = members[1].client().await;
+    let id = client.maintenance.clone().status(StatusRequest {}).await.expect("a status").into_inner();
+    let id = format!("{:x}", id.header.expect("a header").member_id);
+    let log_bytes = members[2].log().len();
+    members[2].stop().await;
+    let log = members[2].log();
+    let transfer = log[log_bytes..].lines().find(|line| line.contains("leadership transfer starting"));
+    assert!(transfer.is_some_and(|line| line.contains(&id)), "not to {id}: {transfer:?}");
 }

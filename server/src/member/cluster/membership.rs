@@ -34,6 +34,7 @@ use cairn_proto::{
     membershippb::{self, Member as Record, RaftAttributes},
 };
 use std::{
+    cmp::Reverse,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -51,6 +52,8 @@ const APPLY_POLL: Duration = Duration::from_millis(5);
 const READY_PERCENT: u64 = 90;
 /// Nor is one that lacks more entries than this. A tenth of an old cluster's log can be the writes of weeks.
 const LAG_ENTRIES_MAX: u64 = 20_000;
+/// A voter that lacks at most this many entries gets them in about one round trip.
+const SUCCESSOR_LAG_MAX: u64 = 5_000;
 
 /// Serves the Cluster service, and moves leadership.
 pub(in crate::member) struct MembershipHandler {
@@ -326,20 +329,35 @@ impl MembershipHandler {
         Ok(())
     }
 
-    /// Hands leadership to the voter that has been connected for the longest time (SD-6). If it does not, returns the
-    /// reason as a sentence.
+    /// Hands leadership to the best connected voter (SD-6). If it does not, returns the reason as a sentence.
     pub async fn hand_over(&self) -> Result<(), &'static str> {
         if !self.cluster.leads() {
             return Err("skipped leadership transfer; local server is not leader");
         }
         let voters = self.cluster.view().members.voters_and_learners().0;
-        let Some(to) = self.cluster.longest_connected(&voters) else {
+        let Some(to) = self.successor(&voters).await else {
             return Err("skipped leadership transfer for single voting member cluster");
         };
         self.move_leader(to).await.map_err(|error| {
             debug!(error = error.text, "the new leader did not take over");
             "leadership transfer failed"
         })
+    }
+
+    /// Returns the one of these voters that should lead after this member: the highest priority wins, and then the
+    /// oldest connection. A voter that lags far behind comes last, because writes wait until it has caught up.
+    pub async fn successor(&self, voters: &[u64]) -> Option<MemberId> {
+        let peers = &self.cluster.peers;
+        let committed = self.cluster.raft.committed.load(Ordering::Acquire);
+        // Without the progress, all voters count as lagging.
+        let progress = self.progress().await.unwrap_or_default();
+        let rank = |id: &u64| {
+            let connected_since = peers.connected_since(*id)?;
+            let is_near = |matched: u64| committed.saturating_sub(matched) <= SUCCESSOR_LAG_MAX;
+            let keeps_up = progress.iter().any(|(peer, matched)| peer == id && is_near(*matched));
+            Some((keeps_up, peers.leader_priority(*id), Reverse(connected_since), MemberId(*id)))
+        };
+        voters.iter().filter_map(rank).max().map(|(.., id)| id)
     }
 
     /// Returns whether the cluster has this member's present name and client URLs.
