@@ -112,10 +112,10 @@ impl Disk {
         Ok(disk)
     }
 
-    pub(super) fn cut_power(&self) -> Result<(), SetupError> {
+    pub(super) fn cut_power(&self) {
         // The cache goes first, because a file system may flush its disk while it shuts down.
-        self.cache.shut_down()?;
-        self.data.shut_down()
+        self.cache.shut_down();
+        self.data.shut_down();
     }
 
     pub(super) fn image(&self) -> &Path {
@@ -152,14 +152,13 @@ impl LoopMount {
     }
 
     /// Stops all writes to the image. The file system writes neither its log nor its data first.
-    fn shut_down(&self) -> Result<(), SetupError> {
+    fn shut_down(&self) {
         // Without the mount, the ioctl would stop the file system of the machine.
         assert!(self.is_mounted(), "{} is not mounted from our image", self.mount_point.display());
-        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mount_point))?;
-        // Some versions of `xfs_io` end with status 0 after a refusal.
+        let shutdown = run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mount_point));
+        // Only the effect counts. XFS shuts itself down once its disk is gone, and `xfs_io` then fails.
         let is_writable = File::create(self.mount_point.join("probe")).is_ok();
-        assert!(!is_writable, "this kernel does not shut down {}", self.file_system);
-        Ok(())
+        assert!(!is_writable, "this kernel does not shut down {}: {shutdown:?}", self.file_system);
     }
 
     /// Returns true if the uppermost mount at the mount point is a loop device over the image.

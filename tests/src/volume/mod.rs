@@ -123,7 +123,7 @@ impl Volume {
     /// # Panics
     /// If the volume is a tmpfs.
     pub fn cut_power(&self) {
-        self.disk().cut_power().expect("the disk is ours");
+        self.disk().cut_power();
     }
 
     /// Mounts the file system again after [`Volume::cut_power`].
