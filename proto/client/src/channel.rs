@@ -7,12 +7,14 @@
 //! Owns      the attempts of a call, and the metadata that the client adds.
 //! Holds     1. a write goes to a second member only if the first has certainly not executed it;
 //!           2. a call that needs a leader looks for a member that has one, before it waits at any.
-//! Never     limits the time of a call that a member is working on. The caller does.
+//! Never     limits the time of a call that a member is working on. The caller does, with
+//!           [`Channel::idle_timeout`].
 
 use crate::{
     Backoff, ConnectionOptions, Credentials, Dialer, Endpoint, TransportError,
     auth::{AuthToken, TokenCache},
     exchange::{AttemptError, RequestBody, attempt},
+    link::LinkStats,
     pool::ConnectionPool,
     race::HEAD_START,
     retry::{self, MethodPolicy},
@@ -24,11 +26,12 @@ use cairn_proto::{
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, uri::PathAndQuery};
 use std::{
+    pin::pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, error::Elapsed, timeout, timeout_at};
 use tonic::{Code, Status, body::Body};
 
 /// The version of the API that the client announces to members.
@@ -103,6 +106,35 @@ impl Channel {
         self.pool.last_failure()
     }
 
+    /// Returns `limit`, which suits a near cluster, and the time that the distance of the farthest endpoint adds.
+    pub fn allow_for_distance(&self, limit: Duration) -> Duration {
+        limit + self.pool.links().iter().map(LinkStats::distance_allowance).max().unwrap_or_default()
+    }
+
+    /// Waits for `future`, which calls through this channel, for as long as the channel makes progress.
+    ///
+    /// `limit` suits a near cluster and small requests. It grows with the measured round trip, and with the size of
+    /// the requests on their way. It begins again whenever some kilobytes have arrived.
+    ///
+    /// # Errors
+    /// If that time has passed without progress.
+    pub async fn idle_timeout<F: Future>(&self, limit: Duration, future: F) -> Result<F::Output, Elapsed> {
+        let start = Instant::now();
+        let mut deadline = start + limit;
+        let mut future = pin!(future);
+        loop {
+            let elapsed = match timeout_at(deadline, &mut future).await {
+                Ok(output) => return Ok(output),
+                Err(elapsed) => elapsed,
+            };
+            let links = self.pool.links();
+            match links.iter().map(|link| link.idle_deadline(start, limit)).max() {
+                Some(later) if later > Instant::now() => deadline = later,
+                _ => return Err(elapsed),
+            }
+        }
+    }
+
     /// Waits until one endpoint is ready.
     ///
     /// # Errors
@@ -153,7 +185,7 @@ impl Channel {
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let mut call = PendingCall::new(&self, request).await?;
         let mut backoff = Backoff::new(self.retry_timeout);
-        let mut leader_search = Backoff::new(LEADER_SEARCH_TIMEOUT);
+        let mut leader_search = Backoff::new(self.allow_for_distance(LEADER_SEARCH_TIMEOUT));
         loop {
             let status = match call.round().await? {
                 Ok(response) => return Ok(response),

@@ -12,6 +12,7 @@
 use crate::{
     Dialer, Endpoint, EndpointAddress, EndpointEvent,
     error::timed_out,
+    link::LinkStats,
     race,
     socket::{LastRead, TrackedSocket},
 };
@@ -33,16 +34,19 @@ use std::{
 use tokio::{
     sync::{Mutex, watch},
     task::AbortHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// A member that has been silent this long gets a probe before a write, and while a read waits.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// A member that sends no byte in this time after a probe has stopped answering.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// A probe and a ping get this many round trips beyond their timeout. That covers a lost packet each way.
+const PROBE_ROUND_TRIPS: u32 = 4;
 /// How often a silent connection with open streams gets a probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
-/// A connection that has missed a probe is closed once it has been silent this long. Its writes then fail.
+/// A connection that has missed a probe is closed once it has been silent this long, and for the time that its
+/// requests may need. Its writes then fail.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
 /// An empty message of gRPC.
@@ -98,6 +102,7 @@ struct ConnectionState {
     origin: Uri,
     sender: SendRequest<Bytes>,
     last_read: LastRead,
+    link: LinkStats,
     streams: AtomicUsize,
     /// True once the connection takes no new call.
     retired: AtomicBool,
@@ -120,9 +125,21 @@ impl Connection {
         dialer: Arc<dyn Dialer>,
         options: ConnectionOptions,
     ) -> io::Result<Connection> {
+        Connection::open_on(LinkStats::default(), endpoint, dialer, options).await
+    }
+
+    /// Like [`Connection::open`], and records its measurements in `link`.
+    pub(crate) async fn open_on(
+        link: LinkStats,
+        endpoint: &Endpoint,
+        dialer: Arc<dyn Dialer>,
+        options: ConnectionOptions,
+    ) -> io::Result<Connection> {
         let addresses = timeout(options.dial_timeout, addresses(endpoint)).await.map_err(|_| timed_out())?;
-        let attempts: Vec<_> =
-            addresses.into_iter().map(|address| handshake(endpoint, address, &*dialer, &options)).collect();
+        let attempts: Vec<_> = addresses
+            .into_iter()
+            .map(|address| handshake(endpoint, address, &*dialer, &options, &link))
+            .collect();
         let (sender, mut driver, last_read) = race::first_ok(attempts).await.map_err(|errors| {
             errors.into_iter().min_by_key(is_connection_refused).expect("each attempt has an error")
         })?;
@@ -134,6 +151,7 @@ impl Connection {
             dialer,
             sender,
             last_read,
+            link,
             streams: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
             has_alternative: AtomicBool::new(false),
@@ -153,6 +171,16 @@ impl Connection {
     /// Returns the head of a call.
     pub fn request(&self, path: PathAndQuery) -> Request<()> {
         self.shared.request(path)
+    }
+
+    /// Returns whether a wait that began at `start` has seen no progress for `limit`, by the rules of
+    /// [`Channel::idle_timeout`](crate::Channel::idle_timeout).
+    pub fn is_idle(&self, start: std::time::Instant, limit: Duration) -> bool {
+        self.shared.link.idle_deadline(start.into(), limit) <= Instant::now()
+    }
+
+    pub(crate) fn link(&self) -> &LinkStats {
+        &self.shared.link
     }
 
     pub(crate) fn is_retired(&self) -> bool {
@@ -197,10 +225,13 @@ async fn handshake(
     address: Option<SocketAddr>,
     dialer: &dyn Dialer,
     options: &ConnectionOptions,
+    link: &LinkStats,
 ) -> io::Result<(SendRequest<Bytes>, Driver, LastRead)> {
+    let start = Instant::now();
     let io =
         timeout(options.dial_timeout, dialer.dial(endpoint, address)).await.map_err(|_| timed_out())??;
-    let (socket, last_read) = TrackedSocket::new(io);
+    link.record_setup(start.elapsed());
+    let (socket, last_read) = TrackedSocket::new(io, link.clone());
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(options.stream_window_bytes)
@@ -220,6 +251,7 @@ async fn handshake(
             Poll::Pending => Poll::Pending,
         })
         .await?;
+        link.record_setup(start.elapsed());
         Ok((sender, driver, last_read))
     };
     timeout(options.handshake_timeout, settled).await.map_err(|_| timed_out())?
@@ -250,7 +282,9 @@ impl ConnectionState {
             }
             pause = interval;
             if options.keep_alive_while_idle || self.streams.load(Relaxed) > 0 {
-                let pong = timeout(options.keep_alive_timeout, pings.ping(Ping::opaque())).await;
+                // A ping waits behind the requests that are on their way.
+                let limit = options.keep_alive_timeout + self.probe_allowance() + self.link.sending_time();
+                let pong = timeout(limit, pings.ping(Ping::opaque())).await;
                 if pong.is_err() && self.last_read.get() == last_read {
                     return;
                 }
@@ -264,11 +298,15 @@ impl ConnectionState {
             sleep(PROBE_INTERVAL).await;
             if self.streams.load(Relaxed) > 0
                 && !self.is_responsive().await
-                && self.last_read.get().elapsed() >= UNRESPONSIVE_TIMEOUT
+                && self.last_read.get().elapsed() >= UNRESPONSIVE_TIMEOUT + self.link.sending_time()
             {
                 return;
             }
         }
+    }
+
+    fn probe_allowance(&self) -> Duration {
+        PROBE_ROUND_TRIPS * self.link.round_trip()
     }
 
     /// Probes a member that has been silent. Callers that come meanwhile share the result.
@@ -276,7 +314,7 @@ impl ConnectionState {
         let is_settled = || {
             !self.has_alternative.load(Relaxed)
                 || *self.unresponsive.borrow()
-                || self.last_read.get().elapsed() < SILENCE_MAX
+                || self.last_read.get().elapsed() < SILENCE_MAX + self.link.round_trip()
                 // Without a free stream the probe would not leave.
                 || self.streams.load(Relaxed) >= self.sender.current_max_send_streams()
         };
@@ -284,7 +322,7 @@ impl ConnectionState {
             let _guard = self.probing.lock().await;
             let last_read = self.last_read.get();
             if !is_settled()
-                && timeout(PROBE_TIMEOUT, self.probe()).await.is_err()
+                && timeout(PROBE_TIMEOUT + self.probe_allowance(), self.probe()).await.is_err()
                 && self.last_read.get() == last_read
             {
                 self.retired.store(true, Relaxed);

@@ -9,6 +9,7 @@
 use crate::{
     TransportError,
     connection::{SILENCE_MAX, StreamPermit},
+    link::sending_time,
 };
 use bytes::Bytes;
 use cairn_proto::methods::MethodKind;
@@ -64,6 +65,10 @@ impl RequestBody {
         })
     }
 
+    fn taken_bytes(&self) -> usize {
+        self.taken.iter().map(Bytes::len).sum()
+    }
+
     /// Sends the request as it comes, until the response begins.
     async fn send(
         &mut self,
@@ -74,7 +79,7 @@ impl RequestBody {
         for (number, chunk) in (1..).zip(&self.taken) {
             stream.send_data(chunk.clone(), self.rest.is_none() && number == self.taken.len()).ok();
         }
-        let mut bytes: usize = self.taken.iter().map(Bytes::len).sum();
+        let mut bytes = self.taken_bytes();
         while let Some(rest) = self.rest.as_mut().filter(|_| bytes < REPLAY_BYTES_MAX) {
             let chunk = tokio::select! {
                 response = &mut response => return Ok(response?),
@@ -130,11 +135,14 @@ pub async fn attempt(
         permit.retire();
         AttemptError::Unprocessed(TransportError::broken(error))
     })?;
+    let request_bytes = body.taken_bytes();
     let exchange = async {
+        let request = permit.connection().link().begin_request(request_bytes);
         let (head, stream) = body.send(&mut stream, response).await?.into_parts();
         if let Some(status) = error_status(head.status, &head.headers) {
             return Err(AttemptError::Failed(status));
         }
+        request.finish();
         let mut receiver = ResponseReceiver { stream, prefetched: VecDeque::new() };
         // The first message of a stream may be far off, and its caller needs the head now.
         if kind == MethodKind::Unary {
@@ -143,7 +151,8 @@ pub async fn attempt(
         Ok((head, receiver))
     };
     let watchdog = async {
-        sleep(SILENCE_MAX).await;
+        // A probe would wait behind the request, and the next member would need as long for it.
+        sleep(SILENCE_MAX + sending_time(request_bytes)).await;
         permit.is_responsive().await;
         permit.unresponsive().await;
     };

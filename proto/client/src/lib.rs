@@ -19,6 +19,7 @@ mod dialer;
 mod endpoint;
 mod error;
 mod exchange;
+mod link;
 mod observer;
 mod pool;
 mod retry;

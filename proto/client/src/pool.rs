@@ -9,6 +9,7 @@
 use crate::{
     Backoff, Connection, ConnectionOptions, Dialer, Endpoint, EndpointEvent, TransportError,
     connection::{StreamPermit, is_connection_refused},
+    link::LinkStats,
     lock,
 };
 use std::{
@@ -41,6 +42,7 @@ struct PoolState {
 
 struct EndpointSlot {
     endpoint: Endpoint,
+    link: LinkStats,
     connections: Vec<Arc<Connection>>,
     is_dialling: bool,
     /// The last dial, if it has failed.
@@ -72,6 +74,10 @@ impl ConnectionPool {
 
     pub fn endpoints(&self) -> Vec<Endpoint> {
         lock(&self.state).slots.iter().map(|slot| slot.endpoint.clone()).collect()
+    }
+
+    pub fn links(&self) -> Vec<LinkStats> {
+        lock(&self.state).slots.iter().map(|slot| slot.link.clone()).collect()
     }
 
     pub fn has_several_endpoints(&self) -> bool {
@@ -152,8 +158,9 @@ impl ConnectionPool {
         slot.is_dialling = true;
         let (pool, dialer, options) = (Arc::downgrade(self), self.dialer.clone(), self.options);
         let endpoint = slot.endpoint.clone();
+        let link = slot.link.clone();
         tokio::spawn(async move {
-            let opened = Connection::open(&endpoint, dialer, options).await;
+            let opened = Connection::open_on(link, &endpoint, dialer, options).await;
             if let Some(pool) = pool.upgrade() {
                 pool.end_dial(&endpoint, opened);
             }
@@ -193,7 +200,13 @@ impl PoolState {
 
 impl EndpointSlot {
     fn new(endpoint: Endpoint) -> EndpointSlot {
-        EndpointSlot { endpoint, connections: Vec::new(), is_dialling: false, failure: None }
+        EndpointSlot {
+            endpoint,
+            link: LinkStats::default(),
+            connections: Vec::new(),
+            is_dialling: false,
+            failure: None,
+        }
     }
 
     /// Returns the first connection with a free stream. It drops retired ones, and a spare one that is idle.

@@ -10,7 +10,7 @@ use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, lease_client::LeaseClient},
 };
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream, stream::FuturesUnordered};
 use std::time::Duration;
 use tokio::{
     task::JoinHandle,
@@ -19,8 +19,8 @@ use tokio::{
 use tonic::Status;
 
 const RENEWALS_PER_TTL: u32 = 3;
-/// The most time for the first attempt of a renewal. It doubles with each attempt that runs out of time.
-const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time for which the first attempt of a renewal runs alone. It doubles whenever it passes.
+const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
 const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
@@ -73,7 +73,7 @@ impl LeaseSession {
     /// Revokes the lease, which deletes its keys.
     ///
     /// # Errors
-    /// If no member answers within the lease's time to live, or within 20 s.
+    /// If no member answers within the lease's time to live, or within 20 s if the cluster is near.
     pub async fn end(self) -> Result<SessionEnd, Status> {
         self.keeper.abort();
         let (request, mut leases) =
@@ -92,7 +92,8 @@ impl LeaseSession {
                 }
             }
         };
-        timeout(self.ttl.max(REVOKE_TIMEOUT_MIN), attempts).await.unwrap_or_else(|_| Err(deadline_exceeded()))
+        let limit = self.ttl.max(self.channel.allow_for_distance(REVOKE_TIMEOUT_MIN));
+        timeout(limit, attempts).await.unwrap_or_else(|_| Err(deadline_exceeded()))
     }
 }
 
@@ -127,19 +128,19 @@ pub async fn renew_lease(
     time_left: Duration,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let attempts = async {
-        let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT.min(time_left / RENEWALS_PER_TTL);
-        let (mut backoff, mut logins) = (Backoff::new(time_left), 0);
+        let mut head_start = FIRST_HEAD_START.min(time_left / RENEWALS_PER_TTL);
+        let mut backoff = Backoff::new(time_left);
+        let mut logins = 0;
+        // An attempt goes on beside the later ones, because its response may only be late.
+        let mut running = FuturesUnordered::new();
         loop {
-            let attempt = async {
-                // A login may take longer than an attempt.
-                channel.log_in().await?;
-                timeout(attempt_timeout, renew_once(channel, id)).await.ok().transpose()
-            };
-            match attempt.await {
+            running.push(renew_once(channel, id));
+            match timeout(head_start, running.next()).await.ok().flatten().transpose() {
                 Ok(Some(response)) => return Ok(response),
-                Ok(None) => attempt_timeout *= 2,
+                Ok(None) => head_start *= 2,
                 Err(status) if channel.tokens.can_recover_from(status.message()) && logins < LOGINS_MAX => {
                     logins += 1;
+                    running.clear();
                     channel.tokens.forget(None).await;
                 }
                 Err(status) if retry::is_transient(&status) && backoff.wait().await => {}

@@ -8,7 +8,7 @@
 //! Holds     before the first read, a failed write gives way to it: the read has the cause.
 //! Never     writes vectored. `h2` would then send each message of 256 bytes or more in a system call of its own.
 
-use crate::{Io, lock};
+use crate::{Io, link::LinkStats, lock};
 use std::{
     io,
     pin::Pin,
@@ -36,13 +36,14 @@ impl LastRead {
 pub struct TrackedSocket {
     io: Box<dyn Io>,
     last_read: LastRead,
+    link: LinkStats,
     has_read: bool,
 }
 
 impl TrackedSocket {
-    pub fn new(io: Box<dyn Io>) -> (TrackedSocket, LastRead) {
+    pub fn new(io: Box<dyn Io>, link: LinkStats) -> (TrackedSocket, LastRead) {
         let last_read = LastRead(Arc::new(Mutex::new(Instant::now())));
-        (TrackedSocket { io, last_read: last_read.clone(), has_read: false }, last_read)
+        (TrackedSocket { io, last_read: last_read.clone(), link, has_read: false }, last_read)
     }
 
     fn or_until_read<T>(&self, written: io::Result<T>, pretended: T) -> Poll<io::Result<T>> {
@@ -59,6 +60,7 @@ impl AsyncRead for TrackedSocket {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         *lock(&self.last_read.0) = Instant::now();
+        self.link.record_delivery(buf.filled().len() - before);
         Poll::Ready(match &buf.filled()[before..] {
             _ if std::mem::replace(&mut self.has_read, true) => Ok(()),
             [] => Err(io::Error::other("closed without an answer")),

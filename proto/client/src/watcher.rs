@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
 use tonic::{Status, Streaming};
 
-/// A running watch that requires a leader ends when no member has had one for this long.
+/// A running watch that requires a leader ends when no member has had one for this long, in a near cluster.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One watch on a stream of its own.
@@ -57,7 +57,8 @@ impl ResumingWatcher {
     /// If no member serves the watch in time. A cancellation is a response.
     pub async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
         let mut backoff = Backoff::new(self.channel.retry_timeout);
-        let (mut election, mut logins) = (Backoff::new(ELECTION_TIMEOUT), 0);
+        let mut election = Backoff::new(self.channel.allow_for_distance(ELECTION_TIMEOUT));
+        let mut logins = 0;
         loop {
             let received = self.receive().await;
             let reason = match &received {

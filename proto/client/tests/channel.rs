@@ -2,10 +2,13 @@
 //! The channel against scripted members, in memory and in virtual time.
 
 use bytes::Bytes;
-use cairn_client::{Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, TransportError, race};
+use cairn_client::{
+    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, TransportError, race, renew_lease,
+};
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
+    mvccpb::KeyValue,
 };
 use futures_util::{StreamExt as _, future::BoxFuture, future::join_all, stream};
 use h2::{RecvStream, server::SendResponse};
@@ -19,9 +22,9 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::DuplexStream,
-    sync::watch,
-    time::{Instant, sleep, timeout},
+    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf},
+    sync::{mpsc, watch},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tonic::{Code, Status};
 
@@ -37,7 +40,14 @@ enum MemberHealth {
     Failing(WireError),
     /// Resets each stream unread.
     Refusing,
+    /// Answers each call after this time.
+    Slow(Duration),
 }
+
+/// 2 Mbit/s.
+const SLOW_LINK_BYTES_PER_S: f64 = 250_000.0;
+/// The buffers before a slow link take this much at once, and the member's windows allow it.
+const BUFFER_BYTES: u32 = 8 << 20;
 
 struct FakeMember {
     health: watch::Sender<MemberHealth>,
@@ -47,6 +57,10 @@ struct FakeMember {
     connections: Mutex<usize>,
     /// The only token that is good. `None` if the member asks for none.
     token: Mutex<Option<String>>,
+    /// The round trip of a slow link to the member. `None` for no link.
+    round_trip: Mutex<Option<Duration>>,
+    /// The size of the value in each response to a read.
+    value_bytes: Mutex<usize>,
 }
 
 struct FakeCluster(Vec<Arc<FakeMember>>);
@@ -61,11 +75,20 @@ impl FakeCluster {
                 calls,
                 connections,
                 token,
+                round_trip: Mutex::default(),
+                value_bytes: Mutex::default(),
             })
         };
         let cluster = Arc::new(FakeCluster(healths.iter().map(member).collect()));
         let endpoints = (0..healths.len()).map(|number| Endpoint::new(&format!("unix:{number}"))).collect();
         (cluster.clone(), Channel::new(endpoints, cluster, ConnectionOptions::default()))
+    }
+
+    /// Starts well members behind slow links.
+    fn distant(size: usize, round_trip: Duration) -> (Arc<FakeCluster>, Channel) {
+        let (cluster, channel) = FakeCluster::start(&vec![MemberHealth::Well; size], 100);
+        cluster.0.iter().for_each(|member| *lock(&member.round_trip) = Some(round_trip));
+        (cluster, channel)
     }
 
     /// Starts well members, and waits until each has served a call.
@@ -99,10 +122,44 @@ impl Dialer for FakeCluster {
             }
             *lock(&member.connections) += 1;
             let (client, server) = tokio::io::duplex(1 << 16);
+            let round_trip = *lock(&member.round_trip);
             tokio::spawn(member.run(server));
-            Ok(Box::new(client) as Box<dyn Io>)
+            let Some(round_trip) = round_trip else { return Ok(Box::new(client) as Box<dyn Io>) };
+            sleep(round_trip).await;
+            let (client_end, link_end) = tokio::io::duplex(BUFFER_BYTES as usize);
+            let (from_client, to_client) = tokio::io::split(link_end);
+            let (from_member, to_member) = tokio::io::split(client);
+            tokio::spawn(carry(from_client, to_member, round_trip / 2));
+            tokio::spawn(async move {
+                // The member accepts the connection when the last packet of the handshake has arrived.
+                sleep(round_trip / 2).await;
+                carry(from_member, to_client, round_trip / 2).await
+            });
+            Ok(Box::new(client_end) as Box<dyn Io>)
         })
     }
+}
+
+/// One direction of a slow link.
+async fn carry(
+    mut from: ReadHalf<DuplexStream>,
+    mut to: WriteHalf<DuplexStream>,
+    delay: Duration,
+) -> Option<()> {
+    let (departures, mut arrivals) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
+    tokio::spawn(async move {
+        while let Some((arrives_at, part)) = arrivals.recv().await {
+            sleep_until(arrives_at).await;
+            to.write_all(&part).await.ok()?;
+        }
+        to.shutdown().await.ok()
+    });
+    let mut buffer = [0; 4096];
+    while let len @ 1.. = from.read(&mut buffer).await.ok()? {
+        sleep(Duration::from_secs_f64(len as f64 / SLOW_LINK_BYTES_PER_S)).await;
+        departures.send((Instant::now() + delay, buffer[..len].to_vec())).ok()?;
+    }
+    Some(())
 }
 
 impl FakeMember {
@@ -123,8 +180,9 @@ impl FakeMember {
     }
 
     async fn serve(self: Arc<Self>, io: DuplexStream) -> Result<(), h2::Error> {
-        let mut connection =
-            h2::server::Builder::new().max_concurrent_streams(self.streams_max).handshake(io).await?;
+        let mut builder = h2::server::Builder::new();
+        builder.initial_window_size(BUFFER_BYTES).initial_connection_window_size(BUFFER_BYTES);
+        let mut connection = builder.max_concurrent_streams(self.streams_max).handshake(io).await?;
         while let Some((request, respond)) = connection.accept().await.transpose()? {
             tokio::spawn(self.clone().respond(request, respond));
         }
@@ -133,13 +191,14 @@ impl FakeMember {
 
     async fn respond(
         self: Arc<Self>,
-        request: Request<RecvStream>,
+        mut request: Request<RecvStream>,
         mut respond: SendResponse<Bytes>,
     ) -> Result<(), h2::Error> {
         let method = request.uri().path().rsplit('/').next().expect("a method").to_owned();
         if method != "Check" {
             lock(&self.calls).push(method.clone());
         }
+        while method == "Put" && request.body_mut().data().await.transpose()?.is_some() {}
         let (health, token) = (*self.health.borrow(), lock(&self.token).clone());
         let sent_token = request.headers().get("token").map(|token| token.to_str().expect("text"));
         let mut message = Vec::new();
@@ -154,6 +213,15 @@ impl FakeMember {
             }
             MemberHealth::Leaderless => pending().await,
             MemberHealth::Failing(error) => Some(error),
+            MemberHealth::Slow(time) => {
+                sleep(time).await;
+                None
+            }
+            _ if method == "Range" => {
+                let pair = KeyValue { value: vec![0; *lock(&self.value_bytes)].into(), ..Default::default() };
+                message = pb::RangeResponse { kvs: vec![pair], ..Default::default() }.encode_to_vec();
+                None
+            }
             _ if method == "Authenticate" => {
                 message =
                     pb::AuthenticateResponse { header: None, token: token.expect("a token") }.encode_to_vec();
@@ -172,7 +240,7 @@ impl FakeMember {
             return respond.send_response(response, true).map(drop);
         }
         let mut body = respond.send_response(Response::new(()), false)?;
-        body.send_data([&[0, 0, 0, 0, message.len() as u8][..], &message].concat().into(), false)?;
+        body.send_data([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into(), false)?;
         if method == "Watch" {
             return std::future::poll_fn(|cx| body.poll_reset(cx)).await.map(drop);
         }
@@ -399,4 +467,69 @@ async fn a_write_that_meets_a_change_of_the_users_is_repeated_unless_its_token_i
         put(&channel.with_credentials(credentials)).await.expect_err("the users never rest");
         assert_eq!(cluster.count("Put"), [puts]);
     }
+}
+
+const FAR: Duration = Duration::from_millis(500);
+const LIMIT: Duration = Duration::from_secs(2);
+
+#[tokio::test(start_paused = true)]
+async fn the_idle_timeout_at_a_near_member_is_its_limit() {
+    let (cluster, channel) = FakeCluster::connected(2).await;
+    cluster.set(0, MemberHealth::Leaderless);
+    cluster.set(1, MemberHealth::Leaderless);
+    let began = Instant::now();
+    // The members answer probes meanwhile.
+    channel.idle_timeout(10 * LIMIT, get(&channel)).await.expect_err("no member has a leader");
+    assert_eq!(began.elapsed().as_secs(), 10 * LIMIT.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_idle_timeout_grows_with_the_round_trip_and_still_ends() {
+    let (cluster, channel) = FakeCluster::distant(1, FAR);
+    cluster.set(0, MemberHealth::Slow(2 * LIMIT));
+    channel.idle_timeout(LIMIT, put(&channel)).await.expect("in time").expect("it is only slow");
+    cluster.set(0, MemberHealth::Frozen);
+    let began = Instant::now();
+    channel.idle_timeout(LIMIT, put(&channel)).await.expect_err("it is frozen");
+    assert_eq!(began.elapsed().as_secs(), (LIMIT + 20 * FAR).as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_keeps_arriving_has_no_timeout() {
+    let (cluster, channel) = FakeCluster::distant(2, Duration::ZERO);
+    cluster.0.iter().for_each(|member| *lock(&member.value_bytes) = 4_000_000);
+    let began = Instant::now();
+    channel.idle_timeout(LIMIT, get(&channel)).await.expect("in time").expect("all are well");
+    assert_eq!((began.elapsed().as_secs(), cluster.count("Range").iter().sum()), (16, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_request_stays_with_a_member_that_is_silent_while_it_travels() {
+    for repeats_writes in [false, true] {
+        let (cluster, channel) = FakeCluster::distant(2, Duration::ZERO);
+        let channel = if repeats_writes { channel.repeating_writes() } else { channel };
+        let request = pb::PutRequest { value: vec![0; 4_000_000].into(), ..Default::default() };
+        let mut client = KvClient::new(channel.clone());
+        channel.idle_timeout(LIMIT, client.put(request)).await.expect("in time").expect("all are well");
+        assert_eq!(cluster.count("Put").iter().sum::<usize>(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_probes_take_long_because_it_is_far_keeps_its_connection() {
+    let (cluster, channel) = FakeCluster::distant(2, Duration::from_secs(2));
+    for _ in 0..6 {
+        timeout(Duration::from_secs(60), put(&channel)).await.expect("in time").expect("all are well");
+        sleep(Duration::from_secs(5)).await;
+    }
+    assert!(cluster.0.iter().all(|member| *lock(&member.connections) == 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_response_to_a_renewal_counts() {
+    let response_time = Duration::from_millis(2_500);
+    let (_, channel) = FakeCluster::start(&[MemberHealth::Slow(response_time); 2], 100);
+    let began = Instant::now();
+    renew_lease(&channel, 1, Duration::from_secs(3)).await.expect("the first attempt has a response");
+    assert_eq!(began.elapsed(), response_time);
 }
