@@ -3,7 +3,8 @@
 //!
 //! Owns      the forms of a target's address, and the retries of a request.
 //! Holds     1. a put never replaces an object, and returns once the object is durable;
-//!           2. a throttled or broken request is repeated for at most [`RETRY_TIME_MAX`].
+//!           2. a throttled or broken request is repeated for at most [`RETRY_TIME_MAX`];
+//!           3. a request to a bucket ends after silence, and not because its link is slow.
 //! Never     knows what an object has.
 
 use super::{
@@ -15,7 +16,8 @@ use bytes::Bytes;
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{
-    BackoffConfig, ClientConfigKey, Error, ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig,
+    BackoffConfig, ClientConfigKey, Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode,
+    RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
     local::LocalFileSystem,
     path::Path,
@@ -28,6 +30,15 @@ const RETRIES_MAX: usize = 30;
 /// The longest pause between two attempts. After an outage, the backup is this late at most.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const DELETIONS_AT_ONCE: usize = 8;
+/// How long a bucket may be silent.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// `object_store` does not show how far an upload has come, so it gets the time for this rate. The kernel ends one
+/// that stalls, because the HTTP client sets `TCP_USER_TIMEOUT`.
+const UPLOAD_BYTES_PER_S_MIN: u64 = 16 << 10;
+/// With this variable the user limits each whole request.
+const TOTAL_TIMEOUT_VARIABLE: &str = "AWS_TIMEOUT";
+/// A builder that has read the environment cannot turn the limit of a whole request off.
+const NO_TOTAL_TIMEOUT: &str = "365days";
 
 /// Returns whether an argument names its target with a scheme.
 pub fn is_url(target: &str) -> bool {
@@ -37,6 +48,8 @@ pub fn is_url(target: &str) -> bool {
 #[derive(Clone)]
 pub struct BackupStorage {
     store: Arc<dyn ObjectStore>,
+    /// `None` for a directory, and if the user limits whole requests.
+    idle_timeout: Option<Duration>,
     /// The target as the user has named it.
     pub address: String,
 }
@@ -47,8 +60,12 @@ impl BackupStorage {
     /// # Errors
     /// If the address has another form, or the variables for S3 do not fit together.
     pub fn open(address: &str, creates: bool) -> Outcome<BackupStorage> {
+        let mut idle_timeout = None;
         let store = match address.split_once("://").filter(|_| is_url(address)) {
-            Some(("s3", place)) => open_bucket(place),
+            Some(("s3", place)) => {
+                idle_timeout = std::env::var_os(TOTAL_TIMEOUT_VARIABLE).is_none().then_some(IDLE_TIMEOUT);
+                open_bucket(place, idle_timeout.is_some())
+            }
             Some(("file", dir)) => open_directory(dir, creates),
             Some((scheme, _)) => {
                 return Err(Failure::arguments(format!(
@@ -60,6 +77,7 @@ impl BackupStorage {
         };
         Ok(BackupStorage {
             store: store.map_err(|failure| failure.at(address))?,
+            idle_timeout,
             address: address.to_owned(),
         })
     }
@@ -69,7 +87,8 @@ impl BackupStorage {
         let prefix = line.map(|line| Path::from(line.to_string()));
         let (mut objects, mut catalog) = (self.store.list(prefix.as_ref()), Catalog::default());
         let mut progress = Progress::new("listing", ProgressUnit::Things("objects"), 0);
-        while let Some(object) = objects.try_next().await.map_err(|error| self.failed("list", &error))? {
+        let failed = |error| self.failed("list", &error);
+        while let Some(object) = self.in_time(0, objects.try_next()).await.map_err(failed)? {
             catalog.add(object.location.as_ref(), object.size);
             progress.tick(1);
         }
@@ -78,19 +97,40 @@ impl BackupStorage {
 
     /// Returns `None` for an object that does not exist.
     pub async fn get(&self, name: ObjectName) -> Outcome<Option<Bytes>> {
-        match async { self.store.get(&name.to_string().into()).await?.bytes().await }.await {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed("read from", &error)),
+        let mut object = Vec::new();
+        loop {
+            let bytes_before = object.len();
+            match self.read_rest(name, &mut object).await {
+                Ok(()) => return Ok(Some(object.into())),
+                Err(Error::NotFound { .. }) => return Ok(None),
+                // `object_store` resumes a body only within `RETRY_TIME_MAX` of its request. No object ever changes.
+                Err(_) if object.len() > bytes_before => {}
+                Err(error) => return Err(self.failed("read from", &error)),
+            }
         }
     }
 
+    /// Appends the bytes of an object that `object` lacks. After an error it has those that have arrived.
+    async fn read_rest(&self, name: ObjectName, object: &mut Vec<u8>) -> Result<(), Error> {
+        let range = (!object.is_empty()).then_some(GetRange::Offset(object.len() as u64));
+        let options = GetOptions { range, ..GetOptions::default() };
+        let response = self.in_time(0, self.store.get_opts(&name.to_string().into(), options)).await?;
+        if self.idle_timeout.is_none() && object.is_empty() {
+            // This reads a file in one piece.
+            *object = response.bytes().await?.into();
+            return Ok(());
+        }
+        let mut chunks = response.into_stream();
+        while let Some(chunk) = self.in_time(0, chunks.try_next()).await? {
+            object.extend_from_slice(&chunk);
+        }
+        Ok(())
+    }
+
     pub async fn put(&self, name: ObjectName, object: Bytes) -> Outcome {
-        match self
-            .store
-            .put_opts(&name.to_string().into(), object.clone().into(), PutMode::Create.into())
-            .await
-        {
+        let path = name.to_string().into();
+        let upload = self.store.put_opts(&path, object.clone().into(), PutMode::Create.into());
+        match self.in_time(object.len(), upload).await {
             Ok(_) => Ok(()),
             // The answer to an earlier attempt was lost.
             Err(Error::AlreadyExists { .. }) if self.get(name).await? == Some(object) => Ok(()),
@@ -100,11 +140,32 @@ impl BackupStorage {
 
     /// Removes objects in any order. Another copy of the command may have been faster.
     pub async fn delete(&self, names: &[ObjectName]) -> Outcome {
-        let delete = async |name: &ObjectName| match self.store.delete(&name.to_string().into()).await {
+        let delete = async |name: &ObjectName| match self
+            .in_time(0, self.store.delete(&name.to_string().into()))
+            .await
+        {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed("remove from", &error)),
         };
         stream::iter(names).map(delete).buffer_unordered(DELETIONS_AT_ONCE).try_collect().await
+    }
+
+    /// Waits for the next step of a request, which first sends `upload_bytes`.
+    async fn in_time<T>(
+        &self,
+        upload_bytes: usize,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let Some(idle_timeout) = self.idle_timeout else { return step.await };
+        let limit = idle_timeout + Duration::from_secs(upload_bytes as u64 / UPLOAD_BYTES_PER_S_MIN);
+        let silent = |_| {
+            let reason = format!(
+                "no answer for {} s: check the server, or set {TOTAL_TIMEOUT_VARIABLE}",
+                limit.as_secs()
+            );
+            Error::Generic { store: "S3", source: reason.into() }
+        };
+        tokio::time::timeout(limit, step).await.map_err(silent)?
     }
 
     fn failed(&self, verb: &str, error: &Error) -> Failure {
@@ -143,7 +204,7 @@ fn allow_no_authorities(builder: AmazonS3Builder) -> Outcome<AmazonS3Builder> {
     Ok(builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true"))
 }
 
-fn open_bucket(place: &str) -> Outcome<Arc<dyn ObjectStore>> {
+fn open_bucket(place: &str, limits_only_silence: bool) -> Outcome<Arc<dyn ObjectStore>> {
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     let prefix = Path::parse(prefix).map_err(|error| Failure::arguments(error.to_string()))?;
     if bucket.is_empty() {
@@ -151,7 +212,10 @@ fn open_bucket(place: &str) -> Outcome<Arc<dyn ObjectStore>> {
     }
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX };
-    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+    if limits_only_silence {
+        builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), NO_TOTAL_TIMEOUT);
+    }
     let store = allow_no_authorities(builder)?.build();
     Ok(Arc::new(PrefixStore::new(store.map_err(|error| Failure::error(error.to_string()))?, prefix)))
 }
