@@ -50,6 +50,8 @@ pub const ACCESS_FLAGS: [&str; 9] = [
     "insecure-skip-tls-verify",
 ];
 
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// How to reach members: what the global flags say.
 #[derive(Clone)]
 pub struct Connector {
@@ -81,6 +83,17 @@ impl Connector {
             self.credentials = other.credentials.clone();
         }
         self
+    }
+
+    /// Returns a connector for members that a command can do without. It leaves one that is silent for `timeout`: at
+    /// the dial, at the handshake, or at a call. TLS needs up to three round trips, so the dial gets twice as long.
+    pub fn with_idle_timeout(&self, timeout: Duration) -> Connector {
+        let mut connector = self.clone();
+        connector.options.dial_timeout = self.options.dial_timeout.min(2 * timeout);
+        connector.options.handshake_timeout = timeout;
+        connector.limits.timeout = timeout;
+        connector.limits.is_timeout_total = false;
+        connector
     }
 
     /// Makes the next endpoint the first that [`Connector::connect_to_one`] tries.
@@ -118,25 +131,31 @@ impl Connector {
     }
 
     /// Fetches `/metrics` from the first endpoint that answers.
-    pub async fn metrics(&self) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
-        let fetch = async |endpoint: &Endpoint| {
-            let socket = TokioIo::new(self.dialer.dial_http1(endpoint).await?);
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(socket).await?;
-            tokio::spawn(connection);
-            let request =
-                hyper::Request::get("/metrics").header("host", endpoint.authority()).body(String::new())?;
-            Limited::new(sender.send_request(request).await?, METRICS_BYTES_MAX).collect().await
-        };
+    pub async fn metrics(&self) -> Result<String, BoxError> {
         // Figures from before and after a load must come from the same member, so no endpoint overtakes another.
         let mut page = Err("no endpoint is named".into());
         for endpoint in &self.endpoints {
             if page.is_err() {
-                page = timeout(self.limits.timeout, fetch(endpoint))
-                    .await
-                    .unwrap_or_else(|late| Err(late.into()));
+                page = self.fetch_metrics(endpoint).await;
             }
         }
-        Ok(String::from_utf8(page?.to_bytes().into())?)
+        Ok(String::from_utf8(page?)?)
+    }
+
+    /// The timeout applies to each step, so that a far member or a long page does not exceed it.
+    async fn fetch_metrics(&self, endpoint: &Endpoint) -> Result<Vec<u8>, BoxError> {
+        let socket = timeout(self.options.dial_timeout, self.dialer.dial_http1(endpoint)).await??;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+        tokio::spawn(connection);
+        let request =
+            hyper::Request::get("/metrics").header("host", endpoint.authority()).body(String::new())?;
+        let response = timeout(self.limits.timeout, sender.send_request(request)).await??;
+        let mut body = Limited::new(response, METRICS_BYTES_MAX);
+        let mut page = Vec::new();
+        while let Some(frame) = timeout(self.limits.timeout, body.frame()).await? {
+            page.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        Ok(page)
     }
 
     /// Returns a channel that has a connection and a token.
@@ -157,7 +176,7 @@ impl Connector {
         } else {
             channel.connect().await?;
         }
-        let logged_in = match timeout(self.limits.timeout, patient.log_in()).await {
+        let logged_in = match self.limits.wait(&channel, patient.log_in()).await {
             Ok(logged_in) => logged_in.map_err(Failure::from),
             Err(_) => Err(Failure::deadline()),
         };
@@ -179,6 +198,7 @@ fn limits(values: &FlagValues) -> Outcome<CallLimits> {
     }
     Ok(CallLimits {
         timeout: values.duration("command-timeout"),
+        is_timeout_total: values.is_set("command-timeout"),
         request_bytes_max: send.unwrap_or(REQUEST_BYTES_DEFAULT),
         response_bytes_max: receive.unwrap_or(usize::MAX),
     })
@@ -188,6 +208,10 @@ fn options(values: &FlagValues) -> ConnectionOptions {
     let unless_zero = |name: &str| Some(values.duration(name)).filter(|time| !time.is_zero());
     let mut options = ConnectionOptions::default();
     options.dial_timeout = unless_zero("dial-timeout").unwrap_or(LONG_CALL_TIMEOUT);
+    if dialer::step_timeout(values).is_some() {
+        // The dialer limits the socket and TLS one by one.
+        options.dial_timeout *= 2;
+    }
     // A member that starts accepts connections before it serves them.
     options.handshake_timeout = options.dial_timeout.max(values.duration("command-timeout"));
     options.keep_alive_interval = unless_zero("keepalive-time").map(|time| time.max(PING_INTERVAL_MIN));

@@ -9,6 +9,7 @@ use crate::{
     connect::{Client, FIRST_KEY},
     failure::{Failure, Outcome},
 };
+use cairn_client::Channel;
 use cairn_core::mirror::MirrorChange;
 use cairn_proto::{
     errors, etcdserverpb as pb,
@@ -23,8 +24,8 @@ use std::{
 
 /// How many leases are asked about at a time.
 const LEASES_AT_ONCE: usize = 64;
-/// How long the source may take to send a change that it has.
-pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the source may be silent about a change that it has.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The search for the last write looks this many times further back in each round.
 const WINDOW_GROWTH: i64 = 16;
 
@@ -126,7 +127,7 @@ pub async fn last_write(client: &Client, floor: i64) -> Outcome<i64> {
         let create = pb::WatchCreateRequest { start_revision: start + 1, prev_kv: true, ..all_keys() };
         let (mut changes, mut seen, mut written) = (ChangeWatcher::open(client, create).await?, start, None);
         while seen < end {
-            for event in in_time(changes.response()).await?.events {
+            for event in in_time(&client.channel, changes.response()).await?.events {
                 seen = event.kv.as_ref().map_or(seen, |pair| pair.mod_revision);
                 if seen <= end && !is_lease_end(&event) {
                     written = Some(seen);
@@ -145,14 +146,17 @@ fn all_keys() -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: FIRST_KEY.into(), range_end: FIRST_KEY.into(), ..Default::default() }
 }
 
-async fn in_time<T>(response: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    tokio::time::timeout(CHANGE_TIMEOUT, response)
-        .await
-        .map_err(|_| Failure::transient("the watch is silent"))?
+/// Waits for the response of a watch on `channel`. It may be large, so only silence ends the wait.
+pub async fn in_time<T>(channel: &Channel, response: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let response = channel.idle_timeout(CHANGE_TIMEOUT, response).await;
+    response.map_err(|_| Failure::transient("the watch is silent"))?
 }
 
 /// A watcher of an interval.
-pub struct ChangeWatcher(tonic::Streaming<pb::WatchResponse>);
+pub struct ChangeWatcher {
+    pub channel: Channel,
+    responses: tonic::Streaming<pb::WatchResponse>,
+}
 
 impl ChangeWatcher {
     /// Watches the keys of `read` after its revision.
@@ -166,7 +170,7 @@ impl ChangeWatcher {
     /// Watches all keys from the member's present revision. Returns once the member has made the watcher.
     pub async fn from_now(client: &Client) -> Outcome<ChangeWatcher> {
         let mut changes = ChangeWatcher::open(client, all_keys()).await?;
-        in_time(changes.response()).await?;
+        in_time(&client.channel, changes.response()).await?;
         Ok(changes)
     }
 
@@ -174,11 +178,13 @@ impl ChangeWatcher {
         let create =
             pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let requests = stream::iter([create]).chain(stream::pending());
-        client.soon(client.requiring_leader().watch().watch(requests)).await.map(ChangeWatcher)
+        let responses = client.soon(client.requiring_leader().watch().watch(requests)).await?;
+        Ok(ChangeWatcher { channel: client.channel.clone(), responses })
     }
 
     async fn response(&mut self) -> Outcome<pb::WatchResponse> {
-        let response = self.0.message().await?.ok_or_else(|| Failure::transient("the watch ended"))?;
+        let response =
+            self.responses.message().await?.ok_or_else(|| Failure::transient("the watch ended"))?;
         if !response.canceled {
             return Ok(response);
         }
@@ -189,7 +195,7 @@ impl ChangeWatcher {
 
     /// Like [`ChangeWatcher::wait`], for a revision that the member is known to have.
     pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
-        in_time(self.wait(bytes_max)).await
+        in_time(&self.channel.clone(), self.wait(bytes_max)).await
     }
 
     /// Waits for the next revision, and adds the others that have arrived, until they pass `bytes_max`.

@@ -18,6 +18,7 @@ use crate::{
 };
 use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix};
 use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
 
 pub const HIDDEN: &str = "__complete";
 
@@ -29,6 +30,7 @@ pub const COMMAND: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(async move { script(&call) })),
 };
 
+/// A person waits for the keys of a near cluster for this long.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(3);
 const KEYS_MAX: usize = 200;
 
@@ -76,9 +78,7 @@ pub async fn candidates(line: &[String]) -> Outcome {
     let line = line.join(" ");
     let Some((before, begun)) = line.rsplit_once(' ') else { return Ok(()) };
     let before = words::split(before).unwrap_or_default().into_iter().skip(1).collect();
-    let Ok(Ok(found)) = tokio::time::timeout(KEYS_TIMEOUT, offers(before, begun)).await else {
-        return Ok(());
-    };
+    let Ok(found) = offers(before, begun).await else { return Ok(()) };
     // Any writer of the cluster chooses keys, and a shell puts them into the command line as they are.
     let is_plain = |word: &str| word.chars().all(|c| c.is_alphanumeric() || "/-_.:@=+,".contains(c));
     found.iter().filter(|word| word.starts_with(begun) && is_plain(word)).try_for_each(print::line)
@@ -109,17 +109,19 @@ async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
 
 /// Returns the keys that begin so, each cut after its next slash. It jumps over the keys below such a slash.
 async fn keys(mut values: FlagValues, begun: &str) -> Outcome<Vec<String>> {
-    settings::complete(&mut values, "").await?;
+    timeout(KEYS_TIMEOUT, settings::complete(&mut values, "")).await.map_err(|_| Failure::deadline())??;
     if values.explicit("user").is_some_and(|user| !user.contains(':')) && !values.is_set("password") {
         return Ok(Vec::new());
     }
-    let client = Connector::new(&values)?.connect().await?;
+    let client = Connector::new(&values)?.with_idle_timeout(KEYS_TIMEOUT).connect().await?;
+    let deadline = Instant::now() + client.channel.allow_for_distance(KEYS_TIMEOUT);
     let (mut from, mut found) = (if begun.is_empty() { vec![0] } else { begun.into() }, Vec::new());
     while found.len() < KEYS_MAX {
         let (key, range_end, limit) = (from.into(), end_of_prefix(begun.as_bytes()).into(), KEYS_MAX as i64);
         let request =
             RangeRequest { key, range_end, limit, keys_only: true, serializable: true, ..Default::default() };
-        let response = client.soon(client.kv().range(request)).await?;
+        let response = timeout_at(deadline, client.soon(client.kv().range(request))).await;
+        let response = response.map_err(|_| Failure::deadline())??;
         let cut = |key: &[u8]| {
             key.iter()
                 .skip(begun.len())

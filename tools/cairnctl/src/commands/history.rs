@@ -18,7 +18,7 @@ use crate::{
     pairs::everything,
     print, raw,
     report::{EventReporter, JSON},
-    source::{CHANGE_TIMEOUT, ChangeWatcher, compaction_between},
+    source::{ChangeWatcher, compaction_between, in_time},
 };
 use cairn_insight::{TimeMark, times::second_of};
 use cairn_proto::{
@@ -27,7 +27,7 @@ use cairn_proto::{
     mvccpb::event::EventType,
 };
 use std::{collections::VecDeque, pin::pin, time::Duration};
-use tokio::time::{interval, timeout};
+use tokio::time::interval;
 
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "history",
@@ -143,10 +143,10 @@ async fn of_prefix(
     let (progress, mut ticks) = (watcher.progress_requests(), interval(PROGRESS_EVERY));
     let mut reached = read.revision;
     while reached < now {
-        let mut next = pin!(timeout(CHANGE_TIMEOUT, watcher.next()));
+        let mut next = pin!(in_time(&client.channel, async { Ok(watcher.next().await?) }));
         let response = loop {
             tokio::select! {
-                response = &mut next => break response.map_err(|_| Failure::transient("the watch is silent"))??,
+                response = &mut next => break response?,
                 _ = ticks.tick(), if trusts_progress => progress.notify_one(),
             }
         };

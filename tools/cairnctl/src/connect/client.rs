@@ -2,6 +2,7 @@
 //! The services of a cluster, with the limits of the global flags.
 //!
 //! Owns      `--command-timeout` and the sizes of messages.
+//! Holds     a `--command-timeout` that the user has set limits a whole call. Its default limits only silence.
 //! Never     repeats a call, except a read whose stream has broken. The channel decides about the others.
 
 use super::{FIRST_KEY, LONG_CALL_TIMEOUT};
@@ -15,7 +16,7 @@ use cairn_proto::etcdserverpb::{
     maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{error::Elapsed, sleep, timeout};
 use tonic::{Code, Response, Status};
 
 /// A member that reads its whole store is expected to read at least this many bytes a second.
@@ -25,8 +26,21 @@ const STORE_BYTES_A_SECOND_MIN: u64 = 8 << 20;
 #[derive(Clone, Copy)]
 pub struct CallLimits {
     pub timeout: Duration,
+    /// True if `timeout` ends a call that makes progress too.
+    pub is_timeout_total: bool,
     pub request_bytes_max: usize,
     pub response_bytes_max: usize,
+}
+
+impl CallLimits {
+    /// Waits for `future`, which calls through `channel`.
+    pub async fn wait<F: Future>(&self, channel: &Channel, future: F) -> Result<F::Output, Elapsed> {
+        if self.is_timeout_total {
+            timeout(self.timeout, future).await
+        } else {
+            channel.idle_timeout(self.timeout, future).await
+        }
+    }
 }
 
 /// A client of a cluster, or of one member.
@@ -72,10 +86,12 @@ impl Client {
 
     /// The same, for requests that read a whole store.
     pub fn with_long_timeout(&self) -> Client {
-        Client {
-            limits: CallLimits { timeout: self.limits.timeout.max(LONG_CALL_TIMEOUT), ..self.limits },
-            ..self.clone()
-        }
+        self.with_idle_timeout(self.limits.timeout.max(LONG_CALL_TIMEOUT))
+    }
+
+    /// The same, whose calls end after this time without progress, whatever the flags say.
+    pub fn with_idle_timeout(&self, timeout: Duration) -> Client {
+        Client { limits: CallLimits { timeout, is_timeout_total: false, ..self.limits }, ..self.clone() }
     }
 
     /// The same, whose streams end when the member has had no leader for long.
@@ -106,14 +122,20 @@ impl Client {
         Ok(self.soon(self.kv().range(request)).await?.header.unwrap_or_default())
     }
 
+    /// Returns a client of another member of the cluster, with this client's token. Its first call dials.
+    pub fn at_endpoint(&self, endpoint: &Endpoint) -> Client {
+        let channel = self.channel.to_endpoint(endpoint).with_retry_timeout(Duration::ZERO);
+        Client { channel, ..self.clone() }
+    }
+
     /// Connects to another member of the cluster with this client's token. A learner takes no login of its own.
     ///
     /// # Errors
     /// If it does not answer in time.
     pub async fn redirected_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
-        let channel = self.channel.to_endpoint(endpoint).with_retry_timeout(Duration::ZERO);
-        channel.connect().await?;
-        Ok(Client { channel, ..self.clone() })
+        let client = self.at_endpoint(endpoint);
+        client.channel.connect().await?;
+        Ok(client)
     }
 
     /// Waits for a response for `--command-timeout` (GF-7).
@@ -121,7 +143,7 @@ impl Client {
     /// # Errors
     /// The member's refusal, or that it took too long.
     pub async fn soon<T>(&self, response: impl Future<Output = Result<Response<T>, Status>>) -> Outcome<T> {
-        match timeout(self.limits.timeout, response).await {
+        match self.limits.wait(&self.channel, response).await {
             Ok(response) => Ok(response?.into_inner()),
             Err(_) => Err(Failure::deadline()),
         }
@@ -137,15 +159,16 @@ impl Client {
             let status = self.maintenance().status(StatusRequest {}).await.ok()?;
             u64::try_from(status.get_ref().db_size).ok()
         };
+        let limit = self.channel.allow_for_distance(self.limits.timeout);
         tokio::select! {
             response = response => Ok(response?.into_inner()),
-            () = store_timeout(self.limits.timeout, store_bytes) => Err(Failure::deadline()),
+            () = store_timeout(limit, store_bytes) => Err(Failure::deadline()),
         }
     }
 
     /// Like [`Client::soon`], for a read that begins again whenever its member is unavailable.
     pub async fn read<T>(&self, read: impl AsyncFn() -> Result<Response<T>, Status>) -> Outcome<T> {
-        let mut backoff = Backoff::new(self.limits.timeout);
+        let mut backoff = Backoff::new(self.channel.allow_for_distance(self.limits.timeout));
         let attempts = async {
             loop {
                 match read().await {

@@ -10,7 +10,7 @@ use crate::{failure::Outcome, flags::FlagValues};
 use cairn_client::{Dialer, Endpoint, EndpointEvent, Io, open_socket};
 use futures_util::future::BoxFuture;
 use rustls::{CertificateError, pki_types::ServerName};
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio_rustls::TlsConnector;
 
 pub struct TlsDialer {
@@ -19,7 +19,14 @@ pub struct TlsDialer {
     tls_by_default: bool,
     /// The name that every certificate must have, in place of its endpoint's host.
     server_name: Option<String>,
+    step_timeout: Option<Duration>,
     debug: bool,
+}
+
+/// Returns the time for the socket, and again for TLS: over a far link both together may need more than the default of
+/// `--dial-timeout`. `None` if the user has set that flag, which then limits their sum.
+pub fn step_timeout(values: &FlagValues) -> Option<Duration> {
+    (!values.is_set("dial-timeout")).then(|| values.duration("dial-timeout"))
 }
 
 impl TlsDialer {
@@ -33,7 +40,14 @@ impl TlsDialer {
             || ["cert", "key", "cacert"].iter().any(|name| values.is_set(name));
         let needs_tls = tls_by_default || endpoints.iter().any(|endpoint| endpoint.uses_tls(false));
         let credentials = needs_tls.then(|| TlsCredentials::load(values)).transpose()?;
-        Ok(TlsDialer { credentials, tls_by_default, server_name, debug: values.switch("debug") })
+        let step_timeout = step_timeout(values);
+        Ok(TlsDialer {
+            credentials,
+            tls_by_default,
+            server_name,
+            step_timeout,
+            debug: values.switch("debug"),
+        })
     }
 
     /// Connects for HTTP/1.1.
@@ -47,7 +61,7 @@ impl TlsDialer {
         address: Option<SocketAddr>,
         http2: bool,
     ) -> io::Result<Box<dyn Io>> {
-        let socket = open_socket(endpoint, address).await?;
+        let socket = self.step(open_socket(endpoint, address)).await?;
         let Some(credentials) = self.credentials.as_ref().filter(|_| self.uses_tls(endpoint)) else {
             return Ok(socket);
         };
@@ -57,7 +71,14 @@ impl TlsDialer {
         }
         let name = self.server_name.as_deref().unwrap_or(endpoint.host());
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        Ok(Box::new(TlsConnector::from(config).connect(name, socket).await.map_err(in_plain_words)?))
+        let handshake = TlsConnector::from(config).connect(name, socket);
+        Ok(Box::new(self.step(handshake).await.map_err(in_plain_words)?))
+    }
+
+    async fn step<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let Some(limit) = self.step_timeout else { return step.await };
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+        tokio::time::timeout(limit, step).await.map_err(late)?
     }
 }
 

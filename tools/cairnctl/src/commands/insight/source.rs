@@ -22,10 +22,9 @@ use cairn_syntax::escape_bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use serde::Serialize;
 use std::{cell::OnceCell, time::Duration};
-use tokio::time::timeout;
 use tonic::Code;
 
-/// The time for a member's status, and for its metrics.
+/// How long a member may be silent about its status, and about its metrics.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Serialize)]
@@ -88,10 +87,14 @@ impl FactsSource {
             }
         };
         let facts = async { Ok(tonic::Response::new(client.insight().facts(FactsRequest::default()).await)) };
+        let asked_ms = jiff::Timestamp::now().as_millisecond();
         match client.soon(facts).await? {
             Ok(response) => {
                 let mut facts = response.into_inner();
-                facts.client_clock_offset_ms = Some(jiff::Timestamp::now().as_millisecond() - facts.time_ms);
+                // The member has read its clock at some time during the call, which is long over a far link.
+                let answered_ms = jiff::Timestamp::now().as_millisecond().max(asked_ms);
+                facts.client_clock_offset_ms =
+                    Some(facts.time_ms.clamp(asked_ms, answered_ms) - facts.time_ms);
                 Ok((facts, None))
             }
             Err(status) if status.code() == Code::Unimplemented => {
@@ -109,10 +112,10 @@ impl FactsSource {
     /// A login with a password needs a quorum. Without one, only the metrics still tell that.
     async fn explain_silence(&self, failures: &[(&Endpoint, Failure)]) -> Finding {
         let lacks_leader = async |(endpoint, _): &(&Endpoint, Failure)| {
-            let mut connector = self.connector.clone();
+            let mut connector = self.connector.with_idle_timeout(MEMBER_TIMEOUT);
             connector.endpoints = vec![(*endpoint).clone()];
-            let metrics = timeout(MEMBER_TIMEOUT, connector.metrics()).await.ok().and_then(Result::ok);
-            metrics.is_some_and(|text| text.lines().any(|line| line == "etcd_server_has_leader 0"))
+            let metrics = connector.metrics().await;
+            metrics.is_ok_and(|text| text.lines().any(|line| line == "etcd_server_has_leader 0"))
         };
         let leaderless = join_all(failures.iter().map(lacks_leader)).await;
         let finding = if leaderless.contains(&true) {
@@ -141,15 +144,16 @@ async fn ask_as_etcd(client: &Client, quota_bytes: fn(&pb::StatusResponse) -> i6
         client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable: false })).await?;
     let header = list.header.unwrap_or_default();
     let statuses = list.members.iter().map(async |member| {
+        let client = match member.client_urls.first() {
+            _ if member.id == header.member_id => client.clone(),
+            Some(url) => client.at_endpoint(&Endpoint::new(url)),
+            None => return Some(Err(Failure::error("it has never started"))),
+        };
         let status = async {
-            let client = match member.client_urls.first() {
-                _ if member.id == header.member_id => client.clone(),
-                Some(url) => client.redirected_to(&Endpoint::new(url)).await?,
-                None => return Err(Failure::error("it has never started")),
-            };
+            client.channel.connect().await?;
             client.soon(client.maintenance().status(pb::StatusRequest {})).await
         };
-        timeout(MEMBER_TIMEOUT, status).await.ok()
+        client.channel.idle_timeout(MEMBER_TIMEOUT, status).await.ok()
     });
     let mut facts = message!(ClusterFacts { cluster_id: format!("{:x}", header.cluster_id) });
     for (member, status) in list.members.iter().zip(join_all(statuses).await) {

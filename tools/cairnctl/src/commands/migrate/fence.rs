@@ -22,9 +22,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use tokio::{task::JoinHandle, time::timeout};
+use tokio::task::JoinHandle;
 
-/// How long a further member may take to answer. One that is silent must not hold up the cut-over.
+/// How long a further member may be silent. It must not hold up the cut-over.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the member id of the fence for the target cluster with this id.
@@ -157,12 +157,12 @@ impl OtherMembers {
     }
 
     async fn add(&mut self, connector: &Connector, endpoints: &[Endpoint], own: &pb::ResponseHeader) {
+        let connector = connector.with_idle_timeout(MEMBER_TIMEOUT);
         let connect = async |endpoint| {
             let client = connector.connect_to(endpoint).await?;
             Outcome::Ok((client.now().await?, client))
         };
-        let responses = join_all(endpoints.iter().map(|endpoint| timeout(MEMBER_TIMEOUT, connect(endpoint))));
-        for (header, client) in responses.await.into_iter().flatten().flatten() {
+        for (header, client) in join_all(endpoints.iter().map(connect)).await.into_iter().flatten() {
             if header.cluster_id == own.cluster_id && header.member_id != own.member_id {
                 self.clients.insert(header.member_id, client);
             }
@@ -171,9 +171,8 @@ impl OtherMembers {
 
     /// Fails if one of them takes writes. Returns how many refused the probe; the others gave no answer.
     pub async fn check(&self) -> Outcome<usize> {
-        let responses =
-            join_all(self.clients.values().map(|client| timeout(MEMBER_TIMEOUT, holds(client)))).await;
-        let responses: Vec<bool> = responses.into_iter().flatten().flatten().collect();
+        let responses = join_all(self.clients.values().map(holds)).await;
+        let responses: Vec<bool> = responses.into_iter().flatten().collect();
         if responses.contains(&false) { Err(broken()) } else { Ok(responses.len()) }
     }
 }

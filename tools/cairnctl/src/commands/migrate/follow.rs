@@ -31,8 +31,10 @@ use std::{
 const WATCHED_LAG_MAX: i64 = 50_000;
 /// How often leases, users and the compact revision are compared.
 const REST_EVERY: Duration = Duration::from_secs(1);
-/// The target is `following` if it gets the source's revisions within this time.
+/// The target is `following` if it gets the source's revisions within this time, if both are near.
 const FOLLOWING_DELAY_MAX: Duration = Duration::from_secs(2);
+/// A turn that keeps up has a read and a watch's response at the source, and about as many steps at the target.
+const CALLS_PER_TURN: u32 = 2;
 /// How many snapshots may be copied in a row without reaching `following`.
 const SNAPSHOTS_MAX: u32 = 5;
 
@@ -50,6 +52,8 @@ pub struct SourceFollower<'a> {
     rest_at: Option<Instant>,
     /// How long the last turn and the one before it took to copy the source's revisions.
     delays: [Duration; 2],
+    /// The shortest time that a linearizable read of the source has taken.
+    source_latency: Option<Duration>,
     reported_following: bool,
 }
 
@@ -65,6 +69,7 @@ impl<'a> SourceFollower<'a> {
             leases: BTreeMap::new(),
             rest_at: None,
             delays: [Duration::MAX; 2],
+            source_latency: None,
             reported_following: false,
         }
     }
@@ -80,7 +85,13 @@ impl<'a> SourceFollower<'a> {
     /// Returns whether the target is far behind and getting closer, so that waiting shortens the pause.
     pub fn is_gaining(&self) -> bool {
         let [last, before] = self.delays;
-        last > FOLLOWING_DELAY_MAX && last < before
+        last > self.following_delay_max() && last < before
+    }
+
+    /// Returns how long a turn may take while the target keeps up. No turn is faster than its calls.
+    fn following_delay_max(&self) -> Duration {
+        let latencies = self.source_latency.unwrap_or_default() + self.target.latency.unwrap_or_default();
+        FOLLOWING_DELAY_MAX + CALLS_PER_TURN * latencies
     }
 
     /// Copies everything that the source has now, and shows the lag.
@@ -93,7 +104,7 @@ impl<'a> SourceFollower<'a> {
             self.target.check_closed().await?;
             self.copy_rest(false).await?;
         }
-        let follows = self.delays[0] <= FOLLOWING_DELAY_MAX
+        let follows = self.delays[0] <= self.following_delay_max()
             && self.spool.as_ref().is_some_and(|spool| !spool.has_ended());
         if !due && follows == self.reported_following {
             return Ok(());
@@ -119,8 +130,11 @@ impl<'a> SourceFollower<'a> {
         }
     }
 
-    pub async fn source_revision(&self) -> Outcome<i64> {
-        Ok(self.source.now().await.map_err(at_source)?.revision)
+    pub async fn source_revision(&mut self) -> Outcome<i64> {
+        let began = Instant::now();
+        let header = self.source.now().await.map_err(at_source)?;
+        self.source_latency = Some(began.elapsed().min(self.source_latency.unwrap_or(Duration::MAX)));
+        Ok(header.revision)
     }
 
     /// Copies the revisions that the source has now.
@@ -150,7 +164,7 @@ impl<'a> SourceFollower<'a> {
             }
             self.target.step(MirrorStep::Repeat(RepeatStep { changes })).await?;
             self.written_at = Instant::now();
-            if began.elapsed() > FOLLOWING_DELAY_MAX {
+            if began.elapsed() > self.following_delay_max() {
                 self.show_lag(false, goal.max(self.revision()))?;
             }
         }

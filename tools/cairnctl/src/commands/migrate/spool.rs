@@ -10,8 +10,9 @@
 use super::{copy::work_file, sides::at_source, target::STEP_BYTES};
 use crate::{
     failure::{Failure, Outcome},
-    source::{CHANGE_TIMEOUT, ChangeWatcher},
+    source::{ChangeWatcher, in_time},
 };
+use cairn_client::Channel;
 use cairn_core::mirror::{MirrorChange, RepeatStep};
 use prost::Message as _;
 use std::{
@@ -26,7 +27,7 @@ use std::{
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 /// The most bytes of changes that wait. It is the largest quota that etcd recommends.
@@ -39,6 +40,8 @@ const FILE_BYTES: u64 = 64 << 20;
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
 
 pub struct ChangeSpool {
+    /// The channel of the watch.
+    channel: Channel,
     records: mpsc::Receiver<Outcome<SpoolRecord>>,
     /// The rest of the record that was read last.
     unsent: VecDeque<MirrorChange>,
@@ -57,12 +60,13 @@ impl ChangeSpool {
     pub fn start(changes: ChangeWatcher, dir: &Path) -> ChangeSpool {
         let (sender, records) = mpsc::channel(RECORDS_MAX);
         let dir = dir.to_owned();
+        let channel = changes.channel.clone();
         let task = tokio::spawn(async move {
             let Err(failure) = fill(changes, dir, &sender).await;
             // This fails only if the spool was dropped.
             sender.send(Err(failure)).await.ok();
         });
-        ChangeSpool { records, unsent: VecDeque::new(), task }
+        ChangeSpool { channel, records, unsent: VecDeque::new(), task }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -77,8 +81,8 @@ impl ChangeSpool {
     /// Waits for changes, and returns whole revisions above `after` for one step. The list is empty if all were older.
     pub async fn next(&mut self, after: i64) -> Outcome<Vec<MirrorChange>> {
         if self.unsent.is_empty() {
-            let waited = timeout(CHANGE_TIMEOUT, self.records.recv()).await;
-            let record = waited.map_err(|_| at_source(Failure::transient("the watch is silent")))?;
+            let received = async { Ok(self.records.recv().await) };
+            let record = in_time(&self.channel, received).await.map_err(at_source)?;
             self.unsent = record.unwrap_or_else(|| Err(Failure::transient("the watch ended")))?.read()?;
         }
         let (mut changes, mut bytes) = (Vec::<MirrorChange>::new(), 0);

@@ -12,6 +12,7 @@ use crate::{
 use cairn_core::mirror::{MirrorStatus, MirrorStep, PART_BYTES, StepRequest};
 use cairn_proto::methods::MIRROR;
 use hyper::http::uri::PathAndQuery;
+use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};
 
 /// A step ends with the revision in which it reaches this size. So most steps need no parts.
@@ -22,11 +23,17 @@ pub const NOT_CAIRN: &str = "cairn: this server takes no migration: --to must na
 pub struct TargetCluster {
     pub client: Client,
     pub mirror_status: MirrorStatus,
+    /// The shortest time that a step has taken.
+    pub latency: Option<Duration>,
 }
 
 impl TargetCluster {
     pub async fn new(client: Client) -> Outcome<TargetCluster> {
-        Ok(TargetCluster { mirror_status: call(&client, StepRequest::default()).await?, client })
+        Ok(TargetCluster {
+            mirror_status: call(&client, StepRequest::default()).await?,
+            client,
+            latency: None,
+        })
     }
 
     pub async fn cluster_id(&self) -> Outcome<u64> {
@@ -59,7 +66,9 @@ impl TargetCluster {
             _ => request.after,
         };
         for part in request.in_parts() {
+            let began = Instant::now();
             self.mirror_status = call(&self.client, part).await?;
+            self.latency = Some(began.elapsed().min(self.latency.unwrap_or(Duration::MAX)));
         }
         if self.mirror_status.revision != to && self.mirror_status.mirror.is_active() {
             return Err(Failure::transient("another `migrate live` feeds the target too"));

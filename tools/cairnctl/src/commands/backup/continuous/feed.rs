@@ -24,12 +24,14 @@ use prost::Message as _;
 use std::time::Duration;
 use tokio::{
     sync::{SemaphorePermit, mpsc::UnboundedSender, oneshot},
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 use tonic::Code;
 
-/// A member that takes longer is left for the next. The time doubles with each round over all of them.
+/// A member that is silent for longer is left for the next. The time doubles with each round over all of them.
 const FIRST_TIMEOUT: Duration = Duration::from_millis(1500);
+/// A near member may have far peers. So it also gets this many times what its last response took.
+const LATENCY_FACTOR: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// An idle cluster gets an empty segment this often. It shows that the backup ran, and that the target works.
 const HEARTBEAT: Duration = Duration::from_secs(60);
@@ -229,8 +231,8 @@ impl<'b> ChangeFeed<'b> {
         let (members, mut attempts) = (self.connector.endpoints.len().max(1), 0);
         loop {
             let rounds = (self.failures / members).min(8) as u32;
-            let time =
-                (FIRST_TIMEOUT * 2_u32.pow(rounds)).min(self.backup.command_timeout.max(FIRST_TIMEOUT));
+            let time = FIRST_TIMEOUT * 2_u32.pow(rounds) + LATENCY_FACTOR * self.backup.feed_latency.get();
+            let time = time.min(self.backup.command_timeout.max(FIRST_TIMEOUT));
             let failure = match self.ask(request.clone(), time).await {
                 Ok(response) => {
                     self.failures = 0;
@@ -251,8 +253,13 @@ impl<'b> ChangeFeed<'b> {
             Some(client) => client,
             None => self.client.insert(self.connector.connect_to_one().await?),
         };
-        match timeout(time, client.history().changes(request)).await.map_err(|_| Failure::deadline())? {
-            Ok(response) => Ok(response.into_inner()),
+        let began = Instant::now();
+        let response = client.channel.idle_timeout(time, client.history().changes(request)).await;
+        match response.map_err(|_| Failure::deadline())? {
+            Ok(response) => {
+                self.backup.feed_latency.set(began.elapsed());
+                Ok(response.into_inner())
+            }
             Err(status) if status.code() == Code::Unimplemented => Err(Failure::error(
                 "this server is etcd or an older Cairn: it offers only backups without --continuous",
             )),

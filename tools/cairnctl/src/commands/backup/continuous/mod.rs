@@ -43,8 +43,12 @@ pub const FLAGS: &[FlagSpec] = &[
 
 /// With a longer interval, a member would not keep the next changes from a compaction.
 const INTERVAL_MAX: Duration = Duration::from_secs(3);
-/// After a signal, the command saves the last changes for this long at most.
+/// After a signal, the command saves the last changes for this long, if the cluster and the target are near.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The segment under way and the last one each need a response and an upload. They get twice their usual time.
+const STOP_LATENCY_FACTOR: u32 = 4;
+/// Kubernetes kills a process after 30 s, and the last line must come before.
+const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(25);
 
 /// What the three parts share.
 struct ContinuousBackup {
@@ -65,6 +69,10 @@ struct ContinuousBackup {
     /// `bases` sets this. `feed` then passes on its next response as a segment, also if nothing has changed.
     segment_waiter: Cell<Option<oneshot::Sender<()>>>,
     is_stopping: Cell<bool>,
+    /// How long the last response of the cluster has taken.
+    feed_latency: Cell<Duration>,
+    /// How long the upload of the last segment has taken.
+    upload_latency: Cell<Duration>,
 }
 
 pub async fn run(call: &Invocation, address: &str) -> Outcome {
@@ -83,8 +91,10 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
     let Err(failure) = until_signal(&mut following).await else { unreachable!("only a signal stops it") };
     if failure.is_signal() {
         backup.is_stopping.set(true);
+        let latency = backup.feed_latency.get() + backup.upload_latency.get();
+        let limit = (STOP_TIMEOUT + STOP_LATENCY_FACTOR * latency).min(STOP_TIMEOUT_MAX);
         // The last line tells how far this came.
-        drop(timeout(STOP_TIMEOUT, following).await);
+        drop(timeout(limit, following).await);
     }
     Err(failure.and_line(format!("{}: run the same command again to go on", backup.status.summary())))
 }
@@ -116,6 +126,8 @@ impl ContinuousBackup {
             buffer: Semaphore::new(buffer_bytes as usize),
             segment_waiter: Cell::new(None),
             is_stopping: Cell::new(false),
+            feed_latency: Cell::default(),
+            upload_latency: Cell::default(),
             interval,
             base_every,
             base_bytes_per_second,

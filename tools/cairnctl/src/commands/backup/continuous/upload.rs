@@ -22,7 +22,7 @@ use cairn_insight::RevisionFingerprint;
 use std::{thread, time::Duration};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, oneshot},
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -55,10 +55,13 @@ impl ContinuousBackup {
             let name = ObjectName(start.line, ObjectId::Segment(segment));
             let object =
                 self.encode(name, ObjectContent { batches, compacted_parts: 0 }, last.fingerprint).await?;
+            let mut began = Instant::now();
             while let Err(failure) = self.storage.put(name, object.clone()).await {
                 self.status.set_trouble(Trouble::Target, Some(&failure))?;
                 sleep(RETRY_PAUSE).await;
+                began = Instant::now();
             }
+            self.upload_latency.set(began.elapsed());
             self.status.set_trouble(Trouble::Target, None)?;
             self.status.note_segment(last.to, object.len() as u64);
             if let Some(waiter) = last.waiter {
