@@ -72,7 +72,7 @@ struct SharedWatch {
 }
 
 pub struct SharedWatches {
-    upstream: Arc<Upstream>,
+    pub upstream: Arc<Upstream>,
     all: Mutex<HashMap<WatchSpec, SharedWatch>>,
     events_saved: AtomicUsize,
     memory: Arc<dyn MemoryShare>,

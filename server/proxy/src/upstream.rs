@@ -26,11 +26,10 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
-use tokio::time::timeout;
 use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::ServiceExt as _;
 
-/// The time for a connection, and for a request that the proxy makes for itself.
+/// The time for each step of a connection, and how long a near member may be silent about a request of the proxy itself.
 pub const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connection's window is far larger than a stream's, so that clients that do not read hold up no others.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
@@ -70,6 +69,11 @@ impl Upstream {
 
     pub fn urls(&self) -> Vec<String> {
         self.channel.endpoints().iter().map(Endpoint::to_string).collect()
+    }
+
+    /// Returns `limit`, which suits near members, and the time that their distance adds.
+    pub fn allow_for_distance(&self, limit: Duration) -> Duration {
+        self.channel.allow_for_distance(limit)
     }
 
     /// Replaces the endpoints. Calls under way continue on their connections.
@@ -124,7 +128,7 @@ impl Upstream {
                 .single_message(&UnlimitedMemory)
                 .await
         };
-        let response = timeout(UPSTREAM_TIMEOUT, response).await;
+        let response = self.channel.idle_timeout(UPSTREAM_TIMEOUT, response).await;
         decode(response.map_err(|_| Status::deadline_exceeded("the member did not answer in time"))??)
     }
 }

@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
-/// A lost watch is opened again for this long. Then the client's stream ends, and the client resumes it.
+/// A lost watch is opened again for this long at near members. Then the client's stream ends, and the client resumes it.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct ClientWatcher {
@@ -96,7 +96,7 @@ impl ClientWatcher {
     }
 
     async fn reopen(&mut self, mut error: Status) -> Result<WatchResponse, Status> {
-        let mut backoff = Backoff::new(REOPEN_TIMEOUT);
+        let mut backoff = Backoff::new(self.feeds.upstream.allow_for_distance(REOPEN_TIMEOUT));
         // A member ends a watch with this text only after a long time without a leader.
         let has_lost_leader = error.message() == errors::NO_LEADER.text;
         while error.code() == Code::Unavailable {

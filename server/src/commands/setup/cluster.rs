@@ -30,11 +30,12 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::{Code, Status};
 
 /// A step fails after this time without progress.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a near cluster may be silent before a call is repeated.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A step that takes longer says what it waits for.
@@ -77,7 +78,10 @@ impl ClusterClient {
                 .last_failure()
                 .map_or_else(|| "no answer in time".to_owned(), |error| error.to_string())
         };
-        timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(Status::unavailable(late())))
+        self.channel
+            .idle_timeout(CALL_TIMEOUT, call)
+            .await
+            .unwrap_or_else(|_| Err(Status::unavailable(late())))
     }
 
     /// Repeats a call until it succeeds, or until `service` has ended.
@@ -178,6 +182,12 @@ impl ClusterClient {
             )
         };
         self.retry("promote the learner", Some(service), promote).await
+    }
+
+    /// Asks until a member answers.
+    pub async fn wait_for_status(&self) -> Result<pb::StatusResponse, SetupError> {
+        let status = async || MaintenanceClient::new(self.channel.clone()).status(pb::StatusRequest {}).await;
+        Ok(self.retry("ask a member for its status", None, status).await?.into_inner())
     }
 
     /// Asks once.

@@ -38,7 +38,10 @@ use tokio::{
 use yaml_rust2::Yaml;
 
 const CLAIM_FILE: &str = "claim";
+/// The time for the connection, and again for the exchange with a near server.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A far server gets this many round trips more: for TLS, and for the write that uses up the token.
+const EXCHANGE_ROUND_TRIPS: u32 = 20;
 /// A new member ends if another one is added while it starts. It then starts again with the new list.
 const STARTS_MAX: usize = 5;
 
@@ -124,12 +127,14 @@ async fn enrol(
     let server = host_and_port(&host, port);
     let failed = |error| SetupError::Join { server: server.clone(), error };
     eprintln!("Asking {server} for admission.");
+    let began = Instant::now();
     let connected = async { timeout(EXCHANGE_TIMEOUT, TcpStream::connect(&server)).await? }.await;
     let stream = connected.map_err(|error| failed(error.into()))?;
+    let limit = EXCHANGE_TIMEOUT + EXCHANGE_ROUND_TRIPS * began.elapsed();
     let own_host =
         || stream.local_addr().map(|own| own.ip().to_string()).map_err(|error| failed(error.into()));
     let member = machine.address(&flags.member, earlier, own_host)?;
-    let grant = redeem(&machine.pki, stream, token).await?.map_err(failed)?;
+    let grant = redeem(&machine.pki, stream, token, limit).await?.map_err(failed)?;
     machine.pki.set_authority(&grant.authority)?;
     Ok(PkiSettings { member, certificate_ttl_s: grant.certificate_ttl_s, endpoints: grant.endpoints })
 }
@@ -138,12 +143,13 @@ async fn redeem(
     pki: &PkiDir,
     stream: TcpStream,
     token: &JoinToken,
+    limit: Duration,
 ) -> Result<Result<JoinGrant, JoinError>, SetupError> {
     let is_first_attempt = !pki.file(CLAIM_FILE).exists();
     if is_first_attempt {
         pki.write_json(CLAIM_FILE, &random_secret())?;
     }
-    let exchange = timeout(EXCHANGE_TIMEOUT, request_grant(stream, token, pki.read_json(CLAIM_FILE)?)).await;
+    let exchange = timeout(limit, request_grant(stream, token, pki.read_json(CLAIM_FILE)?)).await;
     let result = exchange.unwrap_or_else(|late| Err(JoinError::Io(late.into())));
     let may_be_used =
         matches!(result, Ok(_) | Err(JoinError::Io(_) | JoinError::Refused(JoinRefusal::Unavailable)));
@@ -223,7 +229,7 @@ impl Joiner<'_> {
         let own = ClusterClient::as_root(&[self.member.client_url()], &self.machine.pki)?;
         let data_dir =
             self.machine.config()?.map(|config| config.data_dir.join("member")).unwrap_or_default();
-        let goal = self.client.status().await.unwrap_or_default();
+        let goal = self.client.wait_for_status().await?;
         eprintln!("Catching up.");
         let style = ProgressStyle::with_template("{wide_bar} {decimal_bytes} of {decimal_total_bytes}")
             .expect("a right template");
