@@ -11,6 +11,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use cairn_client::{ConnectionOptions, Dialer, Io, open_socket};
@@ -149,6 +150,11 @@ impl Connection {
         let url = cairn_client::Endpoint::new(&endpoint.to_string());
         let connection = cairn_client::Connection::open(&url, Arc::new(endpoint.clone()), options).await;
         Ok(Connection { connection: connection.context(endpoint)?, token: endpoint.token.clone() })
+    }
+
+    /// Returns whether the server has been silent since `start` for `limit`, and for what its distance adds.
+    pub fn is_idle(&self, start: Instant, limit: Duration) -> bool {
+        self.connection.is_idle(start, limit)
     }
 
     /// Returns a caller of the method at `path`. Any number of callers can work at the same time.

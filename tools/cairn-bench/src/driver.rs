@@ -36,7 +36,7 @@ const WARMUP_DIVISOR: u32 = 6;
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(20);
 /// A server has stalled if no request ends for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for the open requests after the window.
+/// After the window, the open requests count as failed once none has ended for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(200);
 
@@ -357,7 +357,12 @@ impl LoadPhase<'_> {
 
     /// Gives the open steps their time, and then counts them as failures.
     async fn abandon_open_steps(&self) {
-        tokio::time::sleep(DRAIN_TIMEOUT).await;
+        // Over a slow link, the responses to many open steps arrive one after the other.
+        let mut open_before = u64::MAX;
+        while self.open.get() < open_before {
+            open_before = self.open.get();
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
+        }
         let reason = format!("no answer {} s after the end", DRAIN_TIMEOUT.as_secs());
         (0..self.open.get()).for_each(|_| self.measurement.borrow_mut().failures.add(reason.clone()));
     }

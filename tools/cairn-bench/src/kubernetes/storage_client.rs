@@ -120,8 +120,8 @@ impl StorageClient {
     /// Makes a call, and repeats it as the policy says.
     pub async fn call(&self, path: &'static str, frame: Bytes) -> Result<Bytes> {
         loop {
-            if self.unanswered_since.get().is_some_and(|since| since.elapsed() > SILENCE_MAX) {
-                self.leave_silent_member();
+            if let Some(since) = self.unanswered_since.get() {
+                self.leave_member_if_idle(since, SILENCE_MAX);
             }
             let (mut caller, connection) = self.caller(path).await?;
             self.unanswered_since.update(|since| since.or_else(|| Some(Instant::now())));
@@ -217,9 +217,10 @@ impl StorageClient {
         tokio::time::sleep(RETRY_DELAY).await;
     }
 
-    /// Moves to the next member, if the policy allows it and there is one.
-    pub fn leave_silent_member(&self) {
-        if self.policy == RetryPolicy::AfterSilence && self.endpoints.len() > 1 {
+    /// Moves to the next member if this one has been silent since `start` for `limit`, and the policy allows it.
+    pub fn leave_member_if_idle(&self, start: Instant, limit: Duration) {
+        let may_leave = self.policy == RetryPolicy::AfterSilence && self.endpoints.len() > 1;
+        if may_leave && self.connection.borrow().as_ref().is_some_and(|open| open.is_idle(start, limit)) {
             self.leave_member();
         }
     }

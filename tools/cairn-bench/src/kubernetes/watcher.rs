@@ -121,9 +121,7 @@ impl ResourceWatcher {
                     last_message = Instant::now();
                 }
                 _ = ticks.tick() => {
-                    if last_message.elapsed() > SILENCE_MAX {
-                        self.client.leave_silent_member();
-                    }
+                    self.client.leave_member_if_idle(last_message, SILENCE_MAX);
                     stream.send(frame(RequestUnion::ProgressRequest(WatchProgressRequest {})))?;
                 }
             }
