@@ -12,6 +12,7 @@ mod large;
 mod outage;
 mod points;
 mod s3;
+mod slow_link;
 mod times;
 mod undo;
 

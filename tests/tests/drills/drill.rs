@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One drill: its plan, its record, and the parts that all procedures share.
 //!
-//! Owns      the working directory and the transcript; the making of clusters and of their history.
+//! Owns      the working directory, the world and the transcript; the making of clusters and of their history.
 //! Holds     a drill that fails prints its transcript.
 //! Never     knows the steps of a procedure.
 
@@ -17,19 +17,18 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::drills::check::{Expectation, check};
-use crate::drills::plan::{Interrupt, Plan, Size, Trouble};
+use crate::drills::plan::{Interrupt, MISSED_BYTES, Outage, Plan, Size, Trouble};
 use crate::drills::record::{Operation, ROOT_PASSWORD};
 use crate::drills::session::Session;
 use crate::drills::workload::{VALUE_BYTES_MAX, Workload, Writer};
+use crate::drills::world::World;
 
-const MEMBER_FLAGS: [&str; 4] = [
-    "--bcrypt-cost=4",
-    "--heartbeat-interval=50",
-    "--election-timeout=500",
-    "--quota-backend-bytes=8000000000",
-];
+const MEMBER_FLAGS: [&str; 2] = ["--bcrypt-cost=4", "--quota-backend-bytes=8000000000"];
+/// A disk has this much beyond the log, the store and a snapshot of its history.
+const SPARE_DISK_MIB: usize = 1_024;
 /// More entries than a member keeps for its followers, and than etcd's `--snapshot-count`.
 const BURST_ENTRIES: i64 = 110_000;
+pub const LONG_TIMEOUTS: &str = "--dial-timeout=10s --command-timeout=300s";
 const WRITER_PAUSE: Duration = Duration::from_millis(15);
 const SLOW_WRITER_PAUSE: Duration = Duration::from_secs(2);
 
@@ -38,6 +37,7 @@ pub struct Drill {
     pub rng: ChaCha8Rng,
     pub dir: TempDir,
     pub workload: Workload,
+    pub world: World,
     pub etcd: Etcd,
     pub trouble_reached: bool,
     /// The number of steps in which the trouble was due.
@@ -56,10 +56,12 @@ pub struct Changes<'a> {
 impl Drill {
     pub fn new(plan: Plan, etcd: Etcd) -> Drill {
         let mut rng = ChaCha8Rng::seed_from_u64(!plan.seed);
+        let disk_mib = 3 * (plan.size.footprint_bytes() >> 20) + SPARE_DISK_MIB;
         Drill {
             plan,
             dir: tempfile::Builder::new().prefix("cairn-drill-").tempdir().expect("a directory"),
             workload: Workload::new(rng.random()),
+            world: World::new(plan.surroundings, plan.seed, disk_mib as u32),
             rng,
             etcd,
             trouble_reached: plan.trouble == Trouble::None,
@@ -98,10 +100,39 @@ impl Drill {
         member.program().path == self.etcd.etcd
     }
 
+    pub fn is_etcd(&self, member: &Server) -> bool {
+        let is_etcd_3_7 = self.plan.etcd_3_7 && Some(&member.program().path) == tools::etcd_3_7().as_ref();
+        is_etcd_3_7 || member.program().path == self.etcd.etcd
+    }
+
+    /// Returns the URLs at which a tool reaches these members.
+    pub fn urls<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
+        members.into_iter().map(|member| self.world.url(member)).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the flags with which `cairnctl` reaches these members as root. Its default timeouts must suit any link.
+    pub fn access<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
+        match self.plan.surroundings.network {
+            Some(_) => format!("--endpoints={} --user=root:{ROOT_PASSWORD}", self.urls(members)),
+            None => self.access_with_timeouts(members),
+        }
+    }
+
+    /// Like [`Drill::access`], with timeouts that suit `etcdctl` too.
+    pub fn access_with_timeouts<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
+        format!("--endpoints={} --user=root:{ROOT_PASSWORD} {LONG_TIMEOUTS}", self.urls(members))
+    }
+
+    /// Returns a member on a new machine. It has no directory, and does not run.
+    pub fn new_member(&mut self, program: &Program) -> Server {
+        let mut member = Server::idle(program.clone());
+        self.world.place(&mut member);
+        member
+    }
+
     /// Returns the members of a new cluster, named `m0` and so on. None has a directory, and none runs.
-    pub fn new_members(&self, program: &Program) -> Vec<Server> {
-        let mut members: Vec<Server> =
-            (0..self.plan.members).map(|_| Server::idle(program.clone())).collect();
+    pub fn new_members(&mut self, program: &Program) -> Vec<Server> {
+        let mut members: Vec<Server> = (0..self.plan.members).map(|_| self.new_member(program)).collect();
         let cluster = initial_cluster(&members);
         for (index, member) in members.iter_mut().enumerate() {
             member.give([format!("--name=m{index}"), cluster.clone()]);
@@ -121,6 +152,7 @@ impl Drill {
     pub async fn write_history(&mut self, members: &mut [Server]) {
         const ROUNDS: usize = 3;
         let (mut session, workload, size) = (Session::new(&*members), self.workload.clone(), self.plan.size);
+        self.world.remove_distance();
         if self.plan.auth {
             workload.enable_auth(&mut session).await;
         }
@@ -130,6 +162,7 @@ impl Drill {
                 member.stop().await;
                 member.restart().await;
             }
+            self.disturb();
             workload.send_mixed(&mut session, self.rng.random_range(5..80)).await;
             for _ in 0..size.bulk_bytes() / ROUNDS / VALUE_BYTES_MAX {
                 let value_bytes =
@@ -140,7 +173,16 @@ impl Drill {
         if size == Size::ManyEntries {
             workload.send(&mut session, Operation::Burst(BURST_ENTRIES)).await;
         }
+        self.world.heal();
+        self.world.restore_distance();
         self.log(format!("the history has {} operations", workload.count()));
+    }
+
+    /// Lets the surroundings reset connections, cut a link or step a clock.
+    pub fn disturb(&mut self) {
+        if let Some(line) = self.world.disturb() {
+            self.log(line);
+        }
     }
 
     /// Starts the client that writes beside the procedure. An empty store stays empty, unless that is the trouble.
@@ -156,7 +198,7 @@ impl Drill {
     pub async fn start_restored(&mut self, members: &mut [Server]) {
         const START_MS: u64 = 100;
         members.iter_mut().for_each(Server::begin);
-        if matches!(self.plan.trouble, Trouble::Member(_)) {
+        if matches!(self.plan.trouble, Trouble::Member(_) | Trouble::Power(_)) {
             for member in &*members {
                 member.spawned().await;
             }
@@ -170,19 +212,23 @@ impl Drill {
 
     /// Leaves the member `stale` behind: it is frozen while the others take writes.
     pub async fn leave_behind(&mut self, members: &[Server], stale: usize) {
+        self.world.remove_distance();
         self.freeze(&members[stale]);
         let others =
             members.iter().enumerate().filter(|(index, _)| *index != stale).map(|(_, member)| member);
         let mut session = Session::new(others);
         self.workload.send_mixed(&mut session, 20).await;
-        // These do not fit into the buffers of the frozen member's sockets.
-        for _ in 0..20 {
+        for _ in 0..MISSED_BYTES / VALUE_BYTES_MAX {
             self.workload.send(&mut session, self.workload.draw_bulk(VALUE_BYTES_MAX, 100_000)).await;
         }
+        self.world.restore_distance();
     }
 
     /// Ends all members at once, as a power cut or an operator would.
     pub async fn stop_all(&mut self, members: &mut [Server]) {
+        if self.plan.trouble == Trouble::Power(Outage::All) {
+            self.lose_power(members.iter_mut());
+        }
         for member in members.iter_mut().filter(|member| member.is_running()) {
             if self.plan.trouble == Trouble::Member(Interrupt::Kill) || self.rng.random_ratio(1, 3) {
                 self.interrupt(member, Interrupt::Kill).await;
@@ -209,6 +255,7 @@ impl Drill {
     /// Compares each member with the record, which then continues from the state that they have.
     pub async fn compare(&mut self, members: &[Server], mut required: usize, changes: Changes<'_>) {
         let mut record = self.workload.record.take();
+        self.world.remove_distance();
         for member in members {
             let expectation = Expectation {
                 record: &record,
@@ -224,6 +271,7 @@ impl Drill {
             record.rebase(count, state);
             required = count;
         }
+        self.world.restore_distance();
         if changes.bump != 0 {
             record.acknowledge(Operation::Bump(changes.bump));
         }
@@ -265,18 +313,6 @@ pub async fn abort(writer: Option<Writer>) {
     if let Some(writer) = writer {
         writer.abort().await;
     }
-}
-
-pub fn urls<'a>(members: impl IntoIterator<Item = &'a Server>) -> String {
-    members.into_iter().map(Server::url).collect::<Vec<_>>().join(",")
-}
-
-/// Returns the flags with which a tool reaches these members as root.
-pub fn access<'a>(members: impl IntoIterator<Item = &'a Server>) -> String {
-    format!(
-        "--endpoints={} --user=root:{ROOT_PASSWORD} --dial-timeout=10s --command-timeout=300s",
-        urls(members)
-    )
 }
 
 pub fn initial_cluster(members: &[Server]) -> String {

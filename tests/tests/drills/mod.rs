@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Drills: each plays one procedure of the manual with the real programs, while a trouble strikes.
+//! Drills: each plays one procedure of the manual with the real programs, in some surroundings, while a trouble strikes.
 //!
 //! Owns      the choice of seeds, and the table of what they reached.
 //! Holds     1. status 0 means that nothing acknowledged is missing;
@@ -7,6 +7,7 @@
 //! Never     stops at the first seed that fails.
 
 pub mod check;
+mod distance;
 mod drill;
 mod links;
 mod operator;
@@ -14,21 +15,28 @@ mod plan;
 mod procedures;
 pub mod record;
 pub mod session;
+pub mod surroundings;
 mod tool;
 pub mod workload;
+pub mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use cairn_tests::proxy::Link;
 use cairn_tests::scale;
 use cairn_tests::tools::{self, Etcd};
+use cairn_tests::volume::FileSystem;
 
 use crate::drills::drill::{Changes, Drill};
-use crate::drills::plan::{Plan, Procedure, Size, Trouble};
+use crate::drills::plan::{Interrupt, Outage, Plan, Procedure, Size, Trouble};
+use crate::drills::surroundings::{ClockError, Network, Surroundings};
 
 const FULL_SEEDS: u64 = 200;
+/// The seeds among which those of CI are found.
+const SEARCHED_SEEDS: u64 = 10_000_000;
 /// Drills mostly wait for elections and for disks.
 const DRILLS_AT_A_TIME: usize = 3;
 
@@ -58,15 +66,64 @@ fn choose_plans() -> Vec<Plan> {
         let count = count.unwrap_or(if first.is_some() { 1 } else { FULL_SEEDS });
         return (first.unwrap_or(0)..).take(count as usize).map(Plan::from_seed).collect();
     }
-    // CI plays each procedure with its first seed that is quick. `recover` gets a long log.
-    let first_quick = |procedure: Procedure| {
-        let sizes: &[Size] =
-            if procedure == Procedure::Recover { &[Size::LongLog] } else { &[Size::Small, Size::Medium] };
-        let is_quick =
-            |plan: &Plan| plan.procedure == procedure && sizes.contains(&plan.size) && !plan.needs_build();
-        (0..FULL_SEEDS * 10).map(Plan::from_seed).find(is_quick)
+    Procedure::ALL.into_iter().filter_map(plan_for_ci).collect()
+}
+
+/// Returns the first seed of a procedure that is quick, and that has its share of the troubles and surroundings.
+fn plan_for_ci(procedure: Procedure) -> Option<Plan> {
+    use ClockError::{Hours, Seconds, Years};
+    use FileSystem::{Btrfs, Ext4, Xfs};
+    use Interrupt::{Int, Kill, Term};
+    let (trouble, size, clock_error, file_system) = match procedure {
+        Procedure::Backup => (Trouble::Tool(Int), Size::Small, None, None),
+        Procedure::FileBackup => (Trouble::Power(Outage::One), Size::Medium, None, Some(Btrfs)),
+        Procedure::Recover => (Trouble::Tool(Term), Size::LongLog, None, None),
+        Procedure::ResetPassword => (Trouble::Power(Outage::All), Size::Small, None, Some(Xfs)),
+        Procedure::Replace => (Trouble::Member(Int), Size::Small, None, None),
+        Procedure::FromLive => (Trouble::Member(Term), Size::Medium, None, None),
+        Procedure::FromDataDir => (Trouble::Member(Kill), Size::Medium, None, None),
+        Procedure::FromSnapshot => (Trouble::Tool(Kill), Size::Small, Some(Hours), None),
+        Procedure::BackToEtcd => (Trouble::WrongMember, Size::Small, Some(Years), None),
+        Procedure::Authority => (Trouble::SlowWriter, Size::Small, Some(Seconds), None),
+        Procedure::FullDisk => (Trouble::Frozen, Size::Small, None, None),
+        Procedure::FullQuota => (Trouble::Twice, Size::Small, None, Some(Ext4)),
+        Procedure::Upgrade => return None,
     };
-    Procedure::ALL.into_iter().filter_map(first_quick).collect()
+    let suits = |plan: &Plan| {
+        (plan.trouble, plan.size) == (trouble, size)
+            && (plan.surroundings.clock_error, plan.surroundings.file_system) == (clock_error, file_system)
+            && has_network_of_ci(plan)
+            && (plan.members > 1 || trouble != Trouble::Power(Outage::All))
+            && !plan.needs_build()
+    };
+    let first = Procedure::ALL.iter().position(|other| *other == procedure)? as u64;
+    let plan = (first..SEARCHED_SEEDS).step_by(Procedure::ALL.len()).map(Plan::from_seed).find(suits);
+    Some(plan.unwrap_or_else(|| panic!("no seed suits {procedure:?}")))
+}
+
+/// Spreads the kinds of links over three procedures, so that none waits long.
+fn has_network_of_ci(plan: &Plan) -> bool {
+    let Network { between_members, to_tools, has_resets, has_cuts } =
+        plan.surroundings.network.unwrap_or_default();
+    let has_short_elections = plan.surroundings.election_timeout() < Duration::from_secs(1);
+    let has_near_tools = to_tools.delay < Duration::from_millis(25);
+    let worst = Link::with_round_trip(Duration::from_millis(500)).with_rate(2_000_000);
+    let has_far_members =
+        between_members.delay >= Duration::from_millis(25) && !between_members.jitter.is_zero();
+    match plan.procedure {
+        Procedure::Backup => has_short_elections && to_tools == worst,
+        Procedure::Replace => has_short_elections && has_near_tools && has_far_members && has_resets,
+        Procedure::FromLive => has_short_elections && has_near_tools && has_cuts,
+        _ => plan.surroundings.network.is_none(),
+    }
+}
+
+#[test]
+fn the_seeds_of_ci_meet_every_kind_of_surrounding() {
+    let kinds =
+        |plans: Vec<Plan>| BTreeSet::from_iter(plans.iter().flat_map(|plan| plan.surroundings.kinds()));
+    let in_ci = kinds(Procedure::ALL.into_iter().filter_map(plan_for_ci).collect());
+    assert_eq!(in_ci, kinds((0..FULL_SEEDS).map(Plan::from_seed).collect()));
 }
 
 /// Returns whether the trouble struck, or `None` if the drill failed.
@@ -83,8 +140,11 @@ fn play_in_thread(plan: Plan, etcd: &Etcd) -> Option<bool> {
     let result =
         thread::Builder::new().name(format!("seed {}", plan.seed)).spawn(play).expect("a thread").join().ok();
     let verdict = if result.is_some() { "ok" } else { "FAILED" };
-    let Plan { seed, procedure, trouble, size, .. } = plan;
-    println!("CAIRN_SEED={seed}: {procedure:?}, {trouble:?}, {size:?}: {verdict} in {:.0?}", start.elapsed());
+    let Plan { seed, procedure, trouble, size, surroundings, .. } = plan;
+    println!(
+        "CAIRN_SEED={seed}: {procedure:?}, {trouble:?}, {size:?}, {surroundings}: {verdict} in {:.0?}",
+        start.elapsed()
+    );
     result
 }
 
@@ -114,7 +174,12 @@ fn print_table(results: &[(Plan, Option<bool>)]) {
     }
     let mut sizes = BTreeMap::<Size, usize>::new();
     results.iter().for_each(|(plan, _)| *sizes.entry(plan.size).or_default() += 1);
-    println!("t: a signal to the tool; m: a signal to a member; histories: {sizes:?}");
+    println!("t: a signal to the tool; m: a signal to a member; p: a loss of power; histories: {sizes:?}");
+    let mut kinds = BTreeMap::<String, usize>::new();
+    for kind in results.iter().flat_map(|(plan, _)| plan.surroundings.kinds()) {
+        *kinds.entry(kind).or_default() += 1;
+    }
+    println!("surroundings: {kinds:?}");
 }
 
 #[test]
@@ -122,7 +187,9 @@ fn a_large_cluster_loses_two_members_recovers_and_goes_back_to_etcd() {
     let Some(etcd) = tools::etcd() else { return };
     let size = if scale::is_full() { Size::Huge } else { Size::Medium };
     let (procedure, trouble) = (Procedure::Recover, Trouble::None);
-    let plan = Plan { seed: 0, procedure, trouble, size, members: 3, auth: true, etcd_3_7: false };
+    let surroundings = Surroundings::default();
+    let plan =
+        Plan { seed: 0, procedure, trouble, size, members: 3, auth: true, etcd_3_7: false, surroundings };
     let mut drill = Drill::new(plan, etcd);
     block_on(async {
         let mut members = procedures::recover_lost_quorum(&mut drill).await;
@@ -140,7 +207,8 @@ fn a_large_cluster_loses_two_members_recovers_and_goes_back_to_etcd() {
 fn the_checker_finds_each_kind_of_loss() {
     use crate::drills::record::Operation;
     let Some(etcd) = tools::etcd() else { return };
-    let plan = Plan { size: Size::Small, members: 1, auth: true, ..Plan::from_seed(0) };
+    let surroundings = Surroundings::default();
+    let plan = Plan { size: Size::Small, members: 1, auth: true, surroundings, ..Plan::from_seed(0) };
     let mut drill = Drill::new(plan, etcd);
     block_on(async {
         let members = drill.cluster_with_history(&drill.cairn_program()).await;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The operator of a drill: runs the steps of a procedure while the trouble strikes.
 //!
-//! Owns      the moment of the trouble, and the rule for a tool that fails.
+//! Owns      the moments of the trouble and of disturbances, and the rule for a tool that fails.
 //! Holds     1. a tool that fails names the command that continues, in its last line;
 //!           2. that command succeeds once the trouble is over;
 //!           3. no member starts on a directory that a tool has left unfinished.
@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 use cairn_tests::server::Server;
 use cairn_tests::tools;
 use rand::Rng as _;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rustix::process::Signal;
 
 use crate::drills::drill::Drill;
-use crate::drills::plan::{Interrupt, Trouble};
+use crate::drills::plan::{Interrupt, Outage, Trouble};
 use crate::drills::session::STEP_TIMEOUT;
 use crate::drills::tool::Tool;
 
@@ -28,6 +28,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const FREEZE_MAX: Duration = Duration::from_secs(8);
 /// A step may fail for this long after the trouble, while a cluster elects a leader and its members connect.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// It may fail for this many election timeouts more.
+const SETTLE_ELECTIONS: u32 = 6;
+/// How often the surroundings disturb the first run of a step at most.
+const DISTURBANCES_MAX: usize = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A flag that the operator adds when a tool asks for it.
 const ADVISED_FLAG: &str = "--old-is-gone";
@@ -43,6 +47,7 @@ pub struct Step<'a> {
     progress_lines: usize,
     /// An error that says that an earlier run has done the work.
     done_if: Option<&'a str>,
+    has_run: bool,
     result: Option<StepResult<'a>>,
     on_output: Option<&'a mut dyn FnMut(&str)>,
 }
@@ -72,6 +77,7 @@ impl<'a> Step<'a> {
             gives_advice: false,
             progress_lines: 0,
             done_if: None,
+            has_run: false,
             result: None,
             on_output: None,
         }
@@ -100,6 +106,10 @@ impl<'a> Step<'a> {
     /// Calls `on_output` again and again with all that the tool has printed.
     pub fn on_output(self, on_output: &'a mut dyn FnMut(&str)) -> Step<'a> {
         Step { on_output: Some(on_output), ..self }
+    }
+
+    fn reads_files_of(&self, members: &[Server]) -> bool {
+        members.iter().any(|member| self.line.contains(&member.data_dir().display().to_string()))
     }
 
     fn has_result(&self) -> bool {
@@ -145,7 +155,8 @@ impl Drill {
             }
             self.check_unfinished(&mut step).await;
             let start = failing_since.get_or_insert_with(Instant::now);
-            assert!(start.elapsed() < SETTLE_TIMEOUT, "the command fails although the trouble is over");
+            let limit = SETTLE_TIMEOUT + SETTLE_ELECTIONS * self.plan.surroundings.election_timeout();
+            assert!(start.elapsed() < limit, "the command fails although the trouble is over");
             if output.stderr.contains(ADVISED_FLAG) && !step.line.contains(ADVISED_FLAG) {
                 step.line += &format!(" {ADVISED_FLAG}");
             }
@@ -180,11 +191,14 @@ impl Drill {
     async fn supervise(&mut self, step: &mut Step<'_>, members: &mut [Server]) -> Output {
         let can_strike = match self.plan.trouble {
             Trouble::Tool(_) => step.gives_advice,
-            Trouble::Member(_) | Trouble::Frozen => !members.is_empty(),
+            Trouble::Member(_) | Trouble::Frozen | Trouble::Power(_) => !members.is_empty(),
             _ => false,
         };
         let mut moment = can_strike.then(|| self.draw_moment(step.progress_lines)).flatten();
-        let mut tool = Tool::spawn(&step.program, &step.line, step.input, self.dir.path());
+        let mut disturbances = if step.has_run { Vec::new() } else { self.draw_disturbances() };
+        step.has_run = true;
+        let mut tool =
+            Tool::spawn(self.world.command(&step.program), &step.line, step.input, self.dir.path());
         let (start, mut frozen) = (Instant::now(), None);
         let status = loop {
             let (status, stdout) = (tool.status(), tool.stdout());
@@ -195,10 +209,18 @@ impl Drill {
                 break status;
             }
             assert!(start.elapsed() < STEP_TIMEOUT, "the command hangs:\n{stdout}{}", tool.stderr());
+            if disturbances.pop_if(|delay| start.elapsed() >= *delay).is_some() {
+                self.disturb();
+            }
             if moment.as_mut().is_some_and(|moment| moment.has_come(&stdout)) {
                 match self.plan.trouble {
                     Trouble::Tool(interrupt) if !tool.is_ready_for(interrupt.into()) => continue,
                     Trouble::Tool(interrupt) => tool.signal(interrupt.into()),
+                    // A tool that reads a member's files runs on its machine, and ends with it.
+                    Trouble::Power(_) if step.reads_files_of(members) => {
+                        tool.kill();
+                        self.strike_member(members).await;
+                    }
                     _ => frozen = self.strike_member(members).await.map(|victim| (victim, Instant::now())),
                 }
                 moment = None;
@@ -211,10 +233,34 @@ impl Drill {
         if let Some((victim, _)) = frozen {
             members[victim].signal(Signal::CONT);
         }
+        self.world.heal();
         // A signal that comes after the work is done has not interrupted it.
         self.trouble_reached |=
             can_strike && !status.success() && matches!(self.plan.trouble, Trouble::Tool(_));
         Output { status, stdout: tool.stdout(), stderr: tool.stderr() }
+    }
+
+    /// Returns about how long a tool works.
+    fn expected_step_time(&self) -> Duration {
+        const START_TIME: Duration = Duration::from_millis(60);
+        const BYTES_PER_MS: usize = 100_000;
+        const ROUND_TRIPS: u32 = 8;
+        let bytes = self.plan.size.bulk_bytes();
+        let link = self.plan.surroundings.network.unwrap_or_default().to_tools;
+        let work_time = Duration::from_millis((bytes / BYTES_PER_MS) as u64);
+        START_TIME + work_time + ROUND_TRIPS * 2 * link.delay + link.sending_time(bytes)
+    }
+
+    /// Draws the times after the start of a step at which the surroundings disturb it, the last one first.
+    fn draw_disturbances(&mut self) -> Vec<Duration> {
+        let expected = self.expected_step_time();
+        let count = self.rng.random_range(1..=DISTURBANCES_MAX);
+        // Each later one may come later, for the steps that wait for a cluster.
+        let mut delays: Vec<Duration> = (0..count)
+            .map(|number| expected.mul_f64(self.rng.random::<f64>() * 4_f64.powi(number as i32)))
+            .collect();
+        delays.sort_by(|a, b| b.cmp(a));
+        delays
     }
 
     /// Decides whether the trouble strikes in the next step, and when. It can strike more than once in a drill.
@@ -231,7 +277,7 @@ impl Drill {
         // A step may end before its moment. Each such miss brings the next moment forward.
         let misses = if self.trouble_reached { 0 } else { self.moments };
         self.moments += 1;
-        let expected_ms = 60.0 + self.plan.size.bulk_bytes() as f64 / 100_000.0;
+        let expected_ms = self.expected_step_time().as_secs_f64() * 1000.0;
         let delay_ms = expected_ms * self.rng.random::<f64>().powi(2) / f64::from(8_u32.pow(misses.min(4)));
         let lines = self.rng.random_range(0..=progress_lines);
         Some(Moment { lines, delay: Duration::from_secs_f64(delay_ms / 1000.0), since: None })
@@ -251,6 +297,19 @@ impl Drill {
             Trouble::Frozen => {
                 self.freeze(&members[victim]);
                 Some(victim)
+            }
+            Trouble::Power(outage) => {
+                let mut victims: Vec<&mut Server> =
+                    members.iter_mut().filter(|member| !self.is_etcd(member)).collect();
+                if outage == Outage::One {
+                    victims = victims.into_iter().choose(&mut self.rng).into_iter().collect();
+                }
+                self.lose_power(victims.iter_mut().map(|victim| &mut **victim));
+                for victim in victims {
+                    victim.begin();
+                    victim.spawned().await;
+                }
+                None
             }
             _ => None,
         }
@@ -277,6 +336,17 @@ impl Drill {
         member.signal(Signal::STOP);
     }
 
+    /// Ends those of `members` that are Cairn by a loss of power, all at once. The drills do not test etcd's syncs.
+    pub fn lose_power<'a>(&mut self, members: impl IntoIterator<Item = &'a mut Server>) {
+        let mut victims: Vec<&mut Server> =
+            members.into_iter().filter(|member| !self.is_etcd(member)).collect();
+        for victim in &victims {
+            self.log(format!("{} loses its power", victim.url()));
+            self.trouble_reached |= self.world.volume(victim).is_some();
+        }
+        self.world.lose_power(&mut victims);
+    }
+
     /// Ends a member by a signal.
     pub async fn interrupt(&mut self, member: &mut Server, interrupt: Interrupt) {
         self.log(format!("{interrupt:?} of {}", member.url()));
@@ -291,6 +361,9 @@ impl Drill {
 
     /// Stops a member as the procedure demands, by the signal of the trouble if it has one.
     pub async fn stop(&mut self, member: &mut Server) {
+        if matches!(self.plan.trouble, Trouble::Power(_)) && !self.is_etcd(member) {
+            return self.lose_power([member]);
+        }
         let interrupt =
             if let Trouble::Member(interrupt) = self.plan.trouble { interrupt } else { Interrupt::Term };
         self.interrupt(member, interrupt).await;

@@ -1,14 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a seed stands for: a procedure, a trouble and a history.
+//! What a seed stands for: a procedure, a trouble, a history and their surroundings.
 //!
 //! Owns      the table of procedures, and of the troubles that can befall each.
 //! Holds     consecutive seeds go through all procedures, and then through all troubles of each.
 //! Never     starts a process.
 
+use cairn_tests::volume::FileSystem;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rustix::process::Signal;
+
+use crate::drills::surroundings::{ClockError, Surroundings};
+
+/// A member that is left behind misses this much. It does not fit into the buffers of its sockets.
+pub const MISSED_BYTES: usize = 20_000_000;
+/// The small writes of a history, and a last large one.
+const MIXED_BYTES: usize = 2_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Procedure {
@@ -56,7 +64,7 @@ impl Procedure {
             Trouble::WrongMember => {
                 matches!(self, Backup | Recover | Replace | FromLive | FromDataDir | BackToEtcd)
             }
-            Trouble::None | Trouble::Member(_) | Trouble::Frozen => true,
+            Trouble::None | Trouble::Member(_) | Trouble::Frozen | Trouble::Power(_) => true,
         }
     }
 
@@ -85,6 +93,13 @@ impl From<Interrupt> for Signal {
     }
 }
 
+/// Which machines lose their power.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outage {
+    One,
+    All,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trouble {
     None,
@@ -92,6 +107,8 @@ pub enum Trouble {
     Member(Interrupt),
     /// SIGSTOP of a member.
     Frozen,
+    /// Members of Cairn lose all that they have not synced.
+    Power(Outage),
     SlowWriter,
     /// The operator runs each command again after it has succeeded.
     Twice,
@@ -100,7 +117,7 @@ pub enum Trouble {
 
 impl Trouble {
     /// All troubles, each with the heading of its column.
-    pub const ALL: [(Trouble, &str); 11] = [
+    pub const ALL: [(Trouble, &str); 13] = [
         (Trouble::None, "none"),
         (Trouble::Tool(Interrupt::Int), "tINT"),
         (Trouble::Tool(Interrupt::Term), "tTERM"),
@@ -109,6 +126,8 @@ impl Trouble {
         (Trouble::Member(Interrupt::Term), "mTERM"),
         (Trouble::Member(Interrupt::Kill), "mKILL"),
         (Trouble::Frozen, "stop"),
+        (Trouble::Power(Outage::One), "pONE"),
+        (Trouble::Power(Outage::All), "pALL"),
         (Trouble::SlowWriter, "slow"),
         (Trouble::Twice, "twice"),
         (Trouble::WrongMember, "wrong"),
@@ -158,6 +177,7 @@ pub struct Plan {
     pub auth: bool,
     /// Whether the procedure's etcd is 3.7.4 instead of 3.5.1.
     pub etcd_3_7: bool,
+    pub surroundings: Surroundings,
 }
 
 impl Plan {
@@ -178,14 +198,16 @@ impl Plan {
                 procedure,
                 Procedure::Recover | Procedure::Replace | Procedure::Authority | Procedure::Upgrade
             );
+        let size = sizes.choose_weighted(&mut rng, |(_, weight)| *weight).expect("weights").0;
         Plan {
             seed,
             procedure,
             trouble,
-            size: sizes.choose_weighted(&mut rng, |(_, weight)| *weight).expect("weights").0,
+            size,
             members: if rng.random() || needs_three { 3 } else { 1 },
             auth: rng.random() || procedure == Procedure::ResetPassword,
             etcd_3_7: rng.random::<bool>() && procedure.uses_etcd(),
+            surroundings: draw_surroundings(seed, procedure, trouble, size),
         }
     }
 
@@ -193,4 +215,26 @@ impl Plan {
     pub fn needs_build(&self) -> bool {
         self.etcd_3_7 || self.procedure == Procedure::Upgrade
     }
+}
+
+/// Draws surroundings in which the procedure can succeed, and the trouble can strike.
+fn draw_surroundings(seed: u64, procedure: Procedure, trouble: Trouble, size: Size) -> Surroundings {
+    let may_leave_behind = matches!(trouble, Trouble::Frozen | Trouble::WrongMember);
+    let transfer_bytes = size.footprint_bytes() + if may_leave_behind { MISSED_BYTES } else { MIXED_BYTES };
+    let mut surroundings = Surroundings::from_seed(seed, transfer_bytes);
+    if matches!(trouble, Trouble::Power(_)) {
+        surroundings.file_system.get_or_insert(FileSystem::ALL[seed as usize % FileSystem::ALL.len()]);
+    }
+    // A machine whose clock is far off rightly refuses a new certificate.
+    if procedure == Procedure::Authority && surroundings.clock_error.is_some() {
+        surroundings.clock_error = Some(ClockError::Seconds);
+    }
+    // The second run must succeed at once, so no election may be under way.
+    if trouble == Trouble::Twice
+        && let Some(network) = &mut surroundings.network
+    {
+        network.has_cuts = false;
+        network.has_resets = false;
+    }
+    surroundings
 }

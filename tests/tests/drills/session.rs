@@ -22,8 +22,9 @@ use crate::drills::record::{Operation, Put, ROOT_PASSWORD, SEQUENCE_KEY, prefix_
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// A cluster that takes no write for this long is down.
 pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// After this time a write goes to the next member.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// After this time a write goes to the next member. It doubles each time that it passes, because links may be slow.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(48);
 /// The requests of a burst that are under way at a time.
 const BURST_IN_FLIGHT: usize = 256;
 
@@ -40,6 +41,7 @@ pub(crate) use rpc;
 pub struct Session {
     clients: Vec<Client>,
     current: usize,
+    attempt_timeout: Duration,
     pub root_password: String,
     /// `None` before a login. The inner `None` means that authentication is off.
     token: Option<Option<AsciiMetadataValue>>,
@@ -48,7 +50,13 @@ pub struct Session {
 impl Session {
     pub fn new<'a>(members: impl IntoIterator<Item = &'a Server>) -> Session {
         let clients = members.into_iter().map(|member| Client::lazy(&member.url())).collect();
-        Session { clients, current: 0, root_password: ROOT_PASSWORD.into(), token: None }
+        Session {
+            clients,
+            current: 0,
+            attempt_timeout: ATTEMPT_TIMEOUT_MIN,
+            root_password: ROOT_PASSWORD.into(),
+            token: None,
+        }
     }
 
     pub fn client(&self) -> &Client {
@@ -116,7 +124,8 @@ impl Session {
 
     /// Sends an operation once. `sequence` is the version of the sequence key before it. Returns the revision of a write.
     pub async fn attempt(&mut self, operation: &Operation, sequence: i64) -> Result<Option<i64>, Status> {
-        let timeout = if matches!(operation, Operation::Burst(_)) { STEP_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        let timeout =
+            if matches!(operation, Operation::Burst(_)) { STEP_TIMEOUT } else { self.attempt_timeout };
         let attempt = async {
             self.log_in().await?;
             match operation {
@@ -133,6 +142,11 @@ impl Session {
             }
         };
         let result = tokio::time::timeout(timeout, attempt).await;
+        self.attempt_timeout = match result {
+            Ok(Ok(_)) => ATTEMPT_TIMEOUT_MIN,
+            Ok(Err(_)) => self.attempt_timeout,
+            Err(_) => (2 * self.attempt_timeout).min(ATTEMPT_TIMEOUT_MAX),
+        };
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
         result.inspect_err(|_| self.rotate())
     }

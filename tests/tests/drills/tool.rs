@@ -23,12 +23,12 @@ pub struct Tool {
 }
 
 impl Tool {
-    /// Starts `program` in `dir`, with the words of `line` as its arguments and `input` on its standard input.
-    pub fn spawn(program: &Path, line: &str, input: &str, dir: &Path) -> Tool {
+    /// Starts `command` in `dir`, with the words of `line` as its arguments and `input` on its standard input.
+    pub fn spawn(mut command: Command, line: &str, input: &str, dir: &Path) -> Tool {
         let (stdout, stderr) = (dir.join("stdout"), dir.join("stderr"));
         let create = |path| File::create(path).expect("a file for the output");
         let mut child = ChildGuard::spawn(
-            Command::new(program)
+            command
                 .args(line.split_whitespace())
                 .current_dir(dir)
                 .env("CAIRNCTL_CONTEXTS", dir.join("contexts.json"))
@@ -57,9 +57,19 @@ impl Tool {
         self.child.signal(signal);
     }
 
+    /// Kills the tool, and waits until it has closed its files.
+    pub fn kill(&mut self) {
+        self.child.signal(Signal::KILL);
+        self.child.wait().expect("the tool is our child");
+    }
+
     /// Returns whether the tool handles `signal`, or has had the time to prepare for it.
     pub fn is_ready_for(&self, signal: Signal) -> bool {
         let proc = |name| read(Path::new(&format!("/proc/{}/{name}", self.child.id())));
+        // These set up a wrong clock, and then become the tool.
+        if matches!(proc("comm").trim(), "sh" | "env") {
+            return false;
+        }
         let (status, stat) = (proc("status"), proc("stat"));
         let caught = status
             .lines()

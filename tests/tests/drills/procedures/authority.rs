@@ -11,7 +11,7 @@ use cairn_tests::server::{Server, free_ports};
 use cairn_tests::tools;
 use rand::Rng as _;
 
-use crate::drills::drill::{Drill, finish, start};
+use crate::drills::drill::{Drill, LONG_TIMEOUTS, finish, start};
 use crate::drills::operator::Step;
 use crate::drills::record::{Operation, Put};
 
@@ -38,7 +38,7 @@ pub async fn change_authority(drill: &mut Drill) {
         member.restart().await;
         finish(writer).await;
         for url in &secure_urls {
-            let line = format!("{} lease list", client_flags(url, "certs"));
+            let line = format!("{} lease list {LONG_TIMEOUTS}", client_flags(url, "certs"));
             drill.run(Step::plain(drill.etcd.etcdctl.clone(), line), &mut members).await;
         }
         let line = format!("{} put phase {phase}", client_flags(&secure_urls.join(","), "certs"));
@@ -51,7 +51,7 @@ pub async fn change_authority(drill: &mut Drill) {
         drill.verify(&members).await;
     }
     for url in &secure_urls {
-        let line = format!("{} lease list --dial-timeout=1s --command-timeout=1s", client_flags(url, "old"));
+        let line = format!("{} lease list", client_flags(url, "old"));
         let output = drill.run_once(&mut Step::plain(tools::cairnctl(), line), &mut []).await;
         assert!(!output.status.success(), "{url} accepts a certificate of the old authority");
     }
@@ -73,7 +73,7 @@ fn secure(drill: &Drill, members: &mut [Server]) -> Vec<String> {
         member.give([
             cluster.clone(),
             format!("--listen-client-urls={},{url}", member.url()),
-            format!("--listen-peer-urls={peer}"),
+            format!("--listen-peer-urls={}", https(drill.world.listen_peer_url(member))),
             format!("--initial-advertise-peer-urls={peer}"),
         ]);
         for side in ["", "peer-"] {
@@ -84,7 +84,7 @@ fn secure(drill: &Drill, members: &mut [Server]) -> Vec<String> {
                 format!("--{side}client-cert-auth"),
             ]);
         }
-        url
+        drill.world.expose(member, &url)
     };
     members.iter_mut().map(secure_one).collect()
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use cairn_tests::server::Server;
 use rand::Rng as _;
 
-use crate::drills::drill::{Changes, Drill, abort, access, restore_flags, start};
+use crate::drills::drill::{Changes, Drill, abort, restore_flags, start};
 use crate::drills::operator::Step;
 use crate::drills::plan::Trouble;
 
@@ -18,7 +18,7 @@ pub const BUMP: i64 = 1_000_000_000;
 
 pub async fn over_the_network(drill: &mut Drill) {
     let mut old = drill.cluster_with_history(&drill.cairn_program()).await;
-    let backup = format!("{} backup backups --keep=1", access(&old));
+    let backup = format!("{} backup backups --keep=1", drill.access(&old));
     drill.run(Step::cairnctl(&backup), &mut old).await;
     let writer = drill.start_writer(&old);
     let required = drill.workload.count();

@@ -5,6 +5,7 @@
 //! Holds     after a cut-over with status 0, the source acknowledges no write that Cairn lacks.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use cairn_tests::server::Server;
 use cairn_tests::tools;
@@ -13,7 +14,7 @@ use rustix::process::Signal;
 
 use super::backup::restore;
 use super::space::free_space;
-use crate::drills::drill::{Changes, Drill, abort, access, data_dirs, finish, restore_flags, start, urls};
+use crate::drills::drill::{Changes, Drill, abort, data_dirs, finish, restore_flags, start};
 use crate::drills::operator::Step;
 use crate::drills::plan::{Size, Trouble};
 use crate::drills::record::ROOT_PASSWORD;
@@ -28,13 +29,14 @@ pub async fn from_live(drill: &mut Drill) {
     // The fence does not stop changes of users and roles, so the manual asks for a pause of those.
     drill.workload.changes_users = false;
     let mut writer = drill.start_writer(&members);
-    let mut from = urls(&members);
+    let mut from = drill.urls(&members);
     if drill.plan.trouble == Trouble::WrongMember {
         drill.trouble_reached = true;
-        from = members[(Session::new(&members).leader().await + 1) % members.len()].url();
+        let follower = (Session::new(&members).leader().await + 1) % members.len();
+        from = drill.world.url(&members[follower]);
     }
     let mut line =
-        format!("migrate live --from={from} --from-user=root:{ROOT_PASSWORD} --to={}", urls(&target));
+        format!("migrate live --from={from} --from-user=root:{ROOT_PASSWORD} --to={}", drill.urls(&target));
     line += " --cut-over --dial-timeout=10s";
     if drill.rng.random_ratio(1, 3) {
         line += " --compare-after";
@@ -74,10 +76,10 @@ pub async fn from_data_dir(drill: &mut Drill) {
     abort(writer).await;
     if drill.plan.trouble == Trouble::WrongMember {
         drill.trouble_reached = true;
-        raise_term(&mut old[0]).await;
+        raise_term(&mut old[0], drill.plan.surroundings.election_timeout()).await;
     }
     for (member, database) in old.iter().zip(databases) {
-        std::fs::rename(database, member.data_dir().join("member/snap/db")).expect("the drill's files");
+        std::fs::copy(database, member.data_dir().join("member/snap/db")).expect("the drill's files");
     }
 
     let mut new = drill.new_members(&drill.cairn_program());
@@ -95,7 +97,7 @@ async fn save_sound_databases(drill: &mut Drill, members: &[Server]) -> Vec<Path
     let mut databases = Vec::new();
     for (index, member) in members.iter().enumerate() {
         let name = format!("m{index}.db");
-        let line = format!("{} snapshot save {name}", access([member]));
+        let line = format!("{} snapshot save {name}", drill.access_with_timeouts([member]));
         drill.run(Step::plain(drill.etcd.etcdctl.clone(), line), &mut []).await;
         databases.push(drill.path(&name));
     }
@@ -103,13 +105,14 @@ async fn save_sound_databases(drill: &mut Drill, members: &[Server]) -> Vec<Path
 }
 
 /// Lets a member that is behind stand for election alone, until its term is the highest.
-async fn raise_term(member: &mut Server) {
+async fn raise_term(member: &mut Server, election_timeout: Duration) {
     const ELECTIONS: usize = 5;
     let (logged, start) = (member.log().len(), std::time::Instant::now());
+    let limit = cairn_tests::cluster::HUNG + 2 * ELECTIONS as u32 * election_timeout;
     member.give(["--pre-vote=false".to_owned()]);
     member.begin();
     while member.log()[logged..].matches("became candidate at term").count() < ELECTIONS {
-        assert!(start.elapsed() < cairn_tests::cluster::HUNG, "the member never stands for election");
+        assert!(start.elapsed() < limit, "the member never stands for election");
         tokio::time::sleep(cairn_tests::cluster::RETRY).await;
     }
     member.kill();
@@ -120,8 +123,10 @@ pub async fn from_snapshot(drill: &mut Drill) {
     finish(drill.start_writer(&old)).await;
     // A member of etcd sends what it has, even if it is behind. This comparison waits until none is.
     drill.compare(&old, drill.workload.count(), Changes::default()).await;
-    let save =
-        Step::plain(drill.etcd.etcdctl.clone(), format!("{} snapshot save etcd.db", access(&old[..1])));
+    let save = Step::plain(
+        drill.etcd.etcdctl.clone(),
+        format!("{} snapshot save etcd.db", drill.access_with_timeouts(&old[..1])),
+    );
     drill.run(save, &mut old).await;
     drop(old);
 
@@ -139,6 +144,10 @@ async fn restore_with_etcdutl(drill: &mut Drill, members: &mut [Server], file: &
     for index in 0..members.len() {
         let line = format!("snapshot restore {file} {}", restore_flags(members, index));
         drill.run(Step::plain(drill.etcd.etcdutl.clone(), line), &mut []).await;
+        // The drills do not test etcd's syncs.
+        if let Some(volume) = drill.world.volume(&members[index]) {
+            volume.sync();
+        }
     }
     drill.start_restored(members).await;
 }
@@ -156,7 +165,7 @@ pub async fn back_to_etcd_from(drill: &mut Drill, members: &mut [Server]) {
         drill.leave_behind(members, 0).await;
         members[0].signal(Signal::CONT);
     }
-    let line = format!("{} snapshot save cairn.db", access(&members[..1]));
+    let line = format!("{} snapshot save cairn.db", drill.access_with_timeouts(&members[..1]));
     let is_interrupted = matches!(drill.plan.trouble, Trouble::Tool(_));
     let program = if drill.rng.random() { tools::cairnctl() } else { drill.etcd.etcdctl.clone() };
     drill.run(if is_interrupted { Step::cairnctl(line) } else { Step::plain(program, line) }, members).await;

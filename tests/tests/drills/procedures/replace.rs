@@ -9,7 +9,7 @@ use cairn_tests::cluster::accepted;
 use cairn_tests::server::Server;
 use rand::Rng as _;
 
-use crate::drills::drill::{Drill, access, finish};
+use crate::drills::drill::{Drill, finish};
 use crate::drills::operator::Step;
 use crate::drills::plan::Trouble;
 use crate::drills::session::{Session, rpc};
@@ -20,7 +20,7 @@ const JOIN_FLAGS: [&str; 3] = ["--name=", "--initial-cluster=", "--initial-clust
 pub async fn replace_member(drill: &mut Drill) {
     let mut members = drill.cluster_with_history(&drill.cairn_program()).await;
     let writer = drill.start_writer(&members[..2]);
-    let access = access(&members);
+    let access = drill.access(&members);
     if drill.plan.trouble == Trouble::WrongMember {
         drill.trouble_reached = true;
         let line = format!("{access} member replace m2 m1 --peer-urls={}", members[1].peer_url());
@@ -28,7 +28,8 @@ pub async fn replace_member(drill: &mut Drill) {
         assert_eq!(voters(&members[0]).await, ["m0", "m1", "m2"]);
     }
 
-    let (mut old, mut new) = (members.pop().expect("three members"), Server::idle(drill.cairn_program()));
+    let mut old = members.pop().expect("three members");
+    let mut new = drill.new_member(&drill.cairn_program());
     if drill.rng.random() {
         drill.log("m2 is lost");
         old.kill();
