@@ -55,6 +55,8 @@ pub(super) struct BatchApplier<'a, 'b> {
     pub(super) now_ms: u64,
     /// The index of the current entry.
     pub(super) index: u64,
+    /// The term of the current entry.
+    pub(super) term: u64,
     pub(super) outcome_flags: BatchEffects,
 }
 
@@ -225,7 +227,8 @@ impl BatchApplier<'_, '_> {
         self.outcome_flags.leases.revoked += 1;
         if !keys.is_empty() {
             let (revision, user) = (self.batch.revision(), self.by.as_ref().map(|by| by.user.clone()));
-            self.outcome_flags.ended_leases.push(super::EndedLease { id, revision, user, has_expired });
+            let ended = super::EndedLease { id, revision, user, has_expired, term: self.term };
+            self.outcome_flags.ended_leases.push(ended);
         }
         Ok(ApplyResult::LeaseRevoke { revision: self.batch.revision() })
     }

@@ -194,6 +194,8 @@ pub struct EndedLease {
     /// The user who has revoked it, if known.
     pub user: Option<Arc<str>>,
     pub has_expired: bool,
+    /// The term of the entry that has ended it.
+    pub term: u64,
 }
 
 impl<A> Default for BatchOutcome<A> {
@@ -457,6 +459,7 @@ impl State {
             by: None,
             now_ms,
             index: 0,
+            term: 0,
             outcome_flags: BatchEffects::default(),
         };
         let mut timeline = self.timeline.lock().expect("no one panics while holding the timeline");
@@ -464,6 +467,7 @@ impl State {
             self.applied.index.0 += 1;
             assert_eq!(entry.index, self.applied.index.0, "entries are applied in order, each once");
             applying.index = entry.index;
+            applying.term = entry.term;
             match entry.kind {
                 EntryKind::Normal if entry.data.is_empty() => {}
                 EntryKind::Normal if LimitEntry::is_in(&entry.data) => {

@@ -78,6 +78,8 @@ struct StateStage {
     /// The last revision that this member's auto-compaction asked for.
     auto_compacts: Option<i64>,
     leadership: Leadership,
+    /// The last term in which this process has led, or 0.
+    led_term: u64,
     /// Reads that wait until an index is applied, by index.
     reads: BTreeMap<LogIndex, Vec<ReadWaiter>>,
     next_scan_ms: u64,
@@ -132,6 +134,7 @@ pub(in crate::member) fn start(shared: &Arc<SharedState>, state: State) {
         compactor,
         auto_compacts: None,
         leadership: Leadership::default(),
+        led_term: 0,
         reads: BTreeMap::new(),
         next_scan_ms: 0,
         // An earlier run may have left a purge unfinished.
@@ -288,10 +291,7 @@ impl StateStage {
         self.publish(&outcome.events, outcome.skipped)?;
         self.lead_if_due();
         if outcome.leases.revoked > 0 {
-            // Every member applies the end of a lease, and does so again after a restart. Only the leader reports it.
-            if *self.shared.life.ready.borrow() {
-                self.shared.journal.report_leases(self.state.ended_leases(), &outcome.events);
-            }
+            self.report_leases(&outcome.events);
             self.shared.leases.revoked.notify_waiters();
             if self.shared.leases.lessor().has_backlog(self.shared.now_ms()) {
                 self.next_scan_ms = 0;
@@ -321,6 +321,15 @@ impl StateStage {
             .extend(conf.map(|(index, change)| Input::ConfApplied { index, change }.into()));
         self.shared.observer.applied(entries, started.elapsed().as_secs_f64());
         Ok(())
+    }
+
+    /// Reports the ends of leases that this member may have committed. Every member applies them, and does so again
+    /// after a restart. But only the leader of the entry's term or of a later one commits it, and that member may have
+    /// lost the lead by now. Around an election two members may report the same end.
+    fn report_leases(&self, events: &[Arc<RevisionEvents>]) {
+        let ended = self.state.ended_leases();
+        let led = ended.partition_point(|lease| lease.term <= self.led_term);
+        self.shared.journal.report_leases(&ended[..led], events);
     }
 
     /// Ends the watchers of users that have lost the right to read. This runs before the events of the same batch are
@@ -446,6 +455,9 @@ impl StateStage {
     fn follow(&mut self, leadership: Leadership) {
         for event in self.leaders.follow(self.shared.now_ms(), leadership) {
             self.shared.log_leader_event(event);
+        }
+        if leadership.leads {
+            self.led_term = leadership.term;
         }
         let led = std::mem::replace(&mut self.leadership, leadership).leads;
         if led && !leadership.leads {
