@@ -1,50 +1,51 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The audit log: who did what to which key, as lines of JSON.
 //!
-//! Owns      [`AuditLog`]: the lines that wait for the file, and the count of those that were dropped.
-//! Holds     1. no request waits for the file, unless `--audit-log-blocking` is set. Then no line is dropped;
-//!           2. the file says where lines are missing, and how many.
-//! Never     sees a value, a password or a token.
+//! Owns      [`AuditLog`], which joins the queue of lines, their writer, and the search in the files.
+//! Holds     1. on a sound disk no line is dropped. With `--audit-log-blocking` none is on any disk;
+//!           2. the files tell a reader where lines may be missing.
+//! Never     sees a value, a password or a token, or makes Raft or the end of a lease wait.
 
 mod call;
+mod files;
 mod levels;
+mod output;
+mod queue;
+mod run;
 mod writer;
 
 pub(crate) use call::CallAudit;
+pub(crate) use run::begin_run;
 
-use crate::{
-    config::AuditConfig,
-    log::{LogFile, LogRotation},
-};
+use crate::config::AuditConfig;
 use cairn_core::state::EndedLease;
 use cairn_insight::{
     AuditQuery, AuditResult,
-    audit::{AuditLine, AuditOperation, AuditSearch},
+    audit::{AuditLine, AuditMark, AuditOperation, AuditSearch, MarkedMember},
     message,
 };
 use cairn_mvcc::Event;
 use cairn_syntax::MetricsText;
 use levels::{AuditLevel, AuditLevels, LevelError};
+use output::AuditOutput;
+use queue::{AuditedKey, LineGroup, LineQueue, QueueEntry};
+use run::RunId;
 use std::{
-    fs::{self, File},
-    io::{self, BufReader},
+    fs, io,
     path::PathBuf,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 use tokio::{
-    sync::{Semaphore, watch},
-    time::timeout,
+    sync::Semaphore,
+    time::{Instant, timeout_at},
 };
 
-/// Beyond this many bytes that wait for the file, lines are dropped or requests wait.
-const QUEUE_BYTES_MAX: usize = 4 << 20;
-const BACKUPS: usize = 9;
-/// The time that a search or a stop gives the lines that still wait.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// A stop that has used up its time still gives the last lines this long.
+const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AuditError {
@@ -58,25 +59,13 @@ pub(crate) enum AuditError {
 
 pub(crate) struct AuditLog {
     path: PathBuf,
+    config: AuditConfig,
     levels: AuditLevels,
-    rotation: LogRotation,
-    is_blocking: bool,
-    queue: Mutex<LineQueue>,
-    filled: Condvar,
-    /// How many of the queued lines the writer is done with.
-    written: watch::Sender<u64>,
-    dropped: AtomicU64,
+    queue: Arc<LineQueue>,
+    /// The mark that the writer would write next. It is set when the run begins.
+    position: OnceLock<Mutex<AuditMark>>,
+    written_lines: AtomicU64,
     search_permit: Arc<Semaphore>,
-}
-
-#[derive(Default)]
-struct LineQueue {
-    text: Vec<u8>,
-    /// All lines that were ever queued.
-    lines: u64,
-    /// The lines that were dropped since the writer last took the text.
-    dropped: u64,
-    reopens: bool,
 }
 
 impl AuditLog {
@@ -87,94 +76,59 @@ impl AuditLog {
             let needs_file = config.is_blocking || !config.prefix_levels.is_empty();
             return if needs_file { Err(AuditError::NoFile) } else { Ok(None) };
         };
-        let bytes_max = config.bytes_max / (BACKUPS as u64 + 1);
         let log = Arc::new(AuditLog {
             path: path.clone(),
+            config: config.clone(),
             levels,
-            rotation: LogRotation {
-                bytes_max,
-                age_max: None,
-                backups_max: Some(BACKUPS),
-                local_time: false,
-                compress: false,
-            },
-            is_blocking: config.is_blocking,
-            queue: Mutex::default(),
-            filled: Condvar::new(),
-            written: watch::Sender::new(0),
-            dropped: AtomicU64::new(0),
+            queue: Arc::new(LineQueue::new(config.is_blocking)),
+            position: OnceLock::new(),
+            written_lines: AtomicU64::new(0),
             search_permit: Arc::new(Semaphore::new(1)),
         });
-        writer::start(log.clone()).map_err(|source| AuditError::Open { path, source })?;
+        AuditOutput::open(&path, config.bytes_max, log.queue.clone())
+            .and_then(|output| writer::start(log.clone(), output))
+            .map_err(|source| AuditError::Open { path, source })?;
         Ok(Some(log))
     }
 
-    /// Waits until the queue has room, if the operator has asked for that.
+    /// Holds a new call back while many lines wait for a disk that takes them. With `--audit-log-blocking` it also
+    /// waits for a disk that hangs or fails.
     pub async fn wait_for_capacity(&self) {
-        if self.is_blocking {
-            let mut written = self.written.subscribe();
-            while self.queue().text.len() >= QUEUE_BYTES_MAX && written.changed().await.is_ok() {}
-        }
+        self.queue.wait_for_capacity().await;
     }
 
     /// Logs the keys that the end of a lease has deleted.
     pub fn record_lease_end(&self, lease: &EndedLease, deletions: &[Event]) {
-        let mut line = message!(AuditLine<'_> {
+        let line = message!(AuditLine<'_> {
             time: timestamp().into(),
             user: lease.user.as_deref().unwrap_or_default().into(),
             method: if lease.has_expired { "Lease/Expiry" } else { "Lease/LeaseRevoke" }.into(),
-            op: AuditOperation::Delete,
             target: Some(format!("lease {:x}", lease.id).into()),
             revision: Some(lease.revision),
-            count: Some(1),
             result: "OK".into(),
         });
-        for deletion in
-            deletions.iter().filter(|deletion| self.levels.of(&deletion.key, b"") >= AuditLevel::Deletes)
-        {
-            line.set_keys(&deletion.key, b"");
-            self.push(&line);
-        }
+        let recorded =
+            deletions.iter().filter(|deletion| self.levels.of(&deletion.key, b"") >= AuditLevel::Deletes);
+        self.push_keys(
+            &line,
+            recorded.map(|deletion| AuditedKey::new(AuditOperation::Delete, &deletion.key, b"", Some(1))),
+        );
     }
 
-    fn push(&self, line: &AuditLine<'_>) {
-        if self.drop_if_full() {
-            return;
-        }
-        let json = line.to_json();
-        let mut queue = self.queue();
-        if queue.text.is_empty() {
-            self.filled.notify_one();
-        }
-        queue.text.extend_from_slice(json.as_bytes());
-        queue.text.push(b'\n');
-        queue.lines += 1;
-    }
-
-    fn drop_if_full(&self) -> bool {
-        let mut queue = self.queue();
-        let drops = !self.is_blocking && queue.text.len() >= QUEUE_BYTES_MAX;
-        if drops {
-            queue.dropped += 1;
-            self.dropped.fetch_add(1, Relaxed);
-        }
-        drops
-    }
-
-    /// Lets the writer open the path again, after the file was renamed.
+    /// Lets the writer open the path again.
     pub fn reopen(&self) {
-        self.queue().reopens = true;
-        self.filled.notify_one();
+        self.queue.push(QueueEntry::Reopen);
     }
 
-    /// Waits a moment for the lines that are queued. Returns whether the file has them.
-    pub async fn flush(&self) -> bool {
-        let (lines, mut written) = (self.queue().lines, self.written.subscribe());
-        timeout(FLUSH_TIMEOUT, written.wait_for(|written| *written >= lines)).await.is_ok()
+    /// Ends the run with a mark, after all lines that are queued. Returns whether the disk has taken them in time.
+    pub async fn close(&self, deadline: Instant) -> bool {
+        self.queue.push(QueueEntry::Stop);
+        let deadline = deadline.max(Instant::now() + CLOSE_TIMEOUT_MIN);
+        timeout_at(deadline, self.queue.flush()).await.unwrap_or(false)
     }
 
     pub fn dropped_lines(&self) -> u64 {
-        self.dropped.load(Relaxed)
+        self.queue.dropped_lines()
     }
 
     pub fn render_metrics(&self) -> String {
@@ -182,7 +136,7 @@ impl AuditLog {
         text.counter(
             "cairn_audit_lines_total",
             "Lines that were written to the audit log.",
-            *self.written.borrow(),
+            self.written_lines.load(Relaxed),
         );
         text.counter(
             "cairn_audit_dropped_lines_total",
@@ -192,13 +146,18 @@ impl AuditLog {
         text.into_string()
     }
 
-    /// Searches the file and its backups. One search runs at a time.
+    /// Searches the file and its rotated files. One search runs at a time.
     pub async fn search(self: &Arc<Self>, query: AuditQuery) -> AuditResult {
-        let (log, permit) = (self.clone(), self.search_permit.clone().acquire_owned().await);
-        self.flush().await;
+        if self.position.get().is_none() {
+            return message!(AuditResult { error: "it is still starting".into() });
+        }
+        let time_ms = jiff::Timestamp::now().as_millisecond();
+        let permit = self.search_permit.clone().acquire_owned().await;
+        let has_backlog = !self.flush().await;
+        let log = self.clone();
         let search = move || {
             let _permit = permit;
-            log.search_files(query)
+            log.search_files(query, time_ms, has_backlog)
         };
         let found = tokio::task::spawn_blocking(search).await.unwrap_or_else(|error| Err(error.into()));
         found.unwrap_or_else(|error| {
@@ -206,25 +165,53 @@ impl AuditLog {
         })
     }
 
-    fn search_files(&self, query: AuditQuery) -> io::Result<AuditResult> {
-        if !fs::metadata(&self.path)?.is_file() {
+    fn search_files(&self, query: AuditQuery, time_ms: i64, has_backlog: bool) -> io::Result<AuditResult> {
+        if fs::metadata(&self.path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("it is not a regular file"));
         }
-        // All are opened first, so that a rotation during the search hides none.
-        let files: Vec<_> =
-            LogFile::with_backups(&self.path, self.rotation)?.iter().map(File::open).collect();
+        let position = self.position().clone();
         let mut search = AuditSearch::new(query);
-        for file in files
-            .into_iter()
-            .filter(|file| !matches!(file, Err(error) if error.kind() == io::ErrorKind::NotFound))
-        {
-            search.read(BufReader::new(file?))?;
-        }
-        Ok(search.finish())
+        let unread_files = files::read_all(&self.path, &mut search);
+        search.end_at(position, time_ms, has_backlog);
+        let mut result = search.finish();
+        result.unread_files = unread_files;
+        Ok(result)
     }
 
-    fn queue(&self) -> MutexGuard<'_, LineQueue> {
-        self.queue.lock().expect("nothing fails under this lock")
+    /// Waits until the file at the path has its mark and all queued lines. Returns false if the disk stalls.
+    async fn flush(&self) -> bool {
+        self.queue.push(QueueEntry::Check);
+        self.queue.flush().await
+    }
+
+    /// Lets the writer begin.
+    fn begin(&self, run: RunId, member_id: String, members: Vec<MarkedMember>) {
+        let position = message!(AuditMark {
+            member_id,
+            series: run.series,
+            run: run.number,
+            level: self.config.level.clone(),
+            prefix_levels: self.config.prefix_levels.clone(),
+            members,
+        });
+        assert!(self.position.set(Mutex::new(position)).is_ok(), "a process has one run");
+    }
+
+    /// Logs one line.
+    fn push(&self, line: &AuditLine<'_>) {
+        self.queue.push_lines(LineGroup { line: line.to_static(), keys: Vec::new() });
+    }
+
+    /// Logs a line for each key. `line` has the fields that they share.
+    fn push_keys(&self, line: &AuditLine<'_>, keys: impl Iterator<Item = AuditedKey>) {
+        let keys: Vec<_> = keys.collect();
+        if !keys.is_empty() {
+            self.queue.push_lines(LineGroup { line: line.to_static(), keys });
+        }
+    }
+
+    fn position(&self) -> MutexGuard<'_, AuditMark> {
+        self.position.get().expect("the run has begun").lock().expect("nothing fails under this lock")
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
     ETCD_VERSION,
     api::listen::{self, Listener},
     api::{ApiState, ListenerRole},
-    audit::AuditLog,
+    audit::{self, AuditLog},
     config::{Config, ExtraConfig, help::go_arch},
     daemon::bootstrap::{self, BootstrapPlan},
     daemon::data_dir_owner,
@@ -155,6 +155,7 @@ async fn start_member(
         }
         Err(error) => return Err(error.into()),
     }
+    audit::begin_run(api.insight.audit.as_ref(), &member, &config.data_dir, tasks).await;
     defragment_if_worth_it(config, &member).await;
     Ok(member)
 }

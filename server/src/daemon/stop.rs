@@ -61,7 +61,7 @@ pub(super) async fn stop(daemon: &mut RunningDaemon) {
         info!("connections of peers are closed");
     }
     if let Some(audit) = &api.insight.audit
-        && !audit.flush().await
+        && !audit.close(deadline).await
     {
         warn!("the audit log did not take its last lines in time: they are lost");
     }

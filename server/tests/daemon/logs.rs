@@ -7,7 +7,12 @@ use crate::{
     web::send,
 };
 use rustix::process::Signal;
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+    path::Path,
+    process::Command,
+};
 
 const OUTPUTS: &str = "--log-outputs=stderr,cairn.log";
 
@@ -39,6 +44,25 @@ fn a_full_log_file_becomes_a_backup_and_old_backups_go() {
         let new = fs::read_to_string(daemon.path().join("cairn.log")).expect("a new file");
         assert_eq!(new.lines().next().and_then(|line| line.parse().ok()), Some(daemon.log[0].clone()));
     }
+}
+
+#[test]
+fn a_rotation_keeps_mode_and_group_and_its_backup_is_the_newest_after_the_clock_went_back() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = dir.path().join("cairn.log");
+    fs::write(dir.path().join("cairn-2999-01-01T00-00-00.000.log"), "older\n").expect("written");
+    fs::write(&log, "old\n".repeat(1 << 18)).expect("written");
+    fs::set_permissions(&log, Permissions::from_mode(0o640)).expect("it is ours");
+    if rustix::process::geteuid().is_root() {
+        chown(&log, None, Some(4242)).expect("root may");
+    }
+    let access = |path: &Path| fs::metadata(path).map(|file| (file.mode(), file.gid())).expect("a file");
+    let chosen = access(&log);
+    let settings = r#"--log-rotation-config-json={"maxsize":1,"compress":true,"maxbackups":1}"#;
+    let daemon = Daemon::start_in(dir, &[OUTPUTS, "--enable-log-rotation", settings]);
+    let backup = "cairn-2999-01-01T00-00-00.001.log.gz";
+    run(until(|| async { (backups(daemon.path()) == [backup]).then_some(()) }));
+    assert_eq!([access(&log), access(&daemon.path().join(backup))], [chosen; 2]);
 }
 
 #[test]

@@ -82,6 +82,7 @@ pub const AUDIT: CommandSpec = CommandSpec {
         switch("deleted", "Show only deletions"),
         switch("prefix", "All keys that begin with <key>"),
         number("limit", "20", "Newest lines to show, from 1 to 1000"),
+        text("since", "", "Count only the gaps after this time, such as \"2 hours ago\""),
         FlagSpec::new("files", FlagKind::List, "", "Search these files instead of asking a cluster"),
     ],
     run: CommandAction::Leaf(|call| Box::pin(audit::run(call))),

@@ -2,31 +2,30 @@
 //! `cairnctl audit`: who has changed or deleted a key, and when.
 //!
 //! Owns      the words for a line of the audit log, and the merge of the members' logs.
-//! Holds     the status is 0 only if every log was searched and none has dropped a line.
+//! Holds     it says that there is no line only if no log has a gap, and then names the time.
 //! Never     decides which lines match: `cairn-insight` does, for members and files alike.
+
+mod coverage;
 
 use super::{Invocation, bounded_flag, check_usage, explain, layout::wrapped, print_json};
 use crate::{
     failure::{Failure, FailureCode, Outcome},
+    moment::Moment,
     print, raw,
 };
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{
     AuditQuery, AuditResult,
-    audit::{AuditLine, AuditOperation, AuditSearch, LIMIT_MAX},
+    audit::{AuditFileError, AuditLine, AuditOperation, AuditSearch, LIMIT_MAX},
     message,
     text::counted,
 };
 use cairn_proto::keys::end_of_prefix;
 use cairn_syntax::escape_bytes;
+use coverage::{AnswerCoverage, next_second};
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
-use std::{
-    fs::File,
-    io::{BufRead as _, BufReader},
-    pin::pin,
-    time::Duration,
-};
+use std::{collections::HashSet, fs::File, io::BufReader, ops::RangeInclusive, pin::pin, time::Duration};
 use tokio::time::timeout;
 use tonic::Response;
 
@@ -43,31 +42,51 @@ struct FoundLine<'a> {
 pub async fn run(call: Invocation) -> Outcome {
     let is_json = check_usage(&call, 1)?;
     let query = query(&call)?;
+    let began_ms = Timestamp::now().as_millisecond();
+    let since_ms = since_ms(&call, began_ms)?;
     let files = call.values.list("files");
     let logs = if files.is_empty() {
         search_members(&call, query.clone()).await?
     } else {
         vec![search_files(&files, &query)?]
     };
-    let lines = logs
-        .iter()
-        .flat_map(|log| log.lines.iter().map(move |json| (log, AuditLine::from_json(json.as_bytes()))));
-    let mut found: Vec<_> =
-        lines.filter_map(|(log, line)| Some(FoundLine { source: &log.source, line: line? })).collect();
-    found.sort_by(|one, other| one.line.time.cmp(&other.line.time));
-    let newest = &found[found.len().saturating_sub(query.limit as usize)..];
-    let searched = || logs.iter().filter(|log| log.error.is_empty());
-    if is_json {
-        newest.iter().try_for_each(print_json)?;
-    } else if newest.is_empty() && searched().next().is_some() {
-        let what = if query.only_deletions { "deletion" } else { "line" };
-        let since = searched().map(|log| &log.since).filter(|since| !since.is_empty()).max();
-        let since = since.map(|time| format!(" since {}", local_time(time))).unwrap_or_default();
-        print::write(wrapped("", &format!("The audit log has no {what} for that{since}.")).as_bytes())?;
-    } else {
-        print::write(String::from_iter(newest.iter().map(describe)).as_bytes())?;
+    let coverage = AnswerCoverage::new(&logs, since_ms, &(began_ms..=Timestamp::now().as_millisecond()));
+    if logs.iter().all(|log| !log.error.is_empty()) {
+        return Err(Failure::error(format!("no audit log was searched:{}", indented(&coverage.doubts))));
     }
-    check_complete(&logs)
+    let found = merged_lines(&logs);
+    let newest = &found[found.len().saturating_sub(query.limit as usize)..];
+    let time = coverage.time_ms.as_ref().map(describe_time);
+    if newest.is_empty() && !is_json {
+        let what = if query.only_deletions { "deletion" } else { "line" };
+        let sentence = match time {
+            Some(time) if coverage.doubts.is_empty() => {
+                format!("The audit log has no {what} for that {time}.")
+            }
+            Some(time) => format!("Nothing was found {time}, but a {what} may be missing."),
+            None => format!("Nothing was found, but a {what} may be missing."),
+        };
+        print::write(wrapped("", &sentence).as_bytes())?;
+    } else {
+        if is_json {
+            newest.iter().try_for_each(print_json)?;
+        } else {
+            print::write(String::from_iter(newest.iter().map(describe)).as_bytes())?;
+        }
+        // Programs read the lines from standard output.
+        if let Some(time) = time {
+            eprint!("{}", wrapped("", &format!("The search covers the time {time}.")));
+        }
+    }
+    check_complete(&coverage)
+}
+
+fn since_ms(call: &Invocation, now_ms: i64) -> Outcome<Option<i64>> {
+    match Moment::of_flag(&call.values, "since")?.map(|moment| moment.counted_from(now_ms)) {
+        None => Ok(None),
+        Some(Moment::Second(second)) => Ok(Some(second.saturating_mul(1000))),
+        Some(_) => Err(Failure::arguments("--since needs a time, such as \"2 hours ago\", and no revision")),
+    }
 }
 
 fn query(call: &Invocation) -> Outcome<AuditQuery> {
@@ -95,58 +114,81 @@ async fn search_members(call: &Invocation, query: AuditQuery) -> Outcome<Vec<Aud
     }
 }
 
-/// Each file has its own search, so their order does not matter.
+/// A file without any line that can be read is a mistake of the caller, and fails the command.
 fn search_files(paths: &[String], query: &AuditQuery) -> Outcome<AuditResult> {
-    let (mut all, mut progress) =
-        (AuditResult::default(), Progress::new("searching", ProgressUnit::Bytes, 0));
+    let mut search = AuditSearch::new(query.clone());
+    let mut progress = Progress::new("searching", ProgressUnit::Bytes, 0);
+    let mut unread_files = Vec::new();
     for path in paths {
-        let found = search_file(path, query, &mut progress).map_err(|failure| failure.at(path))?;
-        if all.since.is_empty() || !found.since.is_empty() && found.since < all.since {
-            all.since = found.since;
+        let file = File::open(path).map_err(|error| Failure::from(error).at(path))?;
+        progress.tick(file.metadata()?.len());
+        match search.read_file(BufReader::new(file)) {
+            Ok(()) => {}
+            Err(error @ AuditFileError::Damaged(_)) => unread_files.push(format!("{path}: {error}")),
+            Err(error) => return Err(Failure::error(error.to_string()).at(path)),
         }
-        all.dropped_lines += found.dropped_lines;
-        all.lines.extend(found.lines);
     }
-    Ok(all)
+    let mut result = search.finish();
+    result.unread_files = unread_files;
+    Ok(result)
 }
 
-fn search_file(path: &str, query: &AuditQuery, progress: &mut Progress) -> Outcome<AuditResult> {
-    let (file, mut search) = (File::open(path)?, AuditSearch::new(query.clone()));
-    progress.tick(file.metadata()?.len());
-    let mut file = BufReader::new(file);
-    let is_empty = file.fill_buf()?.is_empty();
-    search.read(file)?;
-    let found = search.finish();
-    if found.since.is_empty() && !is_empty {
-        return Err(Failure::error("it has no line of an audit log: if it is compressed, unpack it"));
+/// Returns the lines of all logs, the oldest first.
+fn merged_lines(logs: &[AuditResult]) -> Vec<FoundLine<'_>> {
+    let mut found = Vec::new();
+    for log in logs {
+        let lines = log.lines.iter().filter_map(|json| AuditLine::from_json(json.as_bytes()));
+        found.extend(lines.map(|line| FoundLine { source: &log.source, line }));
     }
-    Ok(found)
+    found.sort_by(|one, other| one.line.time.cmp(&other.line.time));
+    // Around an election, two leaders may log the end of the same lease.
+    let mut lease_ends = HashSet::new();
+    found.retain(|FoundLine { line, .. }| {
+        let is_lease_end = line.op == AuditOperation::Delete && line.method.starts_with("Lease/");
+        !is_lease_end || lease_ends.insert((line.target.clone(), line.revision, line.keys()))
+    });
+    found
 }
 
-fn check_complete(logs: &[AuditResult]) -> Outcome {
-    let gap = |log: &AuditResult| match (log.error.as_str(), log.dropped_lines) {
-        ("", 0) => None,
-        ("", dropped) => Some(format!("{}: the log has dropped {}", log.source, counted(dropped, "line"))),
-        (error, _) => Some(format!("{}: {error}", log.source)),
-    };
-    let gaps = Vec::from_iter(
-        logs.iter().filter_map(gap).map(|gap| format!("\n  {}", gap.trim_start_matches(": "))),
-    )
-    .concat();
-    match () {
-        () if gaps.is_empty() => Ok(()),
-        () if logs.iter().all(|log| !log.error.is_empty()) => {
-            Err(Failure::error(format!("no audit log was searched:{gaps}")))
-        }
-        () => Err(Failure::new(FailureCode::Warning, format!("the answer may be incomplete:{gaps}"))),
+fn check_complete(coverage: &AnswerCoverage) -> Outcome {
+    if !coverage.notes.is_empty() {
+        eprintln!("These files were not searched:{}", indented(&coverage.notes));
     }
+    if coverage.doubts.is_empty() {
+        return Ok(());
+    }
+    let text = format!("the answer may be incomplete:{}", indented(&coverage.doubts));
+    let failure = Failure::new(FailureCode::Warning, text);
+    Err(match coverage.gaps_end_ms.and_then(|end_ms| Timestamp::from_second(next_second(end_ms)).ok()) {
+        Some(end) => failure.and_line(format!("--since={end} asks only about the time after the gaps")),
+        None => failure,
+    })
+}
+
+fn indented(lines: &[String]) -> String {
+    lines.iter().flat_map(|line| ["\n  ", line]).collect()
+}
+
+/// Rounds both ends inwards, so that the words claim no moment that the logs do not cover.
+fn describe_time(time_ms: &RangeInclusive<i64>) -> String {
+    let since = next_second(time_ms.start().saturating_sub(1));
+    let until = time_ms.end().div_euclid(1000);
+    if since > until {
+        return format!("in a part of the second {}", local_second(until));
+    }
+    format!("since {}, up to {}", local_second(since), local_second(until))
 }
 
 fn local_time(time: &str) -> String {
+    time.parse()
+        .map_or_else(|_| escape_bytes(time.as_bytes()), |time: Timestamp| local_second(time.as_second()))
+}
+
+fn local_second(second: i64) -> String {
     let local = |time: Timestamp| {
         time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
     };
-    time.parse().map_or_else(|_| escape_bytes(time.as_bytes()), local)
+    Timestamp::from_second(second).map_or_else(|_| format!("second {second}"), local)
 }
 
 fn describe(FoundLine { source, line }: &FoundLine<'_>) -> String {

@@ -4,10 +4,15 @@
 //! Owns      the requests that it must record, and files that are slow or full.
 //! Never     judges a time.
 
+mod files;
+mod gaps;
+mod load;
+
 use super::{HOSTILE, Operator, POLL, WAIT_MAX, assert_harmless, fill, kv_of_user, put};
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion};
 use cairn_tests::{
     server::{Program, Server},
+    tools,
     volume::Volume,
 };
 use rustix::{
@@ -18,8 +23,9 @@ use serde_json::{Value, json};
 use std::{
     fs::{self, File},
     io::{BufRead as _, BufReader},
-    path::Path,
-    time::{Duration, Instant},
+    path::{Path, PathBuf},
+    process::Command,
+    time::Instant,
 };
 use tokio_stream::StreamExt as _;
 
@@ -28,13 +34,80 @@ fn audited(flags: &[&str]) -> Program {
     flags.into_iter().fold(Program::cairn(), Program::arg)
 }
 
-fn log_of(server: &Server) -> String {
-    fs::read_to_string(server.data_dir().with_file_name("audit.log")).expect("the log is there")
+fn log_path(server: &Server) -> PathBuf {
+    server.data_dir().with_file_name("audit.log")
 }
 
+fn log_of(server: &Server) -> String {
+    fs::read_to_string(log_path(server)).expect("the log is there")
+}
+
+/// Returns the log and its rotated files, in the order of their names.
+fn files_of(server: &Server) -> Vec<PathBuf> {
+    let entries = fs::read_dir(log_path(server).parent().expect("a directory")).expect("listed");
+    let logs = entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with("audit"));
+    let mut files = Vec::from_iter(logs.map(|entry| entry.path()));
+    files.sort();
+    files
+}
+
+/// Returns an operator who searches these files.
+fn with_files(files: &[PathBuf]) -> Operator {
+    let names = Vec::from_iter(files.iter().map(|file| file.display().to_string()));
+    Operator(vec![format!("--files={}", names.join(","))])
+}
+
+/// Returns the lines that are no marks.
 fn parsed(lines: &str) -> Vec<Value> {
     assert_harmless(lines);
-    lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
+    let all = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("each line is JSON"));
+    all.filter(|line| line["op"] != "mark").collect()
+}
+
+/// Makes the key `k` and deletes it.
+fn delete_key(operator: &Operator) {
+    operator.ok(&["put", "k", "v"]);
+    operator.ok(&["del", "k"]);
+}
+
+/// Returns the exit status of a search for the deletions of `k`, and how many it has found.
+fn count_deletions(operator: &Operator) -> (i32, usize) {
+    let output = operator.run(&["audit", "k", "--deleted", "--json"]);
+    print!("{}", output.err);
+    (output.code, output.out.lines().count())
+}
+
+/// Asserts that a search denies the deletion of a key, and names the time for which it does.
+#[track_caller]
+fn assert_denies(operator: &Operator, key: &str) {
+    let text = operator.ok(&["audit", key, "--deleted"]).replace('\n', " ");
+    assert!(text.starts_with("The audit log has no deletion for that ") && text.contains(" UTC."), "{text}");
+}
+
+/// Asserts that a search for a key without a deletion ends in doubt for this cause. Returns all its doubts.
+#[track_caller]
+fn assert_doubts(operator: &Operator, key: &str, cause: &str) -> String {
+    let output = operator.run(&["audit", key, "--deleted"]);
+    assert!(output.code == 8 && output.err.contains(cause), "{}: {}{}", output.code, output.out, output.err);
+    assert!(output.out.starts_with("Nothing was found"), "{}", output.out);
+    output.err
+}
+
+async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !is_done() {
+        assert!(began.elapsed() < WAIT_MAX, "waited in vain for {what}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns false after counting the test as skipped.
+fn has_program(name: &str) -> bool {
+    let is_there = Command::new(name).arg("--version").output().is_ok();
+    if !is_there {
+        tools::skip(&format!("it needs `{name}`"));
+    }
+    is_there
 }
 
 /// Returns some fields of each line as one text.
@@ -132,8 +205,9 @@ async fn one_command_tells_who_has_deleted_a_key_through_any_member() {
     servers[1].stop().await;
     let without_m1 = root.run(&["audit", "/a/direct", "--deleted"]);
     assert!(without_m1.code == 8 && without_m1.err.contains("m1: "), "{}", without_m1.err);
-    let file = format!("--files={}", servers[1].data_dir().with_file_name("audit.log").display());
-    assert_eq!(Operator(Vec::new()).json(&["audit", "/a/direct", "--deleted", &file])["user"], "bob");
+    let file = with_files(&[log_path(&servers[1])]);
+    assert_eq!(file.json(&["audit", "/a/direct", "--deleted"])["user"], "bob");
+    assert_doubts(&file, "/a/txn", "m2: the log of this member was not searched");
 }
 
 #[test]
@@ -151,6 +225,7 @@ fn files_are_searched_in_any_order_and_one_that_is_no_log_is_refused() {
     let search =
         |files: String| Operator(Vec::new()).run(&["audit", "k", "--limit=1", "--json", "--files", &files]);
     assert_eq!(fields(&search(format!("{new},{empty},{old}")).out, &["user"]), ["new"]);
+    assert_doubts(&with_files(&[old.into()]), "other", "an older version has written them");
     let refused = search(format!("{new},{packed}"));
     assert!(refused.code == 1 && refused.err.contains("packed: it has no line"), "{}", refused.err);
 }
@@ -226,7 +301,7 @@ async fn behind_a_pipe(dir: &Path, flags: &[&str]) -> (Server, File) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_hangs_stalls_no_request_and_the_lost_lines_are_counted() {
+async fn requests_go_on_without_a_file_that_hangs_and_the_lost_lines_are_counted() {
     let dir = tempfile::tempdir().expect("a directory");
     let (server, pipe) = behind_a_pipe(dir.path(), &[]).await;
     write_lines(&server, 12_000).await;
@@ -282,25 +357,20 @@ async fn a_full_disk_tears_no_line() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_search_reads_the_backups_and_a_log_outlives_a_kill_and_a_rename() {
     let mut server = Server::start(audited(&["--audit-log-max-bytes=1000000"])).await;
-    let (operator, path) = (Operator::of([&server]), server.data_dir().with_file_name("audit.log"));
-    let deletions = || operator.ok(&["audit", "k", "--deleted", "--json"]).lines().count();
-    let delete_again = || [&["put", "k", "v"][..], &["del", "k"]].map(|words| operator.ok(words));
-    delete_again();
+    let (operator, path) = (Operator::of([&server]), log_path(&server));
+    delete_key(&operator);
     write_lines(&server, 128).await;
-    assert_eq!((deletions(), log_of(&server).contains("DeleteRange")), (1, false));
+    assert_eq!((count_deletions(&operator), log_of(&server).contains("DeleteRange")), ((0, 1), false));
     server.kill();
     fs::write(&path, r#"{"time":"2026-"#).expect("a torn line");
     server.restart().await;
-    delete_again();
-    assert_eq!(deletions(), 2);
+    delete_key(&operator);
+    assert_eq!(count_deletions(&operator), (8, 2));
     fs::rename(&path, path.with_extension("old")).expect("renamed");
     server.signal(Signal::HUP);
-    let began = Instant::now();
-    while !path.exists() && began.elapsed() < WAIT_MAX {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    delete_again();
-    assert_eq!(deletions(), 2);
+    until("a new file", || path.exists()).await;
+    delete_key(&operator);
+    assert_eq!(count_deletions(&operator), (8, 2));
     assert_eq!(fields(&log_of(&server), &["key"]).concat(), "kk", "a put and a deletion");
 }
 
