@@ -67,11 +67,12 @@ pub async fn leader(members: &[Server]) -> usize {
 /// Repeats a request until it is accepted.
 ///
 /// # Panics
-/// If it is still refused after [`HUNG`].
+/// If it is still refused after [`HUNG`], or waits so long for a response.
 pub async fn accepted<T>(ask: impl AsyncFn() -> Result<T, tonic::Status>) -> T {
     let begin = Instant::now();
     loop {
-        match ask().await {
+        let result = tokio::time::timeout(HUNG, ask()).await;
+        match result.unwrap_or_else(|_| panic!("no response in {HUNG:?}")) {
             Ok(done) => return done,
             Err(refused) => assert!(begin.elapsed() < HUNG, "refused for {HUNG:?}: {refused}"),
         }

@@ -480,8 +480,13 @@ impl Server {
             }
             if let Ok(mut client) = Client::connect(&self.url()).await {
                 let read = RangeRequest { key: "ready".into(), serializable, ..Default::default() };
+                // Without a leader, the read may wait for ever.
+                let time_left = READY.saturating_sub(begin.elapsed());
+                let Ok(response) = tokio::time::timeout(time_left, client.kv.range(read)).await else {
+                    break;
+                };
                 // With authentication on, this refusal is the answer.
-                let rejection = client.kv.range(read).await.err();
+                let rejection = response.err();
                 if rejection
                     .is_none_or(|rejection| rejection.message() == cairn_proto::errors::USER_EMPTY.text)
                 {
