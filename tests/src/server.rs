@@ -388,6 +388,12 @@ impl Server {
         self.find_pid().expect("a ready server runs")
     }
 
+    /// Returns how many system calls the process has made to write. `None` if it does not run yet, or any more.
+    pub fn write_calls(&self) -> Option<u64> {
+        let counters = fs::read_to_string(format!("/proc/{}/io", self.find_pid()?.as_raw_nonzero())).ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("syscw: "))?.parse().ok()
+    }
+
     /// Kills the server with SIGKILL and waits until its process is gone.
     ///
     /// # Panics

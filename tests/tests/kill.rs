@@ -10,6 +10,7 @@
 //!              request was still open.
 //! Never     tests a power loss: the page cache survives a kill. `power` does that.
 
+mod power;
 mod volumes;
 
 use std::collections::{BTreeMap, HashMap};
