@@ -1,0 +1,254 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Three voters and a learner that serves clients, each with a wrong clock, and the faults that they meet.
+//!
+//! Owns      the members, the network between them, and the clients of one history.
+//! Holds     1. a fault lasts until the others have acknowledged a number of writes;
+//!           2. each member then gets a read while the fault still lasts, because that read is the likeliest to be stale;
+//!           3. a history ends only after a lease with a key has expired.
+//! Never     decides whether a response is right.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use cairn_proto::etcdserverpb::request_op::Request::RequestRange;
+use cairn_proto::etcdserverpb::{LeaseGrantRequest, MemberAddRequest, RangeRequest};
+use cairn_tests::client::Client;
+use cairn_tests::clock::WallClock;
+use cairn_tests::cluster::{HUNG, RETRY, accepted, everything, leader};
+use cairn_tests::process::cluster_flags;
+use cairn_tests::proxy::{Direction, Link, Net, Way};
+use cairn_tests::request::{get, range};
+use cairn_tests::server::{Program, Server};
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use rustix::process::Signal;
+use tokio::task::JoinSet;
+
+use super::record::{History, Request, Response, Session};
+use super::workload::{SHORT_TTL_S, Workload, run_client};
+
+const VOTERS: usize = 3;
+pub const LEARNER: usize = VOTERS;
+const MEMBERS: usize = VOTERS + 1;
+const CLIENTS: usize = 2 * MEMBERS;
+
+const FLAGS: [&str; 4] = [
+    "--heartbeat-interval=50",
+    "--election-timeout=500",
+    "--learner-serves-clients",
+    // Otherwise a new cluster takes no learner for some seconds.
+    "--strict-reconfig-check=false",
+];
+
+/// The largest errors of a clock: seconds, hours and years.
+const CLOCK_ERRORS_S: [i64; 3] = [30, 12 * 3600, 10 * 365 * 24 * 3600];
+/// The number of new revisions that clients must see in each part of a fault, and after it.
+const REVISIONS: i64 = 30;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The key of the lease that must expire. The clients do not touch it.
+const EXPIRING_KEY: &str = "expiring";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    Pause,
+    Cut,
+    CutInbound,
+    CutOutbound,
+    Kill,
+    SlowLinks,
+    Resets,
+}
+
+pub struct Cluster {
+    members: Vec<Server>,
+    clocks: Vec<WallClock>,
+    net: Net,
+    /// One for each member, for the requests of the test itself.
+    sessions: Vec<Session>,
+    workload: Arc<Workload>,
+    clients: JoinSet<()>,
+    rng: ChaCha8Rng,
+}
+
+impl Cluster {
+    /// Starts the members and their clients. `None` after counting a skip.
+    pub async fn start(mut rng: ChaCha8Rng) -> Option<Cluster> {
+        let clocks = (0..MEMBERS).map(|_| WallClock::new(draw_offset_s(&mut rng)));
+        let clocks: Vec<WallClock> = clocks.collect::<Option<_>>()?;
+        let net = Net::with_seed(rng.random());
+        let program = FLAGS.into_iter().fold(Program::cairn(), Program::arg);
+        let mut members = Vec::new();
+        for (number, clock) in clocks.iter().enumerate() {
+            let mut member = Server::idle_behind(program.clone(), &net, number).await;
+            member.set_clock(clock);
+            members.push(member);
+        }
+        Server::found_cluster(&mut members[..VOTERS]).await;
+        add_learner(&mut members).await;
+
+        let session = |number: usize| {
+            let member = number % MEMBERS;
+            Session { number, member, client: Client::lazy(&members[member].url()) }
+        };
+        let workload = Arc::new(Workload::new());
+        let mut clients = JoinSet::new();
+        for number in 0..CLIENTS {
+            clients.spawn(run_client(workload.clone(), session(number), ChaCha8Rng::from_rng(&mut rng)));
+        }
+        let sessions = (CLIENTS..CLIENTS + MEMBERS).map(session).collect();
+        let cluster = Cluster { members, clocks, net, sessions, workload, clients, rng };
+        cluster.attach_expiring_key().await;
+        Some(cluster)
+    }
+
+    /// Runs one fault from its cause to its end. The clocks step at both.
+    pub async fn suffer(&mut self, fault: Fault) {
+        let hits_leader = self.rng.random_ratio(2, 3);
+        let member = if hits_leader {
+            leader(&self.members[..VOTERS]).await
+        } else {
+            self.rng.random_range(0..MEMBERS)
+        };
+        self.step_clocks();
+        self.cause(fault, member);
+        self.wait_for_revisions().await;
+        self.step_clocks();
+        self.probe_members().await;
+        self.heal(fault, member).await;
+        self.wait_for_revisions().await;
+    }
+
+    /// Cuts a member off, and records a serializable read there after the others have gone on.
+    pub async fn read_serializably_from_cut_off_member(&mut self) {
+        let member = self.rng.random_range(0..MEMBERS);
+        self.cause(Fault::Cut, member);
+        self.wait_for_revisions().await;
+        let read = RangeRequest { serializable: true, ..range("a", "z") };
+        self.call_until_answered(member, || Request::Single(RequestRange(read.clone()))).await;
+        self.heal(Fault::Cut, member).await;
+    }
+
+    /// Stops the clients, and returns what they saw.
+    pub async fn finish(mut self) -> History {
+        let begin = Instant::now();
+        let read = || Request::Single(RequestRange(get(EXPIRING_KEY)));
+        while !self.call_until_answered(LEARNER, read).await.pairs[0].is_empty() {
+            assert!(begin.elapsed() < HUNG, "a lease of {SHORT_TTL_S} s does not expire");
+            tokio::time::sleep(RETRY).await;
+        }
+        self.workload.is_done.store(true, Ordering::Relaxed);
+        std::mem::take(&mut self.clients).join_all().await;
+        for member in 0..MEMBERS {
+            self.call_until_answered(member, || Request::Single(RequestRange(range("a", "z")))).await;
+        }
+        let events = everything(&self.sessions[0].client, 2).await;
+        History { operations: self.workload.recorder.operations(), events }
+    }
+
+    fn cause(&mut self, fault: Fault, member: usize) {
+        let others = (0..MEMBERS).filter(|other| *other != member);
+        let inbound: Vec<Direction> = others.clone().map(|other| (other, member)).collect();
+        let outbound: Vec<Direction> = others.map(|other| (member, other)).collect();
+        match fault {
+            Fault::Pause => self.members[member].signal(Signal::STOP),
+            Fault::Cut => self.net.set([inbound, outbound].concat(), Way::Held),
+            Fault::CutInbound => self.net.set(inbound, Way::Held),
+            Fault::CutOutbound => self.net.set(outbound, Way::Held),
+            Fault::Kill => self.members[member].kill(),
+            Fault::SlowLinks => {
+                let round_trip = Duration::from_millis(self.rng.random_range(10..150));
+                let link = Link::with_round_trip(round_trip).with_jitter(round_trip / 4);
+                self.net.set_all_links(link);
+            }
+            Fault::Resets => {
+                self.net.reset_all();
+            }
+        }
+    }
+
+    async fn heal(&mut self, fault: Fault, member: usize) {
+        match fault {
+            Fault::Pause => self.members[member].signal(Signal::CONT),
+            Fault::Cut | Fault::CutInbound | Fault::CutOutbound => self.net.heal(),
+            Fault::Kill => self.members[member].restart().await,
+            Fault::SlowLinks => self.net.set_all_links(Link::default()),
+            Fault::Resets => {}
+        }
+    }
+
+    fn step_clocks(&mut self) {
+        for clock in &self.clocks {
+            clock.set(draw_offset_s(&mut self.rng));
+        }
+    }
+
+    /// Sends a read to each member, and lets the clients go on beside these reads.
+    async fn probe_members(&mut self) {
+        for session in self.sessions.clone() {
+            let workload = self.workload.clone();
+            self.clients.spawn(async move {
+                let read = Request::Single(RequestRange(range("a", "z")));
+                workload.recorder.call(&session, read, PROBE_TIMEOUT).await;
+            });
+        }
+        self.wait_for_revisions().await;
+    }
+
+    async fn wait_for_revisions(&self) {
+        let begin = Instant::now();
+        let revision = || self.workload.revision.load(Ordering::Relaxed);
+        let target = revision() + REVISIONS;
+        while revision() < target {
+            assert!(begin.elapsed() < HUNG, "no {REVISIONS} revisions in {HUNG:?}");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn attach_expiring_key(&self) {
+        let begin = Instant::now();
+        // On a slow machine the lease may end before the put arrives.
+        while begin.elapsed() < HUNG {
+            let id = self.workload.unique_id();
+            let grant = Request::Grant(LeaseGrantRequest { id, ttl: SHORT_TTL_S });
+            if self.workload.recorder.call(&self.sessions[0], grant, HUNG).await.is_none() {
+                continue;
+            }
+            let put = || Request::Single(self.workload.unique_put(EXPIRING_KEY, id));
+            if !self.call_until_answered(0, put).await.lease_not_found {
+                return;
+            }
+        }
+        panic!("no lease took a key in {HUNG:?}");
+    }
+
+    async fn call_until_answered(&self, member: usize, request: impl Fn() -> Request) -> Response {
+        let begin = Instant::now();
+        while begin.elapsed() < HUNG {
+            if let Some(response) = self.workload.recorder.call(&self.sessions[member], request(), HUNG).await
+            {
+                return response;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        panic!("m{member} does not answer {:?} in {HUNG:?}", request());
+    }
+}
+
+async fn add_learner(members: &mut [Server]) {
+    let client = members[0].client().await;
+    let add = MemberAddRequest { peer_urls: vec![members[LEARNER].peer_url()], is_learner: true };
+    accepted(async || client.cluster.clone().member_add(add.clone()).await).await;
+    let named = |(number, member): (usize, &Server)| format!("m{number}={}", member.peer_url());
+    let all: Vec<String> = members.iter().enumerate().map(named).collect();
+    let learner = &mut members[LEARNER];
+    learner.give(cluster_flags(&format!("m{LEARNER}"), &all));
+    learner.give(["--initial-cluster-state=existing".to_owned()]);
+    learner.restart().await;
+}
+
+fn draw_offset_s(rng: &mut ChaCha8Rng) -> i64 {
+    let error_s = *CLOCK_ERRORS_S.choose(rng).expect("there are some");
+    rng.random_range(-error_s..=error_s)
+}
