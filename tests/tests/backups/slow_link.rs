@@ -19,7 +19,7 @@ const VALUE_BYTES: usize = 1_000_000;
 
 #[tokio::test]
 async fn objects_pass_a_slow_link_and_a_restore_goes_on_after_a_late_reset() {
-    if !scale::is_full() {
+    if !scale::is_full_run() {
         return;
     }
     let Some(s3) = S3Server::start().await else { return };
