@@ -23,6 +23,7 @@ mod proposals;
 mod proposing;
 mod reads;
 mod receiving;
+mod sending;
 
 use crate::{EntryId, LogIndex, MemberId, Term, mutants::planted};
 use bytes::Bytes;
@@ -40,6 +41,7 @@ use raft::{
     eraftpb::{self, Message},
 };
 use reads::PendingReads;
+use sending::SendWindow;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -56,9 +58,8 @@ pub mod peer {
 
 /// The most appends on their way to one follower (RT-1).
 const MESSAGES_IN_FLIGHT: usize = 512;
-/// The most bytes of entries in each append, which has at least one entry. So a slow follower gets at most 16 MiB
-/// ahead of its answers, and not the whole log. Appends from the same turn still leave as one message (see
-/// `message::gather`).
+/// The most bytes of entries in each append, which has at least one entry. Appends from the same turn still leave as
+/// one message (see `message::gather`).
 const BYTES_PER_APPEND: usize = 32 << 10;
 /// The most bytes of committed entries that are released at once.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
@@ -156,6 +157,8 @@ pub struct Replica<W, R> {
     /// Peers that are being sent a snapshot. Once a peer has it, the number is the ticks that remain for its first
     /// answer.
     sending: BTreeMap<u64, Option<usize>>,
+    /// The appends on their way to each follower.
+    windows: BTreeMap<u64, SendWindow>,
     /// A snapshot is being installed. This replica does nothing more.
     installing: bool,
     /// The host's Unix time, and the time and the term of the last stamp in the log.
@@ -227,6 +230,7 @@ impl<W, R> Replica<W, R> {
             announcing: true,
             acknowledged: None,
             sending: BTreeMap::new(),
+            windows: BTreeMap::new(),
             installing: false,
             second: None,
             stamped: None,
@@ -479,7 +483,11 @@ impl<W, R> Replica<W, R> {
     }
 
     fn handle_readies(&mut self, effects: &mut Effects<W, R>) {
-        while self.node.has_ready() {
+        loop {
+            self.limit_appends();
+            if !self.node.has_ready() {
+                break;
+            }
             let mut ready = self.node.ready();
             if let Some(error) = self.node.raft.store().take_failure() {
                 effects.failed = Some(error.into());

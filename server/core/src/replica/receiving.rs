@@ -70,11 +70,13 @@ impl<W, R> Replica<W, R> {
         // nothing from that, so this member keeps reporting.
         let fits = self.announcing && raft.raft_log.match_term(message.index, message.log_term);
         let committed = raft.raft_log.committed;
+        let accepted = (!message.reject).then_some(message.index);
         // An error means that the message is outdated. Raft sends another.
         self.node.step(message.into_raft(kind)).ok();
         if kind == MessageKind::Append {
             self.drop_repeated_acknowledgement(committed);
         }
+        let from_follower = term == self.node.raft.term && self.leads();
         let followed = term == self.node.raft.term && from == self.node.raft.leader_id;
         self.leader_unreachable &= !followed;
         if followed && matches!(kind, MessageKind::Append | MessageKind::Heartbeat) {
@@ -83,6 +85,10 @@ impl<W, R> Replica<W, R> {
         match kind {
             MessageKind::Append if followed && fits => self.announcing = false,
             MessageKind::Heartbeat if followed && self.announcing => self.announce(from, effects),
+            MessageKind::AppendResponse if from_follower && let Some(index) = accepted => {
+                self.on_acknowledgement(from, index);
+            }
+            MessageKind::HeartbeatResponse if from_follower => self.on_heartbeat_response(from),
             _ => {}
         }
     }

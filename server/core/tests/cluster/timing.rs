@@ -163,7 +163,7 @@ fn appends(cluster: &mut Cluster) -> Vec<PeerMessage> {
     sent.into_iter().filter(is_append).collect()
 }
 
-fn put(id: u64, bytes: usize) -> Proposal<&'static str> {
+pub(super) fn put(id: u64, bytes: usize) -> Proposal<&'static str> {
     let put = cairn_proto::etcdserverpb::PutRequest {
         key: "k".into(),
         value: vec![b'v'; bytes].into(),

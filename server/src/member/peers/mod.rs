@@ -154,7 +154,15 @@ impl PeerOutbox {
     fn push(&self, message: PeerMessage) -> Option<PeerMessage> {
         let bytes = message.encoded_len();
         let mut queue = self.queue();
-        if queue.open.is_none() || queue.bytes + bytes > OUTBOX_BYTES_MAX {
+        if queue.open.is_none() {
+            return Some(message);
+        }
+        if queue.bytes + bytes > OUTBOX_BYTES_MAX && !queue.messages.is_empty() {
+            if message.kind() == Some(MessageKind::Append) {
+                // Raft now sends everything again that is not acknowledged. The copies must not wait behind these.
+                queue.messages.retain(|waiting| waiting.kind() != Some(MessageKind::Append));
+                queue.bytes = queue.messages.iter().map(PeerMessage::encoded_len).sum();
+            }
             return Some(message);
         }
         queue.bytes += bytes;
