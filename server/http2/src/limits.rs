@@ -14,6 +14,8 @@ pub use crate::compat::aliases::limits::*;
 pub const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Large enough for a whole request of the default size, so that it does not wait for a window update.
 pub const STREAM_WINDOW_BYTES: usize = 2 << 20;
+/// The window of a stream from another member. It carries 16 MiB a second over round trips of 500 ms.
+pub(crate) const MEMBER_STREAM_WINDOW_BYTES: usize = 8 << 20;
 pub const CONNECTION_WINDOW_BYTES: usize = 16 << 20;
 /// The size of every window until settings or updates change it.
 pub const FIRST_WINDOW_BYTES: usize = 65_535;
@@ -64,8 +66,12 @@ pub const IDLE_PING_MIN: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The time for the preface and the client's first settings.
 pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection that shuts down accepts new streams until the client has heard of it, and at most for this time.
+/// A connection that shuts down accepts new streams until the client has heard of it, and at most for this time
+/// and a round trip.
 pub const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A client decides how long its round trip seems, so no longer one counts.
+pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// The limits that an operator chooses.
 #[derive(Clone, Copy, Debug)]

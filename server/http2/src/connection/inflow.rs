@@ -13,7 +13,7 @@
 use super::{Connection, StreamState};
 use crate::{
     frame::{self, StreamId},
-    limits::{STREAM_WINDOW_BYTES, THROTTLED_WINDOW_BYTES},
+    limits::{MEMBER_STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES, THROTTLED_WINDOW_BYTES},
     window::ReceiveWindow,
 };
 
@@ -23,6 +23,8 @@ const THROTTLE_STEP: i64 = (STREAM_WINDOW_BYTES - THROTTLED_WINDOW_BYTES) as i64
 pub(super) struct ReceiveFlow {
     pub window: ReceiveWindow,
     size: usize,
+    /// The size to which updates fill the window of a stream.
+    stream_size: usize,
     /// Bytes of all requests that the owner has not released.
     pub held: usize,
     pub received: u64,
@@ -44,6 +46,7 @@ impl ReceiveFlow {
         ReceiveFlow {
             window: ReceiveWindow::new(size),
             size,
+            stream_size: STREAM_WINDOW_BYTES,
             held: 0,
             received: 0,
             throttle: ThrottleState::Off,
@@ -51,11 +54,20 @@ impl ReceiveFlow {
         }
     }
 
+    pub fn widen_streams(&mut self) {
+        self.stream_size = MEMBER_STREAM_WINDOW_BYTES;
+    }
+
+    /// Returns the window with which the client begins a stream. It knows only the settings, and not `stream_size`.
+    pub fn first_stream_window(&self) -> usize {
+        self.stream_window(0).min(STREAM_WINDOW_BYTES)
+    }
+
     /// Returns the size of a stream's window, if the owner has memory for `allowed` bytes of it.
     pub fn stream_window(&self, allowed: usize) -> usize {
         match self.throttle {
             ThrottleState::On => allowed.clamp(THROTTLED_WINDOW_BYTES, STREAM_WINDOW_BYTES),
-            ThrottleState::Off | ThrottleState::Announced(_) => STREAM_WINDOW_BYTES,
+            ThrottleState::Off | ThrottleState::Announced(_) => self.stream_size,
         }
     }
 
@@ -153,6 +165,7 @@ impl Connection {
     }
 
     pub(super) fn on_settings_confirmed(&mut self) {
+        self.lifecycle.record_confirmation(self.now);
         self.inflow.unconfirmed = self.inflow.unconfirmed.saturating_sub(1);
         match self.inflow.throttle {
             ThrottleState::Announced(1) => {

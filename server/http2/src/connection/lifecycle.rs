@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The beginning and the end of a connection.
 //!
-//! Owns      the time for the preface, the server's pings, and the two steps of a shutdown.
+//! Owns      the time for the preface, the round trip, the server's pings, and the two steps of a shutdown.
 //! Holds     the last GOAWAY names the last stream that may have been served. A client can safely repeat later ones.
 //! Never     reads a clock: the owner calls `tick`.
 
@@ -9,12 +9,15 @@ use super::Connection;
 use crate::{
     error::{ConnectionError, ErrorCode},
     frame::{self, GOAWAY, PING, StreamId, U31_MAX},
-    limits::{NOTICE_TIMEOUT, PREFACE_TIMEOUT},
+    limits::{NOTICE_TIMEOUT, PREFACE_TIMEOUT, PROGRESS_BYTES, ROUND_TRIP_MAX},
 };
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const ALIVE_PING: [u8; 8] = *b"alive?..";
 const NOTICE_PING: [u8; 8] = *b"goodbye.";
+const RECEIPT_PING: [u8; 8] = *b"reading.";
+/// A member whose data keeps arriving gets a ping this often.
+const RECEIPT_INTERVAL: Duration = Duration::from_secs(1);
 const STOPPING: ConnectionError = ErrorCode::NoError.because("graceful_stop");
 
 pub(super) struct Lifecycle {
@@ -24,6 +27,11 @@ pub(super) struct Lifecycle {
     silent_since: Instant,
     has_pinged: bool,
     phase: ShutdownPhase,
+    opened: Instant,
+    /// The time until the client confirmed the server's first settings.
+    round_trip: Option<Duration>,
+    /// For a member: when it last got a receipt, and how many bytes it had sent then.
+    receipt: Option<(Instant, u64)>,
 }
 
 #[derive(Clone, Copy)]
@@ -42,11 +50,18 @@ impl Lifecycle {
             silent_since: now,
             has_pinged: false,
             phase: ShutdownPhase::Open,
+            opened: now,
+            round_trip: None,
+            receipt: None,
         }
     }
 
     pub fn record_activity(&mut self, now: Instant) {
         (self.silent_since, self.has_pinged) = (now, false);
+    }
+
+    pub fn record_confirmation(&mut self, now: Instant) {
+        self.round_trip.get_or_insert((now - self.opened).min(ROUND_TRIP_MAX));
     }
 
     pub fn is_draining(&self) -> bool {
@@ -62,6 +77,29 @@ impl Connection {
     /// Begins a turn at this time.
     pub fn tick(&mut self, now: Instant) {
         (self.now, self.spent) = (now, 0.0);
+    }
+
+    /// Returns the round trip to the client, or zero before it is measured. A wait for the client's reaction adds it.
+    pub fn round_trip(&self) -> Duration {
+        self.lifecycle.round_trip.unwrap_or_default()
+    }
+
+    /// Prepares for long streams from another member, which get no response: their windows are larger, and the member
+    /// hears that its data arrives.
+    pub fn expect_member(&mut self) {
+        self.inflow.widen_streams();
+        self.lifecycle.receipt = Some((self.now, self.received_bytes()));
+    }
+
+    /// Pings a member whose data arrives. On a slow link its own ping waits behind that data, and it would take the
+    /// silence for a dead connection.
+    pub(super) fn send_receipt(&mut self) {
+        let Some((sent, received_then)) = self.lifecycle.receipt else { return };
+        let received = self.received_bytes();
+        if self.now - sent >= RECEIPT_INTERVAL && received - received_then >= PROGRESS_BYTES {
+            self.lifecycle.receipt = Some((self.now, received));
+            self.output.frame(PING, 0, 0, &RECEIPT_PING);
+        }
     }
 
     /// Returns when [`Connection::expire`] has something to do.
@@ -110,7 +148,7 @@ impl Connection {
     /// Asks the client to open no more streams. Open ones continue.
     pub fn shut_down(&mut self) {
         if let ShutdownPhase::Open = self.lifecycle.phase {
-            self.lifecycle.phase = ShutdownPhase::Notice(self.now + NOTICE_TIMEOUT);
+            self.lifecycle.phase = ShutdownPhase::Notice(self.now + NOTICE_TIMEOUT + self.round_trip());
             self.output.frame(GOAWAY, 0, 0, &frame::goaway(U31_MAX, STOPPING));
             self.output.frame(PING, 0, 0, &NOTICE_PING);
         }

@@ -115,7 +115,7 @@ impl Connection {
             return self.reject(id, ErrorCode::Protocol, events);
         };
         let stream = StreamState {
-            receiving: Some(ReceiveWindow::new(self.inflow.stream_window(0))),
+            receiving: Some(ReceiveWindow::new(self.inflow.first_stream_window())),
             held: 0,
             allowed: 0,
             promised: head.content_length,
@@ -155,6 +155,7 @@ impl Connection {
             return Err(ErrorCode::FlowControl.because("the client has sent more than its window allows"));
         }
         self.inflow.received += header.len as u64;
+        self.send_receipt();
         let Some(stream) = self.streams.get_mut(&id) else {
             self.charge(FrameCost::Other);
             self.output.window_update(0, self.inflow.refill());

@@ -61,8 +61,9 @@ const LONE_OUTPUT_BYTES: usize = 512 << 10;
 const SLICES_MAX: usize = 72;
 /// A turn begins work on no further stream after this time.
 const TURN_TIME_MAX: Duration = Duration::from_micros(500);
-/// After its last frame, the server reads on until the client closes or is silent for `LINGER_SILENCE`, within the two
-/// other bounds. Bytes that arrive at a closed socket reset it, and the client may then lose the last frames.
+/// After its last frame, the server reads on until the client closes or is silent for `LINGER_SILENCE` and a round
+/// trip, within the two other bounds. Bytes that arrive at a closed socket reset it, and the client may then lose the
+/// last frames.
 const LINGER_SILENCE: Duration = Duration::from_millis(250);
 const LINGER: Duration = Duration::from_secs(2);
 const LINGER_BYTES: u64 = 64 << 10;
@@ -103,6 +104,9 @@ impl Http2Server {
             }
             None => Connection::new(self.settings, self.debts.clone(), now.into_std()),
         };
+        if flow.is_none() && self.debts.is_none() {
+            machine.expect_member();
+        }
         if socket.is_write_vectored() {
             machine.share_payloads();
         }
@@ -128,7 +132,8 @@ impl Http2Server {
         }
         machine.copy_payloads();
         // The client may be gone, or may not read.
-        drop(timeout(LINGER, close(socket, machine.output())).await);
+        let silence = LINGER_SILENCE + machine.round_trip();
+        drop(timeout(LINGER, close(socket, machine.output(), silence)).await);
         match ended {
             CloseReason::Closed => Ok(()),
             // Many clients leave without closing TLS properly. Frames have lengths, so nothing was cut off unseen.
@@ -144,11 +149,15 @@ impl Http2Server {
     }
 }
 
-async fn close(mut socket: impl AsyncRead + AsyncWrite + Unpin, last: &[u8]) -> io::Result<()> {
+async fn close(
+    mut socket: impl AsyncRead + AsyncWrite + Unpin,
+    last: &[u8],
+    silence: Duration,
+) -> io::Result<()> {
     socket.write_all(last).await?;
     socket.shutdown().await?;
     let (mut rest, mut dropped) = (socket.take(LINGER_BYTES), vec![0; 4 << 10]);
-    while timeout(LINGER_SILENCE, rest.read(&mut dropped)).await?? > 0 {}
+    while timeout(silence, rest.read(&mut dropped)).await?? > 0 {}
     Ok(())
 }
 

@@ -162,7 +162,9 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
 
     /// Ends the streams whose client has not read them for too long.
     pub fn end_unread(&mut self, machine: &mut Connection, account: &Account) {
-        machine.abandon(unread_timeout(account), &mut |id, event| self.on(id, event));
+        // The news that the client has read something needs a round trip.
+        let timeout = unread_timeout(account) + machine.round_trip();
+        machine.abandon(timeout, &mut |id, event| self.on(id, event));
         if !self.paused.is_empty() || account.is_congested() {
             let bytes = machine.unsent_bytes().min(UNSENT_BYTES_MAX) / 2;
             machine.shed(PAUSE_TIMEOUT, bytes, &mut |id, event| self.on(id, event));
