@@ -20,6 +20,7 @@ use backon::{ConstantBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_core::Version;
 use cairn_proto::etcdserverpb::Member;
+use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
     path::PathBuf,
@@ -27,15 +28,8 @@ use std::{
 };
 use tracing::debug;
 
-/// How long each other founder may take to say whether the cluster already runs.
-const FOUNDER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long each member of a running cluster may take to answer.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
-/// If the others do not know the new member or its listed peers yet, they are asked again for this long. They may
-/// still have to apply the change.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause before the others are asked again, if they do not know the new member or its listed peers yet.
 const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a member begins.
 pub struct BootstrapPlan {
@@ -110,7 +104,10 @@ pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
     for url in other_peer_urls(config).flatten() {
         // A member that does not answer has probably not begun either. If the two cannot talk at all, a later error
         // says why.
-        let Some((members, _)) = members_at(dialer, url, FOUNDER_TIMEOUT).await else { continue };
+        let Some((members, _)) = members_at(dialer, url, config.member.peer_timeouts().request()).await
+        else {
+            continue;
+        };
         if members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty()) {
             return Err(BootstrapError::already_bootstrapped(config, own, url));
         }
@@ -169,17 +166,18 @@ pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
     let mut urls: Vec<&String> = other_peer_urls(config).flatten().collect();
     urls.sort_unstable();
     let begun = Instant::now();
+    let timeout = config.member.peer_timeouts().silence();
     let (members, cluster, own) = (|| find_cluster(config, dialer, &urls))
         .retry(ConstantBuilder::new().with_delay(APPLY_POLL_INTERVAL).without_max_times())
         .sleep(tokio::time::sleep)
         // The member that responded may not have applied the addition yet.
-        .when(|error| matches!(error, BootstrapError::OtherMembers(_)) && begun.elapsed() < APPLY_TIMEOUT)
+        .when(|error| matches!(error, BootstrapError::OtherMembers(_)) && begun.elapsed() < timeout)
         .await?;
     let learners = members.iter().filter(|member| member.is_learner).count() as u64;
     if learners > u64::from(config.learners_max) {
         return Err(BootstrapError::TooManyLearners { count: learners, max: config.learners_max });
     }
-    check_versions(dialer, own, &members).await?;
+    check_versions(dialer, own, &members, timeout).await?;
     Ok(BootstrapPlan {
         start: StartMode::Join { member_id: MemberId(own), cluster_id: ClusterId(cluster) },
         fresh: false,
@@ -195,8 +193,10 @@ async fn find_cluster(
     urls: &[&String],
 ) -> Result<(Vec<Member>, u64, u64), BootstrapError> {
     let (mut other, mut failed) = (None, Vec::new());
+    // Without a response the start fails.
+    let timeout = 2 * config.member.peer_timeouts().silence();
     for url in urls {
-        let (members, cluster) = match fetch_members(dialer, url, MEMBER_TIMEOUT).await {
+        let (members, cluster) = match fetch_members(dialer, url, timeout).await {
             Ok(response) => response,
             Err(reason) => {
                 failed.push(format!("{url}: {reason}"));
@@ -241,41 +241,55 @@ fn find_own_record<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Mem
     own.map_or_else(|| wrong(format!("no member has the peer URLs of {}", config.name)), Ok)
 }
 
-/// Checks the versions of the other members (BO-6). Skips those that do not answer, but at least one must.
-async fn check_versions(dialer: &PeerDialer, own: u64, members: &[Member]) -> Result<(), BootstrapError> {
-    let mut has_response = false;
+/// Checks the versions of the other members (BO-6). Skips those that do not answer, but at least one must. All
+/// requests run at once, because each takes several round trips.
+async fn check_versions(
+    dialer: &PeerDialer,
+    own: u64,
+    members: &[Member],
+    timeout: Duration,
+) -> Result<(), BootstrapError> {
+    let others = Vec::from_iter(members.iter().filter(|member| member.id != own));
+    let reports = join_all(others.iter().map(|member| cluster_version(dialer, member, timeout)));
+    let (reports, is_downgraded) = tokio::join!(reports, is_downgraded(dialer, &others, timeout));
     // During a downgrade to our version, the others are one version above it. In every other case they must not be.
     let above = Version::new(Version::OWN.major, Version::OWN.minor + 1);
-    let versions =
-        if is_downgraded(dialer, own, members).await { above..=above } else { Version::LEAST..=Version::OWN };
-    for member in members.iter().filter(|member| member.id != own) {
-        for url in &member.peer_urls {
-            let Some(reported) = versions::fetch_versions(dialer, url, VERSION_TIMEOUT).await else {
-                continue;
-            };
-            let Some(version) = reported.cluster else { continue };
-            if !versions.contains(&version) {
-                return Err(BootstrapError::OtherVersion { url: url.clone(), version });
-            }
-            has_response = true;
-            break;
+    let versions = if is_downgraded { above..=above } else { Version::LEAST..=Version::OWN };
+    let reports = Vec::from_iter(reports.into_iter().flatten());
+    if reports.is_empty() {
+        return Err(BootstrapError::NoVersion);
+    }
+    match reports.into_iter().find(|(_, version)| !versions.contains(version)) {
+        Some((url, version)) => Err(BootstrapError::OtherVersion { url, version }),
+        None => Ok(()),
+    }
+}
+
+/// Returns the first URL of a member that reports the cluster's version, and that version.
+async fn cluster_version(
+    dialer: &PeerDialer,
+    member: &Member,
+    timeout: Duration,
+) -> Option<(String, Version)> {
+    for url in &member.peer_urls {
+        let reported = versions::fetch_versions(dialer, url, timeout).await;
+        if let Some(version) = reported.and_then(|reported| reported.cluster) {
+            return Some((url.clone(), version));
         }
     }
-    if has_response { Ok(()) } else { Err(BootstrapError::NoVersion) }
+    None
 }
 
 /// Returns true if a member reports that the cluster is being downgraded.
-async fn is_downgraded(dialer: &PeerDialer, own: u64, members: &[Member]) -> bool {
-    let others = members.iter().filter(|member| member.id != own);
-    for url in others.flat_map(|member| &member.peer_urls) {
-        if let Some(response) = get(dialer, url, "/downgrade/enabled").await {
+async fn is_downgraded(dialer: &PeerDialer, others: &[&Member], timeout: Duration) -> bool {
+    for url in others.iter().flat_map(|member| &member.peer_urls) {
+        let request =
+            http::request_peer(dialer, url, Method::GET, "/downgrade/enabled", &[], Bytes::new(), timeout);
+        if let Ok(response) = request.await
+            && response.status == StatusCode::OK
+        {
             return &response.body[..] == b"true";
         }
     }
     false
-}
-
-async fn get(dialer: &PeerDialer, url: &str, path: &str) -> Option<http::PeerResponse> {
-    let result = http::request_peer(dialer, url, Method::GET, path, &[], Bytes::new(), VERSION_TIMEOUT).await;
-    result.ok().filter(|response| response.status == StatusCode::OK)
 }

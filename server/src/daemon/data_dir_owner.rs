@@ -22,12 +22,8 @@ use cairn_proto::{etcdserverpb as pb, membershippb};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 use tracing::warn;
-
-/// Each listed member may take this long to answer.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a member cannot start in its data directory, and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -144,7 +140,10 @@ async fn find_waiting_cluster(
         member.peer_urls.iter().any(|url| config.advertise_peer.iter().any(|own| same_url(own, url)))
     };
     for url in &config.others_named {
-        let Some((members, cluster)) = members_at(dialer, url, MEMBER_TIMEOUT).await else { continue };
+        let Some((members, cluster)) = members_at(dialer, url, config.member.peer_timeouts().request()).await
+        else {
+            continue;
+        };
         if found.cluster_id == Some(ClusterId(cluster)) {
             return None;
         }

@@ -24,6 +24,8 @@ pub const STOP_LIMIT: Duration = Duration::from_secs(7);
 const SEAL_LIMIT: Duration = Duration::from_secs(2);
 /// Clients stay this long for a hand-over of the leadership. A watcher that moves during the election finds no leader.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
+/// They also stay for these round trips: the last entries, the order to campaign, the votes, and the first append.
+const HAND_OVER_ROUND_TRIPS: u32 = 3;
 /// The time for the refusals of the calls that still waited when the member ended.
 const REFUSALS_LIMIT: Duration = Duration::from_millis(250);
 /// The time for the connections of peers to end.
@@ -41,7 +43,8 @@ pub(super) async fn stop(daemon: &mut RunningDaemon) {
     let handed_over = hand_over(member, deadline - SEAL_LIMIT).shared();
     let clients = async {
         // After the limit, the hand-over goes on beside the end of the calls.
-        timeout(HAND_OVER_LIMIT, handed_over.clone()).await.ok();
+        let limit = HAND_OVER_LIMIT + HAND_OVER_ROUND_TRIPS * member.round_trip();
+        timeout(limit, handed_over.clone()).await.ok();
         api.stop();
         timeout_at(deadline - SEAL_LIMIT, listeners.others.close()).await
     };

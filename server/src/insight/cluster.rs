@@ -11,7 +11,7 @@ use super::{Insight, unix_ms};
 use crate::{
     member::{
         Member, MemberId, RpcError,
-        peers::{dialer::ConnectError, http::reply},
+        peers::{REQUEST_ROUND_TRIPS, dialer::ConnectError, http::reply},
         printable,
     },
     net::transport::{body::ResponseBody, upload::IncomingBody},
@@ -28,6 +28,7 @@ use tokio::{sync::Mutex, time::timeout};
 
 const FACTS_PATH: &str = "/members/facts";
 const AUDIT_PATH: &str = "/members/audit";
+/// The time for a member to collect its facts. An operator waits for them, so only measured round trips are added.
 const FACTS_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A member reads its whole audit log in this time.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -68,7 +69,8 @@ impl Insight {
         let told = if id == member.member_id() {
             timeout(FACTS_TIMEOUT, self.own_facts(member)).await.ok().flatten().ok_or(PeerError::Silent)
         } else {
-            request(member, id, FACTS_PATH, Bytes::new(), FACTS_TIMEOUT).await
+            let timeout = FACTS_TIMEOUT + REQUEST_ROUND_TRIPS * member.round_trip();
+            request(member, id, FACTS_PATH, Bytes::new(), timeout).await
         };
         let mut facts: MemberFacts = told.unwrap_or_else(|error| {
             let presence = match error {

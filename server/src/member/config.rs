@@ -11,6 +11,7 @@ use super::{
     disk::space::DiskShortage,
     peers::{PeerStats, dialer::PeerDialer},
 };
+use crate::member::peers::PeerTimeouts;
 use crate::security::jwt::KeyError;
 use cairn_core::{
     AutoCompaction, ClusterId, MemberId, Version,
@@ -166,6 +167,10 @@ impl MemberConfig {
 
     pub(super) fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.request_timeout_ms())
+    }
+
+    pub(crate) fn peer_timeouts(&self) -> PeerTimeouts {
+        PeerTimeouts::new(&self.boot)
     }
 
     /// Returns the size above which a watch response is cut into fragments, if the client asked for that (WATCH-32).

@@ -37,7 +37,7 @@ use cairn_proto::{
 use std::{
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -356,6 +356,13 @@ impl Member {
 
     pub(crate) fn admission_metrics(&self) -> AdmissionMetrics {
         self.shared().proposer.admission.metrics()
+    }
+
+    /// Returns the round trip to the farthest peer that is connected. A measurement that a frozen peer has stretched
+    /// counts as an election timeout.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let election = Duration::from_millis(self.shared().config.election_ms);
+        self.shared().peers.longest_round_trip().min(election)
     }
 
     /// Returns whether a snapshot is coming in, or is being checked.

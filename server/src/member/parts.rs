@@ -167,7 +167,8 @@ fn build_shared(
 
     let raft = Arc::new(RaftStatus::default());
     raft.set_applied(state.last_applied());
-    let peers = Arc::new(Peers::new(Handle::current(), config.known_peers.clone(), config.named_peers.clone()));
+    let peers = Peers::new(Handle::current(), config.known_peers.clone(), config.named_peers.clone());
+    let peers = Arc::new(peers.with_timeouts(config.peer_timeouts()));
     let cluster = Arc::new(ClusterState::new(member_id, cluster_id, roles, raft.clone(), peers.clone()));
     let life = Arc::new(Lifecycle::new(cluster.clone(), admission.clone(), queues.clone()));
     let linearizer = part!(Linearizer: config, cluster, life, queues);

@@ -61,8 +61,6 @@ impl Default for CompareConfig {
 
 /// The pause after a compaction. Members purge it, and so have its hash, at about the same time.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Time for an answer with a remembered hash, which a peer has at once.
-const REMEMBERED_TIMEOUT: Duration = Duration::from_secs(5);
 /// A peer that reads its whole store gets this time, and a multiple of the time that this member needed.
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
 const OWN_HASH_TIMES: u32 = 4;
@@ -127,8 +125,14 @@ impl CorruptionChecker {
         let hashes = self.reads.reader.compaction_hashes();
         let unchecked = hashes.into_iter().rev().filter(|own| own.hash_revision > checked);
         for own in unchecked.take_while(|_| !peers.is_empty()) {
-            let peer_hashes =
-                self.fetch_hashes(own.hash_revision, HashKind::Remembered, REMEMBERED_TIMEOUT, &peers).await;
+            let peer_hashes = self
+                .fetch_hashes(
+                    own.hash_revision,
+                    HashKind::Remembered,
+                    self.config.peer_timeouts().silence(),
+                    &peers,
+                )
+                .await;
             let decision = compare_compaction((self.cluster.member_id.0, own), &peer_hashes);
             if decision == HashComparison::Open {
                 continue;

@@ -9,13 +9,12 @@ use cairn_core::replica::Input;
 use std::time::Duration;
 use tracing::info;
 
-/// How long this member waits for another one.
-const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Skips most of the first wait for a leader. `fresh` says that this start made the member.
 pub(in crate::member) async fn advance_ticks(shared: &SharedState, wanted: bool, fresh: bool) {
     let election_ticks = shared.config.election_ticks();
+    let peer_timeout = shared.config.peer_timeouts().silence();
     let known = async {
         // A member that has data, but has applied nothing yet, knows no other member.
         while !shared.cluster.has_peers() && shared.cluster.view().members.is_empty() {
@@ -23,7 +22,7 @@ pub(in crate::member) async fn advance_ticks(shared: &SharedState, wanted: bool,
         }
     };
     tokio::select! {
-        _ = tokio::time::timeout(PEER_TIMEOUT, known) => {}
+        _ = tokio::time::timeout(peer_timeout, known) => {}
         _ = shared.life.wait_ended() => return,
     }
     if !shared.cluster.has_peers() {
@@ -43,7 +42,7 @@ pub(in crate::member) async fn advance_ticks(shared: &SharedState, wanted: bool,
         }
     };
     tokio::select! {
-        connected = tokio::time::timeout(PEER_TIMEOUT, connected) => if connected.is_err() { return },
+        connected = tokio::time::timeout(peer_timeout, connected) => if connected.is_err() { return },
         _ = shared.life.wait_ended() => return,
     }
     let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });

@@ -208,7 +208,10 @@ impl MembershipHandler {
         let identity = self.cluster.identity_for(MemberId(leader));
         for url in self.cluster.peers.urls_of(leader) {
             let dialer = &self.config.reach;
-            let response = match members::request_promotion(dialer, &url, Some(identity), id.0, token).await {
+            let timeout = self.config.peer_timeouts().silence();
+            let request =
+                members::request_promotion_within(dialer, &url, Some(identity), id.0, token, timeout);
+            let response = match request.await {
                 Ok(response) => response,
                 Err(error) => {
                     debug!(url, %error, "failed to forward a promotion to the leader");

@@ -15,7 +15,6 @@ use std::{
 use tokio::time::sleep;
 use tracing::warn;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that keeps crashing does not get the lead.
 const CONNECTED_MIN: Duration = Duration::from_secs(5);
 /// The shortest and the longest pause after a transfer. The leader doubles the pause with each transfer.
@@ -26,7 +25,8 @@ pub(in crate::member) async fn run(membership: &MembershipHandler) {
     let (mut pause, mut last_attempt) = (PAUSE.0, Instant::now());
     loop {
         let committed = membership.cluster.raft.committed.load(Ordering::Acquire);
-        sleep(CHECK_INTERVAL).await;
+        // A voter that keeps up acknowledges these entries within this time, however far away it is.
+        sleep(membership.config.peer_timeouts().election()).await;
         let Some(to) = better_leader(membership, committed).await else { continue };
         if let Err(error) = membership.move_leader(to).await {
             warn!("transferee-member-id" = %to, error = error.text, "a voter with a higher priority did not take the lead");
@@ -53,5 +53,5 @@ async fn better_leader(membership: &MembershipHandler, committed: u64) -> Option
     }
     let progress = membership.progress().await.ok()?;
     voters.retain(|id| progress.iter().any(|(peer, matched)| peer == id && *matched >= committed));
-    voters_with_space(cluster, &config.reach, &voters).await.into_iter().max_by_key(priority).map(MemberId)
+    voters_with_space(cluster, config, &voters).await.into_iter().max_by_key(priority).map(MemberId)
 }

@@ -31,10 +31,8 @@ use std::{
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-/// Time for a peer's status, which it has at once.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for a peer's hash of a slice.
-const SLICE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a peer to hash a slice. It has its status at once.
+const SLICE_TIME: Duration = Duration::from_secs(30);
 /// How often a slice is hashed before the comparison does without the members that have no hash of it.
 const ATTEMPTS_MAX: u32 = 4;
 /// The pause in which all members apply a compaction that has come between their hashes.
@@ -61,13 +59,14 @@ fn may_compare(checker: &CorruptionChecker) -> bool {
     *checker.life.ready.borrow() && !checker.cluster.view().alarms.has(AlarmType::Corrupt)
 }
 
-fn client(checker: &CorruptionChecker, timeout: Duration) -> SliceClient {
+/// Returns a client for requests on which a peer works for this long.
+fn client(checker: &CorruptionChecker, work: Duration) -> SliceClient {
     SliceClient {
         dialer: checker.config.reach.clone(),
         cluster: checker.cluster.cluster_id,
         own: checker.cluster.member_id,
         progress: Some(checker.slices.progress()),
-        timeout,
+        timeout: work + checker.config.peer_timeouts().request(),
     }
 }
 
@@ -101,7 +100,7 @@ impl<'c> PeriodComparison<'c> {
         }
         let own = checker.slices.status();
         let (mut peers, mut revision, mut has_newcomer) = (BTreeSet::new(), own.revision, own.is_newcomer);
-        for (id, status) in client(checker, STATUS_TIMEOUT).statuses(&checker.peers_to_compare()).await {
+        for (id, status) in client(checker, Duration::ZERO).statuses(&checker.peers_to_compare()).await {
             let Ok(status) = status.inspect_err(|error| log_absence(id, error)) else { continue };
             checker.slices.adopt(status.progress);
             if status.applied_index >= applied_before {
@@ -169,7 +168,7 @@ impl<'c> PeriodComparison<'c> {
         // The peers learn of the end from the question. Their answers are of no use.
         let mut peers = checker.peers_to_compare();
         peers.retain(|peer| self.peers.contains(&peer.id));
-        client(checker, STATUS_TIMEOUT).statuses(&peers).await;
+        client(checker, Duration::ZERO).statuses(&peers).await;
         info!(revision = self.end.main - 1, complete, "finished a round of comparisons");
     }
 
@@ -229,7 +228,7 @@ impl<'c> PeriodComparison<'c> {
     async fn ask_peers(&mut self, slice: &RevisionSlice) -> BTreeMap<u64, PeerSliceHash> {
         let mut peers = self.checker.peers_to_compare();
         peers.retain(|peer| self.peers.contains(&peer.id));
-        let answers = client(self.checker, SLICE_TIMEOUT).hashes(&peers, slice).await;
+        let answers = client(self.checker, SLICE_TIME).hashes(&peers, slice).await;
         let stays = |answer: &Result<_, _>| answer.as_ref().err().is_none_or(is_out_of_step);
         self.peers = answers.iter().filter(|(_, answer)| stays(answer)).map(|(id, _)| *id).collect();
         let hashes = answers

@@ -25,8 +25,6 @@ use cairn_mvcc::{HASHED_STORE_BYTES_MAX, OpError, Reader, Revision, SCHEMA};
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// How long a member that starts waits for the hashes of its peers.
-const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member compares this many of its newest revisions, at any size of its store.
 const NEWEST_REVISIONS: i64 = 256;
 /// It compares all of a small store only if its tree file holds fewer bytes than this, history included.
@@ -52,7 +50,7 @@ impl StartupCheck {
         let at_start = config.compare.at_start;
         let timeout = match at_start {
             AtStart::Never => return None,
-            AtStart::Majority => START_TIMEOUT,
+            AtStart::Majority => config.peer_timeouts().request(),
             AtStart::Anyone => config.request_timeout(),
         };
         let (member_id, cluster_id) = (booted.member_id, booted.cluster_id);

@@ -34,8 +34,6 @@ use tracing::{debug, error, info, warn};
 
 /// How often a leader checks the members' versions (VE-2).
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
-/// Time for a member to report its version.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Stores of earlier versions do not record their version (VE-4).
 const STORAGE_VERSION_SINCE: Version = Version::new(3, 6);
 
@@ -233,7 +231,8 @@ impl VersionHandler {
     /// not report one.
     async fn versions_of_all(&self) -> Vec<Option<Version>> {
         let peers = other_members(&self.cluster.view(), self.cluster.member_id.0);
-        let versions = fetch_all_versions(&self.config.reach, &peers, VERSION_TIMEOUT).await;
+        let versions =
+            fetch_all_versions(&self.config.reach, &peers, self.config.peer_timeouts().request()).await;
         let server_version = |(id, versions): (u64, Option<PeerVersions>)| {
             if versions.is_none() {
                 debug!("remote-member-id" = %MemberId(id), "failed to get version");

@@ -11,7 +11,6 @@
 use crate::member::{
     cluster::membership::MembershipHandler,
     config::MemberConfig,
-    peers::dialer::PeerDialer,
     peers::{disk_space::peers_with_space, hashes::other_members},
     requests::proposer::Proposer,
     shared::{ClusterState, Lifecycle, MemberDisk},
@@ -23,8 +22,6 @@ use tracing::debug;
 
 /// How often this member asks the others while it has no room.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Time for a member to answer.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Hands leadership over or raises the alarm while the disk is full.
 pub(in crate::member) struct FullDiskMonitor {
@@ -61,9 +58,10 @@ impl FullDiskMonitor {
         if !voters.contains(&own) {
             return;
         }
-        let with_space = voters_with_space(&self.cluster, &self.config.reach, &voters).await;
+        let with_space = voters_with_space(&self.cluster, &self.config, &voters).await;
         if with_space.len() > voters.len() / 2 {
-            if let Some(to) = self.cluster.longest_connected(&with_space).filter(|_| self.cluster.leads())
+            if self.cluster.leads()
+                && let Some(to) = self.membership.successor(&with_space).await
                 && let Err(error) = self.membership.move_leader(to).await
             {
                 debug!(error = error.text, "the leader transfer failed; the next round retries it");
@@ -80,10 +78,11 @@ impl FullDiskMonitor {
 /// Returns those of these voters that answer and have room, without this member.
 pub(in crate::member) async fn voters_with_space(
     cluster: &ClusterState,
-    dialer: &PeerDialer,
+    config: &MemberConfig,
     voters: &[u64],
 ) -> Vec<u64> {
     let mut peers = other_members(&cluster.view(), cluster.member_id.0);
     peers.retain(|peer| voters.contains(&peer.id));
-    peers_with_space(dialer, cluster.cluster_id, cluster.member_id, &peers, PEER_TIMEOUT).await
+    let timeout = config.peer_timeouts().request();
+    peers_with_space(&config.reach, cluster.cluster_id, cluster.member_id, &peers, timeout).await
 }

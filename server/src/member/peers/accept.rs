@@ -13,6 +13,7 @@ use super::{
     callers::{KNOWS_LIMITS, LEADER_PRIORITY, NAMES_ITSELF},
     pending, repair, snapshot,
     stats::PeerCounters,
+    timeouts::PeerTimeouts,
     wire::{
         FrameError, FrameReader, Hello, MessageBatch, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame,
     },
@@ -30,14 +31,9 @@ use crate::{
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 use tokio::{sync::mpsc, time::timeout};
 
-/// The first frame must arrive within this time.
-pub(super) const HANDSHAKE: Duration = Duration::from_secs(2);
 /// The first frame is no larger than this.
 pub(super) const HELLO_BYTES_MAX: usize = 64 << 10;
 
@@ -79,7 +75,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
     let greeted = async {
-        let hello = read_hello(&mut frames).await?;
+        let hello = read_hello(&mut frames, shared.config.peer_timeouts()).await?;
         from = Some(MemberId(hello.from));
         admit(shared, address, &hello).await?;
         Ok::<_, PeerRejection>(hello)
@@ -111,8 +107,11 @@ pub(super) fn frame_bytes_max(config: &MemberConfig) -> usize {
 }
 
 /// Waits for the handshake.
-pub(super) async fn read_hello(frames: &mut FrameReader<IncomingBody>) -> Result<Hello, PeerRejection> {
-    let hello = timeout(HANDSHAKE, frames.expect::<Hello>()).await;
+pub(super) async fn read_hello(
+    frames: &mut FrameReader<IncomingBody>,
+    timeouts: PeerTimeouts,
+) -> Result<Hello, PeerRejection> {
+    let hello = timeout(timeouts.request(), frames.expect::<Hello>()).await;
     Ok(hello.map_err(|_| PeerRejection(StatusCode::REQUEST_TIMEOUT, "no handshake".to_owned()))??)
 }
 

@@ -13,6 +13,7 @@ use super::{
     http::PeerResponse,
     limit_filter::LimitFilter,
     removal,
+    timeouts::{PING_AFTER, PeerTimeouts},
     wire::{FrameError, FrameReader, Hello, MessageBatch, PROTOCOLS, TALK, Welcome, body, frame},
 };
 use crate::member::{
@@ -42,11 +43,8 @@ use tracing::{info, warn};
 const RETRY: Duration = Duration::from_millis(100);
 /// The pause after an error that lasts until an operator changes something, such as a certificate.
 const RETRY_LASTING: Duration = Duration::from_secs(1);
-/// Time for making a connection and for its handshake.
-const HANDSHAKE: Duration = Duration::from_secs(2);
-/// A peer is pinged this often. It is gone if it does not answer within `PING_TIMEOUT`.
-const PING_EVERY: Duration = Duration::from_secs(2);
-const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for the response to a ping. It is never reached, because the connection has a limit of silence.
+const PING_TIMEOUT: Duration = Duration::from_hours(24);
 /// A round trip to each peer is measured this often.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const WINDOW_BYTES: u32 = 8 << 20;
@@ -113,11 +111,16 @@ impl Drop for PeerConnection {
 }
 
 impl PeerConnection {
-    pub async fn open(dialer: &PeerDialer, url: &str) -> Result<PeerConnection, ConnectError> {
-        let PeerSocket { stream, authority, said: tls_failure } = dialer.connect(url, "h2").await?;
+    pub async fn open(
+        dialer: &PeerDialer,
+        url: &str,
+        timeouts: PeerTimeouts,
+    ) -> Result<PeerConnection, ConnectError> {
+        let PeerSocket { mut stream, authority, said: tls_failure } = dialer.connect(url, "h2").await?;
+        stream.limit_silence(timeouts.silence());
         let (send, driven) = Builder::new(InlineExecutor)
             .timer(TokioTimer::new())
-            .keep_alive_interval(PING_EVERY)
+            .keep_alive_interval(PING_AFTER)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
@@ -259,8 +262,9 @@ async fn stream_messages(
     filter: &mut LimitFilter,
 ) -> Result<Infallible, DialError> {
     let (frames, out) = mpsc::channel(FRAMES_AHEAD);
+    let timeouts = shared.config.peer_timeouts();
     let opening = async {
-        let mut connection = PeerConnection::open(&shared.config.reach, url).await?;
+        let mut connection = PeerConnection::open(&shared.config.reach, url, timeouts).await?;
         connection.leader_priority = shared.cluster.roles.leader_priority;
         // The channel has room for the first frame.
         frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
@@ -269,13 +273,13 @@ async fn stream_messages(
         Ok::<_, DialError>((connection, responses, welcome.protocol))
     };
     let (connection, mut responses, protocol) =
-        timeout(HANDSHAKE, opening).await.unwrap_or(Err(DialError::Late))?;
+        timeout(timeouts.handshake(), opening).await.unwrap_or(Err(DialError::Late))?;
     let outbox = peer.outbox(lane);
     outbox.set_open(true);
     if lane == Lane::Urgent {
         info!("remote-peer-id" = %peer.id, url, protocol, "established connection to a peer");
     }
-    let mut probes = std::pin::pin!(probe(shared, peer.id, &connection));
+    let mut probes = std::pin::pin!(probe(shared, peer, &connection));
     loop {
         tokio::select! {
             never = &mut probes, if lane == Lane::Urgent => match never {},
@@ -296,12 +300,14 @@ async fn stream_messages(
 }
 
 /// Measures round trips. Any answer counts, so it asks for a path that costs the peer nothing, whatever its version.
-async fn probe(shared: &SharedState, peer: MemberId, connection: &PeerConnection) -> Infallible {
+async fn probe(shared: &SharedState, peer: &Peer, connection: &PeerConnection) -> Infallible {
     loop {
-        let identity = shared.cluster.identity_for(peer);
+        let identity = shared.cluster.identity_for(peer.id);
         let since = std::time::Instant::now();
         if connection.call("/raft/probing", identity, Bytes::new()).await.is_ok() {
-            shared.observer.peer_timed(peer.0, PeerTime::RoundTrip, since.elapsed().as_secs_f64());
+            let round_trip = since.elapsed();
+            *peer.round_trip.lock().expect("nothing fails under this lock") = round_trip;
+            shared.observer.peer_timed(peer.id.0, PeerTime::RoundTrip, round_trip.as_secs_f64());
         }
         tokio::time::sleep(PROBE_EVERY).await;
     }

@@ -6,6 +6,7 @@
 //! Holds     a member that announces https is reached over TLS or not at all.
 //! Never     looks at the data, or tries again.
 
+use super::silence::SilenceTimer;
 use crate::{
     net::stream::{MaybeTlsStream, RawSocket},
     net::urls::PeerUrl,
@@ -24,6 +25,7 @@ use std::{
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -120,7 +122,7 @@ impl PeerDialer {
             MaybeTlsStream::Plain(socket)
         };
         let tls_failure = TlsFailure::default();
-        let stream = PeerStream { stream, tls_failure: tls_failure.clone() };
+        let stream = PeerStream { stream, tls_failure: tls_failure.clone(), silence: None };
         Ok(PeerSocket { stream, authority: authority.to_owned(), said: tls_failure })
     }
 }
@@ -149,6 +151,14 @@ impl TlsFailure {
 pub struct PeerStream {
     stream: MaybeTlsStream,
     tls_failure: TlsFailure,
+    silence: Option<SilenceTimer>,
+}
+
+impl PeerStream {
+    /// Makes a read fail once nothing has arrived for this long.
+    pub(super) fn limit_silence(&mut self, limit: Duration) {
+        self.silence = Some(SilenceTimer::new(limit));
+    }
 }
 
 impl AsyncRead for PeerStream {
@@ -157,7 +167,11 @@ impl AsyncRead for PeerStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let PeerStream { stream, silence, .. } = &mut *self;
+        let read = match silence {
+            Some(silence) => silence.poll_read(Pin::new(stream), context, buffer),
+            None => Pin::new(stream).poll_read(context, buffer),
+        };
         if let Poll::Ready(Err(error)) = &read
             && of_tls(error).is_some()
         {

@@ -26,8 +26,7 @@ const RENEW: &str = "/leases";
 const TIME_LEFT: &str = "/leases/internal";
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 const PROTOBUF: HeaderValue = HeaderValue::from_static("application/protobuf");
-/// Time for one try. After it another member may lead.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two tries, and between two looks at who leads.
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Returns whether `path` is one of the two paths.
@@ -150,7 +149,13 @@ impl LeaseForwarder {
         for url in self.cluster.peers.urls_of(leader) {
             let (dialer, connection) = (&self.config.reach, &self.cluster.peers.to_leader);
             let identity = self.cluster.identity_for(MemberId(leader));
-            match connection.call(dialer, &url, path, identity, body.clone(), ATTEMPT_TIMEOUT).await {
+            // The leader asks a quorum before it responds.
+            let timeout = self.config.peer_timeouts().handshake();
+            let response = tokio::select! {
+                response = connection.call(dialer, &url, path, identity, body.clone(), timeout) => response,
+                () = self.wait_for_other_leader(leader) => return None,
+            };
+            match response {
                 Ok(response) if response.status == StatusCode::OK => return Some(Some(response.body)),
                 Ok(response) if response.status == StatusCode::NOT_FOUND => return Some(None),
                 Ok(response) => {
@@ -161,5 +166,12 @@ impl LeaseForwarder {
         }
         tokio::time::sleep(RETRY).await;
         None
+    }
+
+    /// Returns once another member leads. A lease must not wait for the timeout of a request to a dead leader.
+    async fn wait_for_other_leader(&self, asked: u64) {
+        while [0, asked].contains(&self.cluster.raft.leader.load(Ordering::Acquire)) {
+            tokio::time::sleep(RETRY).await;
+        }
     }
 }

@@ -35,8 +35,6 @@ pub(super) const HASH_KV: &str = "/members/hashkv";
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 pub(super) const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// Time for a promotion, which goes through the leader's log.
-const PROMOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether this module serves `path`. The path of the records itself is served elsewhere.
 pub fn is_ours(path: &str) -> bool {
@@ -230,10 +228,21 @@ pub async fn request_promotion(
     id: u64,
     token: Option<&str>,
 ) -> Result<PeerResponse, ConnectError> {
+    request_promotion_within(dialer, url, identity, id, token, super::PeerTimeouts::default().silence()).await
+}
+
+pub(in crate::member) async fn request_promotion_within(
+    dialer: &PeerDialer,
+    url: &str,
+    identity: Option<PeerIdentity>,
+    id: u64,
+    token: Option<&str>,
+    timeout: Duration,
+) -> Result<PeerResponse, ConnectError> {
     let token = token.map(|token| ("authorization", token.to_owned()));
     let headers: Vec<_> = identity.into_iter().flat_map(|identity| identity.headers()).chain(token).collect();
     let path = format!("{PROMOTE}/{id}");
-    http::request_peer(dialer, url, Method::POST, &path, &headers, Bytes::new(), PROMOTE_TIMEOUT).await
+    http::request_peer(dialer, url, Method::POST, &path, &headers, Bytes::new(), timeout).await
 }
 
 #[cfg(test)]

@@ -24,9 +24,11 @@ pub mod members;
 mod pending;
 mod removal;
 pub mod repair;
+mod silence;
 pub(super) mod slices;
 mod snapshot;
 mod stats;
+mod timeouts;
 mod to_leader;
 pub mod versions;
 pub mod wire;
@@ -60,6 +62,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, RwLock, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
+pub(crate) use timeouts::{PeerTimeouts, REQUEST_ROUND_TRIPS};
 use to_leader::LeaderConnection;
 use tokio::{
     runtime::Handle,
@@ -120,8 +123,6 @@ const OUTBOX_BYTES_MAX: usize = 32 << 20;
 const BATCH_BYTES: usize = 1 << 20;
 /// Most bytes of messages that have arrived and that the replica has not taken in yet.
 const RECEIVED_BYTES_MAX: usize = 64 << 20;
-/// How long the connections to a removed peer stay open, so that it can learn of its removal.
-const FAREWELL: Duration = Duration::from_secs(1);
 
 /// The two connections to a peer. `Urgent` carries heartbeats and votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -215,6 +216,8 @@ struct Peer {
     moved_to: Mutex<Vec<String>>,
     data: PeerOutbox,
     urgent: PeerOutbox,
+    /// The last measured round trip, or zero.
+    round_trip: Mutex<Duration>,
     counters: Arc<PeerCounters>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -294,6 +297,10 @@ impl Peers {
         }
     }
 
+    pub(super) fn with_timeouts(self, timeouts: PeerTimeouts) -> Peers {
+        Peers { to_leader: LeaderConnection::new(timeouts), ..self }
+    }
+
     /// Brings the table up to date with the members of the cluster, and with the peers that `PendingPeers` adds. Calls
     /// new peers, and stops calling peers that left.
     pub(super) fn follow(&self, shared: &Arc<SharedState>) {
@@ -309,8 +316,10 @@ impl Peers {
         wanted.remove(&shared.member_id.0);
         for (id, peer) in table.extract_if(.., |id, _| !wanted.contains_key(id)) {
             info!("remote-peer-id" = %MemberId(id), "removed remote peer");
+            // The connections stay open until the peer has had time to learn of its removal.
+            let farewell = shared.config.peer_timeouts().request();
             self.runtime.spawn(async move {
-                tokio::time::sleep(FAREWELL).await;
+                tokio::time::sleep(farewell).await;
                 peer.hang_up();
             });
         }
@@ -341,6 +350,7 @@ impl Peers {
             moved_to: Mutex::default(),
             data: PeerOutbox::default(),
             urgent: PeerOutbox::default(),
+            round_trip: Mutex::default(),
             counters,
             tasks: Mutex::default(),
         });
@@ -417,6 +427,15 @@ impl Peers {
     /// Returns when the current connection to a peer was made (SR-2).
     pub fn connected_since(&self, id: u64) -> Option<Instant> {
         self.get(id)?.urgent.queue().open
+    }
+
+    /// Returns the longest round trip to a peer that is connected, as last measured.
+    pub(super) fn longest_round_trip(&self) -> Duration {
+        let table = self.table.read().expect("nothing fails under this lock");
+        let connected = table.values().filter(|peer| peer.urgent.queue().open.is_some());
+        let round_trips =
+            connected.map(|peer| *peer.round_trip.lock().expect("nothing fails under this lock"));
+        round_trips.max().unwrap_or_default()
     }
 
     /// Returns the number of peers, and how many of them are connected.

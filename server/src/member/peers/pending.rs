@@ -28,10 +28,6 @@ const CALLERS_MAX: usize = 64;
 /// Most callers that members are asked about at a time. One address has at most `LOOKUPS_OF_ADDRESS_MAX` of them.
 const LOOKUPS_MAX: usize = 4;
 const LOOKUPS_OF_ADDRESS_MAX: usize = 2;
-/// A member must answer within this time.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// All questions about a caller end within this time, because the caller waits no longer.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A caller that no member confirmed is not asked about again for this long. The time is short, because the others
 /// may only be late in applying its membership.
 const DENIAL_TIME: Duration = Duration::from_millis(300);
@@ -169,7 +165,8 @@ pub async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> R
                 None => lookup_caller(shared, &lookup_urls, from).await,
             }
         };
-        timeout(LOOKUP_TIMEOUT, lookup).await.unwrap_or(PeerLookup::NoResponse)
+        // The caller waits for a handshake, which has room for one request.
+        timeout(shared.config.peer_timeouts().request(), lookup).await.unwrap_or(PeerLookup::NoResponse)
     };
     match outcome {
         PeerLookup::Confirmed(urls) => {
@@ -209,8 +206,9 @@ fn not_found(reason: String) -> PeerRejection {
 
 async fn lookup_caller(shared: &SharedState, lookup_urls: &BTreeSet<String>, about: u64) -> PeerLookup {
     let dialer = &shared.config.reach;
+    let timeout = shared.config.peer_timeouts().election();
     let mut responses: FuturesUnordered<_> =
-        lookup_urls.iter().map(|url| fetch_members(dialer, url, RESPONSE_TIMEOUT)).collect();
+        lookup_urls.iter().map(|url| fetch_members(dialer, url, timeout)).collect();
     let mut outcome = if lookup_urls.is_empty() { PeerLookup::NotAMember } else { PeerLookup::NoResponse };
     while let Some(response) = responses.next().await {
         // A member of another cluster knows nothing about this one.

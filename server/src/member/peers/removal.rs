@@ -15,10 +15,8 @@ use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// A member must answer within this time.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// If the others are silent for this long, the claim is believed.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// If the others are silent for as long as this many requests may take, the claim is believed.
+const SILENT_REQUESTS_MAX: u32 = 5;
 /// The others may not have applied the removal yet. For this long they are asked again at once, and later after a
 /// pause.
 const HASTE: Duration = Duration::from_secs(1);
@@ -42,9 +40,14 @@ pub(super) struct RemovalClaim {
 }
 
 impl RemovalClaim {
-    /// Records a repeated claim. Starts over if the last claim is older than `SILENCE_MAX`.
-    fn next(before: Option<RemovalClaim>, is_known: bool, now: Instant) -> RemovalClaim {
-        let before = before.filter(|claim| now.duration_since(claim.last) < SILENCE_MAX);
+    /// Records a repeated claim. Starts over if the last claim is older than `silence_max`.
+    fn next(
+        before: Option<RemovalClaim>,
+        is_known: bool,
+        now: Instant,
+        silence_max: Duration,
+    ) -> RemovalClaim {
+        let before = before.filter(|claim| now.duration_since(claim.last) < silence_max);
         let RemovalClaim { begun, known, .. } =
             before.unwrap_or(RemovalClaim { begun: now, last: now, known: now });
         RemovalClaim { begun, last: now, known: if is_known { now } else { known } }
@@ -64,13 +67,14 @@ pub(super) async fn is_confirmed(shared: &SharedState, peer: MemberId, url: &str
     let (lookups, own) = tokio::join!(requests, lookup(shared, url));
     let is_known = lookups.contains(&RemovalLookup::Member);
     let now = Instant::now();
+    let silence_max = SILENT_REQUESTS_MAX * shared.config.peer_timeouts().request();
     let claim = {
         let mut claim = shared.peers.removal_claim.lock().expect("nothing fails under this lock");
-        let next = RemovalClaim::next(*claim, is_known, now);
+        let next = RemovalClaim::next(*claim, is_known, now, silence_max);
         *claim = Some(next);
         next
     };
-    if decide(&lookups, own, others.is_empty() || now.duration_since(claim.known) >= SILENCE_MAX) {
+    if decide(&lookups, own, others.is_empty() || now.duration_since(claim.known) >= silence_max) {
         return true;
     }
     if claim.begun == now {
@@ -101,7 +105,7 @@ fn has_certificate(dialer: &PeerDialer, url: &str) -> bool {
 }
 
 async fn lookup(shared: &SharedState, url: &str) -> RemovalLookup {
-    match fetch_members(&shared.config.reach, url, RESPONSE_TIMEOUT).await {
+    match fetch_members(&shared.config.reach, url, shared.config.peer_timeouts().request()).await {
         Ok((members, cluster)) if cluster == shared.cluster_id.0 => {
             let knows = members.iter().any(|member| member.id == shared.member_id.0);
             if knows { RemovalLookup::Member } else { RemovalLookup::Removed }
@@ -118,11 +122,12 @@ mod tests {
     fn silence_counts_from_when_another_last_knew_this_member() {
         let begin = Instant::now();
         let after = |s| begin + Duration::from_secs(s);
-        let first = RemovalClaim::next(None, true, begin);
-        let second = RemovalClaim::next(Some(first), true, after(8));
-        let third = RemovalClaim::next(Some(second), false, after(16));
+        let next = |before, is_known, now| RemovalClaim::next(before, is_known, now, Duration::from_secs(10));
+        let first = next(None, true, begin);
+        let second = next(Some(first), true, after(8));
+        let third = next(Some(second), false, after(16));
         assert!((third.begun, third.known) == (begin, after(8)));
-        let much_later = RemovalClaim::next(Some(third), false, after(60));
+        let much_later = next(Some(third), false, after(60));
         assert!((much_later.begun, much_later.known) == (after(60), after(60)), "it begins anew");
     }
 

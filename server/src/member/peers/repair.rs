@@ -17,6 +17,7 @@ use super::{
     dial::{DialError, PeerConnection, read_welcome},
     members::fetch_members,
     snapshot::{self, SnapshotIntake, SnapshotSlot, snapshot_response},
+    timeouts::PeerTimeouts,
     wire::{FrameReader, Hello, RESEND, SNAPSHOT, Welcome, frame},
 };
 use crate::net::transport::upload::IncomingBody;
@@ -51,9 +52,6 @@ use tracing::{debug, error, info, warn};
 #[doc(hidden)]
 pub use crate::compat::aliases::member_peers_repair::*;
 
-/// Time for a peer to answer the question. After that it must begin to send within `BEGIN_TIMEOUT`.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const BEGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two rounds over all peers.
 const ROUND: Duration = Duration::from_secs(1);
 /// Once in this many rounds the log says what the member waits for.
@@ -134,6 +132,7 @@ pub struct StoreReceiver {
     file: PathBuf,
     options: Options,
     frame_bytes_max: usize,
+    timeouts: PeerTimeouts,
     slot: SnapshotSlot,
     taken: mpsc::Sender<SnapshotReceiver>,
     /// The peers that were asked. A store from any other peer is refused.
@@ -172,7 +171,7 @@ impl StoreReceiver {
         &self,
         frames: &mut FrameReader<IncomingBody>,
     ) -> Result<(SnapshotIntake, u32), PeerRejection> {
-        let hello = read_hello(frames).await?;
+        let hello = read_hello(frames, self.timeouts).await?;
         check_addressed(&hello, self.cluster_id, self.member_id)?;
         if !self.requested.lock().expect("nothing fails under this lock").contains(&MemberId(hello.from)) {
             let text = format!("{} was not asked for a store", MemberId(hello.from));
@@ -278,6 +277,7 @@ pub(in crate::member) async fn fetch_store(
         file,
         options,
         frame_bytes_max: frame_bytes_max(config),
+        timeouts: config.peer_timeouts(),
         slot: SnapshotSlot::default(),
         taken,
         requested: Default::default(),
@@ -294,7 +294,9 @@ async fn find_cluster(
     own: MemberId,
 ) -> Option<(ClusterId, Vec<pb::Member>)> {
     for url in urls {
-        let Ok((members, cluster)) = fetch_members(&config.reach, url, REQUEST_TIMEOUT).await else {
+        let Ok((members, cluster)) =
+            fetch_members(&config.reach, url, config.peer_timeouts().silence()).await
+        else {
             continue;
         };
         if members.iter().any(|member| member.id == own.0) {
@@ -326,7 +328,7 @@ impl StoreRepair<'_> {
     /// Asks a peer for its store. Returns whether the peer will send it.
     async fn request_store(&self, peer: &pb::Member) -> bool {
         for url in &peer.peer_urls {
-            match timeout(REQUEST_TIMEOUT, self.request_store_at(MemberId(peer.id), url))
+            match timeout(self.endpoint.timeouts.silence(), self.request_store_at(MemberId(peer.id), url))
                 .await
                 .unwrap_or(Err(DialError::Late))
             {
@@ -352,7 +354,7 @@ impl StoreRepair<'_> {
             Hello { wanted: self.wanted, ..Hello::new(endpoint.cluster_id.0, endpoint.member_id.0, peer.0) };
         self.endpoint.requested.lock().expect("nothing fails under this lock").insert(peer);
         let (frames, body) = mpsc::channel(1);
-        let mut connection = PeerConnection::open(&self.config.reach, url).await?;
+        let mut connection = PeerConnection::open(&self.config.reach, url, endpoint.timeouts).await?;
         // The channel has room for the first frame.
         frames.send(frame(&hello)).await.ok();
         let response = connection.request(RESEND, body).await?;
@@ -361,8 +363,10 @@ impl StoreRepair<'_> {
 
     /// Waits for the store of a peer that was asked, and installs it if it fits. Returns whether it did.
     async fn take(&mut self, peer: MemberId) -> Result<bool, StartError> {
+        // The peer waits for a checkpoint, and then connects.
+        let begin_timeout = CHECKPOINT * CHECKPOINTS_AWAITED + self.endpoint.timeouts.silence();
         let receiver = loop {
-            match timeout(BEGIN_TIMEOUT, self.stores.recv()).await {
+            match timeout(begin_timeout, self.stores.recv()).await {
                 Ok(receiver) => break receiver.expect("the sender lives as long as the endpoint"),
                 Err(_) if self.endpoint.slot.is_busy() => {}
                 Err(_) => return Ok(false),

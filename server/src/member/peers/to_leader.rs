@@ -11,6 +11,7 @@ use super::{
     dial::PeerConnection,
     dialer::{ConnectError, PeerDialer},
     http::PeerResponse,
+    timeouts::PeerTimeouts,
 };
 use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
@@ -22,11 +23,16 @@ use tokio::{
 /// The shared connection.
 #[derive(Default)]
 pub(super) struct LeaderConnection {
+    timeouts: PeerTimeouts,
     /// Locked while a connection is opened. Callers that come meanwhile wait, and then use it too.
     open: Mutex<Option<(String, Arc<PeerConnection>)>>,
 }
 
 impl LeaderConnection {
+    pub fn new(timeouts: PeerTimeouts) -> LeaderConnection {
+        LeaderConnection { timeouts, open: Mutex::default() }
+    }
+
     /// Sends a protobuf message to `path` at the member `url`, and returns the answer.
     ///
     /// # Errors
@@ -62,7 +68,7 @@ impl LeaderConnection {
             return Ok(connection.clone());
         }
         *open = None;
-        let connection = Arc::new(PeerConnection::open(dialer, url).await?);
+        let connection = Arc::new(PeerConnection::open(dialer, url, self.timeouts).await?);
         *open = Some((url.to_owned(), connection.clone()));
         Ok(connection)
     }

@@ -16,7 +16,8 @@ use futures_util::stream;
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
 use prost::Message;
-use tokio::sync::mpsc;
+use std::time::Duration;
+use tokio::{sync::mpsc, time::timeout};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::member_peers_wire::*;
@@ -282,6 +283,21 @@ where
                 Some(Err(error)) => return Err(FrameError::Body(error.to_string())),
                 None if self.buffer.is_empty() => return Ok(None),
                 None => return Err(FrameError::Broken),
+            }
+        }
+    }
+
+    /// As [`FrameReader::next`], and fails if no byte arrives for about `silence`. A frame may take any time.
+    pub(super) async fn next_unless_silent(
+        &mut self,
+        silence: Duration,
+    ) -> Result<Option<Bytes>, FrameError> {
+        loop {
+            let buffered = self.buffer.len();
+            match timeout(silence, self.next()).await {
+                Ok(next) => return next,
+                Err(_) if self.buffer.len() > buffered => {}
+                Err(_) => return Err(FrameError::Broken),
             }
         }
     }

@@ -82,10 +82,4 @@ impl ClusterState {
         let others = voters.iter().filter(|id| **id != self.member_id.0);
         others.filter(|id| self.peers.connected_since(**id).is_some()).count() > voters.len() / 2
     }
-
-    /// Returns the one of these peers that has been connected for the longest time.
-    pub fn longest_connected(&self, ids: &[u64]) -> Option<MemberId> {
-        let connected = ids.iter().filter_map(|id| Some((self.peers.connected_since(*id)?, *id)));
-        connected.min().map(|(_, id)| MemberId(id))
-    }
 }

@@ -36,8 +36,6 @@ const STEP_BYTES_MAX: u64 = 16 << 20;
 const SAVE_EVERY_MS: u64 = 2_000;
 /// How long the scrub waits for the alarm before it asks for it again.
 const ALARM_EVERY_MS: u64 = 5_000;
-/// The time after the start in which the peers may still connect.
-const PEERS_WAIT_MS: u64 = 5_000;
 /// Most bytes of a key in a line of the log.
 const LOGGED_KEY_BYTES_MAX: usize = 128;
 
@@ -78,7 +76,7 @@ impl Scrubber {
                 due_ms: now_ms,
                 began_ms: now_ms,
                 repairable: None,
-                peers_due_ms: now_ms + PEERS_WAIT_MS,
+                peers_due_ms: now_ms + shared.config.peer_timeouts().silence().as_millis() as u64,
                 alarm_wanted: false,
                 alarm_proposed_ms: None,
             }

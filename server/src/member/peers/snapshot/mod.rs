@@ -21,8 +21,8 @@ use cairn_engine::Error as EngineError;
 use std::{io, time::Duration};
 use tokio::{sync::oneshot::error::RecvError, task::JoinError};
 
-/// Each end gives a connection up if no frame moves for this long.
-const STALL: Duration = Duration::from_secs(30);
+/// The receiver gives a connection up if no byte arrives in such a period. It takes at most two to notice.
+const STALL: Duration = Duration::from_secs(20);
 
 /// Why a snapshot was not sent or not received.
 #[derive(Debug, thiserror::Error)]

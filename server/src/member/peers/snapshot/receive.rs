@@ -19,7 +19,7 @@ use crate::{
         peers::{
             accept::{PeerRejection, frame_response, make_welcome},
             stats::InFlightGuard,
-            wire::{FrameError, FrameReader, Hello, SnapshotPosition, Welcome, frame},
+            wire::{FrameReader, Hello, SnapshotPosition, Welcome, frame},
         },
         shared::{ReplicaMessage, SharedState},
     },
@@ -37,7 +37,6 @@ use std::{
 use tokio::{
     sync::{Mutex, OwnedMutexGuard, mpsc, oneshot},
     task::spawn_blocking,
-    time::timeout,
 };
 use tracing::{info, warn};
 
@@ -120,7 +119,7 @@ impl SnapshotIntake {
 /// Passes pieces to the thread that writes. Returns why no more come.
 async fn forward(frames: &mut FrameReader<IncomingBody>, pieces: &mpsc::Sender<Bytes>) -> TransferError {
     loop {
-        match timeout(STALL, frames.next()).await.unwrap_or(Err(FrameError::Broken)) {
+        match frames.next_unless_silent(STALL).await {
             Ok(Some(piece)) => {
                 if pieces.send(piece).await.is_err() {
                     return TransferError::BrokenOff;

@@ -44,12 +44,13 @@ use tracing::{info, warn};
 /// A transfer ends after this many tries in a row that brought the receiver no further.
 const TRIES: u32 = 5;
 const RETRY: Duration = Duration::from_millis(500);
-/// A transfer that has come this far is expensive to repeat. It is tried for `RESUME_TIMEOUT`, which outlasts the
-/// receiver's wait for the broken connection.
+/// A transfer that has come this far, or has moved for this long, is expensive to repeat. It is tried for
+/// `RESUME_TIMEOUT`, which outlasts the receiver's wait for the broken connection.
 const LARGE_BYTES: u64 = 64 << 20;
-const RESUME_TIMEOUT: Duration = Duration::from_secs(45);
-const HANDSHAKE: Duration = Duration::from_secs(5);
-/// After the last byte the receiver has this long to verify a snapshot, and as long as its size takes at this rate.
+const LONG_TRANSFER: Duration = Duration::from_secs(5);
+const RESUME_TIMEOUT: Duration = STALL.saturating_mul(2).saturating_add(Duration::from_secs(5));
+/// A receiver that still responds to pings has this long to take a frame, and to verify the snapshot after the last
+/// one. It also gets as long as the size takes at this rate.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(600);
 const VERIFY_BYTES_PER_S: u64 = 10 << 20;
 const FRAMES_AHEAD: usize = 2;
@@ -148,7 +149,8 @@ struct SnapshotConnection {
 
 impl OutgoingSnapshot {
     fn run(&self) -> Result<(), TransferError> {
-        let (mut attempt, mut failures, mut advanced) = (0, 0, Instant::now());
+        let began = Instant::now();
+        let (mut attempt, mut failures, mut advanced) = (0, 0, began);
         loop {
             let urls = self.shared.peers.urls_of(self.peer.0);
             let url = urls.get(attempt % urls.len().max(1)).ok_or(TransferError::NoAddress)?;
@@ -163,7 +165,8 @@ impl OutgoingSnapshot {
                 (failures, advanced) = (0, Instant::now());
             }
             (attempt, failures) = (attempt + 1, failures + 1);
-            let is_patient = self.is_large() && advanced.elapsed() < RESUME_TIMEOUT;
+            let is_costly = self.is_large() || advanced - began >= LONG_TRANSFER;
+            let is_patient = is_costly && advanced.elapsed() < RESUME_TIMEOUT;
             if failures >= TRIES && !is_patient || self.shared.life.is_ended() {
                 return Err(error);
             }
@@ -179,7 +182,8 @@ impl OutgoingSnapshot {
     fn send_to(&self, url: &str) -> Result<(), TransferError> {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(TransferError::Spawn)?;
         let (frames, body) = mpsc::channel(FRAMES_AHEAD);
-        let opening = async { timeout(HANDSHAKE, self.connect(url, &frames, body)).await };
+        let timeouts = self.shared.config.peer_timeouts();
+        let opening = async { timeout(timeouts.silence(), self.connect(url, &frames, body)).await };
         let mut connection = runtime.block_on(opening).unwrap_or(Err(DialError::Late))?;
         let (position, accepts_zstd) = (connection.position, connection.accepts_zstd);
         if self.is_sent.load(Relaxed) && self.is_large() && position.frames == 0 {
@@ -204,7 +208,8 @@ impl OutgoingSnapshot {
         frames: &mpsc::Sender<Bytes>,
         body: mpsc::Receiver<Bytes>,
     ) -> Result<SnapshotConnection, DialError> {
-        let mut connection = PeerConnection::open(&self.shared.config.reach, url).await?;
+        let config = &self.shared.config;
+        let mut connection = PeerConnection::open(&config.reach, url, config.peer_timeouts()).await?;
         // The channel has room for the first frame.
         frames.send(frame(&hello(&self.shared, self.peer, self.number))).await.ok();
         let response = connection.request(SNAPSHOT, body).await?;
@@ -258,7 +263,7 @@ impl OutgoingSnapshot {
             }
             if sent_bytes != self.sent_bytes.load(Relaxed) {
                 (sent_bytes, moved) = (self.sent_bytes.load(Relaxed), Instant::now());
-            } else if !self.is_sent.load(Relaxed) || moved.elapsed() >= verify_timeout {
+            } else if moved.elapsed() >= verify_timeout {
                 return Err(DialError::Late.into());
             }
         }
