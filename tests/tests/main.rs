@@ -14,6 +14,7 @@ mod clients;
 mod comfort;
 mod costs;
 mod coverage;
+mod distant;
 mod drills;
 mod engine;
 mod etcdctl;
