@@ -2,7 +2,8 @@
 //! The wire protocol of etcd v3: messages, services, error texts, and the table of methods.
 //!
 //! Owns      the types of all messages between clients, servers and members, with the names and numbers of
-//!           `tests/rules/wire.md`; all texts and codes of `tests/rules/errors.tsv`; the list of all RPCs.
+//!           `tests/rules/wire.md`; all texts and codes of `tests/rules/errors.tsv`; the list of all RPCs,
+//!           and their policies.
 //! Holds     1. [`serve`] and the plain modules put the same bytes on the wire;
 //!           2. every `bytes` field is a [`bytes::Bytes`], so the keys and values of a request are slices of the
 //!              buffer that it was read into.
@@ -12,6 +13,7 @@ mod compat;
 pub mod errors;
 pub mod keys;
 pub mod methods;
+pub mod policy;
 pub mod txn;
 
 /// Generated code does not follow this repository's lints.

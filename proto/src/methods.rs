@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The table of all RPCs: request, response, how the response is made, and which callers may use it.
+//! The wire of all RPCs: path, request, response, and how the response is made.
 //!
-//! Owns      the list that routing, permission checks and metrics use. A path that is missing here does not exist,
-//!           and permission checks refuse it.
+//! Owns      the list that routing and metrics use. A path that is missing here does not exist.
 //! Holds     exactly one row for each method of the compiled services (`tests/rules/methods.rs`), equal to the tables
 //!           of `tests/rules/wire.md`.
-//! Never     calls anything.
+//! Never     decides how a call is guarded: `policy` does.
 
+use crate::policy::Rpc;
 use MethodKind::{BidiStream, ServerStream, Unary};
 
 #[doc(hidden)]
@@ -107,130 +107,129 @@ pub enum Permission {
     AsInnerCalls,
 }
 
-const fn row(
-    path: &'static str,
-    kind: MethodKind,
-    request: &'static str,
-    response: &'static str,
-    since: &'static str,
-    route: ExecutionPath,
-    permission: Permission,
-) -> Method {
-    Method { path, kind, request, response, since, route, permission }
+#[rustfmt::skip]
+const fn describe(rpc: Rpc) -> Method {
+    let (path, kind, request, response, since, route) = match rpc {
+        Rpc::Range => ("/etcdserverpb.KV/Range", Unary, "RangeRequest", "RangeResponse", "3.0", ExecutionPath::ReadIndexOrLocal),
+        Rpc::RangeStream => ("/etcdserverpb.KV/RangeStream", ServerStream, "RangeRequest", "RangeStreamResponse", "3.7", ExecutionPath::ReadIndexOrLocal),
+        Rpc::Put => ("/etcdserverpb.KV/Put", Unary, "PutRequest", "PutResponse", "3.0", ExecutionPath::Raft),
+        Rpc::DeleteRange => ("/etcdserverpb.KV/DeleteRange", Unary, "DeleteRangeRequest", "DeleteRangeResponse", "3.0", ExecutionPath::Raft),
+        Rpc::Txn => ("/etcdserverpb.KV/Txn", Unary, "TxnRequest", "TxnResponse", "3.0", ExecutionPath::RaftOrReadIndex),
+        Rpc::Compact => ("/etcdserverpb.KV/Compact", Unary, "CompactionRequest", "CompactionResponse", "3.0", ExecutionPath::Raft),
+        Rpc::Watch => ("/etcdserverpb.Watch/Watch", BidiStream, "WatchRequest", "WatchResponse", "3.0", ExecutionPath::Local),
+        Rpc::LeaseGrant => ("/etcdserverpb.Lease/LeaseGrant", Unary, "LeaseGrantRequest", "LeaseGrantResponse", "3.0", ExecutionPath::Raft),
+        Rpc::LeaseRevoke => ("/etcdserverpb.Lease/LeaseRevoke", Unary, "LeaseRevokeRequest", "LeaseRevokeResponse", "3.0", ExecutionPath::Raft),
+        Rpc::LeaseKeepAlive => ("/etcdserverpb.Lease/LeaseKeepAlive", BidiStream, "LeaseKeepAliveRequest", "LeaseKeepAliveResponse", "3.0", ExecutionPath::Leader),
+        Rpc::LeaseTimeToLive => ("/etcdserverpb.Lease/LeaseTimeToLive", Unary, "LeaseTimeToLiveRequest", "LeaseTimeToLiveResponse", "3.1", ExecutionPath::Leader),
+        Rpc::LeaseLeases => ("/etcdserverpb.Lease/LeaseLeases", Unary, "LeaseLeasesRequest", "LeaseLeasesResponse", "3.3", ExecutionPath::Local),
+        Rpc::MemberAdd => ("/etcdserverpb.Cluster/MemberAdd", Unary, "MemberAddRequest", "MemberAddResponse", "3.0", ExecutionPath::ConfChange),
+        Rpc::MemberRemove => ("/etcdserverpb.Cluster/MemberRemove", Unary, "MemberRemoveRequest", "MemberRemoveResponse", "3.0", ExecutionPath::ConfChange),
+        Rpc::MemberUpdate => ("/etcdserverpb.Cluster/MemberUpdate", Unary, "MemberUpdateRequest", "MemberUpdateResponse", "3.0", ExecutionPath::ConfChange),
+        Rpc::MemberList => ("/etcdserverpb.Cluster/MemberList", Unary, "MemberListRequest", "MemberListResponse", "3.0", ExecutionPath::LocalOrReadIndex),
+        Rpc::MemberPromote => ("/etcdserverpb.Cluster/MemberPromote", Unary, "MemberPromoteRequest", "MemberPromoteResponse", "3.4", ExecutionPath::LeaderThenConfChange),
+        Rpc::Alarm => ("/etcdserverpb.Maintenance/Alarm", Unary, "AlarmRequest", "AlarmResponse", "3.0", ExecutionPath::Raft),
+        Rpc::Status => ("/etcdserverpb.Maintenance/Status", Unary, "StatusRequest", "StatusResponse", "3.0", ExecutionPath::Local),
+        Rpc::Defragment => ("/etcdserverpb.Maintenance/Defragment", Unary, "DefragmentRequest", "DefragmentResponse", "3.0", ExecutionPath::Local),
+        Rpc::Hash => ("/etcdserverpb.Maintenance/Hash", Unary, "HashRequest", "HashResponse", "3.0", ExecutionPath::Local),
+        Rpc::HashKv => ("/etcdserverpb.Maintenance/HashKV", Unary, "HashKVRequest", "HashKVResponse", "3.3", ExecutionPath::Local),
+        Rpc::Snapshot => ("/etcdserverpb.Maintenance/Snapshot", ServerStream, "SnapshotRequest", "SnapshotResponse", "3.3", ExecutionPath::Local),
+        Rpc::MoveLeader => ("/etcdserverpb.Maintenance/MoveLeader", Unary, "MoveLeaderRequest", "MoveLeaderResponse", "3.3", ExecutionPath::LeaderOnly),
+        Rpc::Downgrade => ("/etcdserverpb.Maintenance/Downgrade", Unary, "DowngradeRequest", "DowngradeResponse", "3.5", ExecutionPath::ReadIndexThenRaft),
+        Rpc::AuthEnable => ("/etcdserverpb.Auth/AuthEnable", Unary, "AuthEnableRequest", "AuthEnableResponse", "3.0", ExecutionPath::Raft),
+        Rpc::AuthDisable => ("/etcdserverpb.Auth/AuthDisable", Unary, "AuthDisableRequest", "AuthDisableResponse", "3.0", ExecutionPath::Raft),
+        Rpc::AuthStatus => ("/etcdserverpb.Auth/AuthStatus", Unary, "AuthStatusRequest", "AuthStatusResponse", "3.5", ExecutionPath::Raft),
+        Rpc::Authenticate => ("/etcdserverpb.Auth/Authenticate", Unary, "AuthenticateRequest", "AuthenticateResponse", "3.0", ExecutionPath::ReadIndexThenRaft),
+        Rpc::UserAdd => ("/etcdserverpb.Auth/UserAdd", Unary, "AuthUserAddRequest", "AuthUserAddResponse", "3.0", ExecutionPath::Raft),
+        Rpc::UserGet => ("/etcdserverpb.Auth/UserGet", Unary, "AuthUserGetRequest", "AuthUserGetResponse", "3.0", ExecutionPath::Raft),
+        Rpc::UserList => ("/etcdserverpb.Auth/UserList", Unary, "AuthUserListRequest", "AuthUserListResponse", "3.0", ExecutionPath::Raft),
+        Rpc::UserDelete => ("/etcdserverpb.Auth/UserDelete", Unary, "AuthUserDeleteRequest", "AuthUserDeleteResponse", "3.0", ExecutionPath::Raft),
+        Rpc::UserChangePassword => ("/etcdserverpb.Auth/UserChangePassword", Unary, "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse", "3.0", ExecutionPath::Raft),
+        Rpc::UserGrantRole => ("/etcdserverpb.Auth/UserGrantRole", Unary, "AuthUserGrantRoleRequest", "AuthUserGrantRoleResponse", "3.0", ExecutionPath::Raft),
+        Rpc::UserRevokeRole => ("/etcdserverpb.Auth/UserRevokeRole", Unary, "AuthUserRevokeRoleRequest", "AuthUserRevokeRoleResponse", "3.0", ExecutionPath::Raft),
+        Rpc::RoleAdd => ("/etcdserverpb.Auth/RoleAdd", Unary, "AuthRoleAddRequest", "AuthRoleAddResponse", "3.0", ExecutionPath::Raft),
+        Rpc::RoleGet => ("/etcdserverpb.Auth/RoleGet", Unary, "AuthRoleGetRequest", "AuthRoleGetResponse", "3.0", ExecutionPath::Raft),
+        Rpc::RoleList => ("/etcdserverpb.Auth/RoleList", Unary, "AuthRoleListRequest", "AuthRoleListResponse", "3.0", ExecutionPath::Raft),
+        Rpc::RoleDelete => ("/etcdserverpb.Auth/RoleDelete", Unary, "AuthRoleDeleteRequest", "AuthRoleDeleteResponse", "3.0", ExecutionPath::Raft),
+        Rpc::RoleGrantPermission => ("/etcdserverpb.Auth/RoleGrantPermission", Unary, "AuthRoleGrantPermissionRequest", "AuthRoleGrantPermissionResponse", "3.0", ExecutionPath::Raft),
+        Rpc::RoleRevokePermission => ("/etcdserverpb.Auth/RoleRevokePermission", Unary, "AuthRoleRevokePermissionRequest", "AuthRoleRevokePermissionResponse", "3.0", ExecutionPath::Raft),
+        Rpc::Lock => ("/v3lockpb.Lock/Lock", Unary, "LockRequest", "LockResponse", "", ExecutionPath::Composed),
+        Rpc::Unlock => ("/v3lockpb.Lock/Unlock", Unary, "UnlockRequest", "UnlockResponse", "", ExecutionPath::Raft),
+        Rpc::Campaign => ("/v3electionpb.Election/Campaign", Unary, "CampaignRequest", "CampaignResponse", "", ExecutionPath::Composed),
+        Rpc::Proclaim => ("/v3electionpb.Election/Proclaim", Unary, "ProclaimRequest", "ProclaimResponse", "", ExecutionPath::Raft),
+        Rpc::Leader => ("/v3electionpb.Election/Leader", Unary, "LeaderRequest", "LeaderResponse", "", ExecutionPath::ReadIndex),
+        Rpc::Observe => ("/v3electionpb.Election/Observe", ServerStream, "LeaderRequest", "LeaderResponse", "", ExecutionPath::Composed),
+        Rpc::Resign => ("/v3electionpb.Election/Resign", Unary, "ResignRequest", "ResignResponse", "", ExecutionPath::Raft),
+        Rpc::HealthCheck => ("/grpc.health.v1.Health/Check", Unary, "HealthCheckRequest", "HealthCheckResponse", "", ExecutionPath::Local),
+        Rpc::HealthList => ("/grpc.health.v1.Health/List", Unary, "HealthListRequest", "HealthListResponse", "", ExecutionPath::Local),
+        Rpc::HealthWatch => ("/grpc.health.v1.Health/Watch", ServerStream, "HealthCheckRequest", "HealthCheckResponse", "", ExecutionPath::Local),
+        // `cairn_core::mirror` defines these messages.
+        Rpc::MirrorStep => ("/cairnpb.Mirror/Step", Unary, "StepRequest", "Standing", "", ExecutionPath::Raft),
+        // `cairn_core::limits` defines these.
+        Rpc::ChangeLimit => ("/cairnpb.Limits/Change", Unary, "ChangeRequest", "LimitList", "", ExecutionPath::Raft),
+        Rpc::ListLimits => ("/cairnpb.Limits/List", Unary, "ListRequest", "LimitList", "", ExecutionPath::ReadIndex),
+        // `cairn-insight` defines the rest.
+        Rpc::Facts => ("/cairnpb.Insight/Facts", Unary, "FactsRequest", "ClusterFacts", "", ExecutionPath::Local),
+        Rpc::Usage => ("/cairnpb.Insight/Usage", ServerStream, "UsageRequest", "UsageResponse", "", ExecutionPath::Local),
+        Rpc::Revisions => ("/cairnpb.Insight/Revisions", Unary, "RevisionsRequest", "RevisionsResponse", "", ExecutionPath::Local),
+        Rpc::SearchAudit => ("/cairnpb.Insight/SearchAudit", Unary, "AuditQuery", "AuditResults", "", ExecutionPath::Local),
+        Rpc::Times => ("/cairnpb.History/Times", Unary, "TimesRequest", "TimesResponse", "", ExecutionPath::ReadIndex),
+        Rpc::Changes => ("/cairnpb.History/Changes", Unary, "ChangesRequest", "ChangesResponse", "", ExecutionPath::ReadIndex),
+        Rpc::Base => ("/cairnpb.History/Base", ServerStream, "BaseRequest", "BaseResponse", "", ExecutionPath::ReadIndex),
+        Rpc::Sign => ("/cairnpb.Certificates/Sign", Unary, "SignRequest", "SignResponse", "", ExecutionPath::Local),
+    };
+    Method { path, kind, request, response, since, route, permission: rpc.policy().permission }
 }
 
-/// All RPCs, in the order of the rules.
-#[rustfmt::skip]
-pub const ALL: &[Method] = &[
-    row("/etcdserverpb.KV/Range", Unary, "RangeRequest", "RangeResponse", "3.0", ExecutionPath::ReadIndexOrLocal, Permission::ReadInterval),
-    row("/etcdserverpb.KV/RangeStream", ServerStream, "RangeRequest", "RangeStreamResponse", "3.7", ExecutionPath::ReadIndexOrLocal, Permission::ReadInterval),
-    row("/etcdserverpb.KV/Put", Unary, "PutRequest", "PutResponse", "3.0", ExecutionPath::Raft, Permission::PutKey),
-    row("/etcdserverpb.KV/DeleteRange", Unary, "DeleteRangeRequest", "DeleteRangeResponse", "3.0", ExecutionPath::Raft, Permission::DeleteInterval),
-    row("/etcdserverpb.KV/Txn", Unary, "TxnRequest", "TxnResponse", "3.0", ExecutionPath::RaftOrReadIndex, Permission::EachOp),
-    row("/etcdserverpb.KV/Compact", Unary, "CompactionRequest", "CompactionResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Watch/Watch", BidiStream, "WatchRequest", "WatchResponse", "3.0", ExecutionPath::Local, Permission::ReadEachWatcher),
-    row("/etcdserverpb.Lease/LeaseGrant", Unary, "LeaseGrantRequest", "LeaseGrantResponse", "3.0", ExecutionPath::Raft, Permission::AnyUser),
-    row("/etcdserverpb.Lease/LeaseRevoke", Unary, "LeaseRevokeRequest", "LeaseRevokeResponse", "3.0", ExecutionPath::Raft, Permission::WriteAttached),
-    row("/etcdserverpb.Lease/LeaseKeepAlive", BidiStream, "LeaseKeepAliveRequest", "LeaseKeepAliveResponse", "3.0", ExecutionPath::Leader, Permission::WriteAttached),
-    row("/etcdserverpb.Lease/LeaseTimeToLive", Unary, "LeaseTimeToLiveRequest", "LeaseTimeToLiveResponse", "3.1", ExecutionPath::Leader, Permission::AnyUserReadAttached),
-    row("/etcdserverpb.Lease/LeaseLeases", Unary, "LeaseLeasesRequest", "LeaseLeasesResponse", "3.3", ExecutionPath::Local, Permission::ReadAllAttached),
-    row("/etcdserverpb.Cluster/MemberAdd", Unary, "MemberAddRequest", "MemberAddResponse", "3.0", ExecutionPath::ConfChange, Permission::Root),
-    row("/etcdserverpb.Cluster/MemberRemove", Unary, "MemberRemoveRequest", "MemberRemoveResponse", "3.0", ExecutionPath::ConfChange, Permission::Root),
-    row("/etcdserverpb.Cluster/MemberUpdate", Unary, "MemberUpdateRequest", "MemberUpdateResponse", "3.0", ExecutionPath::ConfChange, Permission::Root),
-    row("/etcdserverpb.Cluster/MemberList", Unary, "MemberListRequest", "MemberListResponse", "3.0", ExecutionPath::LocalOrReadIndex, Permission::AnyUser),
-    row("/etcdserverpb.Cluster/MemberPromote", Unary, "MemberPromoteRequest", "MemberPromoteResponse", "3.4", ExecutionPath::LeaderThenConfChange, Permission::Root),
-    row("/etcdserverpb.Maintenance/Alarm", Unary, "AlarmRequest", "AlarmResponse", "3.0", ExecutionPath::Raft, Permission::AnyUserGetElseRoot),
-    row("/etcdserverpb.Maintenance/Status", Unary, "StatusRequest", "StatusResponse", "3.0", ExecutionPath::Local, Permission::AnyUser),
-    row("/etcdserverpb.Maintenance/Defragment", Unary, "DefragmentRequest", "DefragmentResponse", "3.0", ExecutionPath::Local, Permission::Root),
-    row("/etcdserverpb.Maintenance/Hash", Unary, "HashRequest", "HashResponse", "3.0", ExecutionPath::Local, Permission::Root),
-    row("/etcdserverpb.Maintenance/HashKV", Unary, "HashKVRequest", "HashKVResponse", "3.3", ExecutionPath::Local, Permission::Root),
-    row("/etcdserverpb.Maintenance/Snapshot", ServerStream, "SnapshotRequest", "SnapshotResponse", "3.3", ExecutionPath::Local, Permission::Root),
-    row("/etcdserverpb.Maintenance/MoveLeader", Unary, "MoveLeaderRequest", "MoveLeaderResponse", "3.3", ExecutionPath::LeaderOnly, Permission::Root),
-    row("/etcdserverpb.Maintenance/Downgrade", Unary, "DowngradeRequest", "DowngradeResponse", "3.5", ExecutionPath::ReadIndexThenRaft, Permission::Root),
-    row("/etcdserverpb.Auth/AuthEnable", Unary, "AuthEnableRequest", "AuthEnableResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/AuthDisable", Unary, "AuthDisableRequest", "AuthDisableResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/AuthStatus", Unary, "AuthStatusRequest", "AuthStatusResponse", "3.5", ExecutionPath::Raft, Permission::None),
-    row("/etcdserverpb.Auth/Authenticate", Unary, "AuthenticateRequest", "AuthenticateResponse", "3.0", ExecutionPath::ReadIndexThenRaft, Permission::None),
-    row("/etcdserverpb.Auth/UserAdd", Unary, "AuthUserAddRequest", "AuthUserAddResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/UserGet", Unary, "AuthUserGetRequest", "AuthUserGetResponse", "3.0", ExecutionPath::Raft, Permission::RootOrSelf),
-    row("/etcdserverpb.Auth/UserList", Unary, "AuthUserListRequest", "AuthUserListResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/UserDelete", Unary, "AuthUserDeleteRequest", "AuthUserDeleteResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/UserChangePassword", Unary, "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/UserGrantRole", Unary, "AuthUserGrantRoleRequest", "AuthUserGrantRoleResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/UserRevokeRole", Unary, "AuthUserRevokeRoleRequest", "AuthUserRevokeRoleResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/RoleAdd", Unary, "AuthRoleAddRequest", "AuthRoleAddResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/RoleGet", Unary, "AuthRoleGetRequest", "AuthRoleGetResponse", "3.0", ExecutionPath::Raft, Permission::RootOrHolder),
-    row("/etcdserverpb.Auth/RoleList", Unary, "AuthRoleListRequest", "AuthRoleListResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/RoleDelete", Unary, "AuthRoleDeleteRequest", "AuthRoleDeleteResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/RoleGrantPermission", Unary, "AuthRoleGrantPermissionRequest", "AuthRoleGrantPermissionResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/etcdserverpb.Auth/RoleRevokePermission", Unary, "AuthRoleRevokePermissionRequest", "AuthRoleRevokePermissionResponse", "3.0", ExecutionPath::Raft, Permission::Root),
-    row("/v3lockpb.Lock/Lock", Unary, "LockRequest", "LockResponse", "", ExecutionPath::Composed, Permission::AsInnerCalls),
-    row("/v3lockpb.Lock/Unlock", Unary, "UnlockRequest", "UnlockResponse", "", ExecutionPath::Raft, Permission::AsInnerCalls),
-    row("/v3electionpb.Election/Campaign", Unary, "CampaignRequest", "CampaignResponse", "", ExecutionPath::Composed, Permission::AsInnerCalls),
-    row("/v3electionpb.Election/Proclaim", Unary, "ProclaimRequest", "ProclaimResponse", "", ExecutionPath::Raft, Permission::AsInnerCalls),
-    row("/v3electionpb.Election/Leader", Unary, "LeaderRequest", "LeaderResponse", "", ExecutionPath::ReadIndex, Permission::AsInnerCalls),
-    row("/v3electionpb.Election/Observe", ServerStream, "LeaderRequest", "LeaderResponse", "", ExecutionPath::Composed, Permission::AsInnerCalls),
-    row("/v3electionpb.Election/Resign", Unary, "ResignRequest", "ResignResponse", "", ExecutionPath::Raft, Permission::AsInnerCalls),
-    row("/grpc.health.v1.Health/Check", Unary, "HealthCheckRequest", "HealthCheckResponse", "", ExecutionPath::Local, Permission::None),
-    row("/grpc.health.v1.Health/List", Unary, "HealthListRequest", "HealthListResponse", "", ExecutionPath::Local, Permission::None),
-    row("/grpc.health.v1.Health/Watch", ServerStream, "HealthCheckRequest", "HealthCheckResponse", "", ExecutionPath::Local, Permission::None),
-];
+/// In the order of [`Rpc::ALL`].
+const SERVED: &[Method; Rpc::ALL.len()] = &{
+    let mut methods = [describe(Rpc::Range); Rpc::ALL.len()];
+    let mut index = 0;
+    while index < methods.len() {
+        methods[index] = describe(Rpc::ALL[index]);
+        index += 1;
+    }
+    methods
+};
 
-/// The RPC by which `cairnctl migrate live` feeds a cluster. etcd does not have it. `cairn_core::mirror` defines its
-/// messages.
-pub const MIRROR: Method =
-    row("/cairnpb.Mirror/Step", Unary, "StepRequest", "Standing", "", ExecutionPath::Raft, Permission::Root);
+/// etcd's RPCs, in the order of the rules.
+pub const ALL: &[Method] = SERVED.split_at(Rpc::MirrorStep.index()).0;
 
-/// The RPC that sets or removes a limit. etcd does not have it. `cairn_core::limits` defines its messages.
-pub const CHANGE_LIMIT: Method = row(
-    "/cairnpb.Limits/Change",
-    Unary,
-    "ChangeRequest",
-    "LimitList",
-    "",
-    ExecutionPath::Raft,
-    Permission::Root,
-);
+/// The RPC by which `cairnctl migrate live` feeds a cluster. etcd does not have it.
+pub const MIRROR: Method = describe(Rpc::MirrorStep);
+
+/// The RPC that sets or removes a limit. etcd does not have it.
+pub const CHANGE_LIMIT: Method = describe(Rpc::ChangeLimit);
 
 /// The RPC that lists the limits with their usage. etcd does not have it.
-pub const LIST_LIMITS: Method = row(
-    "/cairnpb.Limits/List",
-    Unary,
-    "ListRequest",
-    "LimitList",
-    "",
-    ExecutionPath::ReadIndex,
-    Permission::Root,
-);
+pub const LIST_LIMITS: Method = describe(Rpc::ListLimits);
 
-/// The RPCs behind `cairnctl status`, `top`, `du` and `audit`. etcd does not have them. `cairn-insight` defines their
-/// messages.
-#[rustfmt::skip]
-const INSIGHT: [Method; 4] = [
-    row("/cairnpb.Insight/Facts", Unary, "FactsRequest", "ClusterFacts", "", ExecutionPath::Local, Permission::Root),
-    row("/cairnpb.Insight/Usage", ServerStream, "UsageRequest", "UsageResponse", "", ExecutionPath::Local, Permission::AnyUser),
-    row("/cairnpb.Insight/Revisions", Unary, "RevisionsRequest", "RevisionsResponse", "", ExecutionPath::Local, Permission::ReadInterval),
-    row("/cairnpb.Insight/SearchAudit", Unary, "AuditQuery", "AuditResults", "", ExecutionPath::Local, Permission::Root),
-];
+impl Rpc {
+    /// Returns the RPC with this path, if a member serves one.
+    pub fn from_path(path: &str) -> Option<Rpc> {
+        Rpc::ALL.iter().copied().find(|rpc| rpc.method().path == path)
+    }
 
-/// The RPCs of `cairnpb.History`, whose messages are in `cairn-insight` too.
-#[rustfmt::skip]
-const HISTORY: [Method; 3] = [
-    row("/cairnpb.History/Times", Unary, "TimesRequest", "TimesResponse", "", ExecutionPath::ReadIndex, Permission::AnyUser),
-    row("/cairnpb.History/Changes", Unary, "ChangesRequest", "ChangesResponse", "", ExecutionPath::ReadIndex, Permission::Root),
-    row("/cairnpb.History/Base", ServerStream, "BaseRequest", "BaseResponse", "", ExecutionPath::ReadIndex, Permission::Root),
-];
+    /// Does the same for the RPCs that etcd has too.
+    pub fn of_etcd(path: &str) -> Option<Rpc> {
+        Rpc::from_path(path).filter(|rpc| rpc.index() < ALL.len())
+    }
 
-#[rustfmt::skip]
-const SIGN: Method =
-    row("/cairnpb.Certificates/Sign", Unary, "SignRequest", "SignResponse", "", ExecutionPath::Local, Permission::Root);
+    /// Returns its place in [`Rpc::ALL`] and in [`served`].
+    pub const fn index(self) -> usize {
+        self as usize
+    }
+
+    pub const fn method(self) -> &'static Method {
+        &SERVED[self.index()]
+    }
+}
 
 /// Returns the RPCs that a member serves to clients: [`ALL`], and then Cairn's own.
 pub fn served() -> impl Iterator<Item = &'static Method> {
-    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS]).chain(&INSIGHT).chain(&HISTORY).chain([&SIGN])
+    SERVED.iter()
 }
 
-/// Returns the method for the path of a call. `None` if it does not exist.
+/// Returns the method of etcd with this path. `None` if it does not exist.
 pub fn find(path: &str) -> Option<&'static Method> {
     ALL.iter().find(|m| m.path == path)
 }

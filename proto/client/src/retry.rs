@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What may be done about a failed call.
 //!
-//! Owns      which methods change nothing, which need a leader, and which errors prove that nothing was executed.
-//! Holds     a method that this file does not know is a write.
+//! Owns      which requests need a leader, and which errors prove that nothing was executed.
+//! Holds     a method without a policy is a write.
 //! Never     sends or waits.
 
 use bytes::Bytes;
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb as pb,
-    methods::{self, ExecutionPath, Method, MethodKind},
+    methods::{ExecutionPath, MethodKind},
+    policy::{Repeat, Rpc},
 };
 use prost::Message;
 use tonic::{Code, Status};
@@ -17,61 +18,26 @@ use tonic::{Code, Status};
 /// The flag and the length in front of each message of gRPC.
 const MESSAGE_HEAD_BYTES: usize = 5;
 
-/// Methods that a member may execute twice, without the package of their service.
-const REPEATABLE: [&str; 29] = [
-    "KV/Range",
-    "KV/RangeStream",
-    "Watch/Watch",
-    "Lease/LeaseKeepAlive",
-    "Lease/LeaseTimeToLive",
-    "Lease/LeaseLeases",
-    "Cluster/MemberList",
-    "Maintenance/Status",
-    "Maintenance/Hash",
-    "Maintenance/HashKV",
-    "Maintenance/Snapshot",
-    "Auth/AuthStatus",
-    "Auth/Authenticate",
-    "Auth/UserGet",
-    "Auth/UserList",
-    "Auth/RoleGet",
-    "Auth/RoleList",
-    "Election/Leader",
-    "Election/Observe",
-    "Health/Check",
-    "Health/List",
-    "Insight/Facts",
-    "Insight/Usage",
-    "Insight/Revisions",
-    "Insight/SearchAudit",
-    "History/Times",
-    "History/Changes",
-    "History/Base",
-    "Certificates/Sign",
-];
-
 /// What the path of a call says about it.
 #[derive(Clone, Copy)]
-pub struct MethodPolicy(Option<&'static Method>);
+pub struct MethodPolicy(Option<Rpc>);
 
 impl MethodPolicy {
     pub fn for_path(path: &str) -> MethodPolicy {
-        MethodPolicy(methods::served().find(|method| method.path == path))
+        MethodPolicy(Rpc::from_path(path))
     }
 
     pub fn kind(self) -> MethodKind {
-        self.0.map_or(MethodKind::BidiStream, |method| method.kind)
+        self.0.map_or(MethodKind::BidiStream, |rpc| rpc.method().kind)
     }
 
     pub fn is_repeatable(self) -> bool {
-        self.0
-            .and_then(|method| method.path.rsplit('.').next())
-            .is_some_and(|name| REPEATABLE.contains(&name))
+        self.0.is_some_and(|rpc| rpc.policy().repeat == Repeat::Always)
     }
 
     /// Returns true for a call that would wait in vain at a member without a leader.
     pub fn needs_leader(self, body: &[Bytes]) -> bool {
-        let Some(method) = self.0 else { return false };
+        let Some(method) = self.0.map(Rpc::method) else { return false };
         // A watch and a keep-alive need one for as long as they last, and their callers open them again.
         let (MethodKind::Unary, [body]) = (method.kind, body) else {
             return method.kind == MethodKind::BidiStream;
@@ -120,10 +86,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_repeatable_name_is_one_method() {
-        let repeatable =
-            methods::served().filter(|method| MethodPolicy::for_path(method.path).is_repeatable());
-        assert_eq!(repeatable.count(), REPEATABLE.len());
+    fn a_read_is_repeated_but_no_write_and_no_unknown_method() {
+        assert!(MethodPolicy::for_path("/etcdserverpb.KV/Range").is_repeatable());
+        assert!(!MethodPolicy::for_path("/etcdserverpb.KV/Put").is_repeatable());
+        assert!(!MethodPolicy::for_path("/v3lockpb.Lock/Lock").is_repeatable());
         assert!(!MethodPolicy::for_path("/unknown.KV/Range").is_repeatable());
     }
 }

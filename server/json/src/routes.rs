@@ -6,7 +6,10 @@
 //! Never     serves a path.
 
 use crate::MessageType;
-use cairn_proto::methods::{self, Method};
+use cairn_proto::{
+    methods::{self, Method},
+    policy::Rpc,
+};
 use std::sync::LazyLock;
 
 #[doc(hidden)]
@@ -18,6 +21,16 @@ pub struct GatewayRoute {
     pub method: &'static Method,
     pub request: MessageType,
     pub response: MessageType,
+}
+
+impl GatewayRoute {
+    /// Returns the RPC behind the route.
+    ///
+    /// # Panics
+    /// If `method` is no method of etcd.
+    pub fn rpc(&self) -> Rpc {
+        Rpc::of_etcd(self.method.path).expect("each route names a method")
+    }
 }
 
 const PATHS: &[(&str, &str)] = &[

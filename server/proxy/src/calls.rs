@@ -19,11 +19,7 @@ use crate::{
     watch,
 };
 use bytes::Bytes;
-use cairn_proto::{
-    errors, etcdserverpb as pb,
-    methods::{self, Method, MethodKind},
-    serve, txn,
-};
+use cairn_proto::{errors, etcdserverpb as pb, methods::MethodKind, policy::Rpc, serve, txn};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -98,17 +94,17 @@ impl Proxy {
         if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
             return self.page(request.uri().path()).await;
         }
-        let Some(method) = methods::find(request.uri().path()) else {
+        let Some(rpc) = Rpc::of_etcd(request.uri().path()) else {
             return Status::unimplemented(format!("unknown method {}", request.uri().path())).into_http();
         };
-        let chunks = self.dispatch(method, request, memory).await;
+        let chunks = self.dispatch(rpc, request, memory).await;
         if self.settings.logs_calls {
             let code = chunks.as_ref().err().map_or(Code::Ok, Status::code);
             log!(
                 self.upstream.host,
                 info,
                 "passed on a call",
-                method = method.path,
+                method = rpc.method().path,
                 code = format!("{code:?}")
             );
         }
@@ -122,7 +118,7 @@ impl Proxy {
 
     async fn dispatch(
         &self,
-        method: &'static Method,
+        rpc: Rpc,
         request: Request<Body>,
         memory: Arc<dyn MemoryShare>,
     ) -> Result<ResponseChunks, Status> {
@@ -136,8 +132,8 @@ impl Proxy {
                 metadata.insert(name, value.clone());
             }
         }
-        let responses = match method.kind {
-            MethodKind::BidiStream if method.name() == "Watch" => {
+        let responses = match rpc.method().kind {
+            MethodKind::BidiStream if rpc == Rpc::Watch => {
                 return Ok(watch::serve(
                     self.feeds.clone(),
                     self.namespace.clone(),
@@ -148,46 +144,38 @@ impl Proxy {
             }
             MethodKind::BidiStream => {
                 let requests = tokio_stream::StreamExt::map_while(requests, Result::ok);
-                self.upstream.call(method.path, &metadata, requests.boxed(), &*memory).await?
+                self.upstream.call(rpc.method().path, &metadata, requests.boxed(), &*memory).await?
             }
             MethodKind::ServerStream => {
-                let request = self.read_single_request(method, &mut requests).await?;
-                self.upstream.send(method.path, &metadata, request, &*memory).await?
+                let request = self.read_single_request(rpc, &mut requests).await?;
+                self.upstream.send(rpc.method().path, &metadata, request, &*memory).await?
             }
             MethodKind::Unary => {
-                let request = self.read_single_request(method, &mut requests).await?;
-                return self.unary(method, &metadata, request, &*memory).await;
+                let request = self.read_single_request(rpc, &mut requests).await?;
+                return self.unary(rpc, &metadata, request, &*memory).await;
             }
         };
-        if !self.namespace.rewrites_response(method) {
+        if !self.namespace.rewrites_response(rpc) {
             return Ok(pieces(responses));
         }
         let messages = stream::try_unfold((responses, memory), |(mut responses, memory)| async move {
             let message = responses.message(MemoryPayer::Client(&*memory)).await?;
             Ok::<_, Status>(message.map(|message| (message, (responses, memory))))
         });
-        Ok(self.rewritten(method, messages.boxed()))
+        Ok(self.rewritten(rpc, messages.boxed()))
     }
 
     /// Takes the namespace off whole messages, and gives them their headers.
-    fn rewritten(
-        &self,
-        method: &'static Method,
-        messages: BoxStream<'static, Result<Bytes, Status>>,
-    ) -> ResponseChunks {
+    fn rewritten(&self, rpc: Rpc, messages: BoxStream<'static, Result<Bytes, Status>>) -> ResponseChunks {
         let namespace = self.namespace.clone();
         let framed = messages.map(move |message| {
-            let message = namespace.response(method, message?)?;
+            let message = namespace.response(rpc, message?)?;
             Ok::<_, Status>(stream::iter([Ok(Bytes::copy_from_slice(&head(message.len()))), Ok(message)]))
         });
         framed.try_flatten().boxed()
     }
 
-    async fn read_single_request(
-        &self,
-        method: &Method,
-        requests: &mut Streaming<Bytes>,
-    ) -> Result<Bytes, Status> {
+    async fn read_single_request(&self, rpc: Rpc, requests: &mut Streaming<Bytes>) -> Result<Bytes, Status> {
         let request = requests.message().await.map_err(|status| match status.code() {
             Code::OutOfRange => Status::resource_exhausted(format!(
                 "the request is larger than the proxy's --max-send-bytes={}",
@@ -197,27 +185,31 @@ impl Proxy {
         })?;
         let request = request.ok_or_else(|| Status::internal("grpc: the call carried no message"))?;
         let is_decoded = !self.namespace.0.is_empty() || self.settings.ordered_reads;
-        if is_decoded && method.name() == "Txn" && txn::has_too_many_parts(&request, TXN_PARTS_MAX) {
+        if is_decoded && rpc == Rpc::Txn && txn::has_too_many_parts(&request, TXN_PARTS_MAX) {
             return Err(Status::invalid_argument(errors::TOO_MANY_OPS.text));
         }
-        self.namespace.request(method, request)
+        self.namespace.request(rpc, request)
     }
 
     async fn unary(
         &self,
-        method: &'static Method,
+        rpc: Rpc,
         metadata: &MetadataMap,
         request: Bytes,
         memory: &dyn MemoryShare,
     ) -> Result<ResponseChunks, Status> {
         let whole = |request| async move {
-            self.upstream.send(method.path, metadata, request, memory).await?.single_message(memory).await
+            self.upstream
+                .send(rpc.method().path, metadata, request, memory)
+                .await?
+                .single_message(memory)
+                .await
         };
-        let response = match (method.name(), &self.settings.registration) {
-            ("MemberList", Some(registration)) => {
+        let response = match (rpc, &self.settings.registration) {
+            (Rpc::MemberList, Some(registration)) => {
                 codec::encode(&registration.list(&self.upstream, &self.namespace).await)
             }
-            ("Range", _) if self.settings.ordered_reads => {
+            (Rpc::Range, _) if self.settings.ordered_reads => {
                 let floor = self.newest_read.load(Relaxed);
                 let mut response = whole(request.clone()).await?;
                 // A member that lags has answered, so the range is repeated with a quorum.
@@ -230,18 +222,20 @@ impl Proxy {
                 }
                 response
             }
-            ("Txn", _) if self.settings.ordered_reads => {
+            (Rpc::Txn, _) if self.settings.ordered_reads => {
                 let response = whole(edit(request, linearize)?).await?;
                 self.note_read(decode::<serve::TxnResponse>(response.clone())?.header);
                 response
             }
-            _ if self.namespace.rewrites_response(method) => whole(request).await?,
+            _ if self.namespace.rewrites_response(rpc) => whole(request).await?,
             _ => {
-                return forward_unary(self.upstream.send(method.path, metadata, request, memory).await?)
-                    .await;
+                return forward_unary(
+                    self.upstream.send(rpc.method().path, metadata, request, memory).await?,
+                )
+                .await;
             }
         };
-        Ok(self.rewritten(method, stream::iter([Ok(response)]).boxed()))
+        Ok(self.rewritten(rpc, stream::iter([Ok(response)]).boxed()))
     }
 
     fn note_read(&self, header: Option<pb::ResponseHeader>) -> i64 {

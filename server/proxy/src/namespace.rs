@@ -10,81 +10,83 @@ use bytes::Bytes;
 use cairn_proto::{
     etcdserverpb::{self as pb, request_op::Request, response_op::Response},
     keys::end_of_prefix,
-    methods::Method,
     mvccpb::KeyValue,
+    policy::Rpc,
     v3electionpb as election, v3lockpb as lock,
 };
 use prost::Message;
 use tonic::Status;
 
 /// The methods whose responses have keys, apart from Watch.
-const REWRITTEN: [&str; 10] = [
-    "Range",
-    "RangeStream",
-    "Put",
-    "DeleteRange",
-    "Txn",
-    "LeaseTimeToLive",
-    "Lock",
-    "Campaign",
-    "Leader",
-    "Observe",
+const REWRITTEN: [Rpc; 10] = [
+    Rpc::Range,
+    Rpc::RangeStream,
+    Rpc::Put,
+    Rpc::DeleteRange,
+    Rpc::Txn,
+    Rpc::LeaseTimeToLive,
+    Rpc::Lock,
+    Rpc::Campaign,
+    Rpc::Leader,
+    Rpc::Observe,
 ];
 
 #[derive(Clone)]
 pub struct Namespace(pub Bytes);
 
 impl Namespace {
-    pub fn request(&self, method: &Method, message: Bytes) -> Result<Bytes, Status> {
+    pub fn request(&self, rpc: Rpc, message: Bytes) -> Result<Bytes, Status> {
         let leader = |leader: &mut Option<election::LeaderKey>| {
             leader.iter_mut().flat_map(|l| [&mut l.name, &mut l.key]).for_each(|key| self.add(key));
         };
-        match method.name() {
+        match rpc {
             _ if self.0.is_empty() => Ok(message),
-            "Range" | "RangeStream" => {
+            Rpc::Range | Rpc::RangeStream => {
                 edit(message, |r: &mut pb::RangeRequest| self.range(&mut r.key, &mut r.range_end))
             }
-            "Put" => edit(message, |r: &mut pb::PutRequest| self.range(&mut r.key, &mut Bytes::new())),
-            "DeleteRange" => {
+            Rpc::Put => edit(message, |r: &mut pb::PutRequest| self.range(&mut r.key, &mut Bytes::new())),
+            Rpc::DeleteRange => {
                 edit(message, |r: &mut pb::DeleteRangeRequest| self.range(&mut r.key, &mut r.range_end))
             }
-            "Txn" => edit(message, |r| self.txn(r)),
-            "Lock" => edit(message, |r: &mut lock::LockRequest| self.add(&mut r.name)),
-            "Unlock" => edit(message, |r: &mut lock::UnlockRequest| self.add(&mut r.key)),
-            "Campaign" => edit(message, |r: &mut election::CampaignRequest| self.add(&mut r.name)),
-            "Leader" | "Observe" => edit(message, |r: &mut election::LeaderRequest| self.add(&mut r.name)),
-            "Proclaim" => edit(message, |r: &mut election::ProclaimRequest| leader(&mut r.leader)),
-            "Resign" => edit(message, |r: &mut election::ResignRequest| leader(&mut r.leader)),
+            Rpc::Txn => edit(message, |r| self.txn(r)),
+            Rpc::Lock => edit(message, |r: &mut lock::LockRequest| self.add(&mut r.name)),
+            Rpc::Unlock => edit(message, |r: &mut lock::UnlockRequest| self.add(&mut r.key)),
+            Rpc::Campaign => edit(message, |r: &mut election::CampaignRequest| self.add(&mut r.name)),
+            Rpc::Leader | Rpc::Observe => {
+                edit(message, |r: &mut election::LeaderRequest| self.add(&mut r.name))
+            }
+            Rpc::Proclaim => edit(message, |r: &mut election::ProclaimRequest| leader(&mut r.leader)),
+            Rpc::Resign => edit(message, |r: &mut election::ResignRequest| leader(&mut r.leader)),
             _ => Ok(message),
         }
     }
 
     /// Returns true if [`Namespace::response`] changes the responses of a method.
-    pub fn rewrites_response(&self, method: &Method) -> bool {
-        !self.0.is_empty() && REWRITTEN.contains(&method.name())
+    pub fn rewrites_response(&self, rpc: Rpc) -> bool {
+        !self.0.is_empty() && REWRITTEN.contains(&rpc)
     }
 
-    pub fn response(&self, method: &Method, message: Bytes) -> Result<Bytes, Status> {
-        match method.name() {
-            _ if !self.rewrites_response(method) => Ok(message),
-            "Range" => edit(message, |r: &mut pb::RangeResponse| self.strip_pairs(&mut r.kvs)),
-            "RangeStream" => edit(message, |r: &mut pb::RangeStreamResponse| {
+    pub fn response(&self, rpc: Rpc, message: Bytes) -> Result<Bytes, Status> {
+        match rpc {
+            _ if !self.rewrites_response(rpc) => Ok(message),
+            Rpc::Range => edit(message, |r: &mut pb::RangeResponse| self.strip_pairs(&mut r.kvs)),
+            Rpc::RangeStream => edit(message, |r: &mut pb::RangeStreamResponse| {
                 self.strip_pairs(r.range_response.iter_mut().flat_map(|r| &mut r.kvs));
             }),
-            "Put" => edit(message, |r: &mut pb::PutResponse| self.strip_pairs(&mut r.prev_kv)),
-            "DeleteRange" => {
+            Rpc::Put => edit(message, |r: &mut pb::PutResponse| self.strip_pairs(&mut r.prev_kv)),
+            Rpc::DeleteRange => {
                 edit(message, |r: &mut pb::DeleteRangeResponse| self.strip_pairs(&mut r.prev_kvs))
             }
-            "Txn" => edit(message, |r| self.strip_txn(r)),
-            "LeaseTimeToLive" => edit(message, |r: &mut pb::LeaseTimeToLiveResponse| {
+            Rpc::Txn => edit(message, |r| self.strip_txn(r)),
+            Rpc::LeaseTimeToLive => edit(message, |r: &mut pb::LeaseTimeToLiveResponse| {
                 r.keys.retain(|key| key.starts_with(&self.0));
                 r.keys.iter_mut().for_each(|key| self.strip(key));
             }),
-            "Lock" => edit(message, |r: &mut lock::LockResponse| self.strip(&mut r.key)),
-            "Campaign" => edit(message, |r: &mut election::CampaignResponse| {
+            Rpc::Lock => edit(message, |r: &mut lock::LockResponse| self.strip(&mut r.key)),
+            Rpc::Campaign => edit(message, |r: &mut election::CampaignResponse| {
                 r.leader.iter_mut().flat_map(|l| [&mut l.name, &mut l.key]).for_each(|key| self.strip(key));
             }),
-            "Leader" | "Observe" => {
+            Rpc::Leader | Rpc::Observe => {
                 edit(message, |r: &mut election::LeaderResponse| self.strip_pairs(&mut r.kv))
             }
             _ => Ok(message),

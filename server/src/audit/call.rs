@@ -19,7 +19,7 @@ use cairn_mvcc::{OpDone, TxnDone};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request},
-    methods::Permission,
+    policy::{Audit, Rpc},
 };
 use prost::Message;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -67,10 +67,7 @@ impl CallAudit {
     /// the call only tells how the member is doing.
     pub async fn admit(&self, request_bytes: usize) {
         self.note(|notes| notes.request_bytes = request_bytes as u64);
-        let name = self.origin.method_name();
-        if !name.starts_with("Health/")
-            && !matches!(name, "Insight/Facts" | "Maintenance/Status" | "Auth/Authenticate")
-        {
+        if !matches!(self.rule(), Audit::Probe | Audit::Login) {
             self.log.wait_for_capacity().await;
         }
     }
@@ -102,10 +99,10 @@ impl CallAudit {
         if message.len() > DESCRIBED_BYTES_MAX {
             return;
         }
-        let name = self.origin.method.name();
-        target_of(name, message.clone()).into_iter().for_each(|target| self.note_target(target));
-        let changes_alarm =
-            name == "Alarm" && pb::AlarmRequest::decode(message.clone()).is_ok_and(|alarm| alarm.action != 0);
+        let rpc = self.origin.rpc;
+        target_of(rpc, message.clone()).into_iter().for_each(|target| self.note_target(target));
+        let changes_alarm = rpc == Rpc::Alarm
+            && pb::AlarmRequest::decode(message.clone()).is_ok_and(|alarm| alarm.action != 0);
         self.note(|notes| notes.is_change = changes_alarm);
     }
 
@@ -196,18 +193,21 @@ impl CallAudit {
 
     /// Returns the lowest level at which a call without keys gets a line.
     fn level_of_call(&self, notes: &CallNotes, code: u32) -> AuditLevel {
-        let method = self.origin.method;
-        match method.name() {
-            "Authenticate" if code == errors::AUTH_FAILED.code => AuditLevel::None,
-            "Authenticate" if code == 0 => AuditLevel::Writes,
+        match self.rule() {
+            Audit::Login if code == errors::AUTH_FAILED.code => AuditLevel::None,
+            Audit::Login if code == 0 => AuditLevel::Writes,
             _ if self.is_refused_stranger(notes, code) => AuditLevel::All,
-            _ if code == errors::PERMISSION_DENIED.code || notes.is_change => AuditLevel::None,
-            "UserList" | "RoleList" | "List" | "Hash" | "HashKV" | "Facts" => AuditLevel::All,
-            _ if method.permission == Permission::Root => AuditLevel::None,
-            "LeaseRevoke" => AuditLevel::Deletes,
-            "LeaseGrant" | "Lock" | "Campaign" => AuditLevel::Writes,
-            _ => AuditLevel::All,
+            _ if code == errors::PERMISSION_DENIED.code => AuditLevel::None,
+            Audit::Changes if !notes.is_change => AuditLevel::All,
+            Audit::Deletes => AuditLevel::Deletes,
+            Audit::Writes => AuditLevel::Writes,
+            Audit::Keys | Audit::All | Audit::Digest | Audit::Login | Audit::Probe => AuditLevel::All,
+            _ => AuditLevel::None,
         }
+    }
+
+    fn rule(&self) -> Audit {
+        self.origin.rpc.policy().audit
     }
 
     fn note(&self, change: impl FnOnce(&mut CallNotes)) {
@@ -262,7 +262,7 @@ fn result_at<'a>(done: &'a TxnDone, path: &[(bool, usize)]) -> Option<&'a OpDone
 }
 
 /// Each request is read as its own type, so that no password is taken for a name.
-fn target_of(method: &str, message: Bytes) -> Option<String> {
+fn target_of(rpc: Rpc, message: Bytes) -> Option<String> {
     macro_rules! describe {
         ($type:ty, |$request:ident| $($text:tt)*) => {
             <$type>::decode(message).ok().map(|$request| format!($($text)*))
@@ -272,16 +272,18 @@ fn target_of(method: &str, message: Bytes) -> Option<String> {
     let permission = |granted: cairn_proto::authpb::Permission| {
         format!("{} {} {}", granted.perm_type().as_str_name(), text(&granted.key), text(&granted.range_end))
     };
-    match method {
-        "Authenticate" => describe!(pb::AuthenticateRequest, |r| "user {}", r.name),
-        "UserAdd" => describe!(pb::AuthUserAddRequest, |r| "user {}", r.name),
-        "UserDelete" => describe!(pb::AuthUserDeleteRequest, |r| "user {}", r.name),
-        "UserChangePassword" => describe!(pb::AuthUserChangePasswordRequest, |r| "user {}", r.name),
-        "UserGrantRole" => describe!(pb::AuthUserGrantRoleRequest, |r| "user {}, role {}", r.user, r.role),
-        "UserRevokeRole" => describe!(pb::AuthUserRevokeRoleRequest, |r| "user {}, role {}", r.name, r.role),
-        "RoleAdd" => describe!(pb::AuthRoleAddRequest, |r| "role {}", r.name),
-        "RoleDelete" => describe!(pb::AuthRoleDeleteRequest, |r| "role {}", r.role),
-        "RoleGrantPermission" => {
+    match rpc {
+        Rpc::Authenticate => describe!(pb::AuthenticateRequest, |r| "user {}", r.name),
+        Rpc::UserAdd => describe!(pb::AuthUserAddRequest, |r| "user {}", r.name),
+        Rpc::UserDelete => describe!(pb::AuthUserDeleteRequest, |r| "user {}", r.name),
+        Rpc::UserChangePassword => describe!(pb::AuthUserChangePasswordRequest, |r| "user {}", r.name),
+        Rpc::UserGrantRole => describe!(pb::AuthUserGrantRoleRequest, |r| "user {}, role {}", r.user, r.role),
+        Rpc::UserRevokeRole => {
+            describe!(pb::AuthUserRevokeRoleRequest, |r| "user {}, role {}", r.name, r.role)
+        }
+        Rpc::RoleAdd => describe!(pb::AuthRoleAddRequest, |r| "role {}", r.name),
+        Rpc::RoleDelete => describe!(pb::AuthRoleDeleteRequest, |r| "role {}", r.role),
+        Rpc::RoleGrantPermission => {
             describe!(
                 pb::AuthRoleGrantPermissionRequest,
                 |r| "role {}, {}",
@@ -289,19 +291,21 @@ fn target_of(method: &str, message: Bytes) -> Option<String> {
                 permission(r.perm.unwrap_or_default()).trim()
             )
         }
-        "RoleRevokePermission" => {
+        Rpc::RoleRevokePermission => {
             describe!(pb::AuthRoleRevokePermissionRequest, |r| "role {}, {}", r.role, text(&r.key))
         }
-        "MemberAdd" => describe!(pb::MemberAddRequest, |r| "member {}", r.peer_urls.join(",")),
-        "MemberRemove" => describe!(pb::MemberRemoveRequest, |r| "member {:x}", r.id),
-        "MemberUpdate" => describe!(pb::MemberUpdateRequest, |r| "member {:x}", r.id),
-        "MemberPromote" => describe!(pb::MemberPromoteRequest, |r| "member {:x}", r.id),
-        "MoveLeader" => describe!(pb::MoveLeaderRequest, |r| "member {:x}", r.target_id),
-        "Alarm" => {
+        Rpc::MemberAdd => describe!(pb::MemberAddRequest, |r| "member {}", r.peer_urls.join(",")),
+        Rpc::MemberRemove => describe!(pb::MemberRemoveRequest, |r| "member {:x}", r.id),
+        Rpc::MemberUpdate => describe!(pb::MemberUpdateRequest, |r| "member {:x}", r.id),
+        Rpc::MemberPromote => describe!(pb::MemberPromoteRequest, |r| "member {:x}", r.id),
+        Rpc::MoveLeader => describe!(pb::MoveLeaderRequest, |r| "member {:x}", r.target_id),
+        Rpc::Alarm => {
             describe!(pb::AlarmRequest, |r| "{} {}", r.action().as_str_name(), r.alarm().as_str_name())
         }
-        "Lock" => describe!(cairn_proto::v3lockpb::LockRequest, |r| "lock {}", text(&r.name)),
-        "Campaign" => describe!(cairn_proto::v3electionpb::CampaignRequest, |r| "election {}", text(&r.name)),
+        Rpc::Lock => describe!(cairn_proto::v3lockpb::LockRequest, |r| "lock {}", text(&r.name)),
+        Rpc::Campaign => {
+            describe!(cairn_proto::v3electionpb::CampaignRequest, |r| "election {}", text(&r.name))
+        }
         _ => None,
     }
 }

@@ -157,8 +157,11 @@ mod tests {
     use super::*;
 
     fn origin(user: &str) -> CallOrigin {
-        let method = cairn_proto::methods::find("/etcdserverpb.KV/Put").expect("a method");
-        CallOrigin { user: Some(user.into()), address: "10.0.0.1:99".into(), method }
+        CallOrigin {
+            user: Some(user.into()),
+            address: "10.0.0.1:99".into(),
+            rpc: cairn_proto::policy::Rpc::Put,
+        }
     }
 
     #[test]

@@ -23,9 +23,6 @@ pub(crate) struct SlowRequests(Mutex<VecDeque<SlowRequest>>);
 
 impl SlowRequests {
     pub fn record(&self, origin: &CallOrigin, key: &[u8], spent: StageTimes) {
-        if origin.waits_for_others() {
-            return;
-        }
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
         let stages = spent
             .iter()

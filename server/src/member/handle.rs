@@ -29,11 +29,7 @@ use cairn_core::{
     mirror::{MirrorStatus, StepRequest},
 };
 use cairn_mvcc::{Pairs, RangeParts};
-use cairn_proto::{
-    etcdserverpb as pb,
-    methods::{Method, Permission},
-    serve,
-};
+use cairn_proto::{etcdserverpb as pb, methods::Permission, policy::Rpc, serve};
 use std::{
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
@@ -149,11 +145,11 @@ impl Member {
 
     pub(crate) fn wait_for_rate(
         &self,
-        method: &Method,
+        rpc: Rpc,
         bytes: usize,
         deadline: Option<tokio::time::Instant>,
     ) -> impl Future<Output = Result<Option<RateAccount>, RateExceeded>> {
-        self.parts.limiter.wait_for_rate(&self.client, method, bytes, deadline)
+        self.parts.limiter.wait_for_rate(&self.client, rpc, bytes, deadline)
     }
 
     /// Remembers which client requests a compaction, for the line about it, until the guard is dropped.
@@ -167,6 +163,11 @@ impl Member {
     /// Waits until everything that was answered before this call is visible here (KV-24).
     pub fn linearize(&self) -> impl Future<Output = Result<(), RpcError>> {
         self.parts.linearizer.linearize()
+    }
+
+    /// Does the same, and asks the next leader if the leader changes.
+    pub(crate) fn catch_up(&self) -> impl Future<Output = Result<(), RpcError>> {
+        self.parts.linearizer.catch_up()
     }
 
     /// Answers a range in parts. Reads no more than `first_bytes_max` bytes now.

@@ -4,7 +4,7 @@
 //! Owns      the names of user and method in both.
 //! Never     checks a right.
 
-use cairn_proto::methods::Method;
+use cairn_proto::policy::{Rpc, Wait};
 use std::sync::Arc;
 
 /// The user, the address and the method of a call.
@@ -13,13 +13,13 @@ pub(crate) struct CallOrigin {
     /// `None` without authentication, and empty for a caller that is not known.
     pub user: Option<Arc<str>>,
     pub address: Arc<str>,
-    pub method: &'static Method,
+    pub rpc: Rpc,
 }
 
 impl CallOrigin {
     /// Returns the method without its package, such as `KV/Put`.
     pub fn method_name(&self) -> &'static str {
-        self.method.path.rsplit('.').next().expect("a split has a part")
+        self.rpc.method().path.rsplit('.').next().expect("a split has a part")
     }
 
     pub fn user_name(&self) -> &str {
@@ -32,6 +32,6 @@ impl CallOrigin {
 
     /// Returns whether the method waits for other clients by design.
     pub fn waits_for_others(&self) -> bool {
-        matches!(self.method_name(), "Lock/Lock" | "Election/Campaign")
+        self.rpc.policy().wait == Wait::ForClients
     }
 }

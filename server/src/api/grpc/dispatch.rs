@@ -11,7 +11,6 @@ use super::{
     message::{EncodedMessage, RequestStream},
     observed::StreamLoad,
     prev_kv::PreviousPairs,
-    routes::Rpc,
     services,
     status::RpcStatus,
     stream_metrics::{classify_watch_response, measure_sends},
@@ -26,7 +25,10 @@ use crate::{
     telemetry::metrics::StreamApi,
 };
 use cairn_insight::audit::AuditOperation;
-use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_proto::{
+    errors, etcdserverpb as pb,
+    policy::{Learner, Rpc},
+};
 
 impl GrpcCall {
     /// Serves a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
@@ -35,7 +37,9 @@ impl GrpcCall {
         match self.route.rpc {
             Rpc::Range => {
                 let request: pb::RangeRequest = unary.decode()?;
-                if member.refuses_as_learner() && !request.serializable {
+                let is_for_voters =
+                    self.route.policy.learner == Learner::Serializable && !request.serializable;
+                if is_for_voters && member.refuses_as_learner() {
                     return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
                 }
                 kv::range(self, request).await?.framed()
@@ -80,7 +84,6 @@ impl GrpcCall {
                 self.audit(|audit| audit.note_result(response.header.as_ref(), None));
                 encode_response(response)
             }
-            Rpc::Service => Box::pin(unary.call_service(self)).await,
             _ => Box::pin(self.dispatch_rare(unary)).await,
         }
     }
@@ -93,13 +96,13 @@ impl GrpcCall {
                 unary.decode::<pb::LeaseLeasesRequest>()?;
                 encode_response(member.leases().await?)
             }
-            Rpc::Mirror => encode_response(member.mirror(unary.decode()?).await?),
+            Rpc::MirrorStep => encode_response(member.mirror(unary.decode()?).await?),
             Rpc::ChangeLimit => encode_response(member.change_limit(unary.decode()?).await?),
             Rpc::ListLimits => {
                 unary.decode::<cairn_core::limits::ListRequest>()?;
                 encode_response(member.list_limits().await?)
             }
-            other => unreachable!("{other:?} is a frequent call or a stream"),
+            _ => unary.call_service(self).await,
         }
     }
 
@@ -120,12 +123,9 @@ impl GrpcCall {
             Rpc::RangeStream => self.stream(upload, load, async move |requests| {
                 Ok((WhenUnread::End, kv::range_stream(self, load, requests).await?))
             }),
-            Rpc::Service => {
-                self.stream(upload, load, async move |mut requests: RequestStream<EncodedMessage>| {
-                    services::open_stream(self, requests.only().await?.0).await
-                })
-            }
-            other => unreachable!("{other:?} is a unary call"),
+            _ => self.stream(upload, load, async move |mut requests: RequestStream<EncodedMessage>| {
+                services::open_stream(self, requests.only().await?.0).await
+            }),
         }
         .await
     }

@@ -94,7 +94,7 @@ fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Resu
         leaderless: requires_leader.then(|| api.leaderless()),
         deadline: None,
     };
-    bounded(stream::pending(), end, CallRecorder::begin(api.metrics.clone(), watch.index))
+    bounded(stream::pending(), end, CallRecorder::begin(api.metrics.clone(), watch.rpc.index()))
 }
 
 // rule: LIMIT-12

@@ -47,7 +47,11 @@ use crate::{
     net::transport::{body::ResponseBody, reply::ServiceResponse, upload::IncomingBody},
     telemetry::origin::CallOrigin,
 };
-use cairn_proto::{errors, methods::MethodKind};
+use cairn_proto::{
+    errors,
+    methods::MethodKind,
+    policy::{Freshness, Learner, Rpc},
+};
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
@@ -104,8 +108,8 @@ pub fn serve(
 }
 
 /// Returns what the messages of a method cost, for the maker of a [`PrepaidMemory`] request.
-pub(crate) fn message_cost(api: &ApiState, path: &str) -> Option<MessageCost> {
-    routes::find(path).map(|route| MessageCost::new(route.rpc, api.config.max_txn_ops))
+pub(crate) fn message_cost(api: &ApiState, rpc: Rpc) -> MessageCost {
+    MessageCost::new(rpc, api.config.max_txn_ops)
 }
 
 /// Returns the account that pays for a request with these headers.
@@ -219,10 +223,7 @@ impl GrpcCall {
             .member()
             .ok_or(errors::STOPPED)?
             .called_by(auth::caller_from_metadata(metadata, remote.user.as_ref()));
-        // A learner serves only these calls, and only ranges that need no quorum (LR-2).
-        if member.refuses_as_learner()
-            && !matches!(route.method.name(), "Status" | "Range" | "Snapshot" | "Facts" | "Usage")
-        {
+        if member.refuses_as_learner() && route.policy.learner == Learner::Refuses {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
         }
         let requires_leader = metadata.has_leader == Some(b"true");
@@ -234,8 +235,7 @@ impl GrpcCall {
         // Without authentication, a certificate that has no name is as good as none.
         let user = user.filter(|user| !user.is_empty() || member.auth_enabled());
         let audit = api.insight.audit.as_ref().map(|log| {
-            let origin =
-                CallOrigin { user: user.clone(), address: remote.address.clone(), method: route.method };
+            let origin = CallOrigin { user: user.clone(), address: remote.address.clone(), rpc: route.rpc };
             Arc::new(CallAudit::new(log.clone(), origin))
         });
         Ok(GrpcCall {
@@ -261,19 +261,35 @@ impl GrpcCall {
 
     /// Counts the beginning of the call.
     fn start_recorder(&self) -> CallRecorder {
-        let recorder = CallRecorder::begin(self.api.metrics.clone(), self.route.index);
+        let recorder = CallRecorder::begin(self.api.metrics.clone(), self.route.rpc.index());
         #[cfg(feature = "traces")]
         let recorder = recorder.with_span(self.span.clone());
         recorder
     }
 
-    /// Checks the permission that the table of methods requires for every request. Only needed if authentication is
-    /// on.
+    /// Checks the permission of the call's policy before the call is executed, with rights as new as the policy asks.
     async fn check_permission(&self) -> Result<(), RpcStatus> {
+        // This does not depend on the local state of authentication, which may be as old as the rights.
+        if self.route.policy.freshness == Freshness::Quorum {
+            Box::pin(self.member.catch_up()).await?;
+        }
+        self.check_applied_rights().await
+    }
+
+    /// Checks the permission again before the response leaves, if the policy asks for that. The handler has caught up,
+    /// so its data may be newer than the rights of the first check.
+    async fn recheck_permission(&self) -> Result<(), RpcStatus> {
+        if self.route.policy.freshness != Freshness::Rechecked {
+            return Ok(());
+        }
+        self.check_applied_rights().await
+    }
+
+    async fn check_applied_rights(&self) -> Result<(), RpcStatus> {
         if !self.member.auth_enabled() {
             return Ok(());
         }
-        Ok(Box::pin(self.member.check_method(self.route.method.permission)).await?)
+        Ok(Box::pin(self.member.check_method(self.route.policy.permission)).await?)
     }
 
     fn message_bytes_max(&self) -> usize {

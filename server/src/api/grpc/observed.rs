@@ -22,11 +22,7 @@ use std::{
 
 impl GrpcCall {
     pub(super) fn origin(&self) -> CallOrigin {
-        CallOrigin {
-            user: self.user.clone(),
-            address: self.remote.address.clone(),
-            method: self.route.method,
-        }
+        CallOrigin { user: self.user.clone(), address: self.remote.address.clone(), rpc: self.route.rpc }
     }
 
     /// Adds to the audit lines of the call, if there is an audit log.

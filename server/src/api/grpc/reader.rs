@@ -11,7 +11,6 @@
 use super::{
     GrpcCall,
     message::{END_TIMEOUT, HEAD_BYTES, NO_MESSAGE, RawCodec, translate_tonic_error},
-    routes::Rpc,
     status::RpcStatus,
 };
 use crate::{
@@ -20,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::validate::TXN_TOTAL_FACTOR;
-use cairn_proto::{methods::MethodKind, txn};
+use cairn_proto::{methods::MethodKind, policy::Rpc, txn};
 use std::future::poll_fn;
 use tokio::time::timeout;
 use tonic::{Code, Streaming, codec::CompressionEncoding};

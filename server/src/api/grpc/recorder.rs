@@ -4,8 +4,9 @@
 //! Owns      the end of one call in the metrics and in its trace.
 //! Holds     each call is counted once: with its code, or as Canceled if its body is dropped.
 
-use super::{routes::Rpc, status::CANCELED};
+use super::status::CANCELED;
 use crate::{member::stages::StageTimes, telemetry::metrics::Metrics};
+use cairn_proto::policy::Rpc;
 use std::{sync::Arc, time::Instant};
 
 #[doc(hidden)]

@@ -1,48 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Finds the handler for the path of a call.
+//! Finds the RPC for the path of a call.
 //!
-//! Owns      the handler of each method that takes the direct way: KV, Watch, Lease, Mirror and Limits.
-//! Holds     every method of `cairn_proto::methods` has a route, and no other path has one.
+//! Owns      the index by path.
+//! Holds     every RPC of `cairn_proto::policy` has a route, and no other path has one.
 //! Never     decodes a request.
 
-use cairn_proto::methods::{self, Method};
+use cairn_proto::{
+    methods::{self, Method},
+    policy::{Rpc, RpcPolicy},
+};
 use std::{collections::HashMap, sync::LazyLock};
 
-/// The handler of a call.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Rpc {
-    Range,
-    RangeStream,
-    Put,
-    DeleteRange,
-    Txn,
-    Compact,
-    Watch,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseKeepAlive,
-    LeaseTimeToLive,
-    LeaseLeases,
-    Mirror,
-    ChangeLimit,
-    ListLimits,
-    /// Any method of a tonic service. Its generated server finds the handler.
-    Service,
-}
-
-/// A method and its handler.
+/// An RPC with its rows of both tables.
 pub struct GrpcRoute {
-    /// The method, as an index into `methods::served`.
-    pub index: usize,
-    pub method: &'static Method,
     pub rpc: Rpc,
+    pub method: &'static Method,
+    pub policy: &'static RpcPolicy,
 }
 
 static ROUTES: LazyLock<HashMap<&'static str, GrpcRoute>> = LazyLock::new(|| {
-    let route = |(index, method): (usize, &'static Method)| {
-        (method.path, GrpcRoute { index, method, rpc: rpc(method) })
-    };
-    methods::served().enumerate().map(route).collect()
+    let route = |&rpc: &Rpc| GrpcRoute { rpc, method: rpc.method(), policy: rpc.policy() };
+    Rpc::ALL.iter().map(route).map(|route| (route.method.path, route)).collect()
 });
 
 /// Finds the route of a path.
@@ -55,34 +33,13 @@ pub fn service_exists(service: &str) -> bool {
     methods::served().any(|method| method.service() == service)
 }
 
-fn rpc(method: &Method) -> Rpc {
-    match (method.service(), method.name()) {
-        ("etcdserverpb.KV", "Range") => Rpc::Range,
-        ("etcdserverpb.KV", "RangeStream") => Rpc::RangeStream,
-        ("etcdserverpb.KV", "Put") => Rpc::Put,
-        ("etcdserverpb.KV", "DeleteRange") => Rpc::DeleteRange,
-        ("etcdserverpb.KV", "Txn") => Rpc::Txn,
-        ("etcdserverpb.KV", "Compact") => Rpc::Compact,
-        ("etcdserverpb.Watch", "Watch") => Rpc::Watch,
-        ("etcdserverpb.Lease", "LeaseGrant") => Rpc::LeaseGrant,
-        ("etcdserverpb.Lease", "LeaseRevoke") => Rpc::LeaseRevoke,
-        ("etcdserverpb.Lease", "LeaseKeepAlive") => Rpc::LeaseKeepAlive,
-        ("etcdserverpb.Lease", "LeaseTimeToLive") => Rpc::LeaseTimeToLive,
-        ("etcdserverpb.Lease", "LeaseLeases") => Rpc::LeaseLeases,
-        ("cairnpb.Mirror", "Step") => Rpc::Mirror,
-        ("cairnpb.Limits", "Change") => Rpc::ChangeLimit,
-        ("cairnpb.Limits", "List") => Rpc::ListLimits,
-        _ => Rpc::Service,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn every_method_has_a_route() {
-        for method in methods::ALL {
+        for method in methods::served() {
             let route = find(method.path).expect("a route");
             assert_eq!(route.method, method);
         }

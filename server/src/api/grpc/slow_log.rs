@@ -12,7 +12,7 @@ use crate::{
     member::stages::{RequestStage, StageTimes},
 };
 use bytes::Bytes;
-use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_proto::{errors, etcdserverpb as pb, policy::Wait};
 use cairn_syntax::format_duration;
 use std::time::SystemTime;
 use tracing::{Level, event};
@@ -130,8 +130,7 @@ pub fn record(
         return log_at!(Level::DEBUG);
     }
     log_at!(Level::WARN);
-    // These two wait for other members by design.
-    if !matches!(call.route.method.name(), "Facts" | "SearchAudit") {
+    if call.route.policy.wait == Wait::No {
         call.api.insight.slow_requests.record(
             &call.origin(),
             if is_denied() { &[] } else { &summary.key },

@@ -4,18 +4,18 @@
 //! etcd's Go client repeats any unary call after [`RETRY_ELSEWHERE`]. After `server stopped` it repeats only some
 //! reads, and resumes a watch.
 //!
-//! Owns      the choice between the two, which follows from the table of methods.
+//! Owns      the choice between the two, which follows from the table of policies.
 //! Holds     only a call that was not executed, or that does no harm if it is executed twice, gets
 //!           [`RETRY_ELSEWHERE`].
 //! Never     decides whether a write was proposed: the member's error says that.
 
-use super::{GrpcCall, routes::Rpc, status::RpcStatus};
+use super::{GrpcCall, status::RpcStatus};
 use crate::net::transport::{body::ResponseBody, reply::RefuseStream};
 use cairn_core::RETRY_ELSEWHERE;
 use cairn_proto::{
     errors::{self, WireError},
-    health::health_server,
-    methods::{ExecutionPath, MethodKind},
+    methods::MethodKind,
+    policy::{Repeat, Stop},
 };
 use http::Response;
 
@@ -29,16 +29,11 @@ impl RpcStatus {
 impl GrpcCall {
     /// Returns whether the call must go to another member without beginning here.
     pub(super) fn is_too_late(&self) -> bool {
-        match self.route.rpc {
-            // The stop would end these at once.
-            Rpc::Watch | Rpc::LeaseKeepAlive => self.is_stopping(),
-            Rpc::Service => match (self.route.method.service(), self.route.method.name()) {
-                (_, "Authenticate" | "Campaign" | "Lock" | "Observe" | "Watch") => self.is_stopping(),
-                // Its responses say that the member does not serve.
-                (health_server::SERVICE_NAME, _) => false,
-                _ => self.member.has_ended(),
-            },
-            _ => self.member.has_ended(),
+        match self.route.policy.stop {
+            Stop::Answers => false,
+            Stop::Finishes => self.member.has_ended(),
+            // The stop would end the call at once.
+            _ => self.is_stopping(),
         }
     }
 
@@ -48,29 +43,17 @@ impl GrpcCall {
 
     /// Returns the status of a call that failed, in the words that let its client go on if the stop is the cause.
     pub(super) fn repeatable_if_safe(&self, status: RpcStatus) -> RpcStatus {
-        if !status.is_caused_by_stop() {
-            return status;
-        }
-        // A second Lock or Campaign finds the key of the first.
-        let is_harmless = matches!(
-            self.route.method.route,
-            ExecutionPath::Local
-                | ExecutionPath::LocalOrReadIndex
-                | ExecutionPath::ReadIndex
-                | ExecutionPath::ReadIndexOrLocal
-                | ExecutionPath::Leader
-                | ExecutionPath::Composed
-        );
-        if is_harmless { RETRY_ELSEWHERE.into() } else { status }
+        let is_harmless = self.route.policy.repeat != Repeat::Never;
+        if is_harmless && status.is_caused_by_stop() { RETRY_ELSEWHERE.into() } else { status }
     }
 
     /// Returns the error with which the stop ends an open stream. `None` for a stream that ends by itself, and may
     /// finish like a unary call.
     pub(super) fn stream_error_at_stop(&self) -> Option<WireError> {
-        match self.route.method.name() {
-            "RangeStream" | "Snapshot" => None,
+        match self.route.policy.stop {
+            Stop::Finishes => None,
             // `KeepAliveOnce` gives up after an error whose text it knows.
-            "LeaseKeepAlive" => Some(RETRY_ELSEWHERE),
+            Stop::Redirects => Some(RETRY_ELSEWHERE),
             _ => Some(errors::STOPPED),
         }
     }

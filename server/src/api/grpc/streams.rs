@@ -11,7 +11,6 @@ use super::{
     message::{MeteredCodec, RequestStream},
     observed::StreamLoad,
     recorder::CallRecorder,
-    routes::Rpc,
     status::RpcStatus,
     writer::{MessageWriter, StreamMessage, WriterSettings},
 };
@@ -23,7 +22,7 @@ use crate::{
         upload::IncomingBody,
     },
 };
-use cairn_proto::errors;
+use cairn_proto::{errors, policy::Rpc};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use prost::Message;
 use std::{
@@ -54,7 +53,9 @@ impl GrpcCall {
         F: Future<Output = Result<(WhenUnread, S), RpcStatus>> + Send + 'a,
     {
         Box::pin(async move {
-            let (recorder, metrics, method) = (self.start_recorder(), &self.api.metrics, self.route.index);
+            let recorder = self.start_recorder();
+            let metrics = &self.api.metrics;
+            let method = self.route.rpc.index();
             let request_memory = Arc::new(OnceLock::new());
             let mut end = StreamEnd {
                 stopping: self.api.stopping(),
@@ -63,12 +64,14 @@ impl GrpcCall {
                 deadline: self.deadline,
             };
             let opened = async {
-                let rate = self.member.wait_for_rate(self.route.method, 0, self.deadline).await?;
+                let rate = self.member.wait_for_rate(self.route.rpc, 0, self.deadline).await?;
                 self.admit_to_audit(0).await;
                 self.check_permission().await?;
                 let codec = MeteredCodec::new(metrics.clone(), method);
                 let messages = RequestStream::from_reader(self.reader(upload), codec, request_memory.clone());
-                open(messages).await.map(|(when_unread, inner)| (when_unread, paced(rate, inner)))
+                let (when_unread, responses) = open(messages).await?;
+                self.recheck_permission().await?;
+                Ok((when_unread, paced(rate, responses)))
             };
             // The request may never be complete.
             let opened = tokio::select! {

@@ -16,7 +16,6 @@ use super::{
     pieces::PieceBody,
     reader,
     recorder::CallRecorder,
-    routes::Rpc,
     services,
     slow_log::{self, RequestSummary, Summarize},
     status::{RESOURCE_EXHAUSTED, RpcStatus},
@@ -34,7 +33,7 @@ use crate::{
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
 use cairn_core::validate::TXN_TOTAL_FACTOR;
-use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::ExecutionPath, txn};
+use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::ExecutionPath, policy::Memory, txn};
 use futures_util::FutureExt as _;
 use prost::{
     Message,
@@ -221,7 +220,7 @@ impl GrpcCall {
         if let (Some(reservation), Some(cost)) = (&mut reservation, self.message_cost()) {
             reservation.resize(cost.for_message(&message));
         }
-        self.api.metrics.grpc.received(self.route.index);
+        self.api.metrics.grpc.received(self.route.rpc.index());
         self.api.metrics.client_received_bytes.add(message.len() as u64);
         let stopwatch = Stopwatch::start(arrived.into_std());
         let pending = PendingCall::new(self, arrived.into_std(), message.len());
@@ -266,10 +265,11 @@ impl GrpcCall {
         request: &mut UnaryRequest,
         stopwatch: &Stopwatch,
     ) -> Result<FramedResponse, RpcStatus> {
-        let rate = self.member.wait_for_rate(self.route.method, request.message.len(), self.deadline).await?;
+        let rate = self.member.wait_for_rate(self.route.rpc, request.message.len(), self.deadline).await?;
         self.admit_to_audit(request.message.len()).await;
         request.permission = self.check_permission().await;
         let response = self.dispatch_within_budget(request, stopwatch).await?;
+        self.recheck_permission().await?;
         if let Some(rate) = rate {
             rate.charge(response.message_bytes());
         }
@@ -281,7 +281,7 @@ impl GrpcCall {
         request: &mut UnaryRequest,
         stopwatch: &Stopwatch,
     ) -> Result<FramedResponse, RpcStatus> {
-        let repeatable = self.is_read_only().then(|| request.message.clone());
+        let repeatable = (self.route.policy.memory == Memory::Remade).then(|| request.message.clone());
         let response = stages::CURRENT.scope(stopwatch.clone(), pin!(self.dispatch(request))).await?;
         stopwatch.enter(RequestStage::Send, Instant::now().into_std());
         let len = match response {
@@ -306,14 +306,6 @@ impl GrpcCall {
             Ok(self.dispatch(request).await?.covered_by(share))
         })
         .await
-    }
-
-    /// Returns true if the call changes nothing, and the size of its response is known only once that is made.
-    fn is_read_only(&self) -> bool {
-        use ExecutionPath::{Leader, Local, LocalOrReadIndex, ReadIndex};
-        let (rpc, method) = (self.route.rpc, self.route.method);
-        matches!(method.route, Local | LocalOrReadIndex | ReadIndex | Leader)
-            || rpc == Rpc::Service && matches!(method.name(), "UserGet" | "UserList" | "RoleGet" | "RoleList")
     }
 
     async fn with_deadline<T>(
@@ -345,7 +337,7 @@ impl GrpcCall {
         response: FramedResponse,
         recorder: CallRecorder,
     ) -> Result<ServiceResponse, RpcStatus> {
-        self.api.metrics.grpc.sent(self.route.index);
+        self.api.metrics.grpc.sent(self.route.rpc.index());
         self.api.metrics.client_sent_bytes.add(response.message_bytes() as u64);
         let (framed, share) = match response {
             UnaryResponse::Whole(framed) => (framed, None),

@@ -69,10 +69,10 @@ async fn begin(
     route: &'static GatewayRoute,
     body: RequestBody,
 ) -> Result<Result<LocalResponse, Status>, Status> {
-    let (parser, path) = (JsonParser::new(caller, route), route.method.path);
+    let parser = JsonParser::new(caller, route);
     if route.method.kind != MethodKind::BidiStream {
         let request = parser.read_one(body).await;
-        return Ok(caller.call(path, caller.check_timeout().and(request)?).await);
+        return Ok(caller.call(route.rpc(), caller.check_timeout().and(request)?).await);
     }
     let opened = async {
         let mut requests = parser.read_many(body).await?;
@@ -83,7 +83,7 @@ async fn begin(
     // As in etcd, a later request that cannot be read ends the requests, and watchers continue.
     let rest =
         stream::unfold(requests, |mut requests| async { Some((requests.next().await.ok()??, requests)) });
-    Ok(caller.stream(path, stream::iter(first).chain(rest)).await)
+    Ok(caller.stream(route.rpc(), stream::iter(first).chain(rest)).await)
 }
 
 pub fn failure(status: &Status) -> Response<ResponseBody> {

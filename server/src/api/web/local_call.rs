@@ -25,7 +25,10 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_json::HEAD_BYTES;
-use cairn_proto::methods::{self, MethodKind};
+use cairn_proto::{
+    methods::MethodKind,
+    policy::{Rpc, Wait},
+};
 use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
 use http_body::Frame;
@@ -47,14 +50,6 @@ const METADATA: [(&str, &str); 8] = [
     ("grpc-timeout", "grpc-timeout"),
     ("grpc-metadata-traceparent", "traceparent"),
     ("traceparent", "traceparent"),
-];
-
-/// The calls that wait for other clients, without a time limit.
-const OPEN_ENDED: [&str; 4] = [
-    "/etcdserverpb.Watch/Watch",
-    "/v3electionpb.Election/Campaign",
-    "/v3electionpb.Election/Observe",
-    "/v3lockpb.Lock/Lock",
 ];
 
 /// The client that makes calls.
@@ -107,8 +102,8 @@ impl LocalClient {
         &self.account
     }
 
-    pub fn message_cost(&self, method: &str) -> MessageCost {
-        grpc::message_cost(&self.api, method).expect("plain HTTP calls only methods that are served")
+    pub fn message_cost(&self, rpc: Rpc) -> MessageCost {
+        grpc::message_cost(&self.api, rpc)
     }
 
     pub fn check_timeout(&self) -> Result<(), Status> {
@@ -119,23 +114,20 @@ impl LocalClient {
     }
 
     /// Makes a call with one request.
-    pub async fn call(&self, method: &'static str, request: PaidRequest) -> Result<LocalResponse, Status> {
-        let kind = methods::find(method).map(|method| method.kind);
-        if kind == Some(MethodKind::BidiStream) {
-            return self.stream(method, stream::iter([request])).await;
+    pub async fn call(&self, rpc: Rpc, request: PaidRequest) -> Result<LocalResponse, Status> {
+        let kind = rpc.method().kind;
+        if kind == MethodKind::BidiStream {
+            return self.stream(rpc, stream::iter([request])).await;
         }
         let (frame, reservation) = request.into_parts();
-        let reply = self.begin(method, frame.into(), OPEN_ENDED.contains(&method)).await?;
-        Ok(LocalResponse {
-            _request_memory: (kind != Some(MethodKind::Unary)).then_some(reservation),
-            ..reply
-        })
+        let reply = self.begin(rpc, frame.into(), is_open_ended(rpc)).await?;
+        Ok(LocalResponse { _request_memory: (kind != MethodKind::Unary).then_some(reservation), ..reply })
     }
 
     /// Makes a call with many requests. Each keeps its reservation until the call asks for the next one.
     pub async fn stream(
         &self,
-        method: &'static str,
+        rpc: Rpc,
         requests: impl Stream<Item = PaidRequest> + Send + 'static,
     ) -> Result<LocalResponse, Status> {
         let (mut requests, mut last) = (requests.fuse().boxed(), None);
@@ -146,21 +138,16 @@ impl LocalClient {
             last = reservation;
             Poll::Ready(frame.map(|frame| Ok::<_, Status>(Frame::data(frame))))
         });
-        self.begin(method, tonic::body::Body::new(StreamBody::new(frames)).into(), true).await
+        self.begin(rpc, tonic::body::Body::new(StreamBody::new(frames)).into(), true).await
     }
 
-    async fn begin(
-        &self,
-        method: &'static str,
-        frames: IncomingBody,
-        is_endless: bool,
-    ) -> Result<LocalResponse, Status> {
-        let watched = OPEN_ENDED.contains(&method).then(|| self.connection.clone());
+    async fn begin(&self, rpc: Rpc, frames: IncomingBody, is_endless: bool) -> Result<LocalResponse, Status> {
+        let watched = is_open_ended(rpc).then(|| self.connection.clone());
         let permit = self.api.http_calls.acquire(buckets::address(&self.remote.address), is_endless);
         let permit = unless_half_closed(watched.as_deref(), permit).await??;
         let mut request = Request::new(frames);
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = Uri::from_static(method);
+        *request.uri_mut() = Uri::from_static(rpc.method().path);
         *request.headers_mut() = self.metadata.clone();
         request.extensions_mut().insert(self.account.clone());
         request.extensions_mut().insert(PrepaidMemory);
@@ -179,19 +166,15 @@ impl LocalClient {
     }
 
     /// Makes a call with a message that was made from the head of a request. The caller must hold no reservation.
-    pub async fn send(&self, method: &'static str, message: impl Message) -> Result<LocalResponse, Status> {
-        let cost = self.message_cost(method);
+    pub async fn send(&self, rpc: Rpc, message: impl Message) -> Result<LocalResponse, Status> {
+        let cost = self.message_cost(rpc);
         let reservation = reserve(&self.account, cost.for_len(message.encoded_len())).await;
-        self.call(method, PaidRequest::encode(message, cost, reservation)).await
+        self.call(rpc, PaidRequest::encode(message, cost, reservation)).await
     }
 
     /// Makes a call whose response is one message of a bounded size.
-    pub async fn unary<M: Message + Default>(
-        &self,
-        method: &'static str,
-        message: impl Message,
-    ) -> Result<M, Status> {
-        self.send(method, message).await?.only().await
+    pub async fn unary<M: Message + Default>(&self, rpc: Rpc, message: impl Message) -> Result<M, Status> {
+        self.send(rpc, message).await?.only().await
     }
 }
 
@@ -246,6 +229,10 @@ impl LocalResponse {
             }
         }
     }
+}
+
+fn is_open_ended(rpc: Rpc) -> bool {
+    rpc.policy().wait == Wait::ForClients
 }
 
 /// Gives up, as etcd does, if the work has to wait and the client of this connection has stopped sending.

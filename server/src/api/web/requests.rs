@@ -67,7 +67,7 @@ pub struct JsonParser {
 impl JsonParser {
     pub fn new(caller: &LocalClient, route: &'static GatewayRoute) -> JsonParser {
         let (account, bytes_max) = (caller.account().clone(), request_bytes_max(&caller.api.config));
-        JsonParser { route, account, cost: caller.message_cost(route.method.path), bytes_max }
+        JsonParser { route, account, cost: caller.message_cost(route.rpc()), bytes_max }
     }
 
     /// Reads a body that is one request.

@@ -149,11 +149,14 @@ fn lines(
     mut requests: mpsc::Receiver<PaidRequest>,
 ) -> impl Stream<Item = Result<CountedText, Status>> {
     let call = async move {
-        let path = route.method.path;
         if route.method.kind == MethodKind::BidiStream {
-            return caller.stream(path, stream::poll_fn(move |context| requests.poll_recv(context))).await;
+            return caller
+                .stream(route.rpc(), stream::poll_fn(move |context| requests.poll_recv(context)))
+                .await;
         }
-        caller.call(path, requests.recv().await.ok_or_else(|| Status::cancelled("context canceled"))?).await
+        caller
+            .call(route.rpc(), requests.recv().await.ok_or_else(|| Status::cancelled("context canceled"))?)
+            .await
     };
     let lines_of = move |reply| {
         stream::try_unfold(JsonResponses::new(route, reply), |mut responses| async {

@@ -28,7 +28,7 @@ use crate::security::tls::{DialTls, ListenerTls, TlsSource as _, self_signed, se
 use crate::telemetry::metrics::render_clients;
 use crate::{config, security::tls};
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead};
-use cairn_proto::methods;
+use cairn_proto::policy::Rpc;
 use cairn_proxy::{DialSettings, Proxy, ProxyRegistration, ProxySettings};
 use futures_util::FutureExt as _;
 use http::{Request, Response};
@@ -263,7 +263,7 @@ impl ProxyListener {
         if !(self.serves_calls && http1::is_grpc(&request)) {
             return self.page(account, request.uri().path()).await;
         }
-        let Some(method) = methods::find(request.uri().path()) else {
+        let Some(rpc) = Rpc::of_etcd(request.uri().path()) else {
             // The proxy refuses the call without reading it.
             return self
                 .proxy
@@ -271,7 +271,7 @@ impl ProxyListener {
                 .await
                 .map(ResponseBody::from);
         };
-        let served = metered::call(&self.proxy, account, method, self.request_bytes_max, request).await;
+        let served = metered::call(&self.proxy, account, rpc, self.request_bytes_max, request).await;
         served.unwrap_or_else(|status| status.into_http::<tonic::body::Body>().map(ResponseBody::from))
     }
 

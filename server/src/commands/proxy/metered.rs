@@ -18,7 +18,10 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_json::HEAD_BYTES;
-use cairn_proto::methods::{Method, MethodKind};
+use cairn_proto::{
+    methods::MethodKind,
+    policy::{Rpc, Stop},
+};
 use cairn_proxy::{MemoryGuard, MemoryShare, Proxy, STREAM_WINDOW_BYTES};
 use futures_util::{future::BoxFuture, stream};
 use http::{Request, Response};
@@ -90,25 +93,27 @@ fn refuse_stream(account: &Account) -> Status {
 pub async fn call(
     proxy: &Proxy,
     account: Account,
-    method: &Method,
+    rpc: Rpc,
     bytes_max: usize,
     request: Request<IncomingBody>,
 ) -> Result<Response<ResponseBody>, Status> {
     let (head, upload) = request.into_parts();
     let mut reader = RequestReader { upload, account: account.clone(), bytes_max, reservation: None };
-    let (requests, _request_memory) = if method.kind == MethodKind::BidiStream {
+    let (requests, _request_memory) = if rpc.method().kind == MethodKind::BidiStream {
         (reader.into_stream(), None)
     } else {
         let frame = reader.next(Some(StallTimer::start())).await?;
         (tonic::body::Body::new(Full::new(frame)), reader.reservation.take())
     };
     let (mut window, mut stream_window, mut when_unread) = (None, None, WhenUnread::End);
-    match (method.name(), method.kind) {
+    // A call that a stop has to end may last for ever.
+    let is_endless = matches!(rpc.policy().stop, Stop::Ends | Stop::Redirects);
+    match rpc {
         // Each watcher reserves for itself.
-        ("Watch", MethodKind::BidiStream) => when_unread = WhenUnread::Wait,
+        Rpc::Watch => when_unread = WhenUnread::Wait,
         // The response is about as large as the request.
-        ("Lock" | "Campaign", _) => {}
-        ("Observe" | "Watch", _) | (_, MethodKind::BidiStream) => {
+        Rpc::Lock | Rpc::Campaign => {}
+        _ if is_endless && rpc.method().kind != MethodKind::Unary => {
             stream_window = Some(reserve_for_stream(&account, STREAM_WINDOW_BYTES)?);
             when_unread = WhenUnread::Wait;
         }

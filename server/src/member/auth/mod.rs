@@ -266,12 +266,11 @@ impl Authorizer {
     pub async fn check_method(&self, client: &ClientContext, permission: Permission) -> Result<(), RpcError> {
         match permission {
             Permission::Root => self.check_root(client).await,
-            Permission::AnyUser => self.check_known(client).await,
+            Permission::AnyUser | Permission::AnyUserGetElseRoot => self.check_known(client).await,
             // Checked together with the request.
             Permission::None
             | Permission::RootOrSelf
             | Permission::RootOrHolder
-            | Permission::AnyUserGetElseRoot
             | Permission::ReadInterval
             | Permission::PutKey
             | Permission::DeleteInterval

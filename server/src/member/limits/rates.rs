@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Makes the calls of a user keep to that user's rate.
 //!
-//! Owns      which methods count, and the waits of requests and streams.
+//! Owns      the waits of requests and streams.
 //! Holds     1. a cluster without limits for users costs a unary call one load;
 //!           2. a request waits or is refused before it begins. A unary response is never held back: later requests
 //!              wait for its bytes;
@@ -11,7 +11,10 @@
 use super::LimitHandler;
 use crate::member::ClientContext;
 use cairn_core::limits::rate::{Delay, RateExceeded, Throttle};
-use cairn_proto::methods::{Method, MethodKind};
+use cairn_proto::{
+    methods::MethodKind,
+    policy::{Rate, Rpc},
+};
 use futures_util::{Stream, StreamExt as _, stream};
 use prost::Message;
 use std::{
@@ -65,24 +68,24 @@ impl LimitHandler {
     pub async fn wait_for_rate(
         self: &Arc<Self>,
         client: &ClientContext,
-        method: &Method,
+        rpc: Rpc,
         bytes: usize,
         deadline: Option<Instant>,
     ) -> Result<Option<RateAccount>, RateExceeded> {
-        if method.kind == MethodKind::Unary && !self.limits.has_users() {
+        if rpc.method().kind == MethodKind::Unary && !self.limits.has_users() {
             return Ok(None);
         }
-        Box::pin(self.wait_as_user(client, method, bytes, deadline)).await
+        Box::pin(self.wait_as_user(client, rpc, bytes, deadline)).await
     }
 
     async fn wait_as_user(
         self: &Arc<Self>,
         client: &ClientContext,
-        method: &Method,
+        rpc: Rpc,
         bytes: usize,
         deadline: Option<Instant>,
     ) -> Result<Option<RateAccount>, RateExceeded> {
-        if is_exempt(method) {
+        if rpc.policy().rate == Rate::Free {
             return Ok(None);
         }
         let Ok(Some(identity)) = self.auth.identity(client).await else { return Ok(None) };
@@ -95,12 +98,6 @@ impl LimitHandler {
         }
         Ok(Some(account))
     }
-}
-
-/// Returns whether a method never waits: leases stay alive, probes see the truth, and root can remove a limit.
-fn is_exempt(method: &Method) -> bool {
-    matches!(method.service(), "grpc.health.v1.Health" | "cairnpb.Limits")
-        || matches!(method.name(), "LeaseKeepAlive" | "Status" | "Authenticate")
 }
 
 /// Passes on the responses of a stream at the rate of its user.

@@ -27,6 +27,8 @@ impl KvHandler {
             self.proposer.propose(client, Command::Mirror(Box::new(request))).await?;
         } else {
             self.linearizer.catch_up().await?;
+            // No entry is applied, so nothing else checks the rights that have just arrived.
+            self.auth.check_root(client).await?;
         }
         let stored = self.reads.reader.stored().map_err(|error| self.reads.rpc_error(error.into()))?;
         let auth = self.auth.users.auth();

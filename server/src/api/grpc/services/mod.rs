@@ -59,7 +59,7 @@ type EncodedStream = (WhenUnread, BoxStream<'static, Result<EncodedMessage, RpcS
 type StreamExtension = Arc<Mutex<Option<EncodedStream>>>;
 type HttpResponse = http::Response<tonic::body::Body>;
 
-/// Returns the call of a request, if its caller has the permission that the table of methods names.
+/// Returns the call of a request, if its caller has the permission that its policy names.
 fn authorize<Q>(request: &Request<Q>) -> Result<Arc<GrpcCall>, RpcStatus> {
     request.extensions().get().cloned().ok_or(errors::PERMISSION_DENIED.into())
 }
@@ -152,14 +152,15 @@ pub(super) async fn open_stream(call: &GrpcCall, message: Bytes) -> Result<Encod
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::grpc::routes::{self, Rpc};
 
     #[tokio::test]
     async fn every_method_decodes_its_request_and_then_rejects_a_caller_without_the_permission() {
         let malformed = Bytes::from_static(&[0xff]);
         let expected = decode_error(<()>::decode(malformed.clone()).expect_err("half a key"));
-        let routes = cairn_proto::methods::served().filter_map(|method| routes::find(method.path));
-        for method in routes.filter(|route| route.rpc == Rpc::Service).map(|route| route.method) {
+        let direct = ["KV", "Watch", "Lease", "Mirror", "Limits"];
+        let is_direct =
+            |method: &Method| direct.iter().any(|name| method.service().ends_with(&format!(".{name}")));
+        for method in cairn_proto::methods::served().filter(|method| !is_direct(method)) {
             let error = async |message| call_server(method, None, message).await.map(Result::err);
             assert_eq!(error(Bytes::new()).await, Ok(Some(errors::PERMISSION_DENIED.into())), "{method:?}");
             assert_eq!(error(malformed.clone()).await, Err(expected.clone()), "{method:?}");

@@ -12,6 +12,7 @@ use cairn_insight::{
     diagnosis::Diagnosis,
     text::{self, percent},
 };
+use cairn_proto::policy::Rpc;
 use cairn_syntax::format_size;
 use http::StatusCode;
 use tonic::{Code, Status};
@@ -47,7 +48,7 @@ struct LoadPage<'a> {
 }
 
 async fn fetch(page: &PageRequest) -> Result<ClusterFacts, Status> {
-    page.client.unary("/cairnpb.Insight/Facts", FactsRequest::default()).await
+    page.client.unary(Rpc::Facts, FactsRequest::default()).await
 }
 
 pub(super) async fn overview(page: &PageRequest) -> PageResult {

@@ -13,7 +13,7 @@ use cairn_insight::{
     KeyChange, RevisionsRequest, RevisionsResponse, UsageNode, UsageRequest, UsageResponse, message,
     text::grouped,
 };
-use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue};
+use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue, policy::Rpc};
 use cairn_syntax::{escape_bytes, format_size};
 use http::StatusCode;
 use tonic::Status;
@@ -84,8 +84,7 @@ pub(super) async fn tree(page: &PageRequest) -> PageResult {
     let (prefix, start) = (page.query.bytes("prefix"), page.query.bytes("start"));
     let request =
         message!(UsageRequest { prefix: prefix.clone(), start, by_name: true, children_max: ROWS_PER_PAGE });
-    let (mut responses, mut last) =
-        (page.client.send("/cairnpb.Insight/Usage", request).await?, UsageResponse::default());
+    let (mut responses, mut last) = (page.client.send(Rpc::Usage, request).await?, UsageResponse::default());
     while let Some(response) = responses.message().await? {
         last = response;
     }
@@ -108,8 +107,7 @@ pub(super) async fn tree(page: &PageRequest) -> PageResult {
 pub(super) async fn key(page: &PageRequest) -> PageResult {
     let key = page.query.bytes("key");
     let request = message!(RevisionsRequest { key: key.clone() });
-    let changes =
-        page.client.unary::<RevisionsResponse>("/cairnpb.Insight/Revisions", request).await?.changes;
+    let changes = page.client.unary::<RevisionsResponse>(Rpc::Revisions, request).await?.changes;
     let wanted = page.query.text("revision").parse().unwrap_or(i64::MAX);
     let Some(at) = changes.iter().position(|change| change.revision <= wanted) else {
         return Err(Status::not_found(
@@ -146,7 +144,7 @@ async fn read(
 ) -> Result<Option<KeyValue>, Status> {
     let request =
         pb::RangeRequest { key: key.clone(), revision, keys_only, serializable: true, ..Default::default() };
-    match page.client.unary::<pb::RangeResponse>("/etcdserverpb.KV/Range", request).await {
+    match page.client.unary::<pb::RangeResponse>(Rpc::Range, request).await {
         Err(status) if status.message() == errors::COMPACTED.text => {
             Err(Status::not_found("A compaction has just removed this revision."))
         }

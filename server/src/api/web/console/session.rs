@@ -11,7 +11,7 @@ use crate::{
     net::transport::body::ResponseBody,
 };
 use askama::Template;
-use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_proto::{errors, etcdserverpb as pb, policy::Rpc};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use tonic::Status;
 
@@ -50,7 +50,7 @@ pub(super) fn login_page(page: &PageRequest, status: StatusCode, error: &str) ->
 pub(super) async fn log_in(page: &PageRequest, form: Result<Query, Status>, is_secure: bool) -> PageResult {
     let form = form?;
     let request = pb::AuthenticateRequest { name: form.text("user"), password: form.text("password") };
-    match page.client.unary::<pb::AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", request).await {
+    match page.client.unary::<pb::AuthenticateResponse>(Rpc::Authenticate, request).await {
         Ok(response) => {
             Ok(with_cookie(page, "/console/", &response.token, if is_secure { "; Secure" } else { "" }))
         }

@@ -15,6 +15,7 @@ use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, watch_request::RequestUnion},
     mvccpb::{Event, KeyValue, event::EventType},
+    policy::Rpc,
 };
 use futures_util::{StreamExt as _, stream};
 use http::Response;
@@ -29,7 +30,7 @@ const QUIET_MAX: Duration = Duration::from_secs(15);
 pub async fn list(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
     let KeyQuery { key, range_end, revision, .. } = query;
     let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
-    let mut reply = caller.send("/etcdserverpb.KV/RangeStream", range).await?;
+    let mut reply = caller.send(Rpc::RangeStream, range).await?;
     let first = lines(reply.message().await?.unwrap_or_default());
     let (first, when_unread) = (reply.text(first), reply.when_unread());
     let rest = stream::try_unfold(reply, |mut reply| async {
@@ -54,7 +55,7 @@ pub async fn watch(caller: &LocalClient, query: KeyQuery) -> Result<Response<Res
             serializable: true,
             ..Default::default()
         };
-        if let Err(status) = caller.unary::<pb::RangeResponse>("/etcdserverpb.KV/Range", probe).await
+        if let Err(status) = caller.unary::<pb::RangeResponse>(Rpc::Range, probe).await
             && status.message() == errors::COMPACTED.text
         {
             return Err(status);
@@ -62,7 +63,7 @@ pub async fn watch(caller: &LocalClient, query: KeyQuery) -> Result<Response<Res
     }
     let create = pb::WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut reply = caller.send("/etcdserverpb.Watch/Watch", request).await?;
+    let mut reply = caller.send(Rpc::Watch, request).await?;
     let created = unless_cancelled(reply.message().await?)?;
     let before = if revision == 0 { created.header.unwrap_or_default().revision } else { revision - 1 };
     let (first, when_unread) = (reply.text(format!("id: {before}\n\n")), reply.when_unread());

@@ -33,6 +33,7 @@ use cairn_proto::{
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op, response_op,
     },
+    policy::Rpc,
 };
 use futures_util::stream;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -41,7 +42,6 @@ use tonic::{Code, Status};
 
 /// The header with the revision of the store.
 const REVISION: &str = "cairn-revision";
-const TXN: &str = "/etcdserverpb.KV/Txn";
 /// A write has its key in two conditions, and at both ends of its range.
 const KEY_COPIES: usize = 4;
 
@@ -54,7 +54,7 @@ pub async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Respo
     let (head, body) = request.into_parts();
     let served = async {
         let key = key_in(&caller.api, head.uri.path()).unwrap_or_default();
-        let cost = |len| caller.message_cost(TXN).for_len(len + KEY_COPIES * key.len());
+        let cost = |len| caller.message_cost(Rpc::Txn).for_len(len + KEY_COPIES * key.len());
         let is_write = matches!(head.method, Method::PUT | Method::DELETE);
         let body =
             body.read(caller.api.config.max_request_bytes, |len| if is_write { cost(len) } else { len });
@@ -104,7 +104,7 @@ fn failure(status: &Status) -> Response<ResponseBody> {
 
 async fn get(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
     let range = pb::RangeRequest { key: query.key, revision: query.revision, ..Default::default() };
-    let mut found: pb::RangeResponse = caller.unary("/etcdserverpb.KV/Range", range).await?;
+    let mut found: pb::RangeResponse = caller.unary(Rpc::Range, range).await?;
     let Some(pair) = found.kvs.pop() else { return Ok(with_revision(no_key(), found.header, None)) };
     let response = if query.if_match.is_some_and(|tag| !tag.matches(pair.mod_revision)) {
         precondition_failed()
@@ -144,8 +144,8 @@ async fn write(
         }
     });
     let txn = pb::TxnRequest { compare, success: vec![pb::RequestOp { request }], failure: Vec::new() };
-    let request = PaidRequest::encode(txn, caller.message_cost(TXN), reservation);
-    let mut done: pb::TxnResponse = caller.call(TXN, request).await?.only().await?;
+    let request = PaidRequest::encode(txn, caller.message_cost(Rpc::Txn), reservation);
+    let mut done: pb::TxnResponse = caller.call(Rpc::Txn, request).await?.only().await?;
     let (response, tag) = match done.responses.pop().and_then(|op| op.response) {
         None => (precondition_failed(), None),
         Some(response_op::Response::ResponseDeleteRange(gone)) => {
