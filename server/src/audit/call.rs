@@ -8,19 +8,22 @@
 //!              strangers cannot wash out the log.
 //! Never     keeps a value, a password or a token.
 
+mod operations;
+mod target;
+
 use super::{AuditLog, levels::AuditLevel, timestamp};
 use crate::telemetry::{metrics::CODES, origin::CallOrigin};
 use bytes::Bytes;
 use cairn_insight::{
-    audit::{AuditLine, AuditOperation, KEY_BYTES_MAX},
+    audit::{AuditLine, AuditOperation},
     message,
 };
-use cairn_mvcc::{OpDone, TxnDone};
+use cairn_mvcc::TxnDone;
 use cairn_proto::{
-    errors,
-    etcdserverpb::{self as pb, request_op::Request},
+    errors, etcdserverpb as pb,
     policy::{Audit, Rpc},
 };
+use operations::{KeyOperation, KeyOperations};
 use prost::Message;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -29,6 +32,8 @@ const TARGET_CHARS_MAX: usize = 200;
 /// A larger request of a service is not decoded for its target.
 const DESCRIBED_BYTES_MAX: usize = 16 << 10;
 const CANCELED: u32 = 1;
+/// As both ends of a range, this means all keys.
+static ALL_KEYS: Bytes = Bytes::from_static(&[0]);
 
 pub(crate) struct CallAudit {
     log: Arc<AuditLog>,
@@ -41,26 +46,24 @@ pub(crate) struct CallAudit {
 struct CallNotes {
     /// Takes the place of the origin's user.
     user: Option<Arc<str>>,
-    operations: Vec<KeyOperation>,
+    operations: KeyOperations,
     target: Option<String>,
     revision: Option<i64>,
     request_bytes: u64,
     /// The call changes something, although its method may also only read.
     is_change: bool,
-}
-
-struct KeyOperation {
-    op: AuditOperation,
-    key: Bytes,
-    range_end: Bytes,
-    deleted: Option<u64>,
-    /// The way through a transaction: for each level, the branch and the place in it.
-    path: Vec<(bool, usize)>,
+    is_failed_login: bool,
+    /// The code of an error that the client gets without its code.
+    hidden_code: Option<u32>,
 }
 
 impl CallAudit {
     pub fn new(log: Arc<AuditLog>, origin: CallOrigin) -> CallAudit {
-        CallAudit { log, origin, notes: Mutex::new(Some(CallNotes::default())) }
+        let mut notes = CallNotes::default();
+        if matches!(origin.rpc.policy().audit, Audit::Dump | Audit::Digest) {
+            notes.operations.add(AuditOperation::Get, &ALL_KEYS, &ALL_KEYS, &[]);
+        }
+        CallAudit { log, origin, notes: Mutex::new(Some(notes)) }
     }
 
     /// Notes that the request has arrived. With `--audit-log-blocking`, waits until the log can take its lines, unless
@@ -72,18 +75,37 @@ impl CallAudit {
         }
     }
 
+    /// Notes the only operation of the call. A call that is executed again notes it again.
     pub fn note_operation(&self, op: AuditOperation, key: &Bytes, range_end: &Bytes) {
-        let (key, range_end) = (key.clone(), range_end.clone());
-        self.note(|notes| {
-            notes.operations = vec![KeyOperation { op, key, range_end, deleted: None, path: Vec::new() }]
-        });
+        self.note_operations(|operations| operations.add(op, key, range_end, &[]));
+    }
+
+    pub fn note_put(&self, put: &pb::PutRequest) {
+        self.note_operations(|operations| operations.add_put(put, &[]));
+    }
+
+    pub fn note_delete(&self, delete: &pb::DeleteRangeRequest) {
+        self.note_operations(|operations| operations.add_delete(delete, &[]));
     }
 
     pub fn note_txn(&self, txn: &pb::TxnRequest) {
+        self.note_operations(|operations| operations.add_txn(txn, &mut Vec::new()));
+    }
+
+    fn note_operations(&self, add: impl FnOnce(&mut KeyOperations)) {
         self.note(|notes| {
-            notes.operations.clear();
-            collect_operations(txn, &mut Vec::new(), &mut notes.operations);
+            notes.operations.0.clear();
+            add(&mut notes.operations);
         });
+    }
+
+    pub fn note_failed_login(&self) {
+        self.note(|notes| notes.is_failed_login = true);
+    }
+
+    /// Notes the true code of an error, which the client will not get (LOCK-11).
+    pub fn note_hidden_code(&self, code: u32) {
+        self.note(|notes| notes.hidden_code = Some(code));
     }
 
     pub fn note_user(&self, user: Option<Arc<str>>) {
@@ -94,13 +116,15 @@ impl CallAudit {
         self.note(|notes| notes.target = Some(target.to_string().chars().take(TARGET_CHARS_MAX).collect()));
     }
 
-    /// Notes the user, role or member that the request of a tonic service is about.
-    pub fn note_service_request(&self, message: &Bytes) {
+    /// Notes the user, role or member that an encoded request is about.
+    pub fn note_request(&self, message: &Bytes) {
         if message.len() > DESCRIBED_BYTES_MAX {
             return;
         }
         let rpc = self.origin.rpc;
-        target_of(rpc, message.clone()).into_iter().for_each(|target| self.note_target(target));
+        if let Some(target) = target::target_of(rpc, message.clone()) {
+            self.note_target(target);
+        }
         let changes_alarm = rpc == Rpc::Alarm
             && pb::AlarmRequest::decode(message.clone()).is_ok_and(|alarm| alarm.action != 0);
         self.note(|notes| notes.is_change = changes_alarm);
@@ -109,10 +133,9 @@ impl CallAudit {
     pub fn note_result(&self, header: Option<&pb::ResponseHeader>, deleted: Option<i64>) {
         self.note(|notes| {
             notes.revision = header.map(|header| header.revision);
-            notes
-                .operations
-                .iter_mut()
-                .for_each(|operation| operation.deleted = deleted.map(i64::cast_unsigned));
+            if let Some(deleted) = deleted {
+                notes.operations.set_deleted(deleted.cast_unsigned());
+            }
         });
     }
 
@@ -120,34 +143,39 @@ impl CallAudit {
     pub fn note_txn_result(&self, done: &TxnDone) {
         self.note(|notes| {
             notes.revision = Some(done.revision);
-            notes.operations.retain_mut(|operation| {
-                let result = result_at(done, &operation.path);
-                if let Some(OpDone::Delete(delete)) = result {
-                    operation.deleted = Some(delete.deleted.cast_unsigned());
-                }
-                result.is_some()
-            });
+            notes.operations.retain_executed(done);
         });
     }
 
     /// Writes the line of a watcher that a stream has made or refused.
-    pub fn record_watcher(&self, key: Bytes, range_end: Bytes, revision: i64, code: u32) {
-        let watch =
-            KeyOperation { op: AuditOperation::Watch, key, range_end, deleted: None, path: Vec::new() };
-        self.write(
-            &CallNotes { operations: vec![watch], revision: Some(revision), ..CallNotes::default() },
-            code,
-            0,
-        );
+    pub fn record_watcher(&self, key: &Bytes, range_end: &Bytes, revision: Option<i64>, code: u32) {
+        self.record(KeyOperation::new(AuditOperation::Watch, key, range_end), revision, code);
+    }
+
+    /// Writes the line of a key that the member deletes for a caller who has left. `deleted` is `None` after an error.
+    pub fn record_deletion(&self, key: &Bytes, deleted: Option<u64>, revision: Option<i64>, code: u32) {
+        let mut deletion = KeyOperation::new(AuditOperation::Delete, key, &Bytes::new());
+        deletion.deleted = deleted;
+        self.record(deletion, revision, code);
+    }
+
+    fn record(&self, operation: KeyOperation, revision: Option<i64>, code: u32) {
+        let notes =
+            CallNotes { operations: KeyOperations(vec![operation]), revision, ..CallNotes::default() };
+        self.write(&notes, code, 0, false);
     }
 
     /// Writes the lines of the call, unless that was done.
     pub fn finish(&self, code: u32, response_bytes: usize) {
-        let notes = self.notes().take();
-        notes.iter().for_each(|notes| self.write(notes, code, response_bytes as u64));
+        let Some(notes) = self.notes().take() else { return };
+        let code = notes.hidden_code.unwrap_or(code);
+        let has_call_line = self.rule() != Audit::Keys || notes.operations.0.is_empty();
+        let logs_call = has_call_line && self.log.levels.default >= self.level_of_call(&notes, code);
+        self.write(&notes, code, response_bytes as u64, logs_call);
     }
 
-    fn write(&self, notes: &CallNotes, code: u32, response_bytes: u64) {
+    /// Writes the lines of the operations that their levels ask for, after one for the call itself if `logs_call`.
+    fn write(&self, notes: &CallNotes, code: u32, response_bytes: u64, logs_call: bool) {
         let levels = &self.log.levels;
         let is_refused_stranger = self.is_refused_stranger(notes, code);
         let is_denied = code == errors::PERMISSION_DENIED.code;
@@ -161,8 +189,7 @@ impl CallAudit {
             };
             levels.of(&operation.key, &operation.range_end) >= needed
         };
-        let mut operations = notes.operations.iter().filter(is_wanted).peekable();
-        let logs_call = notes.operations.is_empty() && levels.default >= self.level_of_call(notes, code);
+        let mut operations = notes.operations.0.iter().filter(is_wanted).peekable();
         if !logs_call && operations.peek().is_none() {
             return;
         }
@@ -181,7 +208,8 @@ impl CallAudit {
             self.log.push(&line);
         }
         for operation in operations {
-            (line.op, line.count) = (operation.op, operation.deleted);
+            line.op = operation.op;
+            line.count = operation.deleted;
             line.set_keys(&operation.key, &operation.range_end);
             self.log.push(&line);
         }
@@ -191,10 +219,10 @@ impl CallAudit {
         code != 0 && self.origin.is_stranger() && notes.user.as_deref().is_none_or(str::is_empty)
     }
 
-    /// Returns the lowest level at which a call without keys gets a line.
+    /// Returns the lowest level at which the call itself gets a line.
     fn level_of_call(&self, notes: &CallNotes, code: u32) -> AuditLevel {
         match self.rule() {
-            Audit::Login if code == errors::AUTH_FAILED.code => AuditLevel::None,
+            Audit::Login if notes.is_failed_login => AuditLevel::None,
             Audit::Login if code == 0 => AuditLevel::Writes,
             _ if self.is_refused_stranger(notes, code) => AuditLevel::All,
             _ if code == errors::PERMISSION_DENIED.code => AuditLevel::None,
@@ -222,90 +250,5 @@ impl CallAudit {
 impl Drop for CallAudit {
     fn drop(&mut self) {
         self.finish(CANCELED, 0);
-    }
-}
-
-fn collect_operations(
-    txn: &pb::TxnRequest,
-    path: &mut Vec<(bool, usize)>,
-    operations: &mut Vec<KeyOperation>,
-) {
-    let branches = [(true, &txn.success), (false, &txn.failure)];
-    for (branch, at, op) in
-        branches.iter().flat_map(|(branch, ops)| ops.iter().enumerate().map(|(at, op)| (*branch, at, op)))
-    {
-        path.push((branch, at));
-        let mut add = |op, key: &Bytes, range_end: &Bytes| {
-            let (key, range_end) = (key.clone(), range_end.clone());
-            operations.push(KeyOperation { op, key, range_end, deleted: None, path: path.clone() });
-        };
-        match &op.request {
-            Some(Request::RequestRange(range)) => add(AuditOperation::Get, &range.key, &range.range_end),
-            Some(Request::RequestPut(put)) => add(AuditOperation::Put, &put.key, &Bytes::new()),
-            Some(Request::RequestDeleteRange(delete)) => {
-                add(AuditOperation::Delete, &delete.key, &delete.range_end)
-            }
-            Some(Request::RequestTxn(inner)) => collect_operations(inner, path, operations),
-            None => {}
-        }
-        path.pop();
-    }
-}
-
-/// Returns the result of the operation at the end of a path, if it ran.
-fn result_at<'a>(done: &'a TxnDone, path: &[(bool, usize)]) -> Option<&'a OpDone> {
-    let (&(branch, at), rest) = path.split_first()?;
-    match done.responses.get(at).filter(|_| done.succeeded == branch)? {
-        OpDone::Txn(inner) => result_at(inner, rest),
-        result => Some(result),
-    }
-}
-
-/// Each request is read as its own type, so that no password is taken for a name.
-fn target_of(rpc: Rpc, message: Bytes) -> Option<String> {
-    macro_rules! describe {
-        ($type:ty, |$request:ident| $($text:tt)*) => {
-            <$type>::decode(message).ok().map(|$request| format!($($text)*))
-        };
-    }
-    let text = |bytes: &[u8]| cairn_syntax::escape_bytes(&bytes[..bytes.len().min(KEY_BYTES_MAX)]);
-    let permission = |granted: cairn_proto::authpb::Permission| {
-        format!("{} {} {}", granted.perm_type().as_str_name(), text(&granted.key), text(&granted.range_end))
-    };
-    match rpc {
-        Rpc::Authenticate => describe!(pb::AuthenticateRequest, |r| "user {}", r.name),
-        Rpc::UserAdd => describe!(pb::AuthUserAddRequest, |r| "user {}", r.name),
-        Rpc::UserDelete => describe!(pb::AuthUserDeleteRequest, |r| "user {}", r.name),
-        Rpc::UserChangePassword => describe!(pb::AuthUserChangePasswordRequest, |r| "user {}", r.name),
-        Rpc::UserGrantRole => describe!(pb::AuthUserGrantRoleRequest, |r| "user {}, role {}", r.user, r.role),
-        Rpc::UserRevokeRole => {
-            describe!(pb::AuthUserRevokeRoleRequest, |r| "user {}, role {}", r.name, r.role)
-        }
-        Rpc::RoleAdd => describe!(pb::AuthRoleAddRequest, |r| "role {}", r.name),
-        Rpc::RoleDelete => describe!(pb::AuthRoleDeleteRequest, |r| "role {}", r.role),
-        Rpc::RoleGrantPermission => {
-            describe!(
-                pb::AuthRoleGrantPermissionRequest,
-                |r| "role {}, {}",
-                r.name,
-                permission(r.perm.unwrap_or_default()).trim()
-            )
-        }
-        Rpc::RoleRevokePermission => {
-            describe!(pb::AuthRoleRevokePermissionRequest, |r| "role {}, {}", r.role, text(&r.key))
-        }
-        Rpc::MemberAdd => describe!(pb::MemberAddRequest, |r| "member {}", r.peer_urls.join(",")),
-        Rpc::MemberRemove => describe!(pb::MemberRemoveRequest, |r| "member {:x}", r.id),
-        Rpc::MemberUpdate => describe!(pb::MemberUpdateRequest, |r| "member {:x}", r.id),
-        Rpc::MemberPromote => describe!(pb::MemberPromoteRequest, |r| "member {:x}", r.id),
-        Rpc::MoveLeader => describe!(pb::MoveLeaderRequest, |r| "member {:x}", r.target_id),
-        Rpc::Alarm => {
-            describe!(pb::AlarmRequest, |r| "{} {}", r.action().as_str_name(), r.alarm().as_str_name())
-        }
-        Rpc::Lock => describe!(cairn_proto::v3lockpb::LockRequest, |r| "lock {}", text(&r.name)),
-        Rpc::Campaign => {
-            describe!(cairn_proto::v3electionpb::CampaignRequest, |r| "election {}", text(&r.name))
-        }
-        _ => None,
     }
 }

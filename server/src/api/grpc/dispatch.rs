@@ -24,7 +24,6 @@ use crate::{
     },
     telemetry::metrics::StreamApi,
 };
-use cairn_insight::audit::AuditOperation;
 use cairn_proto::{
     errors, etcdserverpb as pb,
     policy::{Learner, Rpc},
@@ -56,7 +55,7 @@ impl GrpcCall {
             }
             Rpc::Put => {
                 let request: pb::PutRequest = unary.decode()?;
-                self.audit_key(AuditOperation::Put, &request.key);
+                self.audit(|audit| audit.note_put(&request));
                 let share = PreviousPairs::default().with_put(&request).reserve(member, account).await;
                 let response = member.put(request).await?;
                 self.audit(|audit| audit.note_result(response.header.as_ref(), None));
@@ -64,9 +63,7 @@ impl GrpcCall {
             }
             Rpc::DeleteRange => {
                 let request: pb::DeleteRangeRequest = unary.decode()?;
-                self.audit(|audit| {
-                    audit.note_operation(AuditOperation::Delete, &request.key, &request.range_end)
-                });
+                self.audit(|audit| audit.note_delete(&request));
                 let share = PreviousPairs::default().with_delete(&request).reserve(member, account).await;
                 let response = member.delete_range(request).await?;
                 self.audit(|audit| audit.note_result(response.header.as_ref(), Some(response.deleted)));
@@ -97,7 +94,10 @@ impl GrpcCall {
                 encode_response(member.leases().await?)
             }
             Rpc::MirrorStep => encode_response(member.mirror(unary.decode()?).await?),
-            Rpc::ChangeLimit => encode_response(member.change_limit(unary.decode()?).await?),
+            Rpc::ChangeLimit => {
+                self.audit(|audit| audit.note_request(unary.message()));
+                encode_response(member.change_limit(unary.decode()?).await?)
+            }
             Rpc::ListLimits => {
                 unary.decode::<cairn_core::limits::ListRequest>()?;
                 encode_response(member.list_limits().await?)

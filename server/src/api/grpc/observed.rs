@@ -139,7 +139,8 @@ impl WatchAudit {
             reason if reason == errors::CANCEL_PERMISSION_DENIED.text => errors::PERMISSION_DENIED.code,
             _ => tonic::Code::InvalidArgument as u32,
         };
-        self.audit.record_watcher(key, range_end, response.header.map_or(0, |header| header.revision), code);
+        let revision = response.header.map_or(0, |header| header.revision);
+        self.audit.record_watcher(&key, &range_end, Some(revision), code);
     }
 }
 

@@ -125,11 +125,15 @@ impl UnaryRequest {
     pub async fn call_service(&mut self, call: &GrpcCall) -> Result<FramedResponse, RpcStatus> {
         self.check_fields()?;
         let message = self.take_message()?;
-        call.audit(|audit| audit.note_service_request(&message));
+        call.audit(|audit| audit.note_request(&message));
         // The deadline may end the call within the service.
         self.summary = Some(RequestSummary { request_bytes: message.len(), ..Default::default() });
         let decoded = services::call_unary(call, self.permission.clone(), message).await;
         decoded.inspect_err(|_| self.summary = None)?.map(UnaryResponse::Whole)
+    }
+
+    pub fn message(&self) -> &Bytes {
+        &self.message
     }
 
     fn check_fields(&self) -> Result<(), RpcStatus> {

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     api::grpc::{GrpcCall, status::RpcStatus},
+    audit::CallAudit,
     member::{Member, WatchStream},
     net::transport::body::WhenUnread,
 };
@@ -29,7 +30,7 @@ use cairn_proto::{
 };
 use futures_util::{TryStreamExt as _, stream};
 use prost::Message as _;
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 use tokio::task::JoinSet;
 use tonic::Request;
 
@@ -38,7 +39,8 @@ pub(super) struct ElectionService;
 #[tonic::async_trait]
 impl election_server::Election for ElectionService {
     async fn campaign(&self, request: Request<CampaignRequest>) -> ServiceResult<CampaignResponse> {
-        respond_without_code(campaign(&*authorize(&request)?, request.into_inner()).await)
+        let call = authorize(&request)?;
+        respond_without_code(&call, campaign(&call, request.into_inner()).await)
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> ServiceResult<ProclaimResponse> {
@@ -46,24 +48,31 @@ impl election_server::Election for ElectionService {
         if let Some(leader) = &request.get_ref().leader {
             call.audit_key(AuditOperation::Put, &leader.key);
         }
-        respond_without_code(proclaim(&call.member, request.into_inner()).await)
+        respond_without_code(&call, proclaim(&call.member, request.into_inner()).await)
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> ServiceResult<LeaderResponse> {
         let call = authorize(&request)?;
-        let range = call.member.range(first_created(&prefix_of(&request.into_inner().name))).await;
-        respond_without_code(range.and_then(|range| {
-            let kv = range.kvs.into_iter().next().ok_or(errors::ELECTION_NO_LEADER)?;
-            Ok(LeaderResponse { header: range.header, kv })
-        }))
+        let first = first_created(&prefix_of(&request.into_inner().name));
+        call.audit(|audit| audit.note_operation(AuditOperation::Get, &first.key, &first.range_end));
+        let range = call.member.range(first).await;
+        respond_without_code(
+            &call,
+            range.and_then(|range| {
+                let kv = range.kvs.into_iter().next().ok_or(errors::ELECTION_NO_LEADER)?;
+                Ok(LeaderResponse { header: range.header, kv })
+            }),
+        )
     }
 
     type ObserveStream = DetachedStream<LeaderResponse>;
 
     /// Streams the current leader and each change (ELECT-9 to ELECT-11).
     async fn observe(&self, request: Request<LeaderRequest>) -> ServiceResult<Self::ObserveStream> {
+        let call = authorize(&request)?;
         let observer = LeaderObserver {
-            member: authorize(&request)?.member.clone(),
+            member: call.member.clone(),
+            audit: call.audit.clone(),
             prefix: prefix_of(&request.get_ref().name),
             state: ObserverState::Nobody,
             ready: VecDeque::new(),
@@ -83,7 +92,7 @@ impl election_server::Election for ElectionService {
         if let Ok(response) = &deleted {
             call.audit(|audit| audit.note_result(response.header.as_ref(), Some(response.succeeded.into())));
         }
-        respond_without_code(deleted.map(|response| ResignResponse { header: response.header }))
+        respond_without_code(&call, deleted.map(|response| ResignResponse { header: response.header }))
     }
 }
 
@@ -99,8 +108,12 @@ async fn campaign(call: &GrpcCall, mut request: CampaignRequest) -> Result<Campa
         success: vec![put(&key, &value, lease)],
         failure: vec![op(Op::RequestRange(get(&key)))],
     };
-    let (mut entry, response) = QueueEntry::enqueue(member, prefix, key.clone(), txn).await?;
+    let (mut entry, response) = QueueEntry::enqueue(call, prefix, key.clone(), txn).await?;
     let leader = LeaderKey { name, key, rev: entry.created, lease };
+    if !response.succeeded {
+        // Whether the value is replaced tells the caller whether it has guessed the old one.
+        call.audit_key(AuditOperation::Get, &leader.key);
+    }
     // The candidate already has a key, perhaps with another value (ELECT-3).
     if !response.succeeded && pair_at_index(&response, 0).is_none_or(|own| own.value != value) {
         replace_value(member, &leader, value.clone()).await?;
@@ -139,6 +152,8 @@ async fn proclaim(member: &Member, request: ProclaimRequest) -> Result<ProclaimR
 
 struct LeaderObserver {
     member: Member,
+    /// `None` once the observer has its line. Only its first read shows whether it has the right.
+    audit: Option<Arc<CallAudit>>,
     prefix: Bytes,
     state: ObserverState,
     ready: VecDeque<LeaderResponse>,
@@ -192,7 +207,13 @@ impl LeaderObserver {
         // A paused stream is not polled, and must not keep a turn for long reads. The set ends its task when dropped.
         let (member, request, mut read) = (self.member.clone(), first_key(&self.prefix), JoinSet::new());
         read.spawn(async move { member.range(request).await });
-        let range = read.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)??;
+        let range = read.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)?;
+        if let Some(audit) = self.audit.take() {
+            let revision = range.as_ref().ok().and_then(|range| range.header).map(|header| header.revision);
+            let code = range.as_ref().err().map_or(0, |error| error.code);
+            audit.record_watcher(&self.prefix, &end_of_prefix(&self.prefix).into(), revision, code);
+        }
+        let range = range?;
         let header = range.header.unwrap_or_default();
         match range.kvs.first().and_then(decode_pair) {
             Some(kv) => {

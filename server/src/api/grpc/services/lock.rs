@@ -26,7 +26,8 @@ pub(super) struct LockService;
 #[tonic::async_trait]
 impl lock_server::Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> ServiceResult<LockResponse> {
-        respond_without_code(acquire(&*authorize(&request)?, request.into_inner()).await)
+        let call = authorize(&request)?;
+        respond_without_code(&call, acquire(&call, request.into_inner()).await)
     }
 
     /// Deletes the key. Any caller that knows the key may do so (LOCK-10).
@@ -38,7 +39,7 @@ impl lock_server::Lock for LockService {
         if let Ok(response) = &deleted {
             call.audit(|audit| audit.note_result(response.header.as_ref(), Some(response.deleted)));
         }
-        respond_without_code(deleted.map(|response| UnlockResponse { header: response.header }))
+        respond_without_code(&call, deleted.map(|response| UnlockResponse { header: response.header }))
     }
 }
 
@@ -54,7 +55,7 @@ async fn acquire(call: &GrpcCall, mut request: LockRequest) -> Result<LockRespon
         success: vec![op(Op::RequestPut(put)), owner.clone()],
         failure: vec![op(Op::RequestRange(get(&key))), owner],
     };
-    let (mut entry, response) = QueueEntry::enqueue(&call.member, prefix, key.clone(), txn).await?;
+    let (mut entry, response) = QueueEntry::enqueue(call, prefix, key.clone(), txn).await?;
     // The oldest key is the caller's own (LOCK-5).
     if pair_at_index(&response, 1).is_none_or(|owner| owner.create_revision == entry.created) {
         return Ok(LockResponse { header: response.header, key });

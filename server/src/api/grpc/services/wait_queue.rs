@@ -9,7 +9,12 @@
 
 use super::{ServiceResult, respond};
 use crate::{
-    api::{ApiState, grpc::status::RpcStatus, wait_until_true},
+    api::{
+        ApiState,
+        grpc::{GrpcCall, status::RpcStatus},
+        wait_until_true,
+    },
+    audit::CallAudit,
     member::Member,
 };
 use bytes::Bytes;
@@ -28,14 +33,19 @@ use cairn_proto::{
     serve::{TxnResponse, response_op::Response},
 };
 use prost::Message as _;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// The TTL of the lease for a caller that brings none. The lease is never renewed (LOCK-3).
 const SESSION_TTL_S: i64 = 60;
 
 /// Responds as lock and election do: an error keeps its text and loses its code (LOCK-11).
-pub fn respond_without_code<M>(result: Result<M, impl Into<RpcStatus>>) -> ServiceResult<M> {
-    respond(result.map_err(|error| error.into().without_code()))
+pub fn respond_without_code<M>(call: &GrpcCall, result: Result<M, impl Into<RpcStatus>>) -> ServiceResult<M> {
+    let result = result.map_err(Into::into);
+    if let Err(status) = &result {
+        call.audit(|audit| audit.note_hidden_code(status.code));
+    }
+    respond(result.map_err(RpcStatus::without_code))
 }
 
 /// Returns the caller's lease, or grants a new one.
@@ -110,6 +120,7 @@ pub fn decode_pair(bytes: &Bytes) -> Option<KeyValue> {
 /// A key in a queue, and the revision that created it.
 pub struct QueueEntry {
     member: Member,
+    audit: Option<Arc<CallAudit>>,
     prefix: Bytes,
     pub key: Bytes,
     pub created: i64,
@@ -121,19 +132,21 @@ impl QueueEntry {
     /// Takes a place in the queue. The transaction puts the key if it does not exist, and otherwise reads it as its
     /// first operation. If the caller leaves meanwhile, a key that the transaction created is removed again.
     pub async fn enqueue(
-        member: &Member,
+        call: &GrpcCall,
         prefix: Bytes,
         key: Bytes,
         txn: pb::TxnRequest,
     ) -> Result<(QueueEntry, TxnResponse), RpcStatus> {
         let (sender, receiver) = oneshot::channel();
-        let (owned, owned_key) = (member.clone(), key.clone());
+        let member = call.member.clone();
+        let audit = call.audit.clone();
+        let owned_key = key.clone();
         tokio::spawn(async move {
-            let result = owned.txn(txn).await;
+            let result = member.txn(txn).await;
             if let Err(Ok(response)) = sender.send(result)
                 && response.succeeded
             {
-                leave(owned, owned_key, revision_of(&response)).await;
+                leave(member, audit, owned_key, revision_of(&response)).await;
             }
         });
         // The task always sends, unless the process is ending.
@@ -143,7 +156,9 @@ impl QueueEntry {
         } else {
             pair_at_index(&response, 0).ok_or(errors::LOST_WATCHER)?.create_revision
         };
-        Ok((QueueEntry { member: member.clone(), prefix, key, created, waiting: false }, response))
+        let member = call.member.clone();
+        let audit = call.audit.clone();
+        Ok((QueueEntry { member, audit, prefix, key, created, waiting: false }, response))
     }
 
     /// Waits until every older key of the queue is gone, or the process stops.
@@ -161,7 +176,7 @@ impl QueueEntry {
         let is_stop = waited.as_ref().is_err_and(RpcStatus::is_caused_by_stop);
         if is_stop && !is_callers_lease {
             // The caller's next attempt gets a new lease, and would wait behind this key.
-            leave(self.member.clone(), self.key.clone(), self.created).await;
+            leave(self.member.clone(), self.audit.clone(), self.key.clone(), self.created).await;
         }
         self.waiting = waited.is_err() && !is_stop;
         waited
@@ -198,7 +213,7 @@ impl Drop for QueueEntry {
         if self.waiting
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(leave(self.member.clone(), std::mem::take(&mut self.key), self.created));
+            runtime.spawn(leave(self.member.clone(), self.audit.clone(), self.key.clone(), self.created));
         }
     }
 }
@@ -215,9 +230,17 @@ pub fn delete_if_created_at(key: Bytes, revision: i64) -> pb::TxnRequest {
 }
 
 /// Removes the key from its queue. No caller waits for the result.
-async fn leave(member: Member, key: Bytes, created: i64) {
-    if let Err(error) = member.txn(delete_if_created_at(key, created)).await {
+async fn leave(member: Member, audit: Option<Arc<CallAudit>>, key: Bytes, created: i64) {
+    let result = member.txn(delete_if_created_at(key.clone(), created)).await;
+    if let Err(error) = &result {
         tracing::debug!(%error, "cannot delete the key of a waiter that has left; it ends with its lease");
+    }
+    let Some(audit) = audit else { return };
+    match result {
+        Ok(response) => {
+            audit.record_deletion(&key, Some(response.succeeded.into()), Some(revision_of(&response)), 0)
+        }
+        Err(error) => audit.record_deletion(&key, None, None, error.code),
     }
 }
 
