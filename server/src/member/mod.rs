@@ -33,7 +33,7 @@ pub use cluster::events::CompactionGuard;
 pub use config::{EndReason, FailureKind, MemberFailure, MemberStatus, Observer, RequestKind, StartError};
 pub use disk::logwrite::HungWrite;
 pub use disk::space::DiskShortage;
-pub(crate) use limits::paced;
+pub(crate) use limits::{StreamPacer, paced};
 pub use peers::PeerStats;
 pub(crate) use requests::admission::AdmissionMetrics;
 pub(crate) use requests::facts::printable;

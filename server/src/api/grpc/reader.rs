@@ -14,6 +14,7 @@ use super::{
     status::RpcStatus,
 };
 use crate::{
+    member::StreamPacer,
     memory::{Account, MemoryPool, Reservation},
     net::transport::{stall::StallTimer, upload::IncomingBody},
 };
@@ -81,6 +82,8 @@ pub(super) struct MessageReader {
     reservation: Option<Reservation>,
     /// `None` between the messages of a stream, where a client may be silent.
     stall: Option<StallTimer>,
+    /// Set for a stream whose requests count against the rate of its user.
+    pacer: Option<StreamPacer>,
     has_ended: bool,
 }
 
@@ -99,6 +102,7 @@ impl GrpcCall {
             frame: Vec::new(),
             reservation: None,
             stall: (self.route.method.kind != MethodKind::BidiStream).then(StallTimer::start),
+            pacer: None,
             has_ended: false,
         }
     }
@@ -115,11 +119,26 @@ pub(super) async fn reserve(account: &Account, cost: Option<MessageCost>, len: u
 }
 
 impl MessageReader {
+    pub fn with_pacer(self, pacer: Option<StreamPacer>) -> MessageReader {
+        MessageReader { pacer, ..self }
+    }
+
     /// Returns the next message, or `None` after the client's last one.
     pub async fn next(&mut self) -> Result<Option<Bytes>, RpcStatus> {
         if self.frame.is_empty() {
             self.reservation = None;
         }
+        if let Some(pacer) = &mut self.pacer {
+            poll_fn(|context| pacer.poll_paid(context)).await;
+        }
+        let message = self.read_message().await?;
+        if let (Some(pacer), Some(message)) = (&mut self.pacer, &message) {
+            pacer.charge(|| message.len());
+        }
+        Ok(message)
+    }
+
+    async fn read_message(&mut self) -> Result<Option<Bytes>, RpcStatus> {
         if self.has_ended {
             return Ok(None);
         }

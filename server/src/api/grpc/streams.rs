@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     api::wait_until_true,
-    member::paced,
+    member::{StreamPacer, paced},
     net::transport::{
         body::{ResponseBody, WhenUnread},
         upload::IncomingBody,
@@ -68,7 +68,8 @@ impl GrpcCall {
                 self.admit_to_audit(0).await;
                 self.check_permission().await?;
                 let codec = MeteredCodec::new(metrics.clone(), method);
-                let messages = RequestStream::from_reader(self.reader(upload), codec, request_memory.clone());
+                let reader = self.reader(upload).with_pacer(rate.clone().map(StreamPacer::new));
+                let messages = RequestStream::from_reader(reader, codec, request_memory.clone());
                 let (when_unread, responses) = open(messages).await?;
                 self.recheck_permission().await?;
                 Ok((when_unread, paced(rate, responses)))

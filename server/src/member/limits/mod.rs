@@ -8,7 +8,7 @@
 
 mod rates;
 
-pub(crate) use rates::{RateAccount, paced};
+pub(crate) use rates::{RateAccount, StreamPacer, paced};
 
 use super::{
     ClientContext, RpcError,

@@ -5,7 +5,7 @@
 //! Holds     1. a cluster without limits for users costs a unary call one load;
 //!           2. a request waits or is refused before it begins. A unary response is never held back: later requests
 //!              wait for its bytes;
-//!           3. a stream waits before it makes its next message, so it holds none meanwhile.
+//!           3. a stream waits before it makes or receives its next message, so it holds none meanwhile.
 //! Never     refuses a caller without a valid identity: the check of its permissions does.
 
 use super::LimitHandler;
@@ -25,14 +25,15 @@ use std::{
 };
 use tokio::time::{Instant, Sleep, sleep};
 
-/// The user who pays for the responses of a call.
+/// The user who pays for the bytes of a call.
+#[derive(Clone)]
 pub(crate) struct RateAccount {
     handler: Arc<LimitHandler>,
     user: Arc<str>,
 }
 
 impl RateAccount {
-    /// Takes the bytes of a response from the user's rate.
+    /// Takes the bytes of a message from the user's rate.
     pub(crate) fn charge(&self, bytes: usize) {
         if let Some(throttle) = self.throttle() {
             throttle.charge(self.handler.clock.now_ns(), bytes as u64);
@@ -43,18 +44,40 @@ impl RateAccount {
     fn throttle(&self) -> Option<Arc<Throttle>> {
         self.handler.limits.throttle_of(&self.user)
     }
+}
 
-    fn poll_paid(&self, wait: &mut Option<(Pin<Box<Sleep>>, Delay)>, context: &mut Context<'_>) -> Poll<()> {
-        loop {
-            if let Some((sleep, _)) = wait {
+/// Holds one direction of a stream to the rate of its user.
+pub(crate) struct StreamPacer {
+    account: RateAccount,
+    wait: Option<(Pin<Box<Sleep>>, Delay)>,
+    /// The next message may pass.
+    has_paid: bool,
+}
+
+impl StreamPacer {
+    pub(crate) fn new(account: RateAccount) -> StreamPacer {
+        StreamPacer { account, wait: None, has_paid: false }
+    }
+
+    /// Waits until the user has paid for the bytes so far.
+    pub(crate) fn poll_paid(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while !self.has_paid {
+            if let Some((sleep, _)) = &mut self.wait {
                 ready!(sleep.as_mut().poll(context));
             }
-            let delay =
-                self.throttle().and_then(|throttle| throttle.stream_delay(self.handler.clock.now_ns()));
-            *wait = delay.map(|delay| (Box::pin(sleep(delay.duration())), delay));
-            if wait.is_none() {
-                return Poll::Ready(());
-            }
+            let now_ns = self.account.handler.clock.now_ns();
+            let delay = self.account.throttle().and_then(|throttle| throttle.stream_delay(now_ns));
+            self.wait = delay.map(|delay| (Box::pin(sleep(delay.duration())), delay));
+            self.has_paid = self.wait.is_none();
+        }
+        Poll::Ready(())
+    }
+
+    /// Counts a message. Its size is computed only if some user has a limit.
+    pub(crate) fn charge(&mut self, bytes: impl FnOnce() -> usize) {
+        if self.account.handler.limits.has_users() {
+            self.account.charge(bytes());
+            self.has_paid = false;
         }
     }
 }
@@ -106,18 +129,13 @@ pub(crate) fn paced<M: Message, E>(
     responses: impl Stream<Item = Result<M, E>>,
 ) -> impl Stream<Item = Result<M, E>> {
     let Some(account) = account else { return responses.left_stream() };
-    let (mut responses, mut wait, mut has_paid) = (Box::pin(responses), None, false);
+    let mut responses = Box::pin(responses);
+    let mut pacer = StreamPacer::new(account);
     let paced = stream::poll_fn(move |context| {
-        if !has_paid {
-            ready!(account.poll_paid(&mut wait, context));
-            has_paid = true;
-        }
+        ready!(pacer.poll_paid(context));
         let next = ready!(responses.poll_next_unpin(context));
-        if let Some(Ok(message)) = &next
-            && account.handler.limits.has_users()
-        {
-            account.charge(message.encoded_len());
-            has_paid = false;
+        if let Some(Ok(message)) = &next {
+            pacer.charge(|| message.encoded_len());
         }
         Poll::Ready(next)
     });
