@@ -18,12 +18,11 @@ pub(crate) use load::{CallLoad, LoadTracker};
 use crate::{
     audit::AuditLog,
     config::Config,
-    member::Member,
+    member::{FairSemaphore, Member},
     telemetry::metrics::{CertificateRole, Metrics},
 };
 use cairn_insight::{CertificateEnd, MemberFacts, message};
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 pub(crate) struct Insight {
     pub load: LoadTracker,
@@ -34,7 +33,7 @@ pub(crate) struct Insight {
     /// The kinds of connections that have a certificate.
     certified: Vec<CertificateRole>,
     collector: cluster::FactsCollector,
-    usage_permits: Arc<Semaphore>,
+    usage_permits: FairSemaphore,
 }
 
 impl Insight {
@@ -47,7 +46,7 @@ impl Insight {
             metrics,
             certified: CertificateRole::ALL.into_iter().filter(|role| role.is_used_by(config)).collect(),
             collector: Default::default(),
-            usage_permits: Arc::new(Semaphore::new(usage::SCANS_MAX)),
+            usage_permits: FairSemaphore::new(usage::SCANS_MAX, usage::SPARE_SCANS),
         }
     }
 

@@ -5,21 +5,32 @@
 //! Holds     1. only keys that the caller may read count, by its rights at each step;
 //!           2. memory is bounded for any number of prefixes, and the heavy ones are still found;
 //!           3. nothing is held between two steps, so writes and compactions go on. A key counts as it is when the scan
-//!              passes it.
+//!              passes it;
+//!           4. a scan never waits for its client, so a client that is slow or throttled holds no turn.
 //! Never     reads a live value.
 
 use super::{Insight, sketch::TopSketch};
-use crate::member::{Member, RpcError};
+use crate::{
+    member::{FairPermit, FairSemaphore, Member, RpcError},
+    memory::{Account, MemoryPool, Reservation},
+};
 use bytes::Bytes;
 use cairn_core::auth::needs::Grants;
 use cairn_insight::{UsageNode, UsageRequest, UsageResponse, message};
 use cairn_mvcc::{KeyRange, OpError, RangeEnd, Reader, Revision};
+use cairn_proto::errors;
 use futures_util::{Stream, stream};
-use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
-use tokio::sync::OwnedSemaphorePermit;
+use prost::Message as _;
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    ops::{ControlFlow, Range},
+};
+use tokio::{sync::watch, task::JoinSet};
 
-/// More scans wait for their turn.
-pub(super) const SCANS_MAX: usize = 4;
+/// More scans wait for their turn. A client without a scan may begin a spare one.
+pub(super) const SCANS_MAX: usize = 3;
+pub(super) const SPARE_SCANS: usize = 1;
 const DEPTH_MAX: u32 = 4;
 const CHILDREN_MAX: u32 = 200;
 /// The prefixes that a scan counts on each level.
@@ -27,29 +38,59 @@ const NAMES_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 1024;
 const KEYS_PER_STEP: usize = 100_000;
 
-/// Returns the responses to a request.
-pub(crate) async fn scan(
+/// Returns the responses to a request: the newest progress whenever the client reads, and then the sums.
+pub(crate) fn scan(
     insight: &Insight,
     member: Member,
+    account: Account,
     request: UsageRequest,
 ) -> impl Stream<Item = Result<UsageResponse, RpcError>> + use<> {
-    // A page by name takes little memory, and must not wait for scans of minutes.
-    let permit =
-        if request.by_name { None } else { insight.usage_permits.clone().acquire_owned().await.ok() };
-    stream::try_unfold(Some(Box::new(UsageScan::new(request, permit))), move |scan| {
-        let member = member.clone();
-        async move {
-            let Some(mut scan) = scan else { return Ok(None) };
-            let step = move |reader: &Reader, grants: &Grants<'_>| {
-                scan.step(reader, grants)?;
-                Ok(match scan.phase {
-                    ScanPhase::Done(_) => (scan.finish(), None),
-                    _ => (message!(UsageResponse { counted: scan.tree.root.entries() }), Some(scan)),
-                })
-            };
-            member.read_with_grants(step).await.map(Some)
+    let (progress, counted) = watch::channel(0);
+    // The set ends its task when the stream is dropped.
+    let mut task = JoinSet::new();
+    task.spawn(run_scan(insight.usage_permits.clone(), member, account, request, progress));
+    stream::try_unfold(Some((task, counted)), async |running| {
+        let Some((mut task, mut counted)) = running else { return Ok(None) };
+        if counted.changed().await.is_ok() {
+            let response = message!(UsageResponse { counted: *counted.borrow_and_update() });
+            return Ok(Some((response, Some((task, counted)))));
         }
+        let result = task.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)?;
+        // From here on, the writer of the stream counts the response.
+        let (response, _reservation) = result?;
+        Ok(Some((response, None)))
     })
+}
+
+/// Returns the last response, and the memory in which it waits for the client.
+async fn run_scan(
+    permits: FairSemaphore,
+    member: Member,
+    account: Account,
+    request: UsageRequest,
+    progress: watch::Sender<u64>,
+) -> Result<(UsageResponse, Reservation), RpcError> {
+    // A page by name takes little memory, and must not wait for scans of minutes.
+    let permit = if request.by_name { None } else { Some(permits.acquire(account.client_id()).await) };
+    let mut scan = Box::new(UsageScan::new(request, permit));
+    loop {
+        let step = move |reader: &Reader, grants: &Grants<'_>| {
+            scan.step(reader, grants)?;
+            Ok(match scan.phase {
+                ScanPhase::Done(_) => ControlFlow::Break(scan.finish()),
+                _ => ControlFlow::Continue(scan),
+            })
+        };
+        scan = match member.read_with_grants(step).await? {
+            ControlFlow::Continue(scan) => scan,
+            ControlFlow::Break(response) => {
+                // A wait for memory would keep the response without a bound, so a client beyond its share is refused.
+                let reservation = account.try_reserve(MemoryPool::Streams, response.encoded_len());
+                return Ok((response, reservation.ok_or(errors::REQUEST_TOO_MANY_REQUESTS)?));
+            }
+        };
+        progress.send_replace(scan.tree.root.entries());
+    }
 }
 
 enum ScanPhase {
@@ -64,11 +105,11 @@ struct UsageScan {
     request: UsageRequest,
     phase: ScanPhase,
     tree: UsageTree,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<FairPermit>,
 }
 
 impl UsageScan {
-    fn new(mut request: UsageRequest, permit: Option<OwnedSemaphorePermit>) -> UsageScan {
+    fn new(mut request: UsageRequest, permit: Option<FairPermit>) -> UsageScan {
         request.depth = if request.by_name { 1 } else { request.depth.clamp(1, DEPTH_MAX) };
         request.children_max = request.children_max.clamp(1, CHILDREN_MAX);
         let phase = ScanPhase::Live(request.prefix.clone().max(request.start.clone()));

@@ -37,6 +37,7 @@ pub(crate) use limits::{StreamPacer, paced};
 pub use peers::PeerStats;
 pub(crate) use requests::admission::AdmissionMetrics;
 pub(crate) use requests::facts::printable;
+pub(crate) use requests::fair_semaphore::{FairPermit, FairSemaphore};
 pub use requests::reads::{RangeChunks, TxnResult};
 pub use requests::watch::WatchStream;
 pub use threads::defragment::DefragmentError;

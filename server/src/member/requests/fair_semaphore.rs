@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 /// Clones share the permits.
 #[derive(Clone)]
-pub(super) struct FairSemaphore(Arc<Mutex<SemaphoreState>>);
+pub(crate) struct FairSemaphore(Arc<Mutex<SemaphoreState>>);
 
 struct SemaphoreState {
     /// The number of permits without the spare ones, and with them.
@@ -25,7 +25,7 @@ struct SemaphoreState {
 }
 
 /// A permit, or the wait for one. Dropping it ends either.
-pub(super) struct FairPermit {
+pub(crate) struct FairPermit {
     semaphore: FairSemaphore,
     client: ClientId,
     ticket: Option<Ticket>,

@@ -9,7 +9,7 @@ pub(super) mod admission;
 pub(super) mod base;
 pub(super) mod disk_reads;
 pub(super) mod facts;
-mod fair_semaphore;
+pub(super) mod fair_semaphore;
 pub(super) mod hashing;
 pub(super) mod history;
 pub(super) mod image;

@@ -25,7 +25,8 @@ impl insight_server::Insight for InsightService {
 
     async fn usage(&self, request: Request<UsageRequest>) -> ServiceResult<BoxStream<UsageResponse>> {
         let call = authorize(&request)?;
-        let responses = usage::scan(&call.api.insight, call.member.clone(), request.into_inner()).await;
+        let responses =
+            usage::scan(&call.api.insight, call.member.clone(), call.account.clone(), request.into_inner());
         let response = respond_with_stream(WhenUnread::End, responses.map_err(RpcStatus::from))?;
         Ok(response.map(|detached| Box::pin(detached) as BoxStream<UsageResponse>))
     }
