@@ -94,7 +94,14 @@ impl LocalClient {
 
     /// Names the user, unless a header has done so.
     pub fn set_default_token(&mut self, token: HeaderValue) {
-        self.metadata.entry(header::AUTHORIZATION).or_insert(token);
+        if !self.metadata.contains_key(header::AUTHORIZATION) {
+            self.set_token(token);
+        }
+    }
+
+    /// Names the user, whatever `Authorization` says. A proxy may pass on that header from a login of its own.
+    pub fn set_token(&mut self, token: HeaderValue) {
+        self.metadata.insert(header::AUTHORIZATION, token);
         self.account = grpc::account_of_caller(&self.api, self.account.clone(), &self.metadata);
     }
 

@@ -53,7 +53,7 @@ async fn fetch(page: &PageRequest) -> Result<ClusterFacts, Status> {
 
 pub(super) async fn overview(page: &PageRequest) -> PageResult {
     let facts = match fetch(page).await {
-        Err(status) if status.code() == Code::PermissionDenied => return Ok(redirect("/console/keys")),
+        Err(status) if status.code() == Code::PermissionDenied => return Ok(redirect("keys")),
         facts => facts?,
     };
     let member = facts.most_advanced();

@@ -60,11 +60,11 @@ struct KeyPage {
 }
 
 fn prefix_href(prefix: &[u8]) -> String {
-    format!("/console/keys?prefix={}", encode(prefix))
+    format!("keys?prefix={}", encode(prefix))
 }
 
 fn key_href(key: &[u8]) -> String {
-    format!("/console/key?key={}", encode(key))
+    format!("key?key={}", encode(key))
 }
 
 /// Returns a link for each level of a name.

@@ -4,7 +4,7 @@
 //! Owns      its paths, the headers of its responses, and the frame around each page.
 //! Holds     1. every page comes from ordinary calls with the token of the user who has logged in;
 //!           2. no page of another origin can read a response or embed it, whatever `--cors` allows;
-//!           3. a page loads nothing from another host.
+//!           3. a page loads nothing from another host. Its links are relative, so a proxy may serve it below a path.
 //! Never     changes the store.
 
 mod cluster;
@@ -147,7 +147,7 @@ async fn route(page: &PageRequest, path: &str) -> PageResult {
     let file =
         |content_type, text| Ok(text_response(StatusCode::OK, HeaderValue::from_static(content_type), text));
     match path {
-        "" => Ok(redirect("/console/")),
+        "" => Ok(redirect("console/")),
         "/style.css" => file("text/css; charset=utf-8", STYLE),
         "/icon.svg" => file("image/svg+xml", ICON),
         "/login" => Ok(session::login_page(page, StatusCode::OK, "")),
@@ -163,7 +163,7 @@ async fn route(page: &PageRequest, path: &str) -> PageResult {
 fn failure(frame: PageFrame, status: &Status) -> Response<ResponseBody> {
     let needs_login = [errors::USER_EMPTY, errors::INVALID_AUTH_TOKEN, errors::AUTH_OLD_REVISION];
     if needs_login.iter().any(|error| error.text == status.message()) {
-        return redirect("/console/login");
+        return redirect("login");
     }
     let (title, text) = match status.code() {
         Code::PermissionDenied if frame.section == "/key" => {

@@ -36,13 +36,13 @@ pub(super) fn resume(client: &mut LocalClient, headers: &HeaderMap) -> Option<St
     let token = cookies.find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))?;
     let member = client.api.member().filter(|member| member.auth_enabled())?;
     let user = member.called_by(Caller::with_token(token)).caller_name().filter(|user| !user.is_empty());
-    client.set_default_token(HeaderValue::from_str(token).ok()?);
+    client.set_token(HeaderValue::from_str(token).ok()?);
     user.map(|user| printable(&*user))
 }
 
 pub(super) fn login_page(page: &PageRequest, status: StatusCode, error: &str) -> Response<ResponseBody> {
     if !page.client.api.member().is_some_and(|member| member.auth_enabled()) {
-        return redirect("/console/");
+        return redirect("./");
     }
     html(status, &LoginPage { frame: page.frame.clone(), error })
 }
@@ -51,9 +51,7 @@ pub(super) async fn log_in(page: &PageRequest, form: Result<Query, Status>, is_s
     let form = form?;
     let request = pb::AuthenticateRequest { name: form.text("user"), password: form.text("password") };
     match page.client.unary::<pb::AuthenticateResponse>(Rpc::Authenticate, request).await {
-        Ok(response) => {
-            Ok(with_cookie(page, "/console/", &response.token, if is_secure { "; Secure" } else { "" }))
-        }
+        Ok(response) => Ok(with_cookie(page, "./", &response.token, if is_secure { "; Secure" } else { "" })),
         Err(status)
             if [errors::AUTH_FAILED.text, errors::NO_PASSWORD_USER.text].contains(&status.message()) =>
         {
@@ -67,7 +65,7 @@ pub(super) async fn log_in(page: &PageRequest, form: Result<Query, Status>, is_s
 }
 
 pub(super) fn log_out(page: &PageRequest) -> Response<ResponseBody> {
-    with_cookie(page, "/console/login", "", "; Max-Age=0")
+    with_cookie(page, "login", "", "; Max-Age=0")
 }
 
 fn with_cookie(
@@ -76,10 +74,8 @@ fn with_cookie(
     token: &str,
     attributes: &str,
 ) -> Response<ResponseBody> {
-    let cookie = format!(
-        "{}={token}; Path=/console; HttpOnly; SameSite=Strict{attributes}",
-        cookie_name(&page.client)
-    );
+    // Without a `Path`, the browser takes the folder of the request. That includes the prefix of a proxy.
+    let cookie = format!("{}={token}; HttpOnly; SameSite=Strict{attributes}", cookie_name(&page.client));
     let mut response = redirect(to);
     response
         .headers_mut()
