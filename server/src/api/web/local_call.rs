@@ -59,6 +59,8 @@ pub struct LocalClient {
     connection: Arc<ConnectionState>,
     metadata: HeaderMap,
     account: Account,
+    /// Covers the requests of [`LocalClient::send`], and what the caller keeps of their responses.
+    prepaid: Option<Reservation>,
 }
 
 /// The response of a call.
@@ -89,7 +91,14 @@ impl LocalClient {
             }
         }
         let account = grpc::account_of_caller(&api, api.account_of(&connection, &remote), &metadata);
-        LocalClient { api, remote: RemoteClient { user: None, ..remote }, connection, metadata, account }
+        LocalClient {
+            api,
+            remote: RemoteClient { user: None, ..remote },
+            connection,
+            metadata,
+            account,
+            prepaid: None,
+        }
     }
 
     /// Names the user, unless a header has done so.
@@ -103,6 +112,12 @@ impl LocalClient {
     pub fn set_token(&mut self, token: HeaderValue) {
         self.metadata.insert(header::AUTHORIZATION, token);
         self.account = grpc::account_of_caller(&self.api, self.account.clone(), &self.metadata);
+    }
+
+    /// Waits for one reservation that covers all later calls of [`LocalClient::send`].
+    pub async fn prepay(&mut self, bytes: usize) {
+        assert!(self.prepaid.is_none(), "a second wait for the same pool could deadlock");
+        self.prepaid = Some(self.account.reserve(MemoryPool::Requests, bytes).await);
     }
 
     pub fn account(&self) -> &Account {
@@ -175,7 +190,10 @@ impl LocalClient {
     /// Makes a call with a message that was made from the head of a request. The caller must hold no reservation.
     pub async fn send(&self, rpc: Rpc, message: impl Message) -> Result<LocalResponse, Status> {
         let cost = self.message_cost(rpc);
-        let reservation = reserve(&self.account, cost.for_len(message.encoded_len())).await;
+        let reservation = match self.prepaid {
+            Some(_) => self.account.charge(MemoryPool::Requests, 0),
+            None => reserve(&self.account, cost.for_len(message.encoded_len())).await,
+        };
         self.call(rpc, PaidRequest::encode(message, cost, reservation)).await
     }
 

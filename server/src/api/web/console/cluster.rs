@@ -5,7 +5,7 @@
 //! Holds     they show the same facts and the same diagnosis as `cairnctl status`.
 //! Never     judges a figure.
 
-use super::{PageFrame, PageRequest, PageResult, html, plot::Plot, redirect};
+use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, plot::Plot, redirect};
 use askama::Template;
 use cairn_insight::{
     ClusterFacts, FactsRequest, Load, LoadRow, Sample, StoreFacts,
@@ -14,7 +14,6 @@ use cairn_insight::{
 };
 use cairn_proto::policy::Rpc;
 use cairn_syntax::format_size;
-use http::StatusCode;
 use tonic::{Code, Status};
 
 #[derive(Template)]
@@ -56,6 +55,7 @@ pub(super) async fn overview(page: &PageRequest) -> PageResult {
         Err(status) if status.code() == Code::PermissionDenied => return Ok(redirect("keys")),
         facts => facts?,
     };
+    let memory = RenderMemory::reserve(&page.client).await;
     let member = facts.most_advanced();
     let history = member.map_or(&[][..], |member| &member.history);
     let store = member.and_then(|member| member.store).unwrap_or_default();
@@ -78,7 +78,7 @@ pub(super) async fn overview(page: &PageRequest) -> PageResult {
     ];
     let (frame, diagnosis, parts) = (page.frame.clone(), Diagnosis::of(&facts), quota_parts(&store));
     let plotted = text::span(series(|sample| sample.seconds * 1000.0).iter().sum());
-    Ok(html(StatusCode::OK, &OverviewPage { frame, facts: &facts, diagnosis, plots, plotted, store, parts }))
+    Ok(data_page(memory, &OverviewPage { frame, facts: &facts, diagnosis, plots, plotted, store, parts }))
 }
 
 fn quota_parts(store: &StoreFacts) -> Vec<(&'static str, f64, f64, String)> {
@@ -98,11 +98,14 @@ fn quota_parts(store: &StoreFacts) -> Vec<(&'static str, f64, f64, String)> {
 }
 
 pub(super) async fn members(page: &PageRequest) -> PageResult {
-    Ok(html(StatusCode::OK, &MembersPage { frame: page.frame.clone(), facts: &fetch(page).await? }))
+    let facts = fetch(page).await?;
+    let memory = RenderMemory::reserve(&page.client).await;
+    Ok(data_page(memory, &MembersPage { frame: page.frame.clone(), facts: &facts }))
 }
 
 pub(super) async fn load(page: &PageRequest) -> PageResult {
     let facts = fetch(page).await?;
+    let memory = RenderMemory::reserve(&page.client).await;
     let load = facts.load.clone().unwrap_or_default();
     let prefixes = load.telling_prefixes();
     let tables = [
@@ -111,7 +114,7 @@ pub(super) async fn load(page: &PageRequest) -> PageResult {
         ("Method", &load.methods),
         ("Prefix", &prefixes),
     ];
-    Ok(html(StatusCode::OK, &LoadPage { frame: page.frame.clone(), facts: &facts, load: &load, tables }))
+    Ok(data_page(memory, &LoadPage { frame: page.frame.clone(), facts: &facts, load: &load, tables }))
 }
 
 /// The figures of the templates. Askama hands over each argument as a value or as a reference, as it sees fit.

@@ -5,7 +5,7 @@
 //! Holds     a masked value is never read, so no mistake of a page can show it.
 //! Never     checks a right: the calls do.
 
-use super::{PageFrame, PageRequest, PageResult, html, query::encode, value::ValueView};
+use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, query::encode, value::ValueView};
 use crate::api::web::local_call::internal;
 use askama::Template;
 use bytes::Bytes;
@@ -15,7 +15,6 @@ use cairn_insight::{
 };
 use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue, policy::Rpc};
 use cairn_syntax::{escape_bytes, format_size};
-use http::StatusCode;
 use tonic::Status;
 
 const ROWS_PER_PAGE: u32 = 100;
@@ -88,6 +87,8 @@ pub(super) async fn tree(page: &PageRequest) -> PageResult {
     while let Some(response) = responses.message().await? {
         last = response;
     }
+    drop(responses);
+    let memory = RenderMemory::reserve(&page.client).await;
     let level_len = prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1);
     let row = |node: UsageNode| {
         let own = node.name.get(level_len..).filter(|own| !own.is_empty()).unwrap_or(&node.name);
@@ -98,10 +99,7 @@ pub(super) async fn tree(page: &PageRequest) -> PageResult {
     let rows = last.root.unwrap_or_default().children.into_iter().map(row).collect();
     let next_href = (!last.next_start.is_empty())
         .then(|| format!("{}&start={}", prefix_href(&prefix), encode(&last.next_start)));
-    Ok(html(
-        StatusCode::OK,
-        &TreePage { frame: page.frame.clone(), crumbs: crumbs(&prefix), rows, next_href },
-    ))
+    Ok(data_page(memory, &TreePage { frame: page.frame.clone(), crumbs: crumbs(&prefix), rows, next_href }))
 }
 
 pub(super) async fn key(page: &PageRequest) -> PageResult {
@@ -127,13 +125,16 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
     };
     let (facts, format) =
         (pair.as_ref().map(|pair| facts_of(pair, is_masked)).unwrap_or_default(), page.query.text("format"));
+    let memory = RenderMemory::reserve(&page.client).await;
+    // The thread goes on if the client leaves, so it takes the reservation along.
     let view = move || {
         let older = older_pair.as_ref().map(|pair| &pair.value);
-        pair.filter(|_| !is_masked).map(|pair| ValueView::new(&pair.value, older, &format))
+        let shown_pair = if is_masked { None } else { pair };
+        (shown_pair.map(|pair| ValueView::new(&pair.value, older, &format)), memory)
     };
-    let value = tokio::task::spawn_blocking(view).await.map_err(internal)?;
+    let (value, memory) = tokio::task::spawn_blocking(view).await.map_err(internal)?;
     let (frame, crumbs, href) = (page.frame.clone(), crumbs(&key), key_href(&key));
-    Ok(html(StatusCode::OK, &KeyPage { frame, crumbs, href, changes, shown, older, facts, value }))
+    Ok(data_page(memory, &KeyPage { frame, crumbs, href, changes, shown, older, facts, value }))
 }
 
 async fn read(

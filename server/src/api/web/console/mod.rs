@@ -10,6 +10,7 @@
 mod cluster;
 mod keys;
 mod kubernetes;
+mod memory;
 mod plot;
 mod query;
 mod session;
@@ -28,6 +29,7 @@ use crate::{
 use askama::Template;
 use cairn_proto::errors;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use memory::RenderMemory;
 use query::Query;
 use std::net::IpAddr;
 use tonic::{Code, Status};
@@ -126,11 +128,11 @@ pub(super) async fn serve(
         .unwrap_or("/");
     let frame =
         PageFrame { member: printable(&client.api.config.name), user, section, is_live: query.has("live") };
-    let page = PageRequest { client, query, frame };
+    let mut page = PageRequest { client, query, frame };
     let served = match (head.method, path) {
         (Method::POST, "/login") => session::log_in(&page, form, remote.secure).await,
         (Method::POST, "/logout") => Ok(session::log_out(&page)),
-        (Method::GET | Method::HEAD, path) => route(&page, path).await,
+        (Method::GET | Method::HEAD, path) => route(&mut page, path).await,
         _ => Ok(wrong_method("GET, HEAD")),
     };
     with_headers(served.unwrap_or_else(|status| failure(page.frame, &status)))
@@ -143,7 +145,7 @@ fn with_headers(mut response: Response<ResponseBody>) -> Response<ResponseBody> 
     response
 }
 
-async fn route(page: &PageRequest, path: &str) -> PageResult {
+async fn route(page: &mut PageRequest, path: &str) -> PageResult {
     let file =
         |content_type, text| Ok(text_response(StatusCode::OK, HeaderValue::from_static(content_type), text));
     match path {
@@ -151,6 +153,14 @@ async fn route(page: &PageRequest, path: &str) -> PageResult {
         "/style.css" => file("text/css; charset=utf-8", STYLE),
         "/icon.svg" => file("image/svg+xml", ICON),
         "/login" => Ok(session::login_page(page, StatusCode::OK, "")),
+        _ => route_to_data(page, path).await,
+    }
+}
+
+/// Serves the pages that show what they fetch.
+async fn route_to_data(page: &mut PageRequest, path: &str) -> PageResult {
+    memory::reserve_fetched(&mut page.client).await;
+    match path {
         "/" => cluster::overview(page).await,
         "/members" => cluster::members(page).await,
         "/load" => cluster::load(page).await,
@@ -175,11 +185,19 @@ fn failure(frame: PageFrame, status: &Status) -> Response<ResponseBody> {
         Code::NotFound => ("Not found", status.message()),
         _ => ("The member cannot answer", status.message()),
     };
-    html(http_status(status), &MessagePage { frame, title, text })
+    small_page(http_status(status), &MessagePage { frame, title, text })
 }
 
-fn html(status: StatusCode, page: &impl Template) -> Response<ResponseBody> {
-    let text = page.render().expect("no value of a page fails to format");
+/// Renders a page that shows stored data.
+fn data_page(_memory: RenderMemory, page: &impl Template) -> Response<ResponseBody> {
+    small_page(StatusCode::OK, page)
+}
+
+/// Renders a page whose size does not depend on the store.
+fn small_page(status: StatusCode, page: &impl Template) -> Response<ResponseBody> {
+    let mut text = page.render().expect("no value of a page fails to format");
+    // The budget counts the length of a page.
+    text.shrink_to_fit();
     text_response(status, HeaderValue::from_static("text/html; charset=utf-8"), text)
 }
 

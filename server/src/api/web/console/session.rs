@@ -5,7 +5,7 @@
 //! Holds     no script can read the cookie, and no other site can make a browser send it.
 //! Never     remembers a session: it ends with its token.
 
-use super::{LocalClient, PageFrame, PageRequest, PageResult, Query, html, redirect};
+use super::{LocalClient, PageFrame, PageRequest, PageResult, Query, redirect, small_page};
 use crate::{
     member::{Caller, printable},
     net::transport::body::ResponseBody,
@@ -44,7 +44,7 @@ pub(super) fn login_page(page: &PageRequest, status: StatusCode, error: &str) ->
     if !page.client.api.member().is_some_and(|member| member.auth_enabled()) {
         return redirect("./");
     }
-    html(status, &LoginPage { frame: page.frame.clone(), error })
+    small_page(status, &LoginPage { frame: page.frame.clone(), error })
 }
 
 pub(super) async fn log_in(page: &PageRequest, form: Result<Query, Status>, is_secure: bool) -> PageResult {
