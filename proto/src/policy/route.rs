@@ -39,6 +39,7 @@ macro_rules! policies {
         }
 
         impl Route {
+            /// Of two routes that have a path, the earlier one serves it.
             pub const ALL: &[Route] = &[$(Route::$route,)*];
 
             /// Returns its path, or the beginning of its paths. Empty if it has no fixed one.
@@ -73,11 +74,11 @@ policies! {
     Members:          "/members"           [Peer]           None         Reserved None;
     DowngradeEnabled: "/downgrade/enabled" [Peer]           None         Reserved None;
     LogLevel:         "/config/local/log"  [Client]         Root         Charged  Some(Audit::Always);
+    Console:          "/console"           [Client]         AsInnerCalls Reserved None;
     /// The API as JSON.
     Gateway:          "/v3/"               [Client]         AsInnerCalls Reserved None;
     /// Plain values under `--rest-prefix`.
     Plain:            ""                   [Client]         AsInnerCalls Reserved None;
-    Console:          "/console"           [Client]         AsInnerCalls Reserved None;
     /// A protocol of TLS. The caller shows a token of `cairn token`, and is no user.
     Join:             ""                   [Peer]           None         Charged  Some(Audit::Always);
 }

@@ -9,7 +9,10 @@
 //! Never     keeps a value, a password or a token.
 
 mod operations;
+mod route;
 mod target;
+
+pub(crate) use route::RouteRequest;
 
 use super::{AuditLog, levels::AuditLevel, timestamp};
 use crate::telemetry::{metrics::CODES, origin::CallOrigin};

@@ -14,7 +14,7 @@ mod queue;
 mod run;
 mod writer;
 
-pub(crate) use call::CallAudit;
+pub(crate) use call::{CallAudit, RouteRequest};
 pub(crate) use run::begin_run;
 
 use crate::config::AuditConfig;

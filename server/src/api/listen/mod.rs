@@ -398,9 +398,8 @@ async fn handshake(
     if let Some(server) =
         api.join.clone().filter(|_| role == ListenerRole::Peer && join::is_requested(&start))
     {
-        server
-            .serve(start, address, api.member().map(|member| member.voter_client_urls()).unwrap_or_default())
-            .await;
+        let endpoints = api.member().map(|member| member.voter_client_urls()).unwrap_or_default();
+        server.serve(start, address, endpoints, api.insight.audit.clone()).await;
         return Ok(None);
     }
     let checked = match role {

@@ -4,24 +4,26 @@
 //!
 //! Owns      the checks that all of them share: host (S02), origin (S01), and a certificate with a name (S03).
 //! Holds     a page of another site cannot make a browser call them, unless `--cors` allows that site.
-//! Never     checks a right: the call behind the path does.
+//! Never     checks a right to a key: the call behind the path does.
 
 use super::{
     add_cors, check_host, console, error, gateway, is_own_origin,
     local_call::LocalClient,
-    log_level, plain, text,
+    log_level, plain,
+    routes::{self, RouteCaller},
+    text,
     upload::{self, RequestBody},
     websocket,
 };
 use crate::net::transport::upload::IncomingBody;
 use crate::{
-    api::{ApiState, RemoteClient},
-    net::transport::{
-        body::ResponseBody, connection::ConnectionState, path::cleaned, slow_reader::waits_for_client,
-    },
+    api::{ApiState, ListenerRole, RemoteClient},
+    net::transport::{body::ResponseBody, connection::ConnectionState, slow_reader::waits_for_client},
 };
+use cairn_proto::policy::Route;
 use http::{Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
+use tonic::Status;
 
 const COMMON_NAME_ERROR: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected";
@@ -39,14 +41,21 @@ pub enum HttpApi {
 impl HttpApi {
     /// Returns the API that a request on a client listener is for.
     pub fn for_request<B>(api: &ApiState, request: &Request<B>) -> Option<HttpApi> {
-        match request.uri().path() {
-            _ if request.method() == Method::OPTIONS => None,
-            path if api.console.is_some() && console::is_ours(path) => Some(HttpApi::Console),
-            log_level::PATH => Some(HttpApi::Level),
-            path if api.config.gateway && cairn_json::routes::below_version(path).is_some() => {
-                cleaned(path).is_none().then_some(HttpApi::Gateway)
-            }
-            path => plain::key_in(api, path).map(|_| HttpApi::Plain),
+        if request.method() == Method::OPTIONS {
+            return None;
+        }
+        let route = routes::find(api, ListenerRole::Client, request.uri().path())?;
+        [HttpApi::Gateway, HttpApi::Plain, HttpApi::Level, HttpApi::Console]
+            .into_iter()
+            .find(|api| api.route() == route)
+    }
+
+    fn route(self) -> Route {
+        match self {
+            HttpApi::Gateway => Route::Gateway,
+            HttpApi::Plain => Route::Plain,
+            HttpApi::Level => Route::LogLevel,
+            HttpApi::Console => Route::Console,
         }
     }
 
@@ -64,6 +73,17 @@ impl HttpApi {
             return rejection;
         }
         let origin = request.headers().get(header::ORIGIN).cloned();
+        let route_caller = match RouteCaller::authorize(&api, self.route(), &remote, request.headers()).await
+        {
+            Ok(route_caller) => route_caller,
+            Err(status) => {
+                upload::discard(request.into_body()).await;
+                let status = Status::from(status);
+                let mut response = error(gateway::http_status(&status), status.message());
+                add_cors(&api, origin.as_ref(), &mut response);
+                return response;
+            }
+        };
         let caller = LocalClient::new(api.clone(), remote.clone(), connection.clone(), request.headers());
         let account = caller.account().clone();
         let request = request.map(|upload| RequestBody::new(upload, account.clone()));
@@ -73,7 +93,7 @@ impl HttpApi {
             }
             HttpApi::Gateway => gateway::serve(&caller, request).await,
             HttpApi::Plain => plain::serve(&caller, request).await,
-            HttpApi::Level => log_level::serve(&api, &remote, request).await,
+            HttpApi::Level => log_level::serve(&api, &route_caller, request).await,
             HttpApi::Console => console::serve(caller, &remote, request).await,
         };
         if self != HttpApi::Console {

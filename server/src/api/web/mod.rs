@@ -18,6 +18,7 @@ mod local_call;
 mod log_level;
 mod plain;
 mod requests;
+mod routes;
 mod text;
 mod upload;
 mod websocket;
@@ -28,12 +29,17 @@ use super::{ApiState, ListenerRole};
 use crate::telemetry::metrics::{render_clients, render_limits};
 use crate::{
     ETCD_VERSION, log,
-    member::peers::members::{CLUSTER_ID, MEMBERS, records},
+    member::peers::members::{CLUSTER_ID, records},
     memory::Account,
     net::transport::{body::ResponseBody, path},
 };
 use cairn_core::Version;
-use cairn_proto::{errors, etcdserverpb::MemberListRequest};
+use cairn_proto::{
+    errors,
+    etcdserverpb::MemberListRequest,
+    methods::Permission,
+    policy::{Memory, Route},
+};
 use health::STARTING;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde_json::json;
@@ -83,8 +89,8 @@ async fn serve_counted<B>(
     let Some(account) = request.extensions_mut().remove::<Account>() else {
         return page(api, role, secure, request).await;
     };
-    let path = request.uri().path();
-    if path != "/health" && !health::is_check(path) {
+    let route = routes::find(api, role, request.uri().path());
+    if route.is_none_or(|route| route.policy().memory == Memory::Reserved) {
         text::wait_for_page(&account).await;
     }
     text::counted(&account, page(api, role, secure, request).await).await
@@ -113,53 +119,38 @@ async fn page<B>(
 }
 
 async fn route<B>(api: &ApiState, role: ListenerRole, request: &Request<B>) -> Response<ResponseBody> {
-    let client = role.serves_client_http();
-    let (health, version, peer) = (
-        client || role == ListenerRole::Metrics,
-        client || role == ListenerRole::Peer,
-        role == ListenerRole::Peer,
-    );
     let path = request.uri().path();
     // The clean path of a plain value could name another key.
     if let Some(clean) = path::cleaned(path).filter(|clean| plain::key_in(api, clean).is_none()) {
         return path::redirect(request.uri(), &clean);
     }
-    match path {
-        "/health" if health => match only_get(request) {
-            Some(rejection) => rejection,
-            None => health::health(api, request.uri().query()).await,
-        },
-        _ if health && health::is_check(path) => match only_get(request) {
-            Some(rejection) => rejection,
-            None => health::checks(api, path, request.uri().query()).await,
-        },
-        "/metrics" if health => {
-            let status = api.member().map(|member| member.status());
-            let clients = render_clients(api.budget(), api.member().map(|member| member.admission_metrics()));
-            let limits =
-                render_limits(&api.member().map(|member| member.limit_statuses()).unwrap_or_default());
-            let audit = api.insight.audit.as_ref().map(|audit| audit.render_metrics()).unwrap_or_default();
-            text_response(
-                StatusCode::OK,
-                METRICS,
-                api.metrics.render(&api.config, status.as_ref()) + &clients + &limits + &audit,
-            )
-        }
-        "/version" if version => only_get(request).unwrap_or_else(|| version_of(api)),
-        "/debug/vars" if client => match only_get(request) {
-            Some(rejection) => rejection,
-            None => variables(api).await,
-        },
-        MEMBERS if peer => match only_get(request) {
-            Some(rejection) => rejection,
-            None => members(api).await,
-        },
-        "/downgrade/enabled" if peer => match only_get(request) {
-            Some(rejection) => rejection,
-            None => downgrade_enabled(api).await,
-        },
+    // This function knows no caller, so it serves only the routes that are open to everybody.
+    let route = routes::find(api, role, path).filter(|route| route.policy().permission == Permission::None);
+    let Some(route) = route else { return not_found() };
+    if route != Route::Metrics
+        && let Some(rejection) = only_get(request)
+    {
+        return rejection;
+    }
+    match route {
+        Route::Health => health::health(api, request.uri().query()).await,
+        Route::Liveness | Route::Readiness => health::checks(api, path, request.uri().query()).await,
+        Route::Metrics => metrics(api),
+        Route::Version => version_of(api),
+        Route::Variables => variables(api).await,
+        Route::Members => members(api).await,
+        Route::DowngradeEnabled => downgrade_enabled(api).await,
         _ => not_found(),
     }
+}
+
+fn metrics(api: &ApiState) -> Response<ResponseBody> {
+    let status = api.member().map(|member| member.status());
+    let clients = render_clients(api.budget(), api.member().map(|member| member.admission_metrics()));
+    let limits = render_limits(&api.member().map(|member| member.limit_statuses()).unwrap_or_default());
+    let audit = api.insight.audit.as_ref().map(|audit| audit.render_metrics()).unwrap_or_default();
+    let text = api.metrics.render(&api.config, status.as_ref()) + &clients + &limits + &audit;
+    text_response(StatusCode::OK, METRICS, text)
 }
 
 /// Returns the error for a wrong method, or `None` for a GET.

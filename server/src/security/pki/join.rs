@@ -12,7 +12,9 @@ use super::{
     AuthorityPem, PkiDir,
     token::{JoinRefusal, JoinToken, Secret},
 };
+use crate::audit::{AuditLog, RouteRequest};
 use crate::security::tls::load::TlsError;
+use cairn_proto::{errors, policy::Route};
 use cairn_tls::{AcceptAnyServer, ConnectionSide, TrustStore};
 use rustls::{
     ClientConfig, ServerConfig,
@@ -115,6 +117,7 @@ impl JoinServer {
         start: StartHandshake<S>,
         address: Option<IpAddr>,
         endpoints: Vec<String>,
+        audit: Option<Arc<AuditLog>>,
     ) where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -130,6 +133,10 @@ impl JoinServer {
             } else {
                 Err(JoinRefusal::TooManyAttempts)
             };
+            // The line comes first, because the key may reach the caller although the sending fails.
+            if is_admitted && let Some(audit) = &audit {
+                record_join(audit, address, response.is_ok());
+            }
             send(&mut stream, &response).await?;
             Ok::<_, io::Error>(response.map(drop))
         };
@@ -168,6 +175,13 @@ impl JoinServer {
             Err(JoinRefusal::Unavailable)
         })
     }
+}
+
+fn record_join(audit: &AuditLog, address: Option<IpAddr>, is_granted: bool) {
+    let address = address.map(|address| address.to_string()).unwrap_or_default();
+    let code = if is_granted { 0 } else { errors::PERMISSION_DENIED.code };
+    let target = Some("the key of the authority");
+    audit.record_route(&RouteRequest { route: Route::Join, user: None, address: &address, target, code });
 }
 
 /// Why the caller got no grant. Each text follows the server's address.

@@ -27,14 +27,14 @@ use crate::{
     net::transport::body::ResponseBody,
 };
 use askama::Template;
-use cairn_proto::errors;
+use cairn_proto::{errors, policy::Route};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use memory::RenderMemory;
 use query::Query;
 use std::net::IpAddr;
 use tonic::{Code, Status};
 
-const ROOT: &str = "/console";
+const ROOT: &str = Route::Console.path();
 const STYLE: &str = include_str!("../../../../templates/console/style.css");
 const ICON: &str = include_str!("../../../../templates/console/icon.svg");
 const HEADERS: [(&str, &str); 7] = [
