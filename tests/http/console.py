@@ -8,6 +8,7 @@ Never     lets the browser resolve a name.
 Arguments: the directory for screenshots, then the addresses of the members.
 """
 
+import http.client
 import http.server
 import json
 import shutil
@@ -119,6 +120,54 @@ def log_in(page: Page, user: str, password: str = "password") -> None:
     page.fill("[name=password]", password)
     with page.expect_navigation():
         page.keyboard.press("Enter")
+
+
+class PrefixProxy(http.server.BaseHTTPRequestHandler):
+    """Serves the member below /cluster-a, and passes on a login of its own."""
+
+    def forward(self) -> None:
+        if not self.path.startswith("/cluster-a/"):
+            return self.send_error(404)
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        headers = {**self.headers, "Authorization": "Basic cHJveHk6c2VjcmV0"}
+        connection = http.client.HTTPConnection(members[0], timeout=60)
+        connection.request(self.command, self.path.removeprefix("/cluster-a"), body, headers)
+        response = connection.getresponse()
+        self.send_response_only(response.status)
+        for name, value in response.getheaders():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(response.read())
+
+    do_GET = do_POST = forward
+
+    def log_message(self, *_) -> None:
+        pass
+
+
+def check_behind_proxy(page: Page) -> None:
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), PrefixProxy) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        root = f"http://127.0.0.1:{proxy.server_port}/cluster-a/console"
+        responses = []
+        page.on("response", lambda response: responses.append((response.url, response.status)))
+        page.goto(root)
+        page.fill("[name=user]", "root")
+        page.fill("[name=password]", "password")
+        with page.expect_navigation():
+            page.keyboard.press("Enter")
+        for link in ["Keys", "/shop/", "config"]:
+            with page.expect_navigation():
+                page.get_by_role("link", name=link, exact=True).click()
+        assert '"replicas": 5' in page.inner_text("body")
+        with page.expect_navigation():
+            page.get_by_role("button", name="Log out").click()
+        page.goto(root + "/keys")
+        assert page.url == root + "/login"
+        assert (root + "/style.css", 200) in responses
+        assert all(url.startswith(root) and status < 400 for url, status in responses), responses
+        proxy.shutdown()
+    print("ok proxy")
 
 
 def check_views(page: Page) -> None:
@@ -247,6 +296,7 @@ with sync_playwright() as playwright:
     check_keyboard(page)
     check_one_prefix(page)
     check_other_origin(context.new_page())
+    check_behind_proxy(browser.new_context().new_page())
     done.set()
     writer.join()
     log_in(page, "root")

@@ -10,7 +10,7 @@ use crate::{
     http,
     members::{MemberUrls, Members, run},
     membership, metrics,
-    support::{Daemon, until},
+    support::{Daemon, raw_call, until},
 };
 use cairn_core::{
     etcd::EtcdDatabase,
@@ -25,14 +25,15 @@ use cairn_proto::{
     errors, etcdserverpb as pb,
     health::HealthCheckRequest,
     methods::{CHANGE_LIMIT, LIST_LIMITS, Method},
+    policy::Rpc,
 };
-use cairn_tests::request::with_token;
+use cairn_tests::request::{watch, with_token};
 use futures_util::{future::join_all, stream};
 use prost::Message;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status, transport::Channel};
 
-async fn call(
+pub async fn call(
     channel: Channel,
     token: &str,
     method: &Method,
@@ -44,7 +45,7 @@ async fn call(
     Ok(grpc.unary(with_token(token, request), path, tonic_prost::ProstCodec::default()).await?.into_inner())
 }
 
-fn limit(subject: Subject, count: u64, bytes: u64) -> ChangeRequest {
+pub fn limit(subject: Subject, count: u64, bytes: u64) -> ChangeRequest {
     ChangeRequest::set(subject, Some(count), Some(bytes), None)
 }
 
@@ -276,5 +277,63 @@ fn a_stream_keeps_to_the_rate_of_its_user() {
             bytes += chunk.encoded_len() as u64;
         }
         assert!(bytes > 2 * RATE && since.elapsed() >= Duration::from_secs(1), "{:?}", since.elapsed());
+    });
+}
+
+#[test]
+fn the_requests_of_a_watch_stream_keep_to_the_rate_of_its_user() {
+    const RATE: usize = 100_000;
+    run(async {
+        let (daemon, root, alice) = with_users().await;
+        let rate = limit(Subject::user("alice"), 0, RATE as u64);
+        call(daemon.channel().await, &root, &CHANGE_LIMIT, rate).await.expect("set");
+        // The bucket pays for the first request, and the second one passes on credit.
+        let requests = stream::iter(vec![watch("k".repeat(RATE), ""); 4]);
+        let since = Instant::now();
+        let mut responses =
+            daemon.watch().await.watch(with_token(&alice, requests)).await.expect("opens").into_inner();
+        for _ in 0..4 {
+            assert!(responses.message().await.expect("goes on").expect("a response").created);
+        }
+        assert!(since.elapsed() >= Duration::from_secs(2), "{:?}", since.elapsed());
+    });
+}
+
+#[test]
+fn scans_of_a_user_in_debt_keep_no_other_scan_waiting() {
+    const SCANS: usize = 8;
+    run(async {
+        let (daemon, root, alice) = with_users().await;
+        let mut kv = daemon.kv().await;
+        kv.put(with_token(&root, put("big", 1 << 20))).await.expect("put");
+        let rate = limit(Subject::user("alice"), 0, 100);
+        call(daemon.channel().await, &root, &CHANGE_LIMIT, rate).await.expect("set");
+        // The calls begin before the debt, and their requests arrive after it.
+        let (in_debt, is_in_debt) = tokio::sync::watch::channel(false);
+        let mut scans = tokio::task::JoinSet::new();
+        for _ in 0..SCANS {
+            let mut is_in_debt = is_in_debt.clone();
+            let request = stream::once(async move { drop(is_in_debt.wait_for(|is| *is).await) });
+            let mut grpc = tonic::client::Grpc::new(daemon.channel().await);
+            let request = with_token(&alice, request);
+            scans.spawn(async move {
+                grpc.ready().await.expect("a connection");
+                let path = Rpc::Usage.method().path.parse().expect("a path");
+                grpc.streaming(request, path, tonic_prost::ProstCodec::<(), ()>::default()).await
+            });
+        }
+        let started = r#"grpc_server_started_total{grpc_type="server_stream",grpc_service="cairnpb.Insight""#;
+        let count = async |start: &str| {
+            let page = http::get(&daemon.clients[0], "/metrics").await.body;
+            let line = page.lines().find(|line| line.starts_with(start))?;
+            line.rsplit(' ').next()?.parse::<usize>().ok()
+        };
+        until(|| async { count(started).await.filter(|count| *count == SCANS) }).await;
+        kv.range(with_token(&alice, everything())).await.expect("the first list passes");
+        in_debt.send_replace(true);
+        let waiting = r#"cairn_user_limit_waiting{user="alice"}"#;
+        until(|| async { count(waiting).await.filter(|count| *count == SCANS) }).await;
+        let status = raw_call(&daemon.clients[0], Rpc::Usage.method().path, &[("token", &root)], &()).await;
+        assert_eq!(status, (0, String::new()));
     });
 }

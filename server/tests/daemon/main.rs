@@ -33,6 +33,7 @@ mod membership;
 mod metrics;
 mod peers;
 mod plain;
+mod policies;
 mod proxies;
 mod repair;
 mod restarts;

@@ -236,8 +236,12 @@ impl Daemon {
     }
 
     /// Returns the daemon's own process id.
+    pub fn pid(&self) -> Pid {
+        self.process.pid().expect("it runs")
+    }
+
     pub fn pid_number(&self) -> u32 {
-        self.process.pid().expect("it runs").as_raw_nonzero().get().cast_unsigned()
+        self.pid().as_raw_nonzero().get().cast_unsigned()
     }
 
     /// Waits until the daemon ends, and reads the rest of its log.
