@@ -135,7 +135,8 @@ async fn the_console_shows_every_view_in_chromium() {
     let cluster = Server::start_cluster(&program, 3).await;
     let screenshots = tools::target().join("console").display().to_string();
     let arguments = [vec![screenshots], addresses(&cluster)].concat();
-    let parts = ["empty", "login", "views", "text", "keyboard", "one-prefix", "other-origin", "proxy", "trouble"];
+    let parts =
+        ["empty", "login", "views", "text", "keyboard", "one-prefix", "other-origin", "proxy", "trouble"];
     check("console.py", Some("requirements-console.txt"), &arguments, &parts);
 }
 

@@ -14,7 +14,7 @@ mod target;
 
 pub(crate) use route::RouteRequest;
 
-use super::{AuditLog, levels::AuditLevel, timestamp};
+use super::{AuditLog, levels::AuditLevel, queue::AuditedKey, timestamp};
 use crate::telemetry::{metrics::CODES, origin::CallOrigin};
 use bytes::Bytes;
 use cairn_insight::{
@@ -69,13 +69,17 @@ impl CallAudit {
         CallAudit { log, origin, notes: Mutex::new(Some(notes)) }
     }
 
-    /// Notes that the request has arrived. With `--audit-log-blocking`, waits until the log can take its lines, unless
-    /// the call only tells how the member is doing.
+    /// Notes that the request has arrived. Waits until the log can take its lines, unless the policy exempts the call.
     pub async fn admit(&self, request_bytes: usize) {
         self.note(|notes| notes.request_bytes = request_bytes as u64);
         if !matches!(self.rule(), Audit::Probe | Audit::Login) {
-            self.log.wait_for_capacity().await;
+            self.wait_for_capacity().await;
         }
+    }
+
+    /// Waits until the log can take more lines.
+    pub async fn wait_for_capacity(&self) {
+        self.log.wait_for_capacity().await;
     }
 
     /// Notes the only operation of the call. A call that is executed again notes it again.
@@ -196,7 +200,7 @@ impl CallAudit {
         if !logs_call && operations.peek().is_none() {
             return;
         }
-        let mut line = message!(AuditLine<'_> {
+        let line = message!(AuditLine<'_> {
             time: timestamp().into(),
             user: notes.user.as_deref().unwrap_or(self.origin.user_name()).into(),
             address: (&*self.origin.address).into(),
@@ -210,12 +214,10 @@ impl CallAudit {
         if logs_call {
             self.log.push(&line);
         }
-        for operation in operations {
-            line.op = operation.op;
-            line.count = operation.deleted;
-            line.set_keys(&operation.key, &operation.range_end);
-            self.log.push(&line);
-        }
+        let keys = operations.map(|operation| {
+            AuditedKey::new(operation.op, &operation.key, &operation.range_end, operation.deleted)
+        });
+        self.log.push_keys(&line, keys);
     }
 
     fn is_refused_stranger(&self, notes: &CallNotes, code: u32) -> bool {

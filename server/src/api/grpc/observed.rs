@@ -128,6 +128,11 @@ impl WatchAudit {
         Some(WatchAudit { audit: call.audit.clone()?, pending: VecDeque::new() })
     }
 
+    /// Waits until the log can take the line of another watcher.
+    pub async fn wait_for_capacity(&self) {
+        self.audit.wait_for_capacity().await;
+    }
+
     pub fn on_request(&mut self, create: &WatchCreateRequest) {
         self.pending.push_back((copied(&create.key), copied(&create.range_end)));
     }

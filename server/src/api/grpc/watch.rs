@@ -145,7 +145,12 @@ impl WatchSession {
                     self.watchers.request(request.clone()).await;
                     SessionEvent::Taken
                 }
-                (None, Some(messages)) => SessionEvent::Received(messages.next().await),
+                (None, Some(messages)) => {
+                    if let Some(audit) = &self.audit {
+                        Box::pin(audit.wait_for_capacity()).await;
+                    }
+                    SessionEvent::Received(messages.next().await)
+                }
                 (None, None) => std::future::pending().await,
             }
         };
