@@ -15,6 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::OFlags;
 
+use super::fallback::{self, Fallback};
+
 /// Memory, offset and length must be multiples of this.
 const BLOCK_BYTES: usize = 4096;
 /// Most bytes of one system call, and so of the aligned copy.
@@ -36,10 +38,13 @@ impl DirectWriter {
         if !is_aligned || self.refused.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let Some(direct) = self.file.get_or_init(|| reopen(file)) else { return Ok(false) };
+        let Some(direct) = self.file.get_or_init(|| reopen(file, OpenOptions::new().write(true))) else {
+            return Ok(false);
+        };
         match write_in_pieces(direct, bytes, offset, len.min(PIECE_BYTES_MAX)) {
             // The disk has larger blocks, or the file system accepted the flag only at the open.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                fallback::record(Fallback::DirectIo, format_args!("a write with O_DIRECT: {error}"));
                 self.refused.store(true, Ordering::Relaxed);
                 Ok(false)
             }
@@ -48,14 +53,15 @@ impl DirectWriter {
     }
 }
 
-/// Opens the file through its descriptor, because its name may now belong to another file.
-fn reopen(file: &File) -> Option<File> {
-    let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
-    OpenOptions::new()
-        .write(true)
-        .custom_flags(flags)
-        .open(format!("/proc/self/fd/{}", file.as_raw_fd()))
-        .ok()
+/// Opens the file again, to pass the page cache. It goes through the descriptor, because the name may now belong to
+/// another file.
+pub(super) fn reopen(file: &File, options: &mut OpenOptions) -> Option<File> {
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let opened = options.custom_flags(OFlags::DIRECT.bits().cast_signed()).open(&path);
+    if let Err(error) = &opened {
+        fallback::record(Fallback::DirectIo, format_args!("open {path} with O_DIRECT: {error}"));
+    }
+    opened.ok()
 }
 
 fn write_in_pieces(

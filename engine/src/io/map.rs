@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 use rustix::io::Errno;
 
+use super::fallback::{Fallback, is_refusal, unless_refused};
 use super::sys::{self, MapRegistration};
 
 /// Most pages that one system call asks about.
@@ -35,7 +36,7 @@ struct MappedRegion {
     map: MmapRaw,
     file: File,
     path: PathBuf,
-    /// Set once the kernel has answered that it lacks `MADV_POPULATE_READ` (before 5.14).
+    /// Set once the kernel has answered that it lacks `MADV_POPULATE_READ` (before 5.14), or has refused it.
     probe_by_read: AtomicBool,
 }
 
@@ -64,8 +65,8 @@ impl MapView {
                 Err(e) => return Err(e),
             }
         };
-        map.advise(Advice::Random)?;
-        map.advise(Advice::DontDump)?;
+        unless_refused(Fallback::Madvise, "madvise", map.advise(Advice::Random))?;
+        unless_refused(Fallback::Madvise, "madvise", map.advise(Advice::DontDump))?;
         let registration = MapRegistration::new(map.as_ptr() as usize, map.len(), path);
         Ok(MapView(Arc::new(MappedRegion {
             _registration: registration,
@@ -94,7 +95,7 @@ impl MapView {
             self.0.map.unchecked_advise_range(UncheckedAdvice::DontNeed, offset as usize, bytes as usize)
         };
         // If the advice fails, the pages only stay longer.
-        advised.ok();
+        unless_refused(Fallback::Madvise, "madvise", advised).ok();
     }
 
     /// Returns the path of the mapped file.
@@ -109,7 +110,7 @@ impl MapView {
         if !self.0.probe_by_read.load(Ordering::Relaxed) {
             match self.0.map.advise_range(Advice::PopulateRead, at, len) {
                 Ok(()) => return Ok(()),
-                Err(e) if e.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
+                Err(e) if Errno::from_io_error(&e) == Some(Errno::INVAL) || is_refusal(&e) => {
                     self.0.probe_by_read.store(true, Ordering::Relaxed);
                 }
                 // The range cannot be loaded. A read finds out why: the end of the file, or the disk.
@@ -128,7 +129,8 @@ impl MapView {
     /// Hints to the kernel that the range is needed soon. The kernel reads ahead, and reports no errors.
     pub fn will_need(&self, offset: u64, len: usize) -> io::Result<()> {
         let at = self.0.checked(offset, len);
-        self.0.map.advise_range(Advice::WillNeed, at, len)
+        let advised = self.0.map.advise_range(Advice::WillNeed, at, len);
+        unless_refused(Fallback::Madvise, "madvise", advised)?.ok_or(io::ErrorKind::Unsupported.into())
     }
 
     /// Returns true if all of the range is in the page cache, or if the kernel does not tell. Costs one system call.
@@ -203,7 +205,8 @@ fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
     for first in (range.start / page..end).step_by(PAGES_ASKED_MAX) {
         let mut states = [0; PAGES_ASKED_MAX];
         let states = &mut states[..(end - first).min(PAGES_ASKED_MAX)];
-        if sys::find_resident(map.as_ptr().wrapping_add(first * page), states).is_err() {
+        let found = sys::find_resident(map.as_ptr().wrapping_add(first * page), states);
+        if !matches!(unless_refused(Fallback::Mincore, "mincore", found), Ok(Some(()))) {
             continue;
         }
         for (n, _) in (first..).zip(states).filter(|(_, state)| **state & 1 == 0) {

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Files: every system call of the engine, behind two traits.
 //!
-//! Owns      the traits [`Vfs`] and [`VFile`], the real files behind them, the memory map, and pacing.
+//! Owns      the traits [`Vfs`] and [`VFile`], the real files behind them, the memory map, pacing, and the
+//!           fallbacks for what a system refuses.
 //! Holds     1. a call that returns `Ok` did everything it was asked to: short transfers and interruptions are
 //!              handled here;
 //!           2. `unsafe` is in `map` and `sys`, and nowhere else in the engine.
@@ -9,6 +10,8 @@
 
 mod aligned;
 mod direct;
+mod fallback;
+mod file_system;
 #[allow(unsafe_code)] // one of the two files that may use `unsafe`: see the top of this file
 mod map;
 pub(crate) mod mode;
@@ -20,6 +23,10 @@ mod vfs;
 pub(crate) mod window;
 
 pub use self::aligned::AlignedBuffer;
+pub use self::fallback::{Fallback, refused_calls};
+pub use self::file_system::{
+    FileSystemKind, inspect_files, needs_rewrite, probe_calls, remove_unfinished_rewrite, rewrite,
+};
 pub use self::map::{MapBytes, MapView};
 pub use self::mode::{DiskWaiter, cached, uncached, waiting, without_waiting};
 pub use self::pace::{Budget, Pacer, Progress};

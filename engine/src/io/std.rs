@@ -4,25 +4,31 @@
 //! Owns      the descriptors, and the loops over short and interrupted transfers.
 //! Holds     1. one descriptor a file for cached writes and syncs, so no other one can consume its error;
 //!           2. each request makes one sync call: an error is returned, never retried;
-//!           3. files that it makes can be read only by their owner (S28).
+//!           3. files that it makes can be read only by their owner (S28);
+//!           4. a file that must be new is one of a store or a log, so btrfs is told to overwrite it in place.
 //! Never     buffers data, or closes a file with unsynced writes before its owner drops it.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 
 use super::aligned::DIRECT_ALIGN;
-use super::{AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, map, sys};
+use super::fallback::{self, Fallback, unless_refused};
+use super::file_system::{FileSystemKind, disable_copy_on_write};
+use super::{AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, direct, map, sys};
 
 /// Buffers given to one `pwritev`. The kernel's own limit is 1024.
 const WRITE_SLICES_MAX: usize = 512;
+
+/// btrfs frees an extent only as a whole, and each allocation makes one. With extents of at most this size, a cut or a
+/// hole gives space back.
+const BTRFS_EXTENT_BYTES: u64 = 1 << 20;
 
 /// The modes of new files and directories. A umask can only remove permissions.
 const FILE_MODE: u32 = 0o600;
@@ -38,18 +44,37 @@ struct StdFile {
     path: PathBuf,
     /// A second descriptor that reads past the page cache. It holds `None` if the system does not support this.
     direct: OnceLock<Option<File>>,
-    direct_writer: super::direct::DirectWriter,
+    direct_writer: direct::DirectWriter,
+    file_system: OnceLock<FileSystemKind>,
 }
 
 impl StdFile {
-    /// Opens the file through its descriptor, because its name may now belong to another file.
     fn direct(&self) -> Option<&File> {
-        let open = || {
-            let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-            let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
-            OpenOptions::new().read(true).custom_flags(flags).open(path).ok()
+        self.direct.get_or_init(|| direct::reopen(&self.file, OpenOptions::new().read(true))).as_ref()
+    }
+
+    fn is_on_btrfs(&self) -> bool {
+        *self.file_system.get_or_init(|| FileSystemKind::of_file(&self.file)) == FileSystemKind::Btrfs
+    }
+
+    fn reserve_space(&self, mut offset: u64, bytes: u64) -> io::Result<()> {
+        let fallocate = |offset, bytes| {
+            interruptible(|| rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, bytes))
         };
-        self.direct.get_or_init(open).as_ref()
+        if !self.is_on_btrfs() {
+            return fallocate(offset, bytes);
+        }
+        let end = offset + bytes;
+        while offset < end {
+            let extent_end = (offset + 1).next_multiple_of(BTRFS_EXTENT_BYTES).min(end);
+            fallocate(offset, extent_end - offset)?;
+            offset = extent_end;
+        }
+        Ok(())
+    }
+
+    fn drop_clean_pages(&self, offset: u64, bytes: Option<NonZeroU64>) -> io::Result<()> {
+        Ok(rustix::fs::fadvise(&self.file, offset, bytes, Advice::DontNeed)?)
     }
 
     /// Reads past the page cache. Returns `false` if the system refuses this for the file or the range.
@@ -112,8 +137,18 @@ impl Vfs for StdVfs {
             OpenHow::Create => options.create(true),
             OpenHow::CreateNew => options.create_new(true),
         };
-        let (file, path) = (options.open(path)?, path.to_path_buf());
-        Ok(Arc::new(StdFile { file, path, direct: OnceLock::new(), direct_writer: Default::default() }))
+        let file = StdFile {
+            file: options.open(path)?,
+            path: path.to_path_buf(),
+            direct: OnceLock::new(),
+            direct_writer: Default::default(),
+            file_system: OnceLock::new(),
+        };
+        if how == OpenHow::CreateNew && file.is_on_btrfs() {
+            // The file works without this, and `inspect_files` names it then.
+            disable_copy_on_write(&file.file).ok();
+        }
+        Ok(Arc::new(file))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -174,10 +209,17 @@ impl Vfs for StdVfs {
     }
 
     fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
-        let found = rustix::fs::statvfs(path)?;
+        let found = rustix::fs::statvfs(path).map_err(io::Error::from);
+        let Some(found) = unless_refused(Fallback::Statfs, "statfs", found)? else { return Ok(None) };
         // Some network file systems report no size.
-        let is_known = found.f_blocks > 0;
-        Ok(is_known.then(|| DiskSpace {
+        if found.f_blocks == 0 {
+            fallback::record(
+                Fallback::Statfs,
+                format_args!("the file system of {} has no size", path.display()),
+            );
+            return Ok(None);
+        }
+        Ok(Some(DiskSpace {
             free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
         }))
@@ -194,7 +236,7 @@ impl VFile for StdFile {
             return Ok(());
         }
         // If the system drops the clean pages, the next read gets them from the disk again.
-        rustix::fs::fadvise(&self.file, offset, NonZeroU64::new(bytes.len() as u64), Advice::DontNeed)?;
+        self.drop_clean_pages(offset, NonZeroU64::new(bytes.len() as u64))?;
         self.read_at(bytes, offset)
     }
 
@@ -212,7 +254,7 @@ impl VFile for StdFile {
     fn evict(&self, offset: u64, bytes: u64) {
         // A length of zero would mean the rest of the file. If the hint fails, the pages only stay longer.
         if let Some(bytes) = NonZeroU64::new(bytes) {
-            rustix::fs::fadvise(&self.file, offset, Some(bytes), Advice::DontNeed).ok();
+            unless_refused(Fallback::Fadvise, "fadvise", self.drop_clean_pages(offset, Some(bytes))).ok();
         }
     }
 
@@ -221,10 +263,8 @@ impl VFile for StdFile {
     }
 
     fn write_behind(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        match sys::begin_writeback(&self.file, offset, bytes) {
-            Err(e) if is_unsupported(&e) => Ok(()),
-            done => done,
-        }
+        let begun = sys::begin_writeback(&self.file, offset, bytes);
+        unless_refused(Fallback::SyncFileRange, "sync_file_range", begun).map(drop)
     }
 
     fn write_direct(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
@@ -249,35 +289,25 @@ impl VFile for StdFile {
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        match interruptible(|| rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, bytes)) {
-            Err(e) if is_unsupported(&e) => {
-                let end = offset + bytes;
-                if self.size()? < end { self.set_len(end) } else { Ok(()) }
-            }
-            done => done,
-        }
+        let reserved = unless_refused(Fallback::Fallocate, "fallocate", self.reserve_space(offset, bytes))?;
+        let end = offset + bytes;
+        if reserved.is_none() && self.size()? < end { self.set_len(end) } else { Ok(()) }
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> io::Result<()> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        match interruptible(|| rustix::fs::fallocate(&self.file, flags, offset, bytes)) {
-            Err(e) if is_unsupported(&e) => Err(io::ErrorKind::Unsupported.into()),
-            done => done,
-        }
+        let punched = interruptible(|| rustix::fs::fallocate(&self.file, flags, offset, bytes));
+        unless_refused(Fallback::PunchHole, "fallocate", punched)?.ok_or(io::ErrorKind::Unsupported.into())
     }
 
     fn drop_cache(&self) -> io::Result<()> {
-        Ok(rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed)?)
+        // A refusal is an error here: the recovery of the log must not believe a cache that the disk does not back.
+        self.drop_clean_pages(0, None)
     }
 
     fn map(&self, reserve: u64) -> io::Result<Option<MapView>> {
         MapView::new(&self.file, &self.path, reserve).map(Some)
     }
-}
-
-fn is_unsupported(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error())
-        || error.kind() == io::ErrorKind::Unsupported
 }
 
 /// Repeats the call as long as signals interrupt it.

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! System calls that the other crates do not offer: the handler for `SIGBUS`, the kernel's page size, the start of
-//! writeback, and which pages are in memory. Also the one instruction that safe Rust lacks: the prefetch.
+//! writeback, which pages are in memory, and whether a block is shared. Also the one instruction that safe Rust lacks:
+//! the prefetch.
 //!
 //! Owns      the table of mapped address ranges that the signal handler reads.
 //! Holds     1. a `SIGBUS` inside one of the engine's maps ends the process after one line that names file and page;
@@ -54,6 +55,35 @@ pub(super) fn find_resident(start: *const u8, pages: &mut [u8]) -> io::Result<()
         return Err(io::Error::last_os_error());
     }
     Ok(())
+}
+
+/// Returns true if a snapshot or another file also has the first block of `file`.
+pub(super) fn is_first_block_shared(file: &File) -> io::Result<bool> {
+    /// `struct fiemap` of `linux/fiemap.h`, followed by one `struct fiemap_extent`.
+    #[repr(C)]
+    #[derive(Default)]
+    struct Fiemap {
+        start: u64,
+        length: u64,
+        flags: u32,
+        mapped_extents: u32,
+        extent_count: u32,
+        reserved: u32,
+        extent_place: [u64; 5],
+        extent_flags: u32,
+        extent_reserved: [u32; 3],
+    }
+    const _: () = assert!(size_of::<Fiemap>() == 32 + 56);
+    const FS_IOC_FIEMAP: u32 = 0xc020_660b;
+    const FIEMAP_EXTENT_SHARED: u32 = 0x2000;
+
+    let mut map = Fiemap { length: 1, extent_count: 1, ..Fiemap::default() };
+    // SAFETY: `map` has the kernel's layout, and room for the one extent that `extent_count` allows it to write. The
+    // descriptor is open for as long as `file` is borrowed.
+    if unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as libc::Ioctl, &raw mut map) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(map.mapped_extents > 0 && map.extent_flags & FIEMAP_EXTENT_SHARED != 0)
 }
 
 /// Asks the processor to load all cache lines of `value`, and does not wait for them.
