@@ -10,6 +10,7 @@ use super::{
     TokenKind,
     config::{FailureKind, MemberConfig, MemberFailure, StartError},
     disk::{
+        copy_on_write,
         datadir::DataDir,
         reserve::ReserveFiles,
         reserved::ReservedVfs,
@@ -67,6 +68,7 @@ pub(super) fn open(config: MemberConfig, roles: MemberRoles) -> Result<OpenMembe
     let reserve_bytes = space::reserve_bytes(&*config.options.vfs, &dir.member);
     space::fit(reserve_bytes, &mut options, &mut wal_options);
     remove_partial_snapshot(&*options.vfs, &dir)?;
+    copy_on_write::rewrite_old_files(&dir);
     let reserves = Arc::new(ReserveFiles::open(options.vfs.clone(), &dir, reserve_bytes));
     options.vfs = Arc::new(ReservedVfs::new(options.vfs, reserves.clone(), &dir));
     wal_options.vfs = options.vfs.clone();

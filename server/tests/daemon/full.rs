@@ -16,7 +16,7 @@ use cairn_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient},
     health::{HealthCheckRequest, health_check_response::ServingStatus},
 };
-use cairn_tests::volume::Volume;
+use cairn_tests::volume::{FileSystem, Volume};
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use std::{cell::Cell, collections::BTreeMap, mem::take};
@@ -236,6 +236,48 @@ fn a_disk_that_another_program_filled_takes_many_starts_and_then_gives_deleted_s
         compact(&mut kv, revision).await.expect("compactions go on");
         write(&kv, 2, 20).await;
     });
+}
+
+/// Another program fills the disk under a running member, and again before each of its starts.
+fn check_full_disk(file_system: FileSystem) {
+    const VALUES: u64 = 120;
+    const STARTS: u64 = 12;
+    let Some(volume) = Volume::format(file_system, file_system.mib_min().max(MIB)) else { return };
+    run(async {
+        let mut daemon = Daemon::start_in(volume.dir(), &[]);
+        write(&daemon.kv().await, 1, VALUES as usize).await;
+        volume.fill();
+        fill(&daemon, &volume, 2).await;
+        delete(&mut daemon.kv().await, 1, STARTS, STARTS + 1).await.expect("deletions go on");
+        for slot in 0..STARTS {
+            daemon = restart_without_room(daemon, &volume);
+            delete(&mut daemon.kv().await, 1, slot, slot + 1).await.expect("deletions go on after a start");
+        }
+        let mut kv = daemon.kv().await;
+        let get = pb::RangeRequest { key: key(1, VALUES - 1).into(), ..Default::default() };
+        let found = kv.range(get).await.expect("reads go on").into_inner().kvs;
+        assert_eq!(found[0].value, value(VALUES - 1, VALUE_BYTES));
+        let revision = delete(&mut kv, 1, 0, VALUES).await.expect("deletions go on");
+        compact(&mut kv, revision).await.expect("compactions go on");
+        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("checkpoints go on");
+        volume.free();
+        write(&kv, 3, 20).await;
+    });
+}
+
+#[test]
+fn a_member_on_a_full_ext4_refuses_puts_and_goes_on() {
+    check_full_disk(FileSystem::Ext4);
+}
+
+#[test]
+fn a_member_on_a_full_xfs_refuses_puts_and_goes_on() {
+    check_full_disk(FileSystem::Xfs);
+}
+
+#[test]
+fn a_member_on_a_full_btrfs_refuses_puts_and_goes_on() {
+    check_full_disk(FileSystem::Btrfs);
 }
 
 #[test]

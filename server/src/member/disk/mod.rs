@@ -5,6 +5,7 @@
 //! Holds     the promises at the top of each file.
 //! Never     writes the store or the log: the threads do.
 
+pub(super) mod copy_on_write;
 pub(super) mod datadir;
 pub(super) mod full;
 pub(super) mod logwrite;

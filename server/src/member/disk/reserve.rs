@@ -2,7 +2,8 @@
 //! The reserve files: disk space that a member holds, so that it can start and free space on a full disk.
 //!
 //! Owns      one file beside the store and one beside the log, and the rules for who may take room from them.
-//! Holds     1. only the log takes from the log's file, and only a start takes from its lower half;
+//! Holds     1. only the log takes from the log's file, and only a start takes from its lower half. A loan
+//!              is taken back at once;
 //!           2. the log takes from the store's file only what the next checkpoint does not need;
 //!           3. a file gives up room only for a call that found the disk full, and that call is repeated at once. So
 //!              another program has hardly any time to take the room;
@@ -12,7 +13,7 @@
 use super::{datadir::DataDir, space::StoreReserve};
 use cairn_engine::{
     Error,
-    io::{OpenHow, Vfs},
+    io::{FileSystemKind, OpenHow, StdVfs, VFile, Vfs},
 };
 use std::{
     fs,
@@ -35,6 +36,8 @@ const START_BYTES: u64 = 64 << 10;
 const DOUBLINGS_MAX: u32 = 10;
 /// The least room that is given up at a time. A file system needs some for its own records.
 const STEP_BYTES: u64 = 16 << 10;
+/// The room that is lent while a file gets its name. XFS wants about 200 KiB free for that, and uses hardly any.
+const LOAN_BYTES: u64 = 1 << 20;
 /// How often a call is repeated with more room.
 const TRIES_MAX: u32 = 4;
 /// The store's file shrinks once it has been too large for this long. A load that comes in waves then moves no space.
@@ -42,6 +45,8 @@ const SHRINK_AFTER: Duration = Duration::from_secs(30);
 /// The unit of a file's length, and the unit in which the system counts its blocks.
 const PAGE_BYTES: u64 = 4096;
 const STAT_BLOCK_BYTES: u64 = 512;
+/// btrfs frees an extent only as a whole. There a file grows by extents of this size, and gives up whole ones.
+const BTRFS_EXTENT_BYTES: u64 = 64 << 10;
 
 /// The part of a member that needs room.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -172,7 +177,7 @@ impl ReserveFiles {
         }
         let sizing = self.sizing();
         let (mut from_log, mut from_store) = self.available_bytes(user, &sizing);
-        let beside = if user == SpaceUser::Log { &self.log } else { &self.store };
+        let beside = self.beside(user);
         for _ in 0..TRIES_MAX {
             let missing =
                 bytes.saturating_sub(beside.free_bytes()).max(STEP_BYTES).next_multiple_of(PAGE_BYTES);
@@ -186,6 +191,30 @@ impl ReserveFiles {
             result = call();
         }
         result
+    }
+
+    /// Runs a call that makes or renames a file. If the room that `user` may take is not enough, lends more for the
+    /// time of the call.
+    pub fn with_loan<T>(&self, user: SpaceUser, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let result = self.with_reserve(user, 0, &call);
+        if !is_full(&result) {
+            return result;
+        }
+        let sizing = self.sizing();
+        if self.available_bytes(user, &sizing) == (0, 0) {
+            return result;
+        }
+        let lender = self.beside(user);
+        let held = lender.held_bytes();
+        lender.give_up(held.min(LOAN_BYTES))?;
+        let result = call();
+        // The next call of `fit` meets the same error, and returns it.
+        lender.resize(held).ok();
+        result
+    }
+
+    fn beside(&self, user: SpaceUser) -> &ReserveFile {
+        if user == SpaceUser::Log { &self.log } else { &self.store }
     }
 
     /// Returns how much `user` may take now: from the log's file, and from the store's.
@@ -212,6 +241,14 @@ impl ReserveFiles {
     }
 }
 
+/// Frees the room of the reserve file in `dir`, and takes it again. No member may run there.
+pub(super) fn reallocate(dir: &Path) -> io::Result<()> {
+    let file = ReserveFile::open(Arc::new(StdVfs), dir);
+    let held = file.held_bytes();
+    file.give_up(held)?;
+    file.grow(0, held)
+}
+
 fn is_full<T>(result: &io::Result<T>) -> bool {
     result.as_ref().is_err_and(|e| matches!(e.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
@@ -230,12 +267,21 @@ struct ReserveFile {
     held: AtomicU64,
     /// The file has existed. It is not made again, because someone may be removing the directory.
     made: AtomicBool,
+    is_on_btrfs: bool,
 }
 
 impl ReserveFile {
     fn open(vfs: Arc<dyn Vfs>, dir: &Path) -> ReserveFile {
-        let (held, made) = Default::default();
-        let file = ReserveFile { vfs, dir: dir.to_path_buf(), path: dir.join(NAME), held, made };
+        // A new member has not made the directory of its log yet.
+        let existing = dir.ancestors().find(|above| above.exists()).unwrap_or(Path::new("."));
+        let file = ReserveFile {
+            vfs,
+            dir: dir.to_path_buf(),
+            path: dir.join(NAME),
+            held: AtomicU64::new(0),
+            made: AtomicBool::new(false),
+            is_on_btrfs: FileSystemKind::of(existing) == FileSystemKind::Btrfs,
+        };
         file.measure();
         file
     }
@@ -285,18 +331,41 @@ impl ReserveFile {
         let file = self.vfs.open(&self.path, how)?;
         // A file that is longer than its room has holes, in unknown places.
         let from = if file.size()? > held { 0 } else { held };
-        let allocated = file.allocate(from, held + bytes - from);
+        let allocated = self.allocate(&*file, from, held + bytes);
         self.measure();
         allocated
     }
 
-    fn give_up(&self, bytes: u64) -> io::Result<()> {
-        if bytes > 0 {
-            self.vfs
-                .open(&self.path, OpenHow::ReadWrite)?
-                .set_len(self.held_bytes().saturating_sub(bytes))?;
-            self.measure();
+    /// Allocates the range from its start on, as far as the disk has room.
+    fn allocate(&self, file: &dyn VFile, mut offset: u64, end: u64) -> io::Result<()> {
+        let mut step_bytes_max = u64::MAX;
+        while offset < end {
+            let boundary =
+                if self.is_on_btrfs { (offset + 1).next_multiple_of(BTRFS_EXTENT_BYTES) } else { end };
+            let step_bytes = (boundary.min(end) - offset).min(step_bytes_max);
+            let allocated = file.allocate(offset, step_bytes);
+            // XFS allocates all or nothing, and less than it reports as free.
+            if is_full(&allocated) && step_bytes > STEP_BYTES {
+                step_bytes_max = whole_pages(step_bytes / 2);
+                continue;
+            }
+            allocated?;
+            offset += step_bytes;
         }
+        Ok(())
+    }
+
+    /// Gives up at least `bytes`.
+    fn give_up(&self, bytes: u64) -> io::Result<()> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        let mut len = self.held_bytes().saturating_sub(bytes);
+        if self.is_on_btrfs {
+            len -= len % BTRFS_EXTENT_BYTES;
+        }
+        self.vfs.open(&self.path, OpenHow::ReadWrite)?.set_len(len)?;
+        self.measure();
         Ok(())
     }
 }

@@ -49,13 +49,13 @@ impl ReservedVfs {
 impl Vfs for ReservedVfs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
         let Some(user) = self.user_of(path) else { return self.inner.open(path, how) };
-        let inner = self.reserves.with_reserve(user, 0, || self.inner.open(path, how))?;
+        let inner = self.reserves.with_loan(user, || self.inner.open(path, how))?;
         Ok(Arc::new(ReservedFile { inner, reserves: self.reserves.clone(), user }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let Some(user) = self.user_of(to) else { return self.inner.rename(from, to) };
-        self.reserves.with_reserve(user, 0, || self.inner.rename(from, to))
+        self.reserves.with_loan(user, || self.inner.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
