@@ -11,6 +11,7 @@ mod data_dir_owner;
 pub mod discovery;
 pub mod failure;
 mod listeners;
+mod protections;
 mod serve;
 mod start;
 mod stop;
@@ -27,6 +28,7 @@ use crate::{
     log::{Log, LogLevel, LogOutput},
     member::Member,
     process::exit::ExitStatus,
+    process::protections::{Protection, report},
     process::rlimits,
     process::signals,
     telemetry::metrics,
@@ -37,7 +39,6 @@ use serve::StopCause;
 use start::StartAbort;
 use std::{panic::Location, sync::Arc};
 use tokio::{runtime::Builder, task::JoinSet};
-use tracing::warn;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon::*;
@@ -77,10 +78,10 @@ pub fn run_with(config: Config, extra: &ExtraConfig, warnings: &[ConfigWarning],
     }
     warnings.iter().for_each(|warning| log_config_warning(&log, warning));
     if let Err(error) = rlimits::disable_core_dumps() {
-        warn!(%error, "a crash may leave an image of the memory, with keys and tokens");
+        report(Protection::CORE_DUMPS, error);
     }
     if let Err(error) = rlimits::raise_open_files() {
-        warn!(%error, "cannot raise the limit of open files");
+        report(Protection::OPEN_FILES, error);
     }
     if config.memory_lock
         && let Err(error) = rlimits::lock_memory()

@@ -8,6 +8,7 @@
 use super::{
     RunningDaemon,
     listeners::ListenerTasks,
+    protections::ProtectionMonitor,
     stop::{exit_after_member, log_quarantine},
     tls::{open_tls, start_renewal, watch_certificates},
 };
@@ -148,6 +149,7 @@ async fn start_member(
     let (advanced, wanted) = (member.clone(), config.tick_advance);
     tokio::spawn(async move { advanced.advance_ticks(wanted, fresh).await });
     tasks.spawn(member.clone().watch_versions());
+    tasks.spawn(ProtectionMonitor::start(member.clone()).await.run());
     match member.publish_itself().await {
         Ok(()) => {}
         Err(StartError::Again(reason)) => {

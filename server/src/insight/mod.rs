@@ -19,6 +19,7 @@ use crate::{
     audit::AuditLog,
     config::Config,
     member::{FairSemaphore, Member},
+    process::protections,
     telemetry::metrics::{CertificateRole, Metrics},
 };
 use cairn_insight::{CertificateEnd, MemberFacts, message};
@@ -58,6 +59,7 @@ impl Insight {
         facts.load = Some(self.load.recent());
         facts.slow_requests = self.slow_requests.list();
         facts.history = self.history.list();
+        facts.missing_protections = protections::list();
         facts.time_ms = unix_ms();
         Some(facts)
     }

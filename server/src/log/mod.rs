@@ -22,6 +22,7 @@ pub use config::{LogConfig, LogOutput, LogRotation};
 pub(crate) use file::LogFile;
 pub use line::timestamp;
 pub use serde_json::Value;
+pub(crate) use sink::first_write_error;
 pub(crate) use subscriber::{LINE_HOOK, json};
 pub use text::{key, sent};
 pub use throttle::LogThrottle;

@@ -1,17 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The outputs of the log: standard streams, files, the systemd journal (LG-3).
 //!
-//! Owns      the open outputs.
+//! Owns      the open outputs, and the first error of a write.
 //! Holds     files are appended to, never truncated. Only the owner can read a file that the log creates.
-//! Never     reports its own failures, because it has no place to report them.
+//! Never     logs its own failures: the daemon asks for them, and tells `doctor`.
 
 use super::{LogLevel, LogOutput, file::LogFile};
 use std::{
     io::{self, Write as _},
     os::unix::net::UnixDatagram,
+    sync::OnceLock,
 };
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
+
+static FIRST_WRITE_ERROR: OnceLock<String> = OnceLock::new();
+
+/// Returns why this process first lost a line of its log.
+pub(crate) fn first_write_error() -> Option<&'static str> {
+    FIRST_WRITE_ERROR.get().map(String::as_str)
+}
 
 pub enum LogSink {
     Stderr,
@@ -35,13 +43,16 @@ impl LogSink {
     }
 
     pub fn write(&mut self, level: LogLevel, line: &str) {
-        // The log drops a line that it cannot write; see the log module's rule 2.
-        let _lost = match self {
+        let written = match self {
             LogSink::Stderr => io::stderr().lock().write_all(line.as_bytes()),
             LogSink::Stdout => io::stdout().lock().write_all(line.as_bytes()),
             LogSink::File(file) => file.write(line.as_bytes()),
             LogSink::Journal(socket) => socket.send(&journal_entry(level, line)).map(drop),
         };
+        // The log drops a line that it cannot write; see the log module's rule 2.
+        if let Err(error) = written {
+            FIRST_WRITE_ERROR.get_or_init(|| error.to_string());
+        }
     }
 }
 

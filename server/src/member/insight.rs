@@ -7,6 +7,7 @@
 use super::{
     Member, MemberId, RpcError,
     cluster::journal::LeaseListener,
+    disk::copy_on_write,
     peers::{
         self,
         dialer::ConnectError,
@@ -18,6 +19,7 @@ use super::{
 use crate::net::transport::body::ResponseBody;
 use bytes::Bytes;
 use cairn_core::auth::needs::Grants;
+use cairn_engine::io::{self, Fallback};
 use cairn_insight::{
     ChangesRequest, ChangesResponse, ClusterFacts, MemberFacts, TimesRequest, TimesResponse,
 };
@@ -35,6 +37,16 @@ impl Member {
         let mut facts = facts::own_facts(self.shared());
         facts.backup = self.parts.history.backups.facts();
         facts
+    }
+
+    /// Returns what the file systems of the store and the log cannot promise now. It may wait for the disk.
+    pub(crate) fn inspect_files(&self) -> Vec<(Fallback, String)> {
+        io::inspect_files(&copy_on_write::overwritten_files(&self.shared().disk.dir))
+    }
+
+    /// Makes the system calls that the engine needs only now and then. It may wait for the disk.
+    pub(crate) fn probe_system_calls(&self) -> std::io::Result<()> {
+        io::probe_calls(&self.shared().disk.dir.mark())
     }
 
     pub(crate) async fn times(&self, request: TimesRequest) -> Result<TimesResponse, RpcError> {

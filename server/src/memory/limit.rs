@@ -3,8 +3,9 @@
 //!
 //! Owns      the reading of the machine's memory, and of the limits of the process's control groups.
 //! Holds     the lowest limit counts, also that of a parent group.
-//! Never     fails over a file: one that cannot be read sets no limit.
+//! Never     fails over a file: one that cannot be read sets no limit, and is reported.
 
+use crate::process::protections::{self, Protection};
 use std::{fs, path::Path};
 
 /// With less, a pool would not hold a few requests of the default size.
@@ -27,7 +28,13 @@ pub(crate) struct BudgetTooSmall(u64);
 /// Returns the size of the budget for a value of `--memory-budget-bytes`.
 pub(crate) fn budget_bytes(flag: u64) -> Result<usize, BudgetTooSmall> {
     match usize::try_from(flag).unwrap_or(usize::MAX) {
-        0 => Ok(default_budget_bytes()),
+        0 => {
+            let limit = memory_limit(Path::new("/"));
+            if let Some(place) = limit.unreadable {
+                protections::report(Protection::MEMORY_LIMIT, format_args!("cannot read {place}"));
+            }
+            Ok(budget_for(limit.bytes))
+        }
         1..BUDGET_BYTES_MIN => Err(BudgetTooSmall(flag)),
         bytes => Ok(bytes.min(BUDGET_BYTES_MAX)),
     }
@@ -39,7 +46,7 @@ pub(crate) fn overlay_bytes_max(budget_bytes: usize) -> u64 {
 }
 
 pub(crate) fn default_budget_bytes() -> usize {
-    budget_for(memory_limit(Path::new("/")))
+    budget_for(memory_limit(Path::new("/")).bytes)
 }
 
 fn budget_for(limit: Option<u64>) -> usize {
@@ -47,26 +54,47 @@ fn budget_for(limit: Option<u64>) -> usize {
     part.unwrap_or(DEFAULT_BYTES_MAX).clamp(BUDGET_BYTES_MIN, DEFAULT_BYTES_MAX)
 }
 
-/// Returns the memory that the process may use, by the files below `root`.
-fn memory_limit(root: &Path) -> Option<u64> {
+/// The memory that the process may use.
+struct MemoryLimit {
+    /// The lowest limit that could be read.
+    bytes: Option<u64>,
+    /// A place that could not be read, and that may have a lower limit.
+    unreadable: Option<&'static str>,
+}
+
+/// Reads the limit from the files below `root`.
+fn memory_limit(root: &Path) -> MemoryLimit {
     let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
     let machine = read(Path::new("proc/meminfo")).lines().find_map(|line| {
         let kib: u64 = line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse().ok()?;
         kib.checked_mul(1 << 10)
     });
     let mut limits = Vec::from_iter(machine);
-    for line in read(Path::new("proc/self/cgroup")).lines() {
-        let (mount, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("sys/fs/cgroup", group, "memory.max"),
-            [_, "memory", group] => ("sys/fs/cgroup/memory", group, "memory.limit_in_bytes"),
+    let groups = read(Path::new("proc/self/cgroup"));
+    let mut is_mounted = false;
+    for line in groups.lines() {
+        // Above `memory.high` the kernel does not kill the process, but slows it down until it hardly runs.
+        let (mount, group, files) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("sys/fs/cgroup", group, &["memory.max", "memory.high"][..]),
+            [_, "memory", group] => ("sys/fs/cgroup/memory", group, &["memory.limit_in_bytes"][..]),
             _ => continue,
         };
+        is_mounted |= root.join(mount).join("cgroup.procs").exists();
         // A container may see its own group as the root, so the root counts too.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            limits.extend(read(&Path::new(mount).join(group).join(file)).trim().parse::<u64>());
+            for file in files {
+                limits.extend(read(&Path::new(mount).join(group).join(file)).trim().parse::<u64>());
+            }
         }
     }
-    limits.into_iter().min()
+    let unreadable = if machine.is_none() {
+        Some("/proc/meminfo")
+    } else if !groups.is_empty() && !is_mounted {
+        Some("/sys/fs/cgroup")
+    } else {
+        None
+    };
+    MemoryLimit { bytes: limits.into_iter().min(), unreadable }
 }
 
 #[cfg(test)]
@@ -82,7 +110,7 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a parent")).expect("made");
             fs::write(path, text).expect("written");
         }
-        memory_limit(root.path())
+        memory_limit(root.path()).bytes
     }
 
     #[test]
@@ -94,6 +122,8 @@ mod tests {
             ("sys/fs/cgroup/system.slice/memory.max", "2000\n"),
         ];
         assert_eq!(limit_with(&service), Some(2000));
+        let throttled = [("sys/fs/cgroup/system.slice/cairn.service/memory.high", "1000\n")];
+        assert_eq!(limit_with(&[&service[..], &throttled].concat()), Some(1000));
         let container = [
             ("proc/self/cgroup", "5:cpu,cpuacct:/docker/1f\n4:memory:/docker/1f\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "3000\n"),

@@ -4,6 +4,7 @@
 //! Owns      the datagrams to the socket in `NOTIFY_SOCKET`.
 //! Never     sends anything else: no STOPPING, no watchdog (SD-1).
 
+use super::protections::{self, Protection};
 use std::{
     io,
     os::{
@@ -12,7 +13,7 @@ use std::{
     },
     time::Duration,
 };
-use tracing::{debug, info, warn};
+use tracing::info;
 
 /// How often a start that gets on asks for more time, and for how much.
 const EXTEND_EVERY: Duration = Duration::from_secs(10);
@@ -36,7 +37,7 @@ async fn extend_start_at(socket: &str, gets_on: impl Fn() -> bool) {
         if gets_on()
             && let Err(error) = send(socket, &message)
         {
-            debug!(%error, "cannot ask the init daemon for more time");
+            protections::report(Protection::SYSTEMD_NOTIFY, error);
         }
     }
 }
@@ -47,7 +48,7 @@ pub fn notify_ready() {
     let Some(socket) = notify_socket() else { return };
     match send_ready(&socket) {
         Ok(()) => info!("successfully notified init daemon"),
-        Err(error) => warn!(%error, "failed to notify init daemon"),
+        Err(error) => protections::report(Protection::SYSTEMD_NOTIFY, error),
     }
 }
 

@@ -9,6 +9,7 @@ mod audit;
 mod causes;
 mod console;
 mod heavy;
+mod protections;
 
 use cairn_proto::{etcdserverpb as pb, etcdserverpb::kv_client::KvClient};
 use cairn_tests::{client::Client, server::Server, tools};

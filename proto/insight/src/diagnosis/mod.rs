@@ -8,6 +8,7 @@
 
 mod clients;
 mod members;
+mod protections;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -76,6 +77,8 @@ pub struct Diagnosis {
     /// The first cause, or a sentence that says that all is well.
     pub verdict: String,
     pub findings: Vec<Finding>,
+    /// What an operator should know, and need not act on. Each has the severity `Healthy`.
+    pub notices: Vec<Finding>,
 }
 
 impl Diagnosis {
@@ -84,7 +87,7 @@ impl Diagnosis {
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         let first = findings.first().map(|first| (first.severity, first.cause.clone()));
         let (severity, verdict) = first.unwrap_or((Severity::Healthy, if_healthy));
-        Diagnosis { severity, verdict, findings }
+        Diagnosis { severity, verdict, findings, notices: Vec::new() }
     }
 
     pub fn of(facts: &ClusterFacts) -> Diagnosis {
@@ -107,7 +110,11 @@ impl Diagnosis {
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));
         findings.extend(facts.members.iter().filter_map(clients::dropped_audit_lines));
-        Diagnosis::new(findings, describe_healthy(facts))
+        let (notices, warnings): (Vec<_>, Vec<_>) = protections::missing(facts)
+            .into_iter()
+            .partition(|finding| finding.severity == Severity::Healthy);
+        findings.extend(warnings);
+        Diagnosis { notices, ..Diagnosis::new(findings, describe_healthy(facts)) }
     }
 }
 

@@ -18,6 +18,7 @@ use crate::net::transport::response_memory::Room;
 use crate::net::transport::slow_reader::until_abandoned;
 use crate::net::transport::{http1, http2, protocol};
 use crate::net::urls::{ListenAddress, ListenHost, ListenUrl};
+use crate::process::protections;
 use crate::security::pki::join;
 use crate::security::tls::accept;
 use crate::security::tls::accept::{AcceptedTls, HANDSHAKE_LIMIT};
@@ -416,7 +417,12 @@ pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
     sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
     // Some sandboxes lack this option. The connection works without it.
-    drop(socket2::SockRef::from(stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES));
+    if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES) {
+        protections::report(
+            protections::Protection::SOCKET_OPTIONS,
+            format_args!("TCP_NOTSENT_LOWAT: {error}"),
+        );
+    }
     Ok(())
 }
 

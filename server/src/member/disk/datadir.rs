@@ -73,6 +73,11 @@ impl DataDir {
             .map_err(|error| BootError::from(error).into())
     }
 
+    /// Returns the empty file that marks the directory as Cairn's.
+    pub fn mark(&self) -> PathBuf {
+        self.member.join(MARK)
+    }
+
     /// Returns a file of the running member that no longer exists: its store, or `segment`, which its log is writing.
     pub fn missing(&self, vfs: &dyn Vfs, segment: &Path) -> Option<PathBuf> {
         let files = [store_file(&self.member), segment.to_path_buf()];

@@ -11,6 +11,7 @@ mod histogram;
 pub(super) use controller::LatencySource;
 
 use super::compat;
+use crate::process::protections::{self, Protection};
 use controller::{LatencyTotals, PaceController, SOURCES};
 use histogram::{BUCKETS, LatencyHistogram, bucket_of};
 use rustix::process::{getpid, getpriority_process, setpriority_process};
@@ -131,7 +132,11 @@ pub(super) fn spawn_background<T: Send + 'static>(
     thread::Builder::new().name(name.to_owned()).spawn(move || {
         bind_thread();
         // On Linux this changes only the calling thread. If a sandbox forbids it, the rests still protect clients.
-        getpriority_process(Some(getpid())).and_then(|own| setpriority_process(None, own + NICENESS)).ok();
+        let lowered =
+            getpriority_process(Some(getpid())).and_then(|own| setpriority_process(None, own + NICENESS));
+        if let Err(error) = lowered {
+            protections::report(Protection::SETPRIORITY, format_args!("setpriority: {error}"));
+        }
         // The caller may be gone.
         to.send(work()).ok();
     })?;

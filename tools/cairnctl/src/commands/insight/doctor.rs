@@ -40,13 +40,21 @@ pub async fn run(call: Invocation) -> Outcome {
 }
 
 pub fn describe(diagnosis: &Diagnosis) -> String {
-    let paragraph = |finding: &Finding| {
-        let measurements: String =
-            finding.measurements.iter().map(|measurement| wrapped("  - ", measurement)).collect();
-        headline(finding.severity, &finding.cause) + &measurements + &wrapped("  Next: ", &finding.next_step)
-    };
-    match &diagnosis.findings[..] {
-        [] => headline(diagnosis.severity, &diagnosis.verdict),
-        findings => Vec::from_iter(findings.iter().map(paragraph)).join("\n"),
+    let mut paragraphs = Vec::new();
+    if diagnosis.findings.is_empty() {
+        paragraphs.push(headline(diagnosis.severity, &diagnosis.verdict));
     }
+    for finding in &diagnosis.findings {
+        paragraphs.push(headline(finding.severity, &finding.cause) + &details(finding));
+    }
+    for notice in &diagnosis.notices {
+        paragraphs.push(wrapped("Notice: ", &notice.cause) + &details(notice));
+    }
+    paragraphs.join("\n")
+}
+
+fn details(finding: &Finding) -> String {
+    let measurements: String =
+        finding.measurements.iter().map(|measurement| wrapped("  - ", measurement)).collect();
+    measurements + &wrapped("  Next: ", &finding.next_step)
 }
