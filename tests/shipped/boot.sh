@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Boots the Debian in ./root. It sees no device of the machine, and cannot change the kernel's settings.
 set -eu
-mount --bind root root
+mount --rbind root root
 cd root
 mount -t proc proc proc
 mount --bind -o ro proc/sys proc/sys

@@ -18,6 +18,19 @@ WRITERS = 4
 WRITES_MIN = 100
 
 
+def check_restrictions(unit: str, state_dir: str) -> None:
+    """systemd leaves out restrictions without a word where it lacks the rights for them."""
+    pid = sh(inside(f"systemctl show -P MainPID {unit}"))
+    says(inside(f"cat /proc/{pid}/status"), "CapBnd:\t0000000000000000\n")
+    says(inside(f"cat /proc/{pid}/status"), "NoNewPrivs:\t1\nSeccomp:\t2")
+    # Even root cannot write among the service's mounts, except in the service's own directory.
+    in_service = f"nsenter --target={pid} --mount"
+    for path in "/etc/cairn", "/usr/bin", "/var/lib", "/sys/fs/cgroup":
+        says(inside(f"{in_service} mkdir {path}/probe"), "Read-only file system", 1)
+    sh(inside(f"{in_service} mkdir {state_dir}/probe; rmdir {state_dir}/probe"))
+    sh(inside(f"touch /tmp/probe /home/probe; {in_service} test ! -e /tmp/probe -a ! -e /home/probe"))
+
+
 def install() -> None:
     sh(inside("command -v cc gcc rustc cargo"), 1)
     typed = next(line for line in (ROOT / "README.md").read_text().splitlines() if "apt install" in line)
@@ -26,8 +39,7 @@ def install() -> None:
     assert sh(inside("cairnctl put greeting hello; /usr/lib/cairn/bin/etcdctl get greeting")) == "OK\ngreeting\nhello"
     process = "/proc/$(systemctl show -P MainPID cairn)"
     says(inside(f"stat -c '%U %a' {process} /var/lib/cairn"), "cairn 555\ncairn 700")
-    says(inside(f"cat {process}/status"), "NoNewPrivs:\t1\nSeccomp:\t2")
-    says(inside(f"cat {process}/mountinfo"), " / ro,")
+    check_restrictions("cairn", "/var/lib/cairn")
     says(inside("zcat /usr/share/man/man1/cairnctl.1.gz"), ".SS cairnctl lease grant")
     says(inside("cat /etc/cairn/cairn.yml"), "\nauto-compaction-retention: 8h")
     unit = "/usr/lib/systemd/system/cairn.service"
@@ -38,6 +50,7 @@ def back_up() -> None:
     assert sh(inside("systemctl show -P ActiveState cairn-backup")) == "inactive"
     sh(inside("echo OPTIONS=--keep-for=1d >/etc/cairn/backup.env; systemctl start cairn-backup"))
     until("a backup", lambda: "saved a base" in sh(inside("journalctl -u cairn-backup")))
+    check_restrictions("cairn-backup", "/var/lib/cairn-backup")
 
 
 def restore() -> None:
@@ -66,6 +79,7 @@ def upgrade() -> None:
     assert sh(inside("readlink /proc/$(systemctl show -P MainPID cairn)/exe")) == "/usr/bin/cairn"
     says(inside("cairnctl endpoint status"), "3.0 GB")
     assert acknowledged() <= set(sh(inside("cairnctl get --prefix load/ --keys-only")).split())
+    check_restrictions("cairn", "/var/lib/cairn")
     print(f"{len(acknowledged())} acknowledged writes outlived the upgrade")
 
 

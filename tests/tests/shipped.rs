@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 
+use cairn_tests::volume::{FileSystem, Volume};
 use cairn_tests::{scale, tools};
 use tempfile::tempdir;
 
@@ -165,6 +166,15 @@ fn a_fresh_debian_installs_runs_upgrades_and_removes_the_package() {
     let release = tools::release(dir.path());
     let [older, newer] = [1, 2].map(|revision| release.debian(revision).expect("the package is made"));
     check("debian.py", &[&debian, &older, &newer]);
+}
+
+#[test]
+fn the_tutorial_a_cold_list_and_a_full_btrfs_work_under_the_unit() {
+    let Some(debian) = debian() else { return };
+    let Some(volume) = Volume::format(FileSystem::Btrfs, 256) else { return };
+    let dir = tempdir().expect("a directory");
+    let package = tools::release(dir.path()).debian(1).expect("the package is made");
+    check("service.py", &[&debian, &package, volume.path()]);
 }
 
 #[test]
