@@ -11,6 +11,7 @@
 //! Never     tests a power loss: the page cache survives a kill. `power` does that.
 
 mod power;
+mod tools;
 mod volumes;
 
 use std::collections::{BTreeMap, HashMap};

@@ -59,7 +59,8 @@ impl ContextFile {
             let new = tempfile::NamedTempFile::new_in(dir)?;
             fs::write(&new, serde_json::to_string_pretty(self)? + "\n")?;
             new.as_file().sync_all()?;
-            Ok(new.persist(&file).map(drop)?)
+            new.persist(&file)?;
+            fs::File::open(dir)?.sync_all()
         };
         write(file.parent().unwrap_or(&file)).map_err(|error| Failure::from(error).at(file.display()))
     }

@@ -108,7 +108,9 @@ impl ConfigFile {
                 fchown(&new, Some(old.uid()), Some(old.gid()))?;
                 new.as_file().set_permissions(Permissions::from_mode(old.mode()))?;
                 if !ConfigFile::read(&self.path).is_ok_and(|old| old.has("pki-dir")) {
-                    fs::copy(&self.path, self.path.with_added_extension("before"))?;
+                    let before = self.path.with_added_extension("before");
+                    fs::copy(&self.path, &before)?;
+                    fs::File::open(before)?.sync_all()?;
                 }
             }
             new.as_file().sync_all()?;

@@ -11,7 +11,7 @@ use rcgen::{
     PKCS_ECDSA_P521_SHA512,
 };
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
+    fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
@@ -60,7 +60,8 @@ fn make(hosts: &[String], years: u32) -> Result<(String, Zeroizing<String>), rcg
     Ok((cert.pem(), Zeroizing::new(key.serialize_pem())))
 }
 
-/// Writes a file that only its owner can read. After a crash the file is whole, or missing.
+/// Writes a file that only its owner can read. After a crash the file is whole, or missing. It is durable once this
+/// returns.
 pub fn put(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut fresh = file.as_os_str().to_owned();
     fresh.push(".new");
@@ -74,7 +75,10 @@ pub fn put(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut out = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&fresh)?;
     out.write_all(bytes)?;
     out.sync_all()?;
-    fs::rename(&fresh, file)
+    fs::rename(&fresh, file)?;
+    // A revocation that a loss of power undoes would let its certificate in again.
+    let file = std::path::absolute(file)?;
+    File::open(file.parent().expect("a file lies in a directory"))?.sync_all()
 }
 
 #[cfg(test)]

@@ -106,11 +106,12 @@ fn read(file: &Path) -> Outcome<Option<String>> {
     }
 }
 
-/// Replaces a file in one step. Only its owner may read it.
+/// Replaces a file durably and in one step. Only its owner may read it.
 fn write(dir: &Path, file: &Path, text: &str) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mut new = tempfile::NamedTempFile::new_in(dir)?;
     new.write_all(text.as_bytes())?;
     new.as_file().sync_all()?;
-    Ok(new.persist(file).map(drop)?)
+    new.persist(file)?;
+    std::fs::File::open(dir)?.sync_all()
 }
