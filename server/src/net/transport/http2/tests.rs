@@ -139,7 +139,8 @@ async fn a_hundred_thousand_tiny_unread_frames_are_joined_into_full_pieces() {
     .await;
     client.requests(1, 0);
     (0..100_000).for_each(|_| client.frame(DATA, 0, 1, b"x"));
-    assert_eq!(client.exchange(DATA).await, [0; 0]);
+    let responses: usize = client.exchange(DATA).await.iter().sum();
+    assert_eq!(responses, 0);
     sleep(CHECK_INTERVAL).await;
     assert_eq!(client.exchange(DATA).await, [1]);
 }
