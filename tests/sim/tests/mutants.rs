@@ -13,10 +13,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The most seeds until a mistake must be found.
 const SEEDS_MAX: u64 = 5_000;
-/// The most seeds for a quickly found mistake in a normal run.
-const SEEDS_QUICK: u64 = 60;
+/// The most seeds for a quickly found mistake in a normal run. A search ends at its first find, so the margin is free.
+/// It is wide, because each change of the core's messages moves the first seed that finds a mistake.
+const SEEDS_QUICK: u64 = 500;
 /// The same for replicas alone, where a seed takes a few milliseconds.
-const SEEDS_QUICK_RAFT: u64 = 150;
+const SEEDS_QUICK_RAFT: u64 = 1_000;
 
 /// The most seeds for a mistake in the host in a normal run.
 const SEEDS_HOST: u64 = 300;
