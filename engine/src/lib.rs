@@ -93,7 +93,7 @@ pub use options::{Growth, Options, PageSourceKind};
 pub use prefetch::READS_TOGETHER;
 pub use published::Value;
 pub use readahead::load_together;
-pub use recover::RecoveryReport;
+pub use recover::{RecoveryReport, lock as lock_store};
 pub use schema::{AppendKey, InstallId, Schema, TREES_MAX, TreeDef, TreeKind};
 pub use scrub::{Damage, Scrub, ScrubStep};
 pub use shrink::{ShrinkStep, ShrinkUrgency};

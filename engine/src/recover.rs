@@ -133,7 +133,11 @@ fn uuid_of(install: InstallId) -> u64 {
     mixed ^ mixed >> 31
 }
 
-pub(crate) fn lock(dir: &Path, options: &Options) -> Result<Box<dyn FileLock>> {
+/// Takes the lock that a store in `dir` holds while it is open. Whoever replaces its files needs it.
+///
+/// # Errors
+/// [`Error::Locked`] if a program has the store open.
+pub fn lock(dir: &Path, options: &Options) -> Result<Box<dyn FileLock>> {
     let path = dir.join(LOCK_NAME);
     options.vfs.lock(&path).map_err(|e| match e.kind() {
         std::io::ErrorKind::WouldBlock => Error::Locked { file: path },

@@ -201,6 +201,14 @@ async fn on_btrfs_new_and_restored_files_are_overwritten_in_place_and_old_ones_a
     server.kill();
 
     server.set_env("LD_PRELOAD", None);
+    // A tool that has the store open keeps its file.
+    let lock = std::fs::File::open(store.with_file_name("LOCK")).expect("a store has a lock");
+    lock.lock().expect("no member runs");
+    server.begin();
+    assert!(!server.ended().await.success());
+    assert!(copied_on_write(&old).len() >= 2);
+    drop(lock);
+
     std::fs::write(store.with_file_name("rewrite.tmp"), "left by a kill").expect("written");
     server.restart().await;
     assert_eq!(copied_on_write(&old), [""; 0]);

@@ -4,12 +4,16 @@
 //! The engine makes its files without copy-on-write. Those of an older Cairn, or of `cp`, have it.
 //!
 //! Owns      the list of those files, and the bounds of a rewrite at the start.
-//! Holds     a rewrite never fills the disk, and its failure never stops a start. `doctor` names what is left.
+//! Holds     1. a rewrite never fills the disk, and its failure never stops a start. `doctor` names what is left;
+//!           2. it holds the store's lock, so no tool changes a file while it is copied.
 //! Never     touches a file on another file system.
 
 use super::{datadir::DataDir, reserve};
 use cairn_core::repair::store_file;
-use cairn_engine::io::{self, FileSystemKind, StdVfs, Vfs as _};
+use cairn_engine::{
+    Options,
+    io::{self, FileSystemKind, StdVfs, Vfs as _},
+};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -41,7 +45,14 @@ pub(in crate::member) fn rewrite_old_files(dir: &DataDir) {
             warn!(path = %dir.display(), %error, "cannot remove an unfinished copy");
         }
     }
-    for file in overwritten_files(dir).iter().filter(|file| io::needs_rewrite(file)) {
+    let mut files = overwritten_files(dir);
+    files.retain(|file| io::needs_rewrite(file));
+    if files.is_empty() {
+        return;
+    }
+    // The opening of the store meets the same error next, and reports it.
+    let Ok(_lock) = cairn_engine::lock_store(&dir.member, &Options::default()) else { return };
+    for file in &files {
         match rewrite(file) {
             Ok(()) => info!(path = %file.display(), "rewrote a file without copy-on-write"),
             Err(error) => info!(path = %file.display(), %error, "a file keeps copy-on-write"),
