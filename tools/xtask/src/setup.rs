@@ -60,7 +60,16 @@ const REQUIREMENTS: &[Requirement] = &[
     ),
     process_needs("chromium", "chromium --version", &[Apt("chromium fonts-dejavu-core")]),
     process_needs("weed", "weed version", &[Conda("seaweedfs")]),
+    process_needs("faketime", "command -v faketime", &[Apt("faketime")]),
+    process_needs("logrotate", "command -v logrotate", &[Apt("logrotate")]),
+    process_needs("zstd", "command -v zstd", &[Apt("zstd"), Conda("zstd")]),
     // The tests that use the rest need root anyway.
+    Requirement {
+        name: "mkfs",
+        parts: &["daemon", "process"],
+        probe: "command -v mkfs.ext4 && command -v chattr && command -v mkfs.xfs && command -v mkfs.btrfs",
+        installers: &[Apt("e2fsprogs xfsprogs btrfs-progs")],
+    },
     process_needs("ip", "command -v ip", &[Apt("iproute2")]),
     process_needs("mmdebstrap", "command -v mmdebstrap", &[Apt("mmdebstrap")]),
     process_needs("dpkg-shlibdeps", "command -v dpkg-shlibdeps", &[Apt("dpkg-dev")]),
