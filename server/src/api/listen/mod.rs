@@ -400,7 +400,12 @@ async fn handshake(
         api.join.clone().filter(|_| role == ListenerRole::Peer && join::is_requested(&start))
     {
         let endpoints = api.member().map(|member| member.voter_client_urls()).unwrap_or_default();
-        server.serve(start, address, endpoints, api.insight.audit.clone()).await;
+        let record = |is_granted| {
+            if let Some(audit) = &api.insight.audit {
+                audit.record_join(address, is_granted);
+            }
+        };
+        server.serve(start, address, endpoints, record).await;
         return Ok(None);
     }
     let checked = match role {

@@ -10,7 +10,11 @@ use crate::{
     telemetry::metrics::CODES,
 };
 use cairn_insight::{audit::AuditLine, message};
-use cairn_proto::policy::{Audit, Route};
+use cairn_proto::{
+    errors,
+    policy::{Audit, Route},
+};
+use std::net::IpAddr;
 
 /// What a request to a route was, and how it ended.
 pub(crate) struct RouteRequest<'a> {
@@ -24,6 +28,14 @@ pub(crate) struct RouteRequest<'a> {
 }
 
 impl AuditLog {
+    /// Writes the line of a machine that showed a join token.
+    pub fn record_join(&self, address: Option<IpAddr>, is_granted: bool) {
+        let address = address.map(|address| address.to_string()).unwrap_or_default();
+        let code = if is_granted { 0 } else { errors::PERMISSION_DENIED.code };
+        let target = Some("the key of the authority");
+        self.record_route(&RouteRequest { route: Route::Join, user: None, address: &address, target, code });
+    }
+
     /// Writes the line of a request, if the policy of its route asks for one.
     pub fn record_route(&self, request: &RouteRequest<'_>) {
         let Some(rule) = request.route.policy().audit else { return };

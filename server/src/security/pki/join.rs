@@ -12,9 +12,7 @@ use super::{
     AuthorityPem, PkiDir,
     token::{JoinRefusal, JoinToken, Secret},
 };
-use crate::audit::{AuditLog, RouteRequest};
 use crate::security::tls::load::TlsError;
-use cairn_proto::{errors, policy::Route};
 use cairn_tls::{AcceptAnyServer, ConnectionSide, TrustStore};
 use rustls::{
     ClientConfig, ServerConfig,
@@ -112,12 +110,14 @@ impl JoinServer {
     }
 
     /// Serves one caller. `endpoints` is empty while the member starts. The caller limits the time.
+    ///
+    /// `on_decision` learns whether the caller gets the authority, before the caller does.
     pub async fn serve<S>(
         self: Arc<Self>,
         start: StartHandshake<S>,
         address: Option<IpAddr>,
         endpoints: Vec<String>,
-        audit: Option<Arc<AuditLog>>,
+        on_decision: impl FnOnce(bool),
     ) where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -133,9 +133,9 @@ impl JoinServer {
             } else {
                 Err(JoinRefusal::TooManyAttempts)
             };
-            // The line comes first, because the key may reach the caller although the sending fails.
-            if is_admitted && let Some(audit) = &audit {
-                record_join(audit, address, response.is_ok());
+            // This comes first, because the key may reach the caller although the sending fails.
+            if is_admitted {
+                on_decision(response.is_ok());
             }
             send(&mut stream, &response).await?;
             Ok::<_, io::Error>(response.map(drop))
@@ -175,13 +175,6 @@ impl JoinServer {
             Err(JoinRefusal::Unavailable)
         })
     }
-}
-
-fn record_join(audit: &AuditLog, address: Option<IpAddr>, is_granted: bool) {
-    let address = address.map(|address| address.to_string()).unwrap_or_default();
-    let code = if is_granted { 0 } else { errors::PERMISSION_DENIED.code };
-    let target = Some("the key of the authority");
-    audit.record_route(&RouteRequest { route: Route::Join, user: None, address: &address, target, code });
 }
 
 /// Why the caller got no grant. Each text follows the server's address.
