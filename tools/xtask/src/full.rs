@@ -279,7 +279,9 @@ mod tests {
         let files = crate::sources::tracked(&root()).expect("the files are listed");
         let exists = |filter: &str| match filter.strip_suffix("::") {
             Some(module) => {
-                files.iter().any(|file| file.ends_with(&format!("/{}.rs", module.replace("::", "/"))))
+                let path = module.replace("::", "/");
+                let endings = [format!("/{path}.rs"), format!("/{path}/mod.rs")];
+                files.iter().any(|file| endings.iter().any(|ending| file.ends_with(ending)))
             }
             None => tests.iter().any(|test| test.contains(filter)),
         };
