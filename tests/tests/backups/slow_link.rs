@@ -35,6 +35,9 @@ async fn objects_pass_a_slow_link_and_a_restore_goes_on_after_a_late_reset() {
     net.set_all_links(Link::default().with_rate(BITS_PER_S));
     let mut tool = Cairnctl::new([&member]);
     tool.variables = s3::variables(net.expose_to(OUTSIDE, 0, s3.port).expect("a port"));
+    // A restore reads a part with history twice. This test counts the bytes of one reading.
+    let revision = tool.put("last value").await;
+    tool.ok(&format!("compaction {revision} --physical")).await;
     drop(tool.start_backup(TARGET, "").await);
 
     let received_before = net.carried((0, OUTSIDE));
