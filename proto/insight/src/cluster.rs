@@ -102,7 +102,7 @@ impl ClusterFacts {
     pub fn backup(&self) -> Option<(&BackupFacts, i64)> {
         let reports =
             self.members.iter().filter_map(|member| Some((member.backup.as_ref()?, member.time_ms)));
-        reports.max_by_key(|(backup, _)| (backup.point_ms, backup.reported_ms))
+        reports.max_by_key(|(backup, _)| (!backup.is_unheard, backup.point_ms, backup.reported_ms))
     }
 
     /// Returns the events with their age in milliseconds, the newest first. All members notice most events, so only

@@ -5,7 +5,10 @@
 //! Holds     the revision of a time has no write from after that time.
 //! Never     guesses where the marks tell nothing.
 
-use crate::TimeMark;
+use crate::{ClockStep, TimeMark};
+
+/// The clocks of two leaders may differ by this much without making "ago" doubtful.
+const STEP_TOLERANCE_S: i64 = 1;
 
 /// Why the marks do not tell the revision of a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +37,20 @@ pub fn revision_at(marks: &[TimeMark], second: i64, newest: i64) -> Result<i64, 
     }
 }
 
+/// Returns a step of the leader's clock after which it showed `second` again.
+pub fn step_repeating(steps: &[ClockStep], second: i64) -> Option<ClockStep> {
+    steps.iter().copied().find(|step| step.after_second < second && second <= step.until_second)
+}
+
+/// Returns a step of the leader's clock between `second` and `now`. Their distance is then not the time that has
+/// passed.
+pub fn step_since(steps: &[ClockStep], second: i64, now: i64) -> Option<ClockStep> {
+    let is_large = |step: &ClockStep| step.until_second - step.after_second > STEP_TOLERANCE_S;
+    let is_between =
+        |step: &ClockStep| second <= step.until_second && step.after_second <= now + STEP_TOLERANCE_S;
+    steps.iter().copied().find(|step| is_between(step) && is_large(step))
+}
+
 /// Returns the second in which a revision was written, if the marks tell it.
 pub fn second_of(marks: &[TimeMark], revision: i64) -> Option<i64> {
     let mark = marks[..marks.partition_point(|mark| mark.revision < revision)].last()?;
@@ -58,6 +75,20 @@ mod tests {
             [UnknownTime::Before(marks[0]), UnknownTime::Between(marks[2], 9)].map(Err)
         );
         assert_eq!(revision_at(&[], 5, 12), Err(UnknownTime::NoMarks));
+    }
+
+    #[test]
+    fn a_step_back_makes_its_own_seconds_doubtful_and_each_distance_across_it() {
+        let steps = [ClockStep { after_second: 90, until_second: 100, revision: 7 }];
+        let seconds = [50, 90, 91, 100, 101];
+        assert_eq!(
+            seconds.map(|second| step_repeating(&steps, second).is_some()),
+            [false, false, true, true, false]
+        );
+        assert_eq!(
+            seconds.map(|second| step_since(&steps, second, 200).is_some()),
+            [true, true, true, true, false]
+        );
     }
 
     #[test]

@@ -9,6 +9,7 @@
 pub mod admission;
 pub mod auth;
 pub mod boot;
+pub mod clock_steps;
 pub mod command;
 mod command_kind;
 pub mod compactor;
@@ -19,6 +20,7 @@ pub mod divergence;
 pub mod etcd;
 pub mod force;
 pub mod founders;
+pub mod history;
 pub mod ids;
 pub mod leaders;
 pub mod lessor;

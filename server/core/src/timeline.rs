@@ -10,7 +10,11 @@
 //!           3. a build without times ignores stamps and records, and gets the same keys, leases and users.
 //! Never     reads a clock.
 
-use crate::{Command, limits::entry::LimitEntry};
+use crate::{
+    Command,
+    clock_steps::{ClockStep, ClockSteps, STEP_S_MAX},
+    limits::entry::LimitEntry,
+};
 use bytes::Bytes;
 use cairn_mvcc::{Batch, OpError, SmallTree};
 use prost::Message;
@@ -20,9 +24,6 @@ use std::collections::VecDeque;
 pub const MARKS_MAX: usize = 1 << 18;
 const MARKS_PER_RECORD: usize = 64;
 const KEY_PREFIX: &[u8] = b"times/";
-
-/// A clock that is further behind the newest mark may prove that the marks were wrong.
-const CLOCK_BEHIND_S_MAX: i64 = 3600;
 
 /// The key of the field 15,300 of `InternalRaftRequest`, which has eight bytes.
 const STAMP_KEY: [u8; 3] = [0xa1, 0xbc, 0x07];
@@ -40,6 +41,10 @@ pub(crate) fn bare_stamp(second: i64) -> Bytes {
 
 pub(crate) fn stamp_of(entry: &[u8]) -> Option<i64> {
     Some(i64::from_le_bytes(*entry.strip_prefix(&STAMP_KEY)?.first_chunk()?))
+}
+
+pub(crate) fn without_stamp(entry: &[u8]) -> &[u8] {
+    entry.strip_prefix(&STAMP_KEY).and_then(|stamp| stamp.get(size_of::<i64>()..)).unwrap_or(entry)
 }
 
 /// The time of the revisions after `revision`, up to that of the next mark.
@@ -64,6 +69,15 @@ struct MarksRecord {
     are_exact: Vec<bool>,
     #[prost(uint64, tag = "4")]
     term: u64,
+    #[prost(uint64, tag = "5")]
+    applied_term: u64,
+}
+
+/// What a stamp has changed in memory.
+struct TimelineChange {
+    /// How many of the first marks need not be stored again.
+    unchanged: usize,
+    has_new_step: bool,
 }
 
 /// The marks of a store.
@@ -74,12 +88,15 @@ pub struct Timeline {
     first_record: u64,
     /// The term of the entry that changed the marks last.
     term: u64,
+    /// The newest term of which a build with times has applied an entry.
+    applied_term: u64,
+    steps: ClockSteps,
 }
 
 impl Timeline {
     /// Loads the marks among the pairs of the tree of single values.
     pub(crate) fn restore(pairs: &[(Bytes, Bytes)]) -> Result<Timeline, prost::DecodeError> {
-        let mut timeline = Timeline::default();
+        let mut timeline = Timeline { steps: ClockSteps::restore(pairs)?, ..Timeline::default() };
         for (key, value) in pairs {
             let Some(number) = key.strip_prefix(KEY_PREFIX).and_then(<[u8]>::first_chunk) else { continue };
             if timeline.marks.is_empty() {
@@ -93,8 +110,27 @@ impl Timeline {
                 timeline.marks.push_back(TimeMark { second, revision, is_exact });
             }
             timeline.term = record.term;
+            timeline.applied_term = record.applied_term.max(record.term);
         }
         Ok(timeline)
+    }
+
+    /// Compares the marks with the store, which has applied an entry of `term` and has `revision`. A build without
+    /// times may have applied entries since the last mark. Their revisions were then written in any later second.
+    pub(crate) fn notice_missed_entries(&mut self, term: u64, revision: i64) {
+        let Some(last) = self.marks.back_mut() else { return };
+        if term > self.applied_term && revision > last.revision {
+            last.is_exact = false;
+        }
+    }
+
+    /// Takes note of the first entry of a leader, which has no request.
+    pub(crate) fn begin_term(&mut self, term: u64, batch: &mut Batch<'_>) -> Result<(), OpError> {
+        if self.marks.is_empty() || term <= self.applied_term {
+            return Ok(());
+        }
+        self.applied_term = term;
+        self.store((self.marks.len() - 1) / MARKS_PER_RECORD, batch)
     }
 
     /// Returns the marks in order, from the one that tells the time of `revision`, or else from the first.
@@ -107,6 +143,19 @@ impl Timeline {
     /// Returns the marks in order, from the last one before `second`, or else from the first.
     pub fn from_second(&self, second: i64) -> impl Iterator<Item = TimeMark> {
         self.marks.range(self.marks.partition_point(|mark| mark.second < second).saturating_sub(1)..).copied()
+    }
+
+    pub(crate) fn newest_second(&self) -> Option<i64> {
+        self.marks.back().map(|mark| mark.second)
+    }
+
+    /// Returns the steps back of the leader's clock. It says `second` now, at `revision`, which may show one more.
+    pub fn clock_steps(&self, second: i64, revision: i64) -> Vec<ClockStep> {
+        self.steps.steps.iter().copied().chain(self.step_to(second, revision)).collect()
+    }
+
+    fn step_to(&self, second: i64, revision: i64) -> Option<ClockStep> {
+        ClockStep::between(self.newest_second()?, second, revision)
     }
 
     /// Takes note of a request of this term, before it is applied. Without a stamp, only the first of a term matters:
@@ -122,7 +171,11 @@ impl Timeline {
         }
         let records_before = self.marks.len().div_ceil(MARKS_PER_RECORD);
         self.term = term;
-        let unchanged = self.add(stamp, batch.revision());
+        self.applied_term = term;
+        let TimelineChange { unchanged, has_new_step } = self.apply(stamp, batch.revision());
+        if has_new_step {
+            self.steps.store(batch)?;
+        }
         for number in
             unchanged / MARKS_PER_RECORD..records_before.max(self.marks.len().div_ceil(MARKS_PER_RECORD))
         {
@@ -136,7 +189,32 @@ impl Timeline {
         Ok(())
     }
 
-    /// Changes the marks in memory. Returns how many of the first ones need not be stored again.
+    /// Takes note of a stamp that follows `revision`, in memory alone. It is for models of a cluster.
+    pub fn note_stamp(&mut self, second: i64, revision: i64) {
+        self.apply(Some(second), revision);
+    }
+
+    fn apply(&mut self, stamp: Option<i64>, revision: i64) -> TimelineChange {
+        // A mark without a revision goes next, but the clock has shown its second.
+        let newest_second = self.newest_second();
+        let mut has_new_step = false;
+        if let Some((second, newest_second)) = stamp.zip(newest_second) {
+            has_new_step = self.note_fall(newest_second, second, revision);
+        }
+        TimelineChange { unchanged: self.add(stamp, revision), has_new_step }
+    }
+
+    /// Records the seconds that come twice if the clock has fallen to `second`. Returns whether there are new ones.
+    fn note_fall(&mut self, newest_second: i64, second: i64, revision: i64) -> bool {
+        let Some(step) = ClockStep::between(newest_second, second, revision) else { return false };
+        let Some(past) = self.marks_before_wrong_future(second) else { return self.steps.add_or_widen(step) };
+        for step in ClockStep::from_far_ahead(self.marks[past].second..=newest_second, second, revision) {
+            self.steps.add(step);
+        }
+        true
+    }
+
+    /// Changes the marks. Returns how many of the first ones need not be stored again.
     fn add(&mut self, stamp: Option<i64>, revision: i64) -> usize {
         self.marks.pop_back_if(|last| last.revision >= revision);
         if let Some(second) = stamp {
@@ -158,14 +236,17 @@ impl Timeline {
     /// Forgets marks that lie far in the future, unless they are most of all. Otherwise time would stand still for
     /// years after one leader with a wrong date. A clock that says 1970 is outvoted.
     fn forget_future(&mut self, second: i64) {
+        let Some(past) = self.marks_before_wrong_future(second) else { return };
+        self.marks.truncate(past + 1);
+        self.marks[past] =
+            TimeMark { second: self.marks[past - 1].second, is_exact: false, ..self.marks[past] };
+    }
+
+    /// Returns how many marks lie up to `second`, if those after it are wrong.
+    fn marks_before_wrong_future(&self, second: i64) -> Option<usize> {
         let past = self.marks.partition_point(|mark| mark.second <= second);
-        let is_far =
-            self.marks.back().is_some_and(|last| last.second.saturating_sub(second) > CLOCK_BEHIND_S_MAX);
-        if is_far && past > self.marks.len() / 2 {
-            self.marks.truncate(past + 1);
-            self.marks[past] =
-                TimeMark { second: self.marks[past - 1].second, is_exact: false, ..self.marks[past] };
-        }
+        let is_far = self.newest_second()?.saturating_sub(second) > STEP_S_MAX;
+        (is_far && past > self.marks.len() / 2).then_some(past)
     }
 
     fn key_of(&self, record: usize) -> Vec<u8> {
@@ -174,7 +255,8 @@ impl Timeline {
 
     /// Writes a record, or removes it if it has no marks.
     fn store(&self, number: usize, batch: &mut Batch<'_>) -> Result<(), OpError> {
-        let mut record = MarksRecord { term: self.term, ..MarksRecord::default() };
+        let mut record =
+            MarksRecord { term: self.term, applied_term: self.applied_term, ..MarksRecord::default() };
         let (mut second, mut revision) = (0, 0);
         for mark in self.marks.iter().skip(number * MARKS_PER_RECORD).take(MARKS_PER_RECORD) {
             record.seconds.push(mark.second.wrapping_sub(second));
@@ -244,6 +326,44 @@ mod tests {
         assert_eq!(stamps(&[100, 90, 91, 101]), [(100, 1, true), (100, 2, false), (101, 4, true)]);
         let with_1970 = stamps(&[50_000, 50_001, 7, 50_002]);
         assert_eq!(with_1970, [(50_000, 1, true), (50_001, 2, true), (50_001, 3, false), (50_002, 4, true)]);
+    }
+
+    #[test]
+    fn the_seconds_that_came_twice_are_known() {
+        let steps = |seconds: &[i64], now: i64| {
+            let (timeline, _) = timeline_of(seconds.iter().map(|second| (Some(*second), 1)));
+            let steps = timeline.clock_steps(now, 99);
+            Vec::from_iter(steps.iter().map(|step| (step.after_second, step.until_second, step.revision)))
+        };
+        assert_eq!(steps(&[100, 90, 91, 101], 101), [(90, 100, 2)]);
+        assert_eq!(steps(&[100, 90, 150, 95], 150), [(90, 150, 2)]);
+        assert_eq!(steps(&[100], 90), [(90, 100, 99)], "nothing was written since the step");
+        assert_eq!(steps(&[50_000, 50_001, 7, 50_002], 50_002), [(7, 3607, 3)]);
+        assert_eq!(steps(&[10, 11, 12, 900_000, 900_001, 13], 13), [(896_400, 900_001, 6), (13, 15, 6)]);
+    }
+
+    #[test]
+    fn a_step_counts_also_if_nothing_was_written_before_it() {
+        let mut timeline = Timeline::default();
+        for (second, revision) in [(100, 1), (200, 2), (150, 2)] {
+            timeline.note_stamp(second, revision);
+        }
+        assert_eq!(
+            timeline.clock_steps(300, 2),
+            [ClockStep { after_second: 150, until_second: 200, revision: 2 }]
+        );
+    }
+
+    #[test]
+    fn the_revisions_that_a_build_without_times_has_applied_have_none() {
+        let is_exact_at_start = |term, revision| {
+            let (mut timeline, _) = timeline_of([(Some(10), 3)]);
+            timeline.notice_missed_entries(term, revision);
+            timeline.marks[0].is_exact
+        };
+        assert!(is_exact_at_start(3, 9), "this build has applied the last term");
+        assert!(is_exact_at_start(4, 1), "nothing was written");
+        assert!(!is_exact_at_start(4, 9));
     }
 
     #[test]

@@ -15,9 +15,11 @@ use super::{
     peers::{Peers, leases::LeaseForwarder},
     requests::{
         admission::AdmissionQueue,
+        backups::BackupTracker,
         disk_reads::DiskReadPool,
-        history::{BackupTracker, HistoryHandler},
+        history::HistoryHandler,
         kv::KvHandler,
+        leader_clock::LeaderClock,
         lease::{KeyListPermits, LeaseHandler, LeaseTable},
         linearizer::Linearizer,
         maintenance::MaintenanceHandler,
@@ -34,6 +36,7 @@ use super::{
 };
 use cairn_core::{
     boot::{BootError, BootedMember, draw},
+    history::History,
     ids::RequestIds,
     replica::{Input, Replica},
     state::State,
@@ -100,13 +103,14 @@ impl MemberParts {
         shared.update_cluster(state.cluster());
         let is_removed = state.cluster().members.is_removed(shared.member_id.0);
         let timeline = state.timeline();
+        let history = state.history();
         let threads = start_threads(&shared, state, replica)
             .map_err(|error| failed(format!("cannot start a thread: {error}")))?;
         if is_removed {
             // The member had learned of its removal before it ended (CL-4).
             shared.life.end(EndReason::Removed);
         }
-        Ok(MemberParts::new(shared, Arc::new(passwords), &timeline, threads))
+        Ok(MemberParts::new(shared, Arc::new(passwords), &timeline, &history, threads))
     }
 
     #[rustfmt::skip]
@@ -114,6 +118,7 @@ impl MemberParts {
         shared: Arc<SharedState>,
         passwords: Arc<PasswordHasher>,
         timeline: &Arc<Mutex<Timeline>>,
+        history: &Arc<Mutex<History>>,
         threads: Vec<JoinHandle<()>>,
     ) -> MemberParts {
         let SharedState {
@@ -126,7 +131,8 @@ impl MemberParts {
         let membership = part!(MembershipHandler: config, cluster, life, queues, linearizer, auth, proposer);
         let key_lists = KeyListPermits::default();
         let slices = Arc::new(SliceHasher::new(reads.clone()));
-        let backups = Arc::new(BackupTracker::new());
+        let backups = Arc::new(BackupTracker::new(cluster.clone(), proposer.clone(), history.clone()));
+        let leader_clock = Arc::new(LeaderClock::new(cluster.clone(), proposer.clone(), history.clone()));
         MemberParts {
             kv: part!(KvHandler: config, observer, cluster, life, linearizer, auth, reads, proposer, quota),
             leases: part!(LeaseHandler:
@@ -134,7 +140,7 @@ impl MemberParts {
                 key_lists),
             users: part!(AuthHandler: config, cluster, linearizer, auth, reads, proposer, passwords),
             maintenance: part!(MaintenanceHandler: cluster, queues, auth, reads, proposer),
-            history: part!(HistoryHandler: shared, linearizer, reads, timeline, backups),
+            history: part!(HistoryHandler: shared, linearizer, reads, timeline, history, backups, leader_clock),
             versions: part!(VersionHandler: config, cluster, life, queues, linearizer, auth, reads, proposer, limiter),
             checker: part!(CorruptionChecker: config, observer, cluster, life, linearizer, reads, proposer, slices),
             full_disk: part!(FullDiskMonitor: config, cluster, life, proposer, membership, disk),

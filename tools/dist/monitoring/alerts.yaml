@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no backup from the last 26 hours. Check cairnctl backup."
       - alert: CairnBackupBehind
-        expr: time() - max by (job) (max_over_time(cairn_backup_point_timestamp_seconds[1d])) > 5 * 60
+        expr: time() - max by (job) (max_over_time(cairn_backup_point_timestamp_seconds[30d])) > 5 * 60
         for: 5m
         labels: { severity: critical }
         annotations:

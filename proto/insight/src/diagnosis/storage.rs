@@ -21,8 +21,10 @@ const SYNCS_MIN: u64 = 5;
 const STALLED_SYNCS_MIN: u64 = 3;
 /// A continuous backup is behind if its newest point is older than this.
 const BACKUP_AGE_MS_MAX: i64 = 30_000;
-/// After this silence, the operator is taken to have ended the backup on purpose.
+/// A cluster with members of an older version cannot be told that its backup has ended. It assumes so after this silence.
 const BACKUP_FORGOTTEN_MS: i64 = 24 * 3_600_000;
+const BACKUP_SILENT: &str = "See whether `cairnctl backup --continuous` runs, and read its output. If you have \
+                             ended it on purpose, run `cairnctl backup --forget`.";
 
 pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     facts.alarms.iter().filter(|alarm| alarm.kind == "CORRUPT").map(|alarm| {
@@ -151,8 +153,16 @@ pub(super) fn backup_behind(facts: &ClusterFacts) -> Option<Finding> {
     let (backup, now_ms) = facts.backup()?;
     let (age_ms, silence_ms) = (now_ms - backup.point_ms, now_ms - backup.reported_ms);
     let is_first_base = backup.point_ms == 0 && backup.error.is_empty() && silence_ms <= BACKUP_AGE_MS_MAX;
-    if age_ms <= BACKUP_AGE_MS_MAX || is_first_base || silence_ms > BACKUP_FORGOTTEN_MS {
+    let is_forgotten = !backup.is_remembered && silence_ms > BACKUP_FORGOTTEN_MS;
+    if age_ms <= BACKUP_AGE_MS_MAX || is_first_base || is_forgotten {
         return None;
+    }
+    if backup.is_unheard {
+        let cause = "the continuous backup has not called since the members started.";
+        let measured = format!("the last of them started {}", ago(silence_ms));
+        return Some(
+            Finding::new("backup-behind", Severity::Warning, cause).measured(measured).then(BACKUP_SILENT),
+        );
     }
     let cause = match backup.point_ms {
         0 => "the continuous backup has nothing that can be restored.".to_owned(),
@@ -161,7 +171,7 @@ pub(super) fn backup_behind(facts: &ClusterFacts) -> Option<Finding> {
     let finding = Finding::new("backup-behind", Severity::Warning, cause)
         .measured(format!("`cairnctl backup` has last asked for changes {}", ago(silence_ms)));
     Some(match backup.error.as_str() {
-        "" => finding.then("See whether `cairnctl backup --continuous` runs, and read its output."),
+        "" => finding.then(BACKUP_SILENT),
         error => finding
             .measured(error)
             .then("Remove the cause that `cairnctl backup` prints. It goes on by itself."),

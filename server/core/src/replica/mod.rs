@@ -164,6 +164,8 @@ pub struct Replica<W, R> {
     /// The host's Unix time, and the time and the term of the last stamp in the log.
     second: Option<i64>,
     stamped: Option<(i64, Term)>,
+    /// What the clock said before it went back, until the log has that.
+    second_before_step: Option<i64>,
 }
 
 impl<W, R> Replica<W, R> {
@@ -234,6 +236,7 @@ impl<W, R> Replica<W, R> {
             installing: false,
             second: None,
             stamped: None,
+            second_before_step: None,
         };
         replica.keep_timeout();
         Ok(replica)
@@ -247,7 +250,10 @@ impl<W, R> Replica<W, R> {
 
     /// Sets the Unix time that this member writes into the log while it leads. See [`crate::timeline`].
     pub fn set_time(&mut self, second: i64) {
-        self.second = Some(second);
+        let before = self.second.replace(second);
+        if self.leads() && before.is_some_and(|before| before > second) {
+            self.second_before_step = self.second_before_step.max(before);
+        }
     }
 
     pub fn leadership(&self) -> Leadership {
@@ -349,6 +355,7 @@ impl<W, R> Replica<W, R> {
         loop {
             self.campaign_if_alone();
             self.leave(effects);
+            self.stamp_clock_step(effects);
             self.propose_waiting(now_ms, effects);
             self.propose_change(effects);
             self.propose_gathered(now_ms, effects);

@@ -134,6 +134,18 @@ impl<W, R> Replica<W, R> {
         }
     }
 
+    /// Stamps both sides of a step back of the clock. Otherwise an idle cluster would not know of the step.
+    pub(super) fn stamp_clock_step(&mut self, effects: &mut Effects<W, R>) {
+        let Some(before) = self.second_before_step.take() else { return };
+        if !self.leads() {
+            return;
+        }
+        let entry = eraftpb::Entry { data: timeline::bare_stamp(before), ..Default::default() };
+        self.append(vec![entry], Vec::new(), effects);
+        self.stamped = None;
+        self.stamp(None, effects);
+    }
+
     /// Forwards proposals from other members to the leader, because this member does not lead.
     pub(super) fn hand_on_gathered(&mut self, effects: &mut Effects<W, R>) {
         let ProposalBuffer { own, others, hops, .. } = std::mem::take(&mut self.gathered);

@@ -55,6 +55,8 @@ pub(super) struct AppliedLimits {
     /// The subjects whose limits the current batch has set or removed.
     changed: BTreeSet<Subject>,
     pub(super) cell: Arc<LimitsCell>,
+    /// How often a limit was set or removed since the start.
+    pub(super) change_count: u64,
 }
 
 impl AppliedLimits {
@@ -66,6 +68,10 @@ impl AppliedLimits {
             limits.by_subject.insert(record.limit.subject.clone(), record.limit);
         }
         Ok(limits)
+    }
+
+    pub(super) fn all(&self) -> Vec<Limit> {
+        self.by_subject.values().cloned().collect()
     }
 
     /// Lends the meters to a new batch.
@@ -187,6 +193,7 @@ impl BatchApplier<'_, '_> {
             }
             None => self.remove_limit(subject)?,
         }
+        self.limits.change_count += 1;
         Ok(())
     }
 

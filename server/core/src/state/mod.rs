@@ -17,6 +17,7 @@ pub mod members;
 mod mirroring;
 pub mod reconfig;
 mod refound;
+mod tracking;
 mod unchecked;
 mod versions;
 
@@ -24,6 +25,7 @@ use crate::{
     Command, RpcError,
     auth::{Auth, Identity, cell::AuthCell},
     command::CommandKind,
+    history::{History, HistoryEntry},
     ids::{ClusterId, EntryId, Term},
     lessor::{Lessor, StoredLease},
     limits::{cell::LimitsCell, entry::LimitEntry, records::MARK},
@@ -295,6 +297,7 @@ pub struct State {
     auth_cell: Arc<AuthCell>,
     limits: AppliedLimits,
     timeline: Arc<Mutex<Timeline>>,
+    history: Arc<Mutex<History>>,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
     applied: EntryId,
@@ -366,8 +369,12 @@ impl State {
         auth_cell.publish(auth.clone());
         let values = reader.small_scan(SmallTree::Meta)?;
         let limits = AppliedLimits::restore(&values)?;
-        let timeline = Timeline::restore(&values)
+        let applied: EntryId = applied.into();
+        let mut timeline = Timeline::restore(&values)
             .map_err(|error| FatalError::Stored { what: "times", why: error.to_string() })?;
+        timeline.notice_missed_entries(applied.term.0, reader.revision()?);
+        let history = History::restore(&values, applied.index.0)
+            .map_err(|error| FatalError::Stored { what: "history", why: error.to_string() })?;
         Ok(State {
             store,
             lessor,
@@ -376,8 +383,9 @@ impl State {
             auth_cell,
             limits,
             timeline: Arc::new(Mutex::new(timeline)),
+            history: Arc::new(Mutex::new(history)),
             token_index_min: 0,
-            applied: applied.into(),
+            applied,
             ended_leases: Vec::new(),
         })
     }
@@ -395,6 +403,11 @@ impl State {
     /// Returns the times of the revisions, for the threads that take requests.
     pub fn timeline(&self) -> Arc<Mutex<Timeline>> {
         self.timeline.clone()
+    }
+
+    /// Returns what a backup must know, for the threads that take requests.
+    pub fn history(&self) -> Arc<Mutex<History>> {
+        self.history.clone()
     }
 
     /// Marks entries up to `index` as older than this run. Replaying them issues no tokens, because the tokens ended
@@ -468,8 +481,11 @@ impl State {
             assert_eq!(entry.index, self.applied.index.0, "entries are applied in order, each once");
             applying.index = entry.index;
             applying.term = entry.term;
+            let before = applying.versions();
             match entry.kind {
-                EntryKind::Normal if entry.data.is_empty() => {}
+                EntryKind::Normal if entry.data.is_empty() => {
+                    timeline.begin_term(entry.term, applying.batch)?
+                }
                 EntryKind::Normal if LimitEntry::is_in(&entry.data) => {
                     let result = applying.apply_limit_entry(&entry)?;
                     done(CommandKind::Unknown, result.is_ok());
@@ -477,7 +493,16 @@ impl State {
                 }
                 EntryKind::Normal => {
                     failpoint("beforeApplyOneEntryNormal");
-                    timeline.record(stamp_of(&entry.data), entry.term, applying.batch)?;
+                    let stamp = stamp_of(&entry.data);
+                    timeline.record(stamp, entry.term, applying.batch)?;
+                    History::lock(&self.history).note_stamp(stamp, entry.term);
+                    if let Some(change) = HistoryEntry::decode(&entry.data) {
+                        History::lock(&self.history).apply(change, entry.index, applying.batch)?;
+                        outcome
+                            .answers
+                            .extend(context.map(|context| (context.answer, Ok(ApplyResult::Done))));
+                        continue;
+                    }
                     let (command, by, answer) = match context {
                         Some(ProposalContext { command: Some(command), by, answer }) => {
                             (command, by, Some(answer))
@@ -499,6 +524,10 @@ impl State {
                 EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
                     failpoint("beforeApplyOneConfChange");
                     let change = applying.conf_change(&entry)?;
+                    // No client has asked for a change without a request: `--force-new-cluster` has made it.
+                    if change.as_ref().is_ok_and(|change| change.request_id == 0) {
+                        History::lock(&self.history).fork(entry.index, applying.batch)?;
+                    }
                     if let Some(ProposalContext { answer, .. }) = context {
                         let members = || applying.cluster.members.iter().cloned().collect();
                         let result = change.as_ref().map(|_| ApplyResult::Members(members()));
@@ -507,6 +536,7 @@ impl State {
                     outcome.conf.push((entry.index, change.ok()));
                 }
             }
+            applying.track(before, &self.history, &timeline)?;
         }
         let BatchEffects { cluster_changed, leases, compacted, skipped, auth_changed, alarms, ended_leases } =
             applying.outcome_flags;

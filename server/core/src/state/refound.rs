@@ -7,16 +7,16 @@
 //! Never     touches the log: the code that makes the new members makes their logs.
 
 use super::{CLUSTER_ID, FatalError, State, alarms::Alarms, members::Members};
-use crate::{EntryId, LogIndex, Term, founders::Founders};
+use crate::{EntryId, LogIndex, Term, founders::Founders, history::History};
 use bytes::Bytes;
 use cairn_mvcc::SmallTree;
 use cairn_proto::etcdserverpb::AlarmType;
 use prost::Message;
 
 impl State {
-    /// Replaces the cluster's id, the members and the removed members. Alarms for lack of space end, because the new
-    /// members raise their own. Alarms for damage stay, because the data is the same. Limits from a snapshot of
-    /// etcd's format count their keys here, so that they apply from the first request.
+    /// Replaces the cluster's id, the members and the removed members, and ends the history. Alarms for lack of space
+    /// end, because the new members raise their own. Alarms for damage stay, because the data is the same. Limits from
+    /// a snapshot of etcd's format count their keys here, so that they apply from the first request.
     ///
     /// # Errors
     /// As for a batch of entries.
@@ -37,6 +37,7 @@ impl State {
             batch.small_delete(SmallTree::Alarm, &Alarms::key(alarm.member_id, alarm.alarm))?;
             self.cluster.alarms.clear(alarm.member_id, alarm.alarm);
         }
+        History::lock(&self.history).fork(0, &mut batch)?;
         self.limits.begin(&mut batch);
         while self.limits.count_next(&mut batch)? {}
         self.limits.end(&mut batch)?;

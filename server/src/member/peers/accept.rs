@@ -10,7 +10,7 @@
 //! Never     judges what a message says: the replica does.
 
 use super::{
-    callers::{KNOWS_LIMITS, LEADER_PRIORITY, NAMES_ITSELF},
+    callers::{KNOWS_HISTORY, KNOWS_LIMITS, LEADER_PRIORITY, NAMES_ITSELF},
     pending, repair, snapshot,
     stats::PeerCounters,
     timeouts::PeerTimeouts,
@@ -71,6 +71,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let path = request.uri().path().to_owned();
     let names_itself = request.headers().contains_key(NAMES_ITSELF);
     let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
+    let knows_history = request.headers().contains_key(KNOWS_HISTORY);
     let priority = request.headers().get(LEADER_PRIORITY).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
@@ -89,6 +90,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     };
     shared.peers.features.set_names_itself(hello.from, names_itself);
     shared.peers.features.set_knows_limits(hello.from, knows_limits);
+    shared.peers.features.set_knows_history(hello.from, knows_history);
     frames.allow(frame_bytes_max(&shared.config));
     match &path[..] {
         TALK => {

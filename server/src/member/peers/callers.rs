@@ -27,6 +27,8 @@ const TO: &str = "x-raft-to";
 pub(super) const NAMES_ITSELF: &str = "x-cairn-names-itself";
 /// A header of the handshake. It says that the sender can apply the entries about limits.
 pub(super) const KNOWS_LIMITS: &str = "x-cairn-knows-limits";
+/// A header of the handshake. It says that the sender applies the entries about the id of a history.
+pub(super) const KNOWS_HISTORY: &str = "x-cairn-knows-history";
 /// A header of the handshake, with the sender's `--leader-priority`.
 pub(super) const LEADER_PRIORITY: &str = "x-cairn-leader-priority";
 
@@ -60,6 +62,7 @@ pub(super) struct PeerFeatures {
     /// The members that name themselves in every request.
     named: Mutex<BTreeSet<u64>>,
     knows_limits: Mutex<BTreeMap<u64, bool>>,
+    knows_history: Mutex<BTreeMap<u64, bool>>,
     leader_priorities: Mutex<BTreeMap<u64, i64>>,
 }
 
@@ -86,6 +89,15 @@ impl PeerFeatures {
     /// Returns `None` for a member that has not called since this one started.
     pub fn knows_limits(&self, id: u64) -> Option<bool> {
         self.knows_limits.lock().expect("nothing fails under this lock").get(&id).copied()
+    }
+
+    pub fn set_knows_history(&self, from: u64, knows_history: bool) {
+        self.knows_history.lock().expect("nothing fails under this lock").insert(from, knows_history);
+    }
+
+    /// Returns false also for a member that has not called since this one started.
+    pub fn knows_history(&self, id: u64) -> bool {
+        self.knows_history.lock().expect("nothing fails under this lock").get(&id) == Some(&true)
     }
 
     pub fn set_leader_priority(&self, from: u64, priority: i64) {

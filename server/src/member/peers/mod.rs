@@ -414,6 +414,11 @@ impl Peers {
         self.features.knows_limits(id) == Some(true)
     }
 
+    /// Returns whether a peer's last handshake said that it applies the entries about the id of a history.
+    pub(super) fn knows_history(&self, id: u64) -> bool {
+        self.features.knows_history(id)
+    }
+
     /// Returns a peer's `--leader-priority`. One that has not called yet outranks nobody.
     pub(super) fn leader_priority(&self, id: u64) -> i64 {
         self.features.leader_priority(id).unwrap_or(i64::MIN)

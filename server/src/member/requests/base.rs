@@ -7,8 +7,9 @@
 //! Never     stops a writer, or changes what the page cache holds.
 
 use super::{
-    history::{HistoryHandler, change_record},
+    history::{CapturedState, HistoryHandler, change_record},
     image::PERMITS,
+    leader_clock::RECENT,
 };
 use crate::member::{RpcError, pacing::spawn_background, shared::SharedState};
 use cairn_core::{etcd::SaveError, mirror::HALF_COPIED};
@@ -31,10 +32,11 @@ impl HistoryHandler {
     pub async fn base(self: &Arc<Self>) -> Result<BaseMessages, RpcError> {
         let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
         self.linearizer.catch_up().await?;
+        self.leader_clock.refresh(RECENT).await;
         let (handler, shared) = (self.clone(), self.shared.clone());
         let mirror = shared.cluster.view().mirror;
         let captured = spawn_blocking(move || handler.capture(None)).await.map_err(|_| errors::STOPPED)?;
-        let (stored, state, _) = captured.map_err(|error| failed(&error))?;
+        let CapturedState { stored, state, history_id, .. } = captured.map_err(|error| failed(&error))?;
         if mirror.is_half_copied(state.revision, state.leases.iter().map(|lease| lease.id)) {
             return Err(HALF_COPIED);
         }
@@ -43,7 +45,7 @@ impl HistoryHandler {
         let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
         let sending = move || {
             let _permit = permit;
-            if let Err(error) = uncached(|| send(&shared, &stored, state, &sender))
+            if let Err(error) = uncached(|| send(&shared, &stored, state, history_id, &sender))
                 && !sender.is_closed()
             {
                 // This fails only if the caller has gone.
@@ -64,12 +66,17 @@ fn send(
     shared: &SharedState,
     stored: &InspectedStore,
     state: StateUpdate,
+    history_id: u64,
     sender: &BaseSender,
 ) -> Result<(), SaveError> {
     let mut pace = shared.disk.pacer.pace();
     let mut send = |batch, is_last| {
-        let response =
-            message!(BaseResponse { cluster_id: shared.cluster_id.0, batch: Some(batch), is_last });
+        let response = message!(BaseResponse {
+            cluster_id: shared.cluster_id.0,
+            batch: Some(batch),
+            is_last,
+            history_id: Some(history_id)
+        });
         pace.rest();
         pace.wait(|| sender.blocking_send(Ok(response)).map_err(|_| SaveError::Unwanted))
     };

@@ -1,17 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairnpb.History`: the times of revisions, and the changes that a continuous backup asks for.
 //!
-//! Owns      the holds that keep the next changes of each backup, and what a backup has last said about itself.
+//! Owns      the pages of changes, and the state that comes with each.
 //! Holds     1. a response has every change between its two positions, or none;
-//!           2. a backup that has gone keeps nothing for longer than [`HOLD_TIME`];
-//!           3. the work of a call follows what has changed since the call before.
+//!           2. the work of a call follows what has changed since the call before;
+//!           3. its times are those of the leader's clock.
 //! Never     knows where a backup goes, or waits for it.
 
-use super::{facts::printable, linearizer::Linearizer, reads::StoreReader};
+use super::{
+    backups::{BackupTracker, lock},
+    leader_clock::{FRESH, LeaderClock, RECENT},
+    linearizer::Linearizer,
+    reads::StoreReader,
+};
 use crate::member::{ClientContext, RpcError, shared::SharedState};
-use cairn_core::{auth::Auth, lessor::Lessor, limits::LimitStatus, mirror::UsersStep, timeline::Timeline};
+use cairn_core::{
+    auth::Auth,
+    history::{History, StateChange},
+    lessor::Lessor,
+    limits::LimitStatus,
+    mirror::UsersStep,
+    timeline::Timeline,
+};
 use cairn_insight::{
-    AccessRules, BackupFacts, ChangeBatch, ChangeRecord, ChangesCursor, ChangesRequest, ChangesResponse,
+    AccessRules, ChangeBatch, ChangeRecord, ChangesCursor, ChangesRequest, ChangesResponse, ClockStep,
     LeaseChange, RevisionFingerprint, StateUpdate, TimeMark, TimesRequest, TimesResponse, message,
     times::second_of,
 };
@@ -19,19 +31,21 @@ use cairn_mvcc::{InspectedStore, KvRef, OpError, Reader, Revision, RevisionHold,
 use cairn_proto::errors;
 use prost::Message as _;
 use std::{
-    collections::BTreeMap,
     ops::ControlFlow,
-    sync::{Arc, Mutex, MutexGuard},
-    time::{Duration, Instant},
+    sync::{Arc, Mutex},
 };
 
 const MARKS_PER_RESPONSE_MAX: u32 = 16_384;
 /// A response ends, at the latest, with the change that takes it past this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// How long a purge waits for the next call of a backup.
-const HOLD_TIME: Duration = Duration::from_secs(5);
-/// Further backups get their changes too, but a compaction may overtake them.
-const HOLDS_MAX: usize = 16;
+/// A follower's view of the leader's clock may be this far behind. That is no step of the clock.
+const CLOCK_TOLERANCE_S: i64 = 2;
+
+const NO_LEADER_TIME: RpcError = RpcError {
+    symbol: "NoLeaderTime",
+    text: "cairn: this member cannot read the leader's clock: ask the leader, or name a revision",
+    code: tonic::Code::FailedPrecondition as u32,
+};
 
 /// Serves the History service.
 pub(in crate::member) struct HistoryHandler {
@@ -39,74 +53,20 @@ pub(in crate::member) struct HistoryHandler {
     pub linearizer: Arc<Linearizer>,
     pub reads: Arc<StoreReader>,
     pub timeline: Arc<Mutex<Timeline>>,
+    pub history: Arc<Mutex<History>>,
     pub backups: Arc<BackupTracker>,
+    pub leader_clock: Arc<LeaderClock>,
 }
 
-/// What this member remembers of the backups that read from it.
-pub(in crate::member) struct BackupTracker {
-    /// Tells the cursors of this process from those of others.
-    process: u64,
-    holds: Mutex<BTreeMap<u32, (Instant, RevisionHold)>>,
-    facts: Mutex<Option<BackupFacts>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("a failure under this lock ends the member")
-}
-
-fn unix_ms() -> i64 {
-    jiff::Timestamp::now().as_millisecond()
-}
-
-impl BackupTracker {
-    pub fn new() -> BackupTracker {
-        BackupTracker { process: fastrand::u64(1..), holds: Mutex::default(), facts: Mutex::default() }
-    }
-
-    pub fn facts(&self) -> Option<BackupFacts> {
-        lock(&self.facts).clone()
-    }
-
-    /// Of two backups that run at once, the one with the newer point counts.
-    fn record(&self, mut facts: BackupFacts) {
-        (facts.reported_ms, facts.error) = (unix_ms(), printable(&facts.error));
-        let mut known = lock(&self.facts);
-        let is_better = |known: &BackupFacts| {
-            known.point_ms > facts.point_ms
-                && facts.reported_ms - known.reported_ms < HOLD_TIME.as_millis() as i64
-        };
-        if !known.as_ref().is_some_and(is_better) {
-            *known = Some(facts);
-        }
-    }
-
-    /// Replaces the hold of a backup, and ends it after [`HOLD_TIME`].
-    fn keep(self: &Arc<Self>, caller: u32, hold: RevisionHold) {
-        let mut holds = lock(&self.holds);
-        let is_new = !holds.contains_key(&caller);
-        if is_new && holds.len() == HOLDS_MAX {
-            return;
-        }
-        holds.insert(caller, (Instant::now() + HOLD_TIME, hold));
-        if is_new {
-            let tracker = Arc::downgrade(self);
-            tokio::spawn(async move {
-                while let Some(end) = tracker.upgrade().and_then(|tracker| tracker.expire(caller)) {
-                    tokio::time::sleep_until(end.into()).await;
-                }
-            });
-        }
-    }
-
-    /// Drops a hold whose time is over. Otherwise returns when that will be.
-    fn expire(&self, caller: u32) -> Option<Instant> {
-        let mut holds = lock(&self.holds);
-        let end = holds.get(&caller).map(|(end, _)| *end).filter(|end| *end > Instant::now());
-        if end.is_none() {
-            holds.remove(&caller);
-        }
-        end
-    }
+/// The state between two batches of entries.
+pub(super) struct CapturedState {
+    pub stored: InspectedStore,
+    pub state: StateUpdate,
+    pub history_id: u64,
+    access_index: u64,
+    leases_index: u64,
+    steps: Vec<StateUpdate>,
+    cursor: ChangesCursor,
 }
 
 impl HistoryHandler {
@@ -116,15 +76,25 @@ impl HistoryHandler {
         request: TimesRequest,
     ) -> Result<TimesResponse, RpcError> {
         self.linearizer.catch_up().await?;
+        if request.needs_leader_time && !self.leader_clock.refresh(FRESH).await {
+            return Err(NO_LEADER_TIME);
+        }
         let timeline = self.timeline.clone();
+        let clock = self.leader_clock.clone();
+        let backups = self.backups.clone();
+        let cluster_id = self.shared.cluster_id.0;
         let read = move |reader: &Reader| {
-            let (revision, timeline) = (reader.revision()?, lock(&timeline));
+            let history_id = Some(backups.history_record().id);
+            let revision = reader.revision()?;
+            let timeline = lock(&timeline);
             let limit = request.limit.min(MARKS_PER_RESPONSE_MAX) as usize;
             let marks = match request.from_second {
                 Some(second) => timeline.from_second(second).take(limit).map(mark).collect(),
                 None => timeline.from_revision(request.from_revision).take(limit).map(mark).collect(),
             };
-            Ok(message!(TimesResponse { marks, revision, time_ms: unix_ms() }))
+            let time_ms = clock.now_ms();
+            let clock_steps = clock_steps(&timeline, time_ms, revision);
+            Ok(message!(TimesResponse { marks, revision, time_ms, clock_steps, cluster_id, history_id }))
         };
         self.reads.read(client.id, true, read).await
     }
@@ -137,10 +107,22 @@ impl HistoryHandler {
         if request.after_revision < 0 || request.next_sub < 0 {
             return Err(errors::COMPACTED);
         }
-        if let Some(facts) = request.backup.take() {
+        let is_backup = request.backup.is_some();
+        if let Some(mut facts) = request.backup.take() {
+            // The diagnosis compares this time with the member's own clock.
+            if facts.point_ms != 0 {
+                facts.point_ms = facts.point_ms.saturating_sub(self.leader_clock.offset_ms());
+            }
             self.backups.record(facts);
         }
         self.linearizer.catch_up().await?;
+        if request.forgets_backup {
+            self.backups.forget().await?;
+        } else if is_backup {
+            self.backups.register(request.forked_history_id).await;
+            // After a failure, the last offset is the best that is known.
+            self.leader_clock.refresh(RECENT).await;
+        }
         let (handler, caller) = (self.clone(), request.caller);
         let read = move |reader: &Reader| handler.read_changes(reader, &request);
         let (response, hold) = self.reads.read(client.id, true, read).await?;
@@ -159,8 +141,16 @@ impl HistoryHandler {
             after => reader.hold_changes(after),
         };
         let after = hold.as_ref().map_or(request.after_revision, RevisionHold::main);
-        let (stored, state, cursor) = self.capture(request.cursor)?;
-        let mut response = message!(ChangesResponse { cluster_id: self.shared.cluster_id.0 });
+        let CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor } =
+            self.capture(request.cursor)?;
+        let clock_steps = clock_steps(&lock(&self.timeline), state.time_ms, state.revision);
+        let mut response = message!(ChangesResponse {
+            cluster_id: self.shared.cluster_id.0,
+            history_id: Some(history_id),
+            clock_steps,
+            access_index,
+            leases_index,
+        });
         if after > stored.revision() {
             return Ok((response, None));
         }
@@ -178,7 +168,7 @@ impl HistoryHandler {
             .take_while(|mark| mark.revision < next.main - i64::from(next.sub == 0))
             .map(mark)
             .collect();
-        response.batch = Some(message!(ChangeBatch { changes, marks, state: Some(state) }));
+        response.batch = Some(message!(ChangeBatch { changes, marks, state: Some(state), steps }));
         (response.revision, response.next_sub, response.cursor) = (next.main - 1, next.sub, Some(cursor));
         response.last = Some(self.fingerprint(&stored, response.revision)?);
         let next_hold = reader.hold_changes(response.revision);
@@ -186,17 +176,30 @@ impl HistoryHandler {
     }
 
     /// Captures the state between two batches of entries, without what `known` says that the caller has.
-    pub(super) fn capture(
-        &self,
-        known: Option<ChangesCursor>,
-    ) -> Result<(InspectedStore, StateUpdate, ChangesCursor), OpError> {
+    pub(super) fn capture(&self, known: Option<ChangesCursor>) -> Result<CapturedState, OpError> {
         let (shared, known) = (&self.shared, known.filter(|known| known.process == self.backups.process));
         // The stage `state` holds the lessor while it applies a batch.
         let lessor = shared.leases.lessor();
         let (stored, auth) = (self.reads.reader.stored()?, shared.auth.users.auth());
         let (limits, lease_changes) = (shared.limits.list(shared.clock.now_ns()), lessor.change_count());
-        let (leases, has_all_leases) = leases_since(&lessor, known.map(|known| known.lease_changes));
+        let index = stored.applied().0;
+        let mut history = History::lock(&self.history);
+        history.recent.begin(index);
+        let History { access_index, leases_index, .. } = *history;
+        let history_id = history.record.id;
+        let changes = known.and_then(|known| history.recent.after(known.index));
+        drop(history);
+        // A caller that cannot get each step gets the whole state. Its segment then shows where steps are missing.
+        let known = known.zip(changes);
+        let (leases, has_all_leases) =
+            leases_since(&lessor, known.as_ref().map(|(known, _)| known.lease_changes));
         drop(lessor);
+        let (known, steps) = match known {
+            Some((known, changes)) if !has_all_leases => {
+                (Some(known), Some(steps_of(&changes, known.lease_changes, &leases)))
+            }
+            _ => (None, None),
+        };
         let limits = Vec::from_iter(limits.iter().map(|LimitStatus { limit, .. }| limit.encode_to_vec()));
         let cursor = message!(ChangesCursor {
             process: self.backups.process,
@@ -204,20 +207,23 @@ impl HistoryHandler {
             auth_revision: auth.revision(),
             is_auth_enabled: auth.enabled(),
             limits_checksum: crc32fast::hash(&limits.concat()),
+            index,
         });
         let rules =
             |cursor: ChangesCursor| (cursor.auth_revision, cursor.is_auth_enabled, cursor.limits_checksum);
         let state = message!(StateUpdate {
             revision: stored.revision(),
-            index: stored.applied().0,
-            time_ms: unix_ms(),
+            index,
+            time_ms: self.leader_clock.now_ms(),
             compact_revision: stored.compact_revision(),
             live_bytes: stored.live_bytes(),
             leases,
             has_all_leases,
             access: (known.map(rules) != Some(rules(cursor))).then(|| access_rules(&auth, limits)),
+            has_steps: steps.is_some(),
         });
-        Ok((stored, state, cursor))
+        let steps = steps.unwrap_or_default();
+        Ok(CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor })
     }
 
     fn fingerprint(&self, stored: &InspectedStore, revision: i64) -> Result<RevisionFingerprint, OpError> {
@@ -237,6 +243,41 @@ impl HistoryHandler {
 
 fn mark(mark: cairn_core::timeline::TimeMark) -> TimeMark {
     message!(TimeMark { second: mark.second, revision: mark.revision, is_exact: mark.is_exact })
+}
+
+fn clock_steps(timeline: &Timeline, now_ms: i64, revision: i64) -> Vec<ClockStep> {
+    let steps = timeline.clock_steps(now_ms.div_euclid(1000) + CLOCK_TOLERANCE_S, revision);
+    steps.into_iter().map(clock_step).collect()
+}
+
+fn clock_step(step: cairn_core::clock_steps::ClockStep) -> ClockStep {
+    message!(ClockStep {
+        after_second: step.after_second,
+        until_second: step.until_second,
+        revision: step.revision
+    })
+}
+
+/// Gives each change its part of `leases`, which are the changes of leases after the first `known`.
+fn steps_of(changes: &[StateChange], known: u64, leases: &[LeaseChange]) -> Vec<StateUpdate> {
+    let mut steps = Vec::new();
+    let mut first = 0;
+    for change in changes {
+        // A caller's cursor may claim anything.
+        let end = (change.lease_changes.saturating_sub(known) as usize).min(leases.len());
+        let access = change.access.as_ref().map(|snapshot| {
+            access_rules(&snapshot.auth, snapshot.limits.iter().map(|limit| limit.encode_to_vec()).collect())
+        });
+        steps.push(message!(StateUpdate {
+            revision: change.revision,
+            index: change.index,
+            time_ms: change.second.saturating_mul(1000),
+            leases: leases[first..end].to_vec(),
+            access,
+        }));
+        first = end;
+    }
+    steps
 }
 
 pub(super) fn change_record(change: StoredChange<'_>) -> ChangeRecord {

@@ -6,6 +6,7 @@
 //! Never     knows gRPC or HTTP: `api` does.
 
 pub(super) mod admission;
+pub(super) mod backups;
 pub(super) mod base;
 pub(super) mod disk_reads;
 pub(super) mod facts;
@@ -14,6 +15,7 @@ pub(super) mod hashing;
 pub(super) mod history;
 pub(super) mod image;
 pub(super) mod kv;
+pub(super) mod leader_clock;
 pub(super) mod lease;
 pub(super) mod linearizer;
 pub(super) mod maintenance;

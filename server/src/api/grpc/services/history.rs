@@ -2,7 +2,7 @@
 //! Cairn's own service for the times of revisions, and for continuous backups.
 //!
 //! Owns      the function behind each method.
-//! Never     writes.
+//! Never     changes a key.
 
 use super::{ServiceResult, authorize, respond, respond_with_stream};
 use crate::{api::grpc::status::RpcStatus, net::transport::body::WhenUnread};
