@@ -4,11 +4,12 @@
 //! Owns      the exit statuses, which are etcdctl's (CV-1).
 
 use crate::{connect::diagnosis, log, program::stands_in};
+use cairn_backup::{BackupError, ErrorKind};
 use cairn_client::TransportError;
 use cairn_core::etcd::LoadError;
 use cairn_engine_tool::tasks::TaskError;
 use cairn_proto::errors::{self, WireError};
-use std::{fmt, io};
+use std::{error::Error, fmt, io};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureCode {
@@ -125,6 +126,31 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
+    }
+}
+
+impl Error for Failure {}
+
+impl From<Failure> for BackupError {
+    fn from(failure: Failure) -> BackupError {
+        BackupError::external(failure)
+    }
+}
+
+/// A failure that has passed through the library keeps its exit status.
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Failure {
+        let text = error.to_string();
+        if let Some(failure) = error.source().and_then(|source| source.downcast_ref::<Failure>()) {
+            return Failure { text, ..failure.clone() };
+        }
+        let code = match error.kind() {
+            ErrorKind::Usage => FailureCode::BadArguments,
+            ErrorKind::Io => FailureCode::Io,
+            ErrorKind::Damaged => FailureCode::Different,
+            _ => FailureCode::Error,
+        };
+        Failure::new(code, text)
     }
 }
 

@@ -357,9 +357,9 @@ pub struct BackupArgs {
     pub file: PathBuf,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
-    /// The backup, or a snapshot of etcd
+    /// A backup of any kind: a file, a snapshot of etcd, a folder, or s3://BUCKET/PREFIX
     pub file: PathBuf,
 
     /// The data directory to make; it may exist if it has no member

@@ -13,12 +13,11 @@ mod commands;
 mod compat;
 mod copy;
 mod interrupt;
-mod kind;
-mod load;
 mod member_paths;
 pub mod new_file;
 mod outcome;
 mod output;
+mod owner;
 mod partial;
 pub mod progress;
 mod shell;
@@ -42,6 +41,7 @@ pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return print_usage_error(&error),
     };
+    progress::show_backup_progress();
     let mut output = Output::new(cli.json);
     let makes_files = makes_files(&cli.command);
     let ready = if makes_files { interrupt::handle_signals() } else { Ok(()) };

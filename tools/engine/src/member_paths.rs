@@ -7,13 +7,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_backup::files::FileFormat;
 use cairn_core::data_dir_owner::UNFINISHED_DIR;
 use cairn_engine::io::Vfs;
 use cairn_engine::snapshot::BackupFiles;
 
 use crate::cli;
 use crate::commands::vfs;
-use crate::kind::FileKind;
 use crate::outcome::{Failure, Outcome};
 
 /// A member's or a backup's directories.
@@ -43,20 +43,20 @@ impl MemberPaths {
             return MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref());
         }
         let file = &args.dir;
-        match FileKind::detect(file)? {
-            FileKind::Backup if args.wal_dir.is_some() => {
+        match format_of(file)? {
+            FileFormat::Backup if args.wal_dir.is_some() => {
                 let file = file.display();
                 Err(Failure::Usage(format!(
                     "{file} is a backup and has its log with it: leave out --wal-dir"
                 )))
             }
-            FileKind::Backup => MemberPaths::in_backup(file),
-            FileKind::Etcd => Err(Failure::Unable(format!(
+            FileFormat::Backup => MemberPaths::in_backup(file),
+            FileFormat::Bbolt => Err(Failure::Unable(format!(
                 "{} is a database or a snapshot of etcd: look at it with etcdutl snapshot status, or restore it with \
                  cairnctl snapshot restore",
                 file.display()
             ))),
-            FileKind::Other => {
+            _ => {
                 let file = file.display();
                 Err(Failure::Unable(format!(
                     "{file} is a file and no backup: name the directory that it is in"
@@ -129,6 +129,11 @@ impl MemberPaths {
     pub fn store_file(&self) -> PathBuf {
         self.backup.clone().unwrap_or_else(|| self.store.join(STORE_FILE))
     }
+}
+
+pub fn format_of(file: &Path) -> Outcome<FileFormat> {
+    let format = std::fs::File::open(file).and_then(|file| FileFormat::of_file(&file));
+    format.map_err(|error| Failure::io("read", file, &error))
 }
 
 fn has_segments(dir: &Path) -> bool {

@@ -9,6 +9,8 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
+use cairn_backup::files::SnapshotError;
+use cairn_backup::{BackupError, ErrorKind};
 use cairn_core::state::FatalError;
 use cairn_engine::Error;
 
@@ -82,6 +84,25 @@ impl Failure {
             Failure::Unable(_) | Failure::OutputClosed => COULD_NOT_INSPECT,
             Failure::Usage(_) => WRONG_USAGE,
         })
+    }
+}
+
+impl From<SnapshotError> for Failure {
+    fn from(error: SnapshotError) -> Failure {
+        if error.is_damage() {
+            Failure::Damage(error.to_string())
+        } else {
+            Failure::Unable(error.to_string())
+        }
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Failure {
+        match error.kind() {
+            ErrorKind::Damaged => Failure::Damage(error.to_string()),
+            _ => Failure::Unable(error.to_string()),
+        }
     }
 }
 

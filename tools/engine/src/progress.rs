@@ -67,11 +67,16 @@ impl Progress {
     }
 
     pub fn tick(&mut self, units: u64) {
-        self.done += units;
         self.ticks = self.ticks.wrapping_add(1);
         if units < MUCH && !self.ticks.is_multiple_of(TICKS) {
-            return;
+            self.done += units;
+        } else {
+            self.tick_and_draw(units);
         }
+    }
+
+    fn tick_and_draw(&mut self, units: u64) {
+        self.done += units;
         if self.is_quiet && self.bar.elapsed() >= QUIET {
             self.is_quiet = false;
             // This target draws nothing unless standard error is a terminal.
@@ -79,6 +84,21 @@ impl Progress {
         }
         self.bar.set_position(self.done);
     }
+}
+
+/// Makes the library of backups show its progress in this way.
+pub fn show_backup_progress() {
+    cairn_backup::progress::set_display(|what, unit, total| {
+        let unit = match unit {
+            cairn_backup::progress::ProgressUnit::Bytes => ProgressUnit::Bytes,
+            cairn_backup::progress::ProgressUnit::Changes => ProgressUnit::Things("changes"),
+            _ => ProgressUnit::Things("objects"),
+        };
+        let mut progress = Progress::new(what, unit, total);
+        // Over a slow link, few objects take long.
+        let reads_clock = unit == ProgressUnit::Things("objects") && total > 0;
+        Box::new(move |units| if reads_clock { progress.tick_and_draw(units) } else { progress.tick(units) })
+    });
 }
 
 fn style(unit: ProgressUnit, total: u64) -> ProgressStyle {

@@ -7,7 +7,8 @@
 //!           2. `member` exists only if it is whole and durable;
 //!           3. an interrupted command leaves `member.partial`, so that no member starts empty there. The next
 //!              command takes it over;
-//!           4. a failed command leaves the directory as it found it: missing, empty, or marked as unfinished.
+//!           4. a failed command leaves the directory as it found it: missing, empty, or marked as unfinished;
+//!           5. what root makes belongs to the owner of its place.
 //! Never     touches files that no such command made.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -24,6 +25,7 @@ use crate::commands::vfs;
 use crate::interrupt::{self, OutputStage};
 use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome};
+use crate::owner::{Owner, missing_dirs};
 use crate::shell;
 
 /// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the log does,
@@ -39,6 +41,10 @@ pub struct NewDataDir {
     /// The directory of the log, if it is outside the data directory.
     log: Option<PathBuf>,
     made_dir: bool,
+    /// Who gets the new files, if that is not this process.
+    owner: Option<Owner>,
+    /// The directories that this command has made on the way to `partial` and `log`.
+    made_dirs: Vec<PathBuf>,
     /// An earlier command was interrupted here.
     resumed: bool,
     done: bool,
@@ -51,7 +57,10 @@ impl NewDataDir {
     pub fn begin(dir: &Path) -> Outcome<NewDataDir> {
         refuse_member(dir)?;
         let partial = dir.join(UNFINISHED_DIR);
-        let (made_dir, resumed) = (!dir.exists(), partial.exists());
+        let made_dir = !dir.exists();
+        let resumed = partial.exists();
+        let owner = Owner::of_place(dir);
+        let made_dirs = missing_dirs(dir);
         if partial.is_symlink() {
             return Err(Failure::Unable(format!("{} is a symbolic link: remove it", partial.display())));
         }
@@ -66,8 +75,17 @@ impl NewDataDir {
         let _lock = lock(dir)?;
         *stage = OutputStage::UnfinishedDir(dir.to_path_buf());
         drop(stage);
-        let target =
-            NewDataDir { dir: dir.to_path_buf(), partial, log: None, made_dir, resumed, done: false, _lock };
+        let target = NewDataDir {
+            dir: dir.to_path_buf(),
+            partial,
+            log: None,
+            made_dir,
+            owner,
+            made_dirs,
+            resumed,
+            done: false,
+            _lock,
+        };
         // Another command may have finished before the lock was taken.
         refuse_member(dir)?;
         target.prepare().map_err(|e| Failure::io("prepare", &target.partial, &e))?;
@@ -88,6 +106,7 @@ impl NewDataDir {
     /// made the same data directory.
     pub fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<NewDataDir> {
         let Some(dir) = dir.filter(|dir| *dir != self.dir.join("member/wal")) else { return Ok(self) };
+        self.made_dirs.extend(missing_dirs(dir));
         vfs().create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
         let owner = fs::canonicalize(&self.dir).map_err(|e| Failure::io("find", &self.dir, &e))?;
         let (owner, mark) = (owner.as_os_str().as_bytes(), dir.join(UNFINISHED_LOG));
@@ -118,6 +137,10 @@ impl NewDataDir {
         let (vfs, member) = (vfs(), self.dir.join("member"));
         let failed = |error: io::Error| Failure::io("name", &member, &error);
         fs::remove_file(self.partial.join(UNFINISHED_COMMAND)).map_err(failed)?;
+        if let Err(error) = self.hand_over() {
+            // A file system may forbid that to root. The data is whole all the same.
+            eprintln!("Warning: cannot give {} to the owner of its place: {error}", self.dir.display());
+        }
         vfs.sync_dir(&self.partial).map_err(failed)?;
         let mut stage = interrupt::stage();
         vfs.rename(&self.partial, &member).map_err(failed)?;
@@ -131,6 +154,14 @@ impl NewDataDir {
             removed.map_err(|e| Failure::io("remove", &mark, &e))?;
         }
         Ok(())
+    }
+
+    fn hand_over(&self) -> io::Result<()> {
+        let Some(owner) = self.owner else { return Ok(()) };
+        for tree in self.log.iter().chain([&self.partial]) {
+            owner.take_tree(tree)?;
+        }
+        self.made_dirs.iter().try_for_each(|dir| owner.take_dir(dir))
     }
 
     /// Removes what this command made. The log goes first, so that a mark is the last thing to go.

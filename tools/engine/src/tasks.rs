@@ -10,6 +10,10 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
+use cairn_backup::BackupError;
+use cairn_backup::archive::point::RestorePoint;
+use cairn_backup::archive::reader::{BackupReader, ReadError};
+use cairn_backup::archive::rebuild::RebuiltPoint;
 use cairn_core::Version;
 use cairn_core::etcd::Release;
 use cairn_core::limits::Limit;
@@ -23,7 +27,9 @@ use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
 use crate::{interrupt, target};
 
-pub use crate::commands::from_etcd::snapshot_file::{SnapshotError, SnapshotFile};
+pub use crate::commands::from_continuous::{RestoredMember, restore_point};
+pub use cairn_backup::files::{SnapshotError, SnapshotFile};
+
 #[doc(hidden)]
 pub use crate::compat::tasks::*;
 
@@ -36,7 +42,13 @@ pub struct TaskError {
     files: Option<String>,
 }
 
-/// Makes a data directory from the snapshot or backup `args.file`.
+impl From<TaskError> for BackupError {
+    fn from(error: TaskError) -> BackupError {
+        BackupError::external(error)
+    }
+}
+
+/// Makes a data directory from the backup `args.file`, which may be of any kind.
 ///
 /// # Errors
 /// What went wrong. No data directory is left then.
@@ -163,6 +175,15 @@ impl StoreBuilder {
         self.0.end_load(revision, leases, users, limits).map_err(task_error)
     }
 
+    /// Does the whole load from a point of a continuous backup.
+    pub async fn load_point(
+        &mut self,
+        reader: &BackupReader,
+        point: &RestorePoint,
+    ) -> Result<RebuiltPoint, ReadError> {
+        self.0.load_point(reader, point).await
+    }
+
     /// Returns what `HashKV` would.
     pub fn hash(&self) -> Result<HashDone, TaskError> {
         self.0.hash().map_err(task_error)
@@ -176,7 +197,7 @@ impl StoreBuilder {
     /// Makes the store a member of a new cluster, and returns the report on that cluster. Members with another
     /// `state` get another cluster id, so they refuse each other.
     pub fn into_member(self, args: &RestoreArgs, state: &str) -> Result<serde_json::Value, TaskError> {
-        self.0.into_member(args, state).map_err(task_error)
+        self.0.into_member(args, state).map(|cluster| cluster.to_json()).map_err(task_error)
     }
 }
 

@@ -14,12 +14,13 @@ use crate::{
     failure::{Failure, Outcome},
     flags::switch,
     json::Object,
-    moment::{marks_between, short_time, utc_time, zone_name},
+    moment::marks_between,
     pairs::everything,
     print, raw,
     report::{EventReporter, JSON},
     source::{ChangeWatcher, compaction_between, in_time},
 };
+use cairn_backup::moment::{short_time, utc_time, zone_name};
 use cairn_insight::{TimeMark, times::second_of};
 use cairn_proto::{
     etcdserverpb::{RangeRequest, WatchCreateRequest},
@@ -106,9 +107,13 @@ async fn of_key(client: &Client, read: RangeRequest, now: i64, printer: &mut His
         printer
             .show(oldest.mod_revision, &KeyChange { word: "oldest", before: None, after: Some(oldest) })?;
     }
-    // Nothing tells when a missing key changed last. Only a watch of all keys is sure to reach a known revision.
-    let (watched, last) =
-        at(now).await?.map_or((everything(revision), now), |pair| (read.clone(), pair.mod_revision));
+    // Nothing tells when a missing key changed last. Cairn reports the progress of a watch. At etcd only a watch of all
+    // keys is sure to reach a known revision, and that needs the right to read them.
+    let (watched, last) = match at(now).await? {
+        Some(pair) => (read.clone(), pair.mod_revision),
+        None if printer.marks.is_some() => return of_prefix(client, read, now, printer).await,
+        None => (everything(revision), now),
+    };
     let mut changes = ChangeWatcher::after(client, watched).await?;
     while revision < last {
         for change in changes.next(CHANGES_BYTES).await? {

@@ -10,12 +10,13 @@ use crate::{
     failure::{Failure, Outcome},
     flags::{FlagSpec, switch},
     json::Object,
-    moment::{AT, Moment},
+    moment::{self, AT},
     pairs::{PairPager, everything},
     print::{self, COLUMNS, Colour, Printer, paint},
     report::{EventReporter, JSON},
     text::size,
 };
+use cairn_backup::moment::Moment;
 use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix, mvccpb::KeyValue};
 
 pub(super) const FULL: FlagSpec = switch("full", "Show everything also on a terminal");
@@ -129,12 +130,12 @@ pub(super) fn key_line(call: &Invocation, json: bool, changed: &KeyChange<'_>) -
 
 /// Reads a side of a `diff`. `None` is the present.
 fn side(argument: &str) -> Outcome<Option<Moment>> {
-    if argument.parse() == Ok(0_i64) { Ok(None) } else { Moment::parse(argument).map(Some) }
+    if argument.parse() == Ok(0_i64) { Ok(None) } else { moment::parse(argument).map(Some) }
 }
 
 async fn diff(call: Invocation) -> Outcome {
     let usage = || Failure::arguments("diff needs two revisions, and takes a prefix");
-    let (sides, prefix) = match (Moment::of_flag(&call.values, AT.name)?, call.arguments.as_slice()) {
+    let (sides, prefix) = match (moment::of_flag(&call.values, AT.name)?, call.arguments.as_slice()) {
         (Some(at), prefix @ ([] | [_])) => ([Some(at), None], prefix.first()),
         (Some(_), _) => {
             return Err(Failure::arguments("diff --at compares with the present, and takes only a prefix"));
@@ -156,7 +157,7 @@ async fn diff(call: Invocation) -> Outcome {
         None => everything(0),
     };
     let pager = async |side: Option<Moment>| -> Outcome<PairPager> {
-        let revision = if let Some(moment) = side { moment.revision(&client).await? } else { 0 };
+        let revision = if let Some(moment) = side { moment::revision_of(moment, &client).await? } else { 0 };
         Ok(PairPager::new(&client, RangeRequest { revision, ..keys.clone() }))
     };
     let (mut first, mut second) = (pager(sides[0]).await?, pager(sides[1]).await?);

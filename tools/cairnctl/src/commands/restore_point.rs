@@ -1,32 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `restore`: makes a member of a new cluster, or a snapshot of etcd, from a point of a continuous backup.
+//! `restore`: makes a member of a new cluster, or a snapshot of etcd, from a point of any backup.
 //!
 //! Owns      its flags and its report.
-//! Holds     1. members that are made from the same point with the same flags begin with the same state. Members from
-//!              different points refuse each other;
-//!           2. by default clients notice the restore: the revision leaps ahead, and all before it is compacted.
+//! Holds     by default clients notice the restore: the revision leaps beyond all that the target knows, and all before
+//!           it is compacted.
 //! Never     changes the backup.
 
-use super::{CommandAction, CommandSpec, Invocation, restore, snapshot};
+use super::{
+    CommandAction, CommandSpec, Invocation,
+    backup::source::{READ_FLAGS, file_of, open_reader, refuse_flags, warn_of_faults},
+    restore, snapshot,
+};
 use crate::{
-    archive::{
-        point::RestorePoint,
-        reader::{BackupReader, READ_FLAGS},
-        rebuild::{RebuiltStore, rebuild},
-    },
     failure::{Failure, Outcome},
     flags::{FlagSpec, FlagValues, joined, number, text},
     image::{self, PartialFile},
     interrupt::until_signal,
     json::Object,
-    moment::{Moment, local_time, utc_time},
-    print,
+    moment, print,
     report::{EventReporter, JSON},
 };
+use cairn_backup::{
+    archive::{point::RestorePoint, reader::BackupReader, rebuild::RebuiltPoint},
+    moment::{Moment, local_time, utc_time},
+};
 use cairn_core::Version;
-use cairn_engine_tool::tasks::{self, StoreBuilder};
+use cairn_engine_tool::{
+    cli::RestoreArgs,
+    tasks::{self, RestoredMember, StoreBuilder},
+};
 use cairn_insight::text::{counted, grouped};
-use sha2::{Digest as _, Sha256};
 use std::{
     io::{BufWriter, Write as _},
     path::Path,
@@ -45,8 +48,8 @@ const MEMBER_FLAGS: &[FlagSpec] = &[
 
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "restore",
-    arguments: "<directory or s3://BUCKET/PREFIX> [options]",
-    about: "Makes a member of a new cluster, or a snapshot, from a continuous backup",
+    arguments: "<file, directory or s3://BUCKET/PREFIX> [options]",
+    about: "Makes a member of a new cluster, or a snapshot, from any backup",
     flags: &joined::<13>(
         &joined::<8>(
             &[text("to", "", "The revision or time to restore (default: the newest)")],
@@ -74,12 +77,13 @@ struct PointReport {
 async fn run(mut call: Invocation) -> Outcome {
     let [address] = <[String; 1]>::try_from(std::mem::take(&mut call.arguments))
         .map_err(|_| Failure::arguments("restore needs one argument: the place of the backup"))?;
-    if Path::new(&address).is_file() {
-        return Err(Failure::arguments(format!(
-            "{address} is a file: `cairnctl snapshot restore` takes that"
-        )));
+    let is_json = EventReporter::new(&call.values)?.json;
+    if let Some(file) = file_of(&address)? {
+        refuse_flags(&call.values, &file, &["to", "snapshot", "storage-version", "line", "identity-file"])?;
+        let args = restore::member_args(&call.values, &address)?;
+        return Ok(tasks::restore_data_dir(&RestoreArgs { file, ..args }, is_json)?);
     }
-    let (is_json, goal) = (EventReporter::new(&call.values)?.json, Moment::of_flag(&call.values, "to")?);
+    let goal = moment::of_flag(&call.values, "to")?;
     let version = snapshot::storage_version(&call)?;
     let report = match call.values.explicit("snapshot") {
         Some(file) => {
@@ -101,23 +105,19 @@ async fn run(mut call: Invocation) -> Outcome {
 async fn make_member(values: &FlagValues, address: &str, goal: Option<Moment>) -> Outcome<PointReport> {
     let args = &restore::member_args(values, address)?;
     tasks::begin_new_member(args)?;
-    let make = async |reader: &BackupReader, point: RestorePoint| {
-        let compact = if args.mark_compacted { point.revision } else { point.state.compact_revision };
-        let store = StoreBuilder::new(&args.dir, args.wal_dir.as_deref(), compact)?;
-        let rebuilt = rebuild(reader, &point, compact, store).await?;
-        let state = Sha256::digest(format!(
-            "{:?}",
-            (reader.line, point.revision, compact, &rebuilt.leases, &point.access)
-        ));
-        let report = PointReport::new(reader, &point, &rebuilt, goal);
-        Ok((report, rebuilt.store.into_member(args, &format!("{state:x}"))?))
+    let make = async {
+        let mut reader = open_reader(address, values, goal, None).await?;
+        let restored = tasks::restore_point(&mut reader, args, !values.is_set("bump-revision")).await?;
+        warn_of_faults(&reader);
+        Outcome::Ok(restored)
     };
-    let made = async { BackupReader::open(address, values, goal).await?.with_point(make).await };
-    let (mut report, cluster) =
-        made.await.map_err(|failure| failure.and_line(tasks::state_of_new_member()))?;
+    let restored: RestoredMember =
+        make.await.map_err(|failure| failure.and_line(tasks::state_of_new_member()))?;
+    let mut report = PointReport::new(&restored.point);
+    let cluster = restored.cluster();
     let (id, dir) = (cluster["cluster_id"].as_str().unwrap_or_default(), args.dir.display().to_string());
     report.text += &format!("new cluster  {id}, at revision {}\n", cluster["revision"]);
-    if let Some(by) = args.bump_revision {
+    if let Some(by) = restored.bump_revision {
         report.text += &format!("             {} revisions are skipped and compacted\n", grouped(by.get()));
     }
     report.text += &format!("\nrestored to {dir}: start the member on it");
@@ -138,11 +138,13 @@ async fn make_snapshot(
     let work_dir = tempfile::Builder::new().prefix("cairn-restore-").tempdir_in(image::dir_of(&part.path))?;
     let build = async |reader: &BackupReader, point: RestorePoint| {
         let compact = point.state.compact_revision;
-        let store = StoreBuilder::new(&work_dir.path().join("store"), None, compact)?;
-        let rebuilt = rebuild(reader, &point, compact, store).await?;
-        Ok((PointReport::new(reader, &point, &rebuilt, goal), rebuilt.store))
+        let mut store = StoreBuilder::new(&work_dir.path().join("store"), None, compact)?;
+        Ok((store.load_point(reader, &point).await?, store))
     };
-    let (report, store) = BackupReader::open(address, values, goal).await?.with_point(build).await?;
+    let mut reader = open_reader(address, values, goal, None).await?;
+    let (point, store) = reader.with_point(build).await?;
+    warn_of_faults(&reader);
+    let report = PointReport::new(&point);
     let written = part.file.try_clone()?;
     let write = move || -> Outcome {
         let mut out = BufWriter::new(&written);
@@ -160,20 +162,12 @@ async fn make_snapshot(
 }
 
 impl PointReport {
-    fn new(
-        reader: &BackupReader,
-        point: &RestorePoint,
-        rebuilt: &RebuiltStore,
-        goal: Option<Moment>,
-    ) -> PointReport {
-        let (line, revision, keys) = (reader.line.to_string(), point.revision, rebuilt.keys);
-        let [leases, users, roles] =
-            [rebuilt.leases.len(), rebuilt.users.users.len(), rebuilt.users.roles.len()];
-        let (word, second) = match reader.goal() {
-            Some(Moment::Second(second)) => ("as of", Some(second)),
-            _ if goal.is_none() => ("as of", Some(point.route.end.time_ms.div_euclid(1000))),
-            _ => ("written", point.second),
-        };
+    fn new(point: &RebuiltPoint) -> PointReport {
+        let RebuiltPoint { revision, keys, .. } = *point;
+        let line = point.line.to_string();
+        let [leases, users, roles] = [point.leases.len(), point.users.users.len(), point.users.roles.len()];
+        let word = if point.as_of.is_some() { "as of" } else { "written" };
+        let second = point.as_of.or(point.written);
         let time = second.map(|second| format!(", {word} {}", local_time(second))).unwrap_or_default();
         let counts =
             [(keys, "key"), (leases as u64, "lease"), (users as u64, "user"), (roles as u64, "role")];
@@ -182,6 +176,9 @@ impl PointReport {
             .optional("line", &line)
             .field("revision", revision)
             .optional("time", second.map(utc_time).unwrap_or_default());
+        if let Some(warning) = point.warning() {
+            eprintln!("{warning}");
+        }
         PointReport {
             revision,
             text: format!(
@@ -191,7 +188,8 @@ impl PointReport {
                 .field("keys", keys)
                 .field("leases", leases)
                 .field("users", users)
-                .field("roles", roles),
+                .field("roles", roles)
+                .field("state_in_doubt", point.is_in_doubt),
         }
     }
 }

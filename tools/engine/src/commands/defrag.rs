@@ -7,6 +7,7 @@
 //!              it.
 //! Never     leaves anything out, not even compacted entries that still wait to be purged.
 
+use cairn_backup::load;
 use cairn_engine::inspect::Store;
 use cairn_engine::{Db, Error, Options, TreeKind};
 use cairn_mvcc::SCHEMA;
@@ -17,7 +18,6 @@ use super::{CheckpointReport, PAGE, vfs};
 use crate::bytes::{percent, size};
 use crate::cli;
 use crate::copy::StoppedMemberLock;
-use crate::load;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{FactList, Output};

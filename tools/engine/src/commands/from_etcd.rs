@@ -6,11 +6,11 @@
 //!           2. a snapshot that does not fit its checksum makes nothing.
 //! Never     changes the snapshot.
 
-pub mod snapshot_file;
-
 use std::fs::File;
 use std::path::Path;
 
+use cairn_backup::files::SnapshotFile;
+use cairn_backup::load;
 use cairn_core::etcd::{
     EtcdDatabase, LoadError, LoadSummary, LogReplayer, Release, ReplayError, ReplaySummary, log::EtcdEntry,
 };
@@ -18,11 +18,9 @@ use cairn_engine::{Db, Options};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
-use self::snapshot_file::SnapshotFile;
 use super::restore::{ClusterPlan, NewCluster, found_on_loaded};
 use crate::bytes::{grouped, size};
 use crate::cli;
-use crate::load;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};

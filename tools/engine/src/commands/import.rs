@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
+use cairn_backup::load;
 use cairn_core::boot::first_log;
 use cairn_core::lessor::StoredLease;
 use cairn_core::state::lease_entry;
@@ -30,7 +31,6 @@ use super::users::{AuthJson, AuthSummary};
 use super::{CheckpointReport, vfs};
 use crate::bytes::{counted, grouped, unbase64};
 use crate::cli;
-use crate::load;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};

@@ -9,23 +9,27 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
+use cairn_backup::archive::point::RestorePoint;
+use cairn_backup::archive::reader::{BackupReader, ReadError};
+use cairn_backup::archive::rebuild::{RebuiltPoint, rebuild};
+use cairn_backup::load::StoreLoader;
+use cairn_core::Version;
 use cairn_core::etcd::DatabaseImage;
 use cairn_core::limits::Limit;
 use cairn_core::mirror::UsersStep;
-use cairn_core::{Version, rebuild};
 use cairn_engine::{Db, InstallId, Options};
-use cairn_mvcc::{HashDone, InspectedStore, Loader, SCHEMA, StoredChange};
+use cairn_mvcc::{HashDone, InspectedStore, SCHEMA, StoredChange};
 
-use super::restore::{ClusterPlan, found_on_loaded};
+use super::restore::{ClusterPlan, NewCluster, found_on_loaded};
 use super::stopped;
+use crate::cli;
 use crate::outcome::{Failure, Outcome};
 use crate::progress::Progress;
 use crate::target::{self, NewDataDir};
-use crate::{cli, load};
 
 /// A store that is being filled. The directory is the last field, so that it goes after the files are closed.
 pub struct NewStore {
-    loader: Option<Loader>,
+    loader: Option<StoreLoader>,
     db: Db,
     install: InstallId,
     target: NewDataDir,
@@ -37,14 +41,23 @@ fn refused(error: impl std::error::Error) -> Failure {
 
 impl NewStore {
     pub fn begin(dir: &Path, wal_dir: Option<&Path>, compact_revision: i64) -> Outcome<NewStore> {
-        let (target, install) = (NewDataDir::begin(dir)?.with_log_in(wal_dir)?, target::install()?);
+        let target = NewDataDir::begin(dir)?.with_log_in(wal_dir)?;
+        let install = target::install()?;
         let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
-        Ok(NewStore { loader: Some(Loader::new(db.clone(), compact_revision)?), db, install, target })
+        Ok(NewStore { loader: Some(StoreLoader::new(db.clone(), compact_revision)?), db, install, target })
     }
 
     pub fn load<'c>(&mut self, changes: impl IntoIterator<Item = StoredChange<'c>>) -> Outcome<()> {
-        self.loader.as_mut().expect("the load has not ended").load(changes).map_err(refused)?;
-        Ok(load::fold(&self.db)?)
+        Ok(self.loader.as_mut().expect("the load has not ended").load(changes)?)
+    }
+
+    /// Does the whole load from a point of a continuous backup.
+    pub async fn load_point(
+        &mut self,
+        reader: &BackupReader,
+        point: &RestorePoint,
+    ) -> Result<RebuiltPoint, ReadError> {
+        rebuild(reader, point, self.loader.take().expect("the load ends once")).await
     }
 
     /// Returns the stored size of the live keys.
@@ -55,12 +68,8 @@ impl NewStore {
         users: &UsersStep,
         limits: Vec<Limit>,
     ) -> Outcome<i64> {
-        let mut loader = self.loader.take().expect("the load ends once");
-        rebuild::load_leases(&mut loader, leases).map_err(refused)?;
-        rebuild::load_users(&mut loader, users).map_err(refused)?;
-        rebuild::load_limits(&mut loader, limits).map_err(refused)?;
-        loader.finish(revision).map_err(refused)?;
-        Ok(InspectedStore::new(self.db.view())?.live_bytes())
+        let loader = self.loader.take().expect("the load ends once");
+        Ok(loader.finish(revision, leases, users, limits)?)
     }
 
     pub fn hash(&self) -> Outcome<HashDone> {
@@ -74,11 +83,10 @@ impl NewStore {
         image.and_then(|image| image.write(out)).map_err(refused)
     }
 
-    pub fn into_member(self, args: &cli::RestoreArgs, state: &str) -> Outcome<serde_json::Value> {
+    pub fn into_member(self, args: &cli::RestoreArgs, state: &str) -> Outcome<NewCluster> {
         let mut founding = ClusterPlan::from_args(args)?;
         founding.bind_to_state(state);
         let NewStore { db, install, target, .. } = self;
-        let new_cluster = found_on_loaded(target, db, install, 0, args, &founding)?;
-        Ok(serde_json::to_value(new_cluster).expect("its keys are texts"))
+        found_on_loaded(target, db, install, 0, args, &founding)
     }
 }

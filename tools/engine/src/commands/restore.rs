@@ -5,13 +5,17 @@
 //! Holds     1. members made from the same backup with the same flags begin with the same state at the same index, so
 //!              no member has to send its state to another;
 //!           2. one member of several never returns under its old id, because it may have voted and acknowledged
-//!              entries since the backup.
+//!              entries since the backup;
+//!           3. a restored member has another history than the one that was copied.
 //! Never     changes the backup.
 
 use std::num::NonZeroU64;
 use std::path::Path;
 
+use cairn_backup::files::{BackupSource, FileFormat};
+use cairn_backup::load;
 use cairn_core::founders::{Founders, InitialCluster, name_of, parse_initial_cluster};
+use cairn_core::history::{History, HistoryEntry};
 use cairn_core::replay::replay;
 use cairn_core::urls::printed;
 use cairn_core::{ClusterId, Command, EntryId, LogIndex, Term};
@@ -24,11 +28,10 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 use super::backup::{BackupReport, CopyReporter};
-use super::{from_etcd, vfs};
+use super::{from_continuous, from_etcd, vfs};
 use crate::bytes::grouped;
 use crate::cli;
-use crate::kind::FileKind;
-use crate::load;
+use crate::member_paths::format_of;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};
@@ -56,7 +59,7 @@ struct RestoreReport {
 
 /// The new cluster, and the member that was made.
 #[derive(Serialize)]
-pub(super) struct NewCluster {
+pub(crate) struct NewCluster {
     pub(super) cluster_id: String,
     name: String,
     member_id: String,
@@ -73,6 +76,10 @@ struct NewMember {
 }
 
 impl NewCluster {
+    pub(crate) fn to_json(&self) -> serde_json::Value {
+        serde_json::to_value(self).expect("its keys are texts")
+    }
+
     pub(super) fn facts(&self, facts: &mut FactList) {
         facts.add("new cluster", format!("{}, at revision {}", self.cluster_id, self.revision));
         for member in &self.members {
@@ -171,14 +178,28 @@ fn check_own(named: &InitialCluster, name: &str, own: Option<&str>) -> Outcome<(
 }
 
 pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
+    let source = BackupSource::detect(&args.file)?;
+    for note in source.notes() {
+        eprintln!("{note}");
+    }
+    match source.file() {
+        Some(file) => {
+            let args = &cli::RestoreArgs { file: file.to_owned(), ..args.clone() };
+            // The code for snapshots also names whatever is neither a backup nor a snapshot.
+            if format_of(file)? == FileFormat::Backup {
+                from_backup(args, output)
+            } else {
+                from_etcd::run(args, output)
+            }
+        }
+        None if source == BackupSource::Continuous => from_continuous::run(args, output),
+        None if args.file.is_dir() => from_etcd::run(args, output),
+        None => Err(Failure::Unable(format!("{} is no file", args.file.display()))),
+    }
+}
+
+fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     let file = &args.file;
-    if !file.is_file() && !file.is_dir() {
-        return Err(Failure::Unable(format!("{} is no file", file.display())));
-    }
-    // The code for snapshots also names whatever is neither a backup nor a snapshot.
-    if file.is_dir() || FileKind::detect(file)? != FileKind::Backup {
-        return from_etcd::run(args, output);
-    }
     let from_flags = ClusterPlan::from_flags(args)?;
     let head = read_head(&*vfs(), file)?;
     let Some(mut part) = head.log else {
@@ -205,7 +226,7 @@ pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     let store = Store::open(&vfs(), target.store(), SCHEMA)?;
     let backup = BackupReport::new(file, &copied, &part, &InspectedStore::new(store.view())?);
     let founding = match from_flags {
-        None if members_in(&store, &part)? > 1 => Some(ClusterPlan::from_args(args)?),
+        None => keep_or_found(&store, &mut part, args)?,
         given => given,
     };
     drop(store);
@@ -224,10 +245,17 @@ pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     done(&RestoreReport { backup, bump_revision: args.bump_revision, new_cluster }, &args.dir, output)
 }
 
-/// Counts the members of the cluster at the end of the log.
-fn members_in(store: &Store, part: &LogPart) -> Outcome<usize> {
+/// Returns a new cluster, unless the cluster has one member at the end of the log. That member stays who it is, but
+/// its log gets an entry that ends the history.
+fn keep_or_found(store: &Store, part: &mut LogPart, args: &cli::RestoreArgs) -> Outcome<Option<ClusterPlan>> {
     let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
-    Ok(state.cluster().members.iter().count())
+    if state.cluster().members.iter().count() > 1 {
+        return ClusterPlan::from_args(args).map(Some);
+    }
+    if History::lock(&state.history()).record.id != 0 {
+        part.append(REQUEST, HistoryEntry::Name { id: 0, seen_index: u64::MAX }.encode(0));
+    }
+    Ok(None)
 }
 
 /// Turns a store that was just loaded, and has applied the entry `index`, into a member of a new cluster.

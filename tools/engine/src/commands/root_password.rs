@@ -9,13 +9,13 @@
 
 use std::path::Path;
 
+use cairn_backup::load;
 use cairn_core::auth::{Auth, ROOT, RecordWrite, records};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::{SCHEMA, SmallTree};
 use cairn_proto::authpb::{User, UserAddOptions};
 use sha2::{Digest as _, Sha256};
 
-use crate::load;
 use crate::outcome::{Failure, Outcome};
 
 /// The default of `--bcrypt-cost`.

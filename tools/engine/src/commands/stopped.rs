@@ -7,6 +7,8 @@
 
 use std::path::Path;
 
+use cairn_backup::files::SnapshotFile;
+use cairn_backup::load;
 use cairn_core::etcd::EtcdDatabase;
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
@@ -15,10 +17,9 @@ use cairn_mvcc::{HashDone, OpError, SCHEMA};
 
 use super::follow::log_behind;
 use super::from_etcd::refused;
-use super::from_etcd::snapshot_file::SnapshotFile;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
-use crate::{cli, load, target};
+use crate::{cli, target};
 
 pub fn shrink(store: &Path) -> Outcome<()> {
     let (db, _) = Db::open(store, SCHEMA, Options::default())?;

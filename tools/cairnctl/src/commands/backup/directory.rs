@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A directory of backups.
 //!
-//! Owns      the names of the backups, the notes that hold some of them, and the lock on the directory.
+//! Owns      the notes that hold some of them, and the lock on the directory.
 //! Holds     only a checked backup has the name of one.
 //! Never     decides which backup goes.
 
 use crate::failure::{Failure, Outcome};
+use cairn_backup::files::folder::{BackupFile, HOLD_ENDING, is_name, list};
 use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
 use std::{
     collections::BTreeMap,
@@ -13,24 +14,10 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    time::SystemTime,
 };
 
-/// The form of a name: the cluster's id, and the time in UTC. `#` stands for a hexadecimal digit.
-const NAME: &str = "cairn-################-########T######.###Z.db";
-const CLUSTER_BYTES: usize = "cairn-################".len();
-/// The note that holds a backup has its name and this ending.
-const HOLD_ENDING: &str = ".held";
 /// A backup has this name and `.part` until it is checked. Every attempt uses the same.
 pub const UNCHECKED: &str = "cairn-backup";
-
-#[derive(Clone, Debug)]
-pub struct BackupFile {
-    pub name: String,
-    pub created_at: SystemTime,
-    pub bytes: u64,
-    pub held: bool,
-}
 
 pub struct BackupDir {
     pub dir: PathBuf,
@@ -40,21 +27,6 @@ pub struct BackupDir {
 
 /// The reasons of holds, by the names of their backups.
 pub type HoldReasons = BTreeMap<String, String>;
-
-/// Returns the name of a backup that is made now.
-pub fn name(cluster_id: u64) -> String {
-    format!("cairn-{cluster_id:016x}-{}.db", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"))
-}
-
-/// Returns whether two names of backups have the same cluster id.
-pub fn same_cluster(first: &str, second: &str) -> bool {
-    first[..CLUSTER_BYTES] == second[..CLUSTER_BYTES]
-}
-
-fn is_name(name: &str) -> bool {
-    let fits = |(byte, form): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { byte == form };
-    name.len() == NAME.len() && name.bytes().zip(NAME.bytes()).all(fits)
-}
 
 impl BackupDir {
     /// Makes the directory if it is missing, locks it, and removes what a killed run has left.
@@ -76,22 +48,7 @@ impl BackupDir {
 
     /// Lists the backups, the newest first.
     pub fn list(&self) -> io::Result<Vec<BackupFile>> {
-        let mut backups = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
-            let entry = entry?;
-            if let Some(name) = entry.file_name().into_string().ok().filter(|name| is_name(name)) {
-                let metadata = entry.metadata()?;
-                let held = self.dir.join(format!("{name}{HOLD_ENDING}")).try_exists()?;
-                backups.push(BackupFile {
-                    name,
-                    created_at: metadata.modified()?,
-                    bytes: metadata.len(),
-                    held,
-                });
-            }
-        }
-        backups.sort_by(|a, b| (b.created_at, &b.name).cmp(&(a.created_at, &a.name)));
-        Ok(backups)
+        list(&self.dir)
     }
 
     /// Returns all holds, also those of backups that are gone.

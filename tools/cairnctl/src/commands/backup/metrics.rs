@@ -5,8 +5,8 @@
 //! Holds     the age comes from the files, so it is right after a restart and while backups fail.
 //! Never     puts the age into the file, where it would stand still. The file has the time.
 
-use super::directory::BackupFile;
 use crate::failure::{Failure, Outcome};
+use cairn_backup::files::folder::BackupFile;
 use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
 use cairn_syntax::MetricsText;
 use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, service::service_fn};

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `backup`: saves snapshots or a continuous backup, and lists or verifies the latter.
+//! `backup`: saves snapshots or a continuous backup, and lists or verifies either.
 //!
 //! Owns      which of these a command line means, and which flags fit each.
 //! Holds     one argument is always the target, as in the first release: `backup list` saves to the directory `list`.
@@ -12,15 +12,19 @@ mod list;
 mod metrics;
 mod retention;
 mod snapshots;
+pub mod source;
 mod verify;
 
 use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
-    archive::{reader::READ_FLAGS, storage::is_url},
     failure::{Failure, Outcome},
     flags::{FlagSpec, duration, joined, number, switch, text},
-    report::JSON,
+    json::Object,
+    report::{EventReporter, JSON},
 };
+use cairn_backup::storage::is_url;
+use cairn_insight::{ChangesRequest, message};
+use source::READ_FLAGS;
 
 const SAVE_FLAGS: &[FlagSpec] = &[
     switch("continuous", "Keep running, and save every change within seconds"),
@@ -30,17 +34,19 @@ const SAVE_FLAGS: &[FlagSpec] = &[
     text("metrics-file", "", "Write the metrics to this file after each attempt"),
 ];
 const SNAPSHOT_FLAGS: &[FlagSpec] = &[duration("every", "0", "Keep running, and save a snapshot this often")];
+const FORGET: FlagSpec = switch("forget", "Tell the cluster that its continuous backup has ended for good");
 const VERIFY_FLAGS: &[FlagSpec] = &joined::<5>(verify::FLAGS, READ_FLAGS);
 
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "backup",
     arguments: "<directory> [options]
        cairnctl backup <directory or s3://BUCKET/PREFIX> --continuous [options]
-       cairnctl backup list|verify <directory or s3://BUCKET/PREFIX> [options]",
+       cairnctl backup list|verify <file, directory or s3://BUCKET/PREFIX> [options]
+       cairnctl backup --forget",
     about: "Saves checked snapshots to a directory, or every change to a directory or S3",
-    flags: &joined::<17>(
+    flags: &joined::<19>(
         &joined::<6>(SNAPSHOT_FLAGS, SAVE_FLAGS),
-        &joined::<11>(&joined::<10>(continuous::FLAGS, VERIFY_FLAGS), &[JSON]),
+        &joined::<13>(&joined::<11>(continuous::FLAGS, VERIFY_FLAGS), &[FORGET, JSON]),
     ),
     run: CommandAction::Leaf(|call| Box::pin(backup(call))),
 };
@@ -54,6 +60,10 @@ async fn backup(call: Invocation) -> Outcome {
         }
     };
     match call.arguments.as_slice() {
+        [] if call.values.switch(FORGET.name) => {
+            check_flags("`backup --forget`", &[&[FORGET]])?;
+            forget(&call).await
+        }
         [verb, address] if verb == "list" => {
             check_flags("`backup list`", &[])?;
             list::run(&call, address).await
@@ -74,4 +84,21 @@ async fn backup(call: Invocation) -> Outcome {
             snapshots::run(&call).await
         }
     }
+}
+
+async fn forget(call: &Invocation) -> Outcome {
+    let report = EventReporter::new(&call.values)?;
+    let client = call.client().await?;
+    let response =
+        client.soon(client.history().changes(message!(ChangesRequest { forgets_backup: true }))).await?;
+    if response.history_id.is_none() {
+        return Err(Failure::error(
+            "this server is an older Cairn: it forgets a backup by itself, after a day",
+        ));
+    }
+    report.event(
+        "forgotten",
+        Object::new(),
+        "The cluster expects no continuous backup, until one calls again.",
+    )
 }

@@ -8,11 +8,9 @@
 //!              killed leaves the next run the same pairs to compare.
 //! Never     removes a held backup, or a file that does not have the name of a backup of the same cluster.
 
-use super::{
-    content::BackupContent,
-    directory::{BackupDir, BackupFile, same_cluster},
-};
+use super::{content::BackupContent, directory::BackupDir};
 use crate::failure::{Failure, Outcome};
+use cairn_backup::files::folder::{BackupFile, same_cluster};
 use std::{collections::BTreeMap, fs::File, io, time::Duration};
 
 pub struct RetentionPolicy {

@@ -24,6 +24,7 @@ use crate::{
     report::EventReporter,
     text::{size, timestamp},
 };
+use cairn_backup::files::folder;
 use cairn_engine_tool::tasks;
 use std::{fs::File, path::Path, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -123,7 +124,7 @@ impl<'a> BackupJob<'a> {
         let now = client.now().await?;
         let part = PartialFile::begin(&self.backup_dir.dir.join(directory::UNCHECKED))?;
         image::fetch(&client, &part.file).await?;
-        let (name, path) = (directory::name(now.cluster_id), part.path.clone());
+        let (name, path) = (folder::name(now.cluster_id), part.path.clone());
         // The listener for metrics and the signals need this thread. It keeps `part`, so a signal removes the file.
         let checked = tokio::task::spawn_blocking(move || check(&path, now.revision)).await;
         let (content, bytes) = checked.map_err(|error| Failure::error(error.to_string()))??;

@@ -1,31 +1,42 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `backup verify`: restores a point into a temporary store, and compares that with the cluster.
+//! `backup verify`: restores a point or a snapshot into a temporary store, and compares that with the cluster.
 //!
 //! Owns      the comparison, and its exit status.
 //! Holds     status 0 means that every object of the point is sound and, unless `--offline` is given, that the store
-//!           has the cluster's `HashKV`.
+//!           has the cluster's `HashKV`. It also has the cluster's users, roles, limits and leases, unless those have
+//!           changed since the point.
 //! Never     leaves its store behind, unless it is killed.
 
+use super::source::{file_of, open_reader, refuse_flags, warn_of_faults};
 use crate::{
-    archive::{
-        point::RestorePoint,
-        reader::{BackupReader, ReadError},
-        rebuild::rebuild,
-    },
     commands::Invocation,
     connect::Client,
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, switch, text},
     interrupt::until_signal,
     json::Object,
-    moment::Moment,
+    moment::{self, cluster_history},
     report::EventReporter,
     source,
 };
-use cairn_engine_tool::tasks::StoreBuilder;
-use cairn_insight::text::counted;
+use cairn_backup::archive::{
+    point::{RestorePoint, is_same_access},
+    reader::{BackupReader, ReadError},
+    rebuild::RebuiltPoint,
+};
+use cairn_engine_tool::{
+    cli::RestoreArgs,
+    tasks::{self, StoreBuilder},
+};
+use cairn_insight::{
+    ChangesRequest, ChangesResponse,
+    text::{counted, listed},
+};
 use cairn_proto::{errors, etcdserverpb::HashKvResponse};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 pub const FLAGS: &[FlagSpec] = &[
     text("to", "", "Verify: the revision or time to restore (default: the newest)"),
@@ -33,37 +44,88 @@ pub const FLAGS: &[FlagSpec] = &[
     text("work-dir", "", "Verify: where the restored store lies meanwhile (default: TMPDIR)"),
 ];
 
+const COMPACTED: &str = "the cluster has compacted it, so nothing was compared";
+const OTHER_HISTORY: &str = "the cluster has another history, so nothing was compared";
+const OFFLINE: &str = "no cluster was compared";
+
 struct Verification {
     revision: i64,
-    keys: u64,
+    /// `None` for a snapshot.
+    keys: Option<u64>,
     hash: u32,
     /// The cluster's hash, or why there is none.
     expected: Result<u32, &'static str>,
+    state: StateComparison,
+}
+
+/// The names of what is not a key, and is not as in the cluster.
+#[derive(Default)]
+struct StateComparison {
+    different: Vec<&'static str>,
+    /// The cluster has no history of these, and has changed them after the point.
+    changed_since: Vec<&'static str>,
+}
+
+impl StateComparison {
+    fn of(point: &RestorePoint, rebuilt: &RebuiltPoint, cluster: &ChangesResponse) -> StateComparison {
+        let mut comparison = StateComparison::default();
+        let Some(now) = cluster.batch.as_ref().and_then(|batch| batch.state.as_ref()) else {
+            return comparison;
+        };
+        let has_access = now.access.as_ref().is_some_and(|access| is_same_access(access, &point.access));
+        let leases =
+            BTreeMap::from_iter(now.leases.iter().filter_map(|lease| Some((lease.id, lease.ttl_s?))));
+        for (names, is_same, changed_index) in [
+            (&["users", "roles", "limits"][..], has_access, cluster.access_index),
+            (&["leases"], leases == rebuilt.leases, cluster.leases_index),
+        ] {
+            // An older version does not tell when they have changed.
+            let changed_index = if cluster.history_id.is_some() { changed_index } else { now.index };
+            match (is_same, changed_index > point.index) {
+                (true, _) => {}
+                (false, true) => comparison.changed_since.extend(names),
+                (false, false) => comparison.different.extend(names),
+            }
+        }
+        comparison
+    }
 }
 
 pub async fn run(call: &Invocation, address: &str) -> Outcome {
-    let (report, goal) = (EventReporter::new(&call.values)?, Moment::of_flag(&call.values, "to")?);
+    let (report, goal) = (EventReporter::new(&call.values)?, moment::of_flag(&call.values, "to")?);
     let parent = call.values.explicit("work-dir").map_or_else(std::env::temp_dir, PathBuf::from);
     let work_dir = tempfile::Builder::new().prefix("cairn-verify-").tempdir_in(&parent);
     let work_dir = work_dir.map_err(|error| Failure::from(error).at(parent.display()))?;
     let is_offline = call.values.switch("offline");
-    let (Verification { revision, keys, hash, expected }, faults) = until_signal(async {
+    let (Verification { revision, keys, hash, expected, state }, faults) = until_signal(async {
         let advice = "name the cluster to compare with, or give --offline";
         let client = if is_offline {
             None
         } else {
             Some(call.client().await.map_err(|failure| failure.and_line(advice))?)
         };
-        let mut reader = BackupReader::open(address, &call.values, goal).await?;
+        if let Some(file) = file_of(address)? {
+            refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
+            return Ok((verify_file(&file, client.as_ref(), work_dir.path()).await?, 0));
+        }
+        let mut reader = open_reader(address, &call.values, goal, client.as_ref()).await?;
         let verified = reader
-            .with_point(async |reader, point| verify(reader, &point, client.as_ref(), work_dir.path()).await);
-        Ok((verified.await?, reader.faults.len()))
+            .with_point(async |reader, point| verify(reader, &point, client.as_ref(), work_dir.path()).await)
+            .await?;
+        warn_of_faults(&reader);
+        Ok((verified, reader.warnings().len()))
     })
     .await?;
-    let restored = format!("revision {revision} restores with {} and the hash {hash}", counted(keys, "key"));
+    let with_keys = keys.map(|keys| counted(keys, "key") + " and ").unwrap_or_default();
+    let restored = format!("revision {revision} restores with {with_keys}the hash {hash}");
     let (verdict, sentence, code) = match expected {
         Ok(expected) if expected != hash => {
             ("different", format!("{restored}, but the cluster has {expected}"), Some(FailureCode::Different))
+        }
+        Ok(_) if !state.different.is_empty() => {
+            let sentence =
+                format!("{restored}, but its {} are not all as in the cluster", listed(&state.different));
+            ("different", sentence, Some(FailureCode::Different))
         }
         Ok(_) => ("equal", format!("{restored}, as in the cluster"), None),
         Err(reason) => {
@@ -74,8 +136,15 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
         .field("revision", revision)
         .field("keys", keys)
         .field("hash", hash)
-        .field("faulty_objects", faults);
+        .field("faulty_objects", faults)
+        .field("changed_since", &state.changed_since);
     report.event(verdict, fields, &sentence)?;
+    if !state.changed_since.is_empty() {
+        eprintln!(
+            "The {} were not compared: the cluster may have changed them since.",
+            listed(&state.changed_since)
+        );
+    }
     match if faults > 0 { Some(FailureCode::Different) } else { code } {
         Some(code) => Err(Failure::new(code, "")),
         None => Ok(()),
@@ -90,18 +159,63 @@ async fn verify(
 ) -> Result<Verification, ReadError> {
     let expected = match client {
         Some(client) => cluster_hash(client, reader, point).await?,
-        None => Err("no cluster was compared"),
+        None => Err(OFFLINE),
     };
     // A hash depends on the compact revision, so the store gets that of the cluster.
     let compact = expected.as_ref().map_or(point.revision, |expected| expected.compact_revision);
-    let rebuilt =
-        rebuild(reader, point, compact, StoreBuilder::new(&work_dir.join("store"), None, compact)?).await?;
-    let hash = tokio::task::spawn_blocking(move || rebuilt.store.hash()).await??.hash;
+    let mut store = StoreBuilder::new(&work_dir.join("store"), None, compact)?;
+    let rebuilt = store.load_point(reader, point).await?;
+    let hash = tokio::task::spawn_blocking(move || store.hash()).await??.hash;
+    let state = match client {
+        Some(client) if expected.is_ok() => {
+            let cluster = client.soon(client.history().changes(ChangesRequest::default())).await?;
+            StateComparison::of(point, &rebuilt, &cluster)
+        }
+        _ => StateComparison::default(),
+    };
     Ok(Verification {
         revision: point.revision,
-        keys: rebuilt.keys,
+        keys: Some(rebuilt.keys),
         hash,
         expected: expected.map(|expected| expected.hash),
+        state,
+    })
+}
+
+/// Restores a snapshot, or a backup of `engine`. It has no id of its history, so the hash alone is compared.
+async fn verify_file(file: &Path, client: Option<&Client>, work_dir: &Path) -> Outcome<Verification> {
+    let args = RestoreArgs {
+        file: file.to_owned(),
+        dir: work_dir.join("store"),
+        wal_dir: None,
+        name: None,
+        initial_cluster: None,
+        initial_cluster_token: None,
+        initial_advertise_peer_urls: None,
+        bump_revision: None,
+        mark_compacted: false,
+        skip_hash_check: false,
+    };
+    tasks::restore_with_report(&args)?;
+    let restored = tasks::hash_member(&args.dir, 0)?;
+    let revision = restored.hash_revision;
+    let expected = match client {
+        None => Err(OFFLINE),
+        Some(client) if client.now().await?.revision < revision => Err(OTHER_HISTORY),
+        Some(client) => match source::readable_hash(client, revision).await? {
+            // A hash depends on the compact revision.
+            Some((hash, compact_revision)) if compact_revision == restored.compact_revision.max(0) => {
+                Ok(hash)
+            }
+            _ => Err(COMPACTED),
+        },
+    };
+    Ok(Verification {
+        revision,
+        keys: None,
+        hash: restored.hash,
+        expected,
+        state: StateComparison::default(),
     })
 }
 
@@ -110,10 +224,9 @@ async fn cluster_hash(
     reader: &BackupReader,
     point: &RestorePoint,
 ) -> Outcome<Result<HashKvResponse, &'static str>> {
-    const COMPACTED: &str = "the cluster has compacted it, so nothing was compared";
     let now = client.now().await?;
-    if now.cluster_id != reader.line.cluster_id || now.revision < point.revision {
-        return Ok(Err("the cluster has another history, so nothing was compared"));
+    if !reader.may_be_of(cluster_history(client).await?) || now.revision < point.revision {
+        return Ok(Err(OTHER_HISTORY));
     }
     let mut response = source::hash(client, point.revision).await;
     // At its compact revision a member answers with the hash from before that compaction.

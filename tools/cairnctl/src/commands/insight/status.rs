@@ -106,6 +106,7 @@ fn store(facts: &ClusterFacts) -> String {
 fn backup(facts: &ClusterFacts) -> String {
     let Some((backup, now_ms)) = facts.backup() else { return String::new() };
     match backup.point_ms {
+        0 if backup.is_unheard => labelled("Backup", "has not called since the members started"),
         0 => labelled("Backup", "no point can be restored yet"),
         point_ms => {
             let (revision, age) = (grouped(backup.revision as u64), ago(now_ms - point_ms));

@@ -4,8 +4,9 @@
 //! Owns      how many steps go into a transaction, and what happens when a guard fails.
 //! Holds     1. each write is guarded by the mod revision that the plan saw;
 //!           2. a transaction may run twice, because a key that has its wanted pair counts as done;
-//!           3. a plan that fits into one transaction changes all its keys or none.
-//! Never     overwrites a key that changed after the plan was made.
+//!           3. a plan that fits into one transaction changes all its keys or none;
+//!           4. steps that free room come first, so a limit that both states fit stops none.
+//! Never     leaves a key overwritten that changed after the plan was made.
 
 use super::plan::{UndoPlan, UndoStep, is_same};
 use crate::{
@@ -27,8 +28,10 @@ use cairn_proto::{
 };
 use std::collections::BTreeSet;
 
-/// A member's default for `--max-request-bytes`, less the header of an entry.
-const REQUEST_BYTES_DEFAULT: usize = (3 << 19) - 1024;
+/// A member's default for `--max-request-bytes`.
+const REQUEST_BYTES_DEFAULT: usize = 3 << 19;
+/// A member counts the header of an entry too.
+const ENTRY_HEADER_BYTES: usize = 1024;
 /// What a step needs beyond its value and three copies of its key.
 const STEP_BYTES: usize = 64;
 /// The most steps that are ever tried in one transaction. A member's default is 128.
@@ -38,7 +41,8 @@ const ATTEMPTS_MAX: usize = 8 + STEPS_MAX;
 
 pub struct UndoWriter<'p> {
     client: Client,
-    steps: &'p [UndoStep],
+    /// In the order of their writes.
+    steps: Vec<&'p UndoStep>,
     steps_max: usize,
     bytes_max: usize,
     /// The keys that have their old pairs.
@@ -53,11 +57,13 @@ impl<'p> UndoWriter<'p> {
     /// Finds out how many steps the cluster takes in one transaction, by transactions that only compare.
     pub async fn new(client: &Client, values: &FlagValues, plan: &'p UndoPlan) -> Outcome<UndoWriter<'p>> {
         let bytes_max = usize::try_from(values.number("max-request-bytes")).ok().filter(|bytes| *bytes > 0);
+        let mut steps = Vec::from_iter(&plan.steps);
+        steps.sort_by_key(|step| growth(step));
         let mut writer = UndoWriter {
             client: client.repeating_writes(),
-            steps: &plan.steps,
+            steps,
             steps_max: STEPS_MAX,
-            bytes_max: bytes_max.unwrap_or(REQUEST_BYTES_DEFAULT),
+            bytes_max: bytes_max.unwrap_or(REQUEST_BYTES_DEFAULT).saturating_sub(ENTRY_HEADER_BYTES),
             done: 0,
             changed: Vec::new(),
             ended_leases: BTreeSet::new(),
@@ -82,13 +88,13 @@ impl<'p> UndoWriter<'p> {
     }
 
     pub fn is_atomic(&self) -> bool {
-        self.fitting(self.steps) == self.steps.len()
+        self.fitting(&self.steps) == self.steps.len()
     }
 
     /// Returns how many of the first steps go into one transaction.
-    fn fitting(&self, steps: &[UndoStep]) -> usize {
+    fn fitting(&self, steps: &[&UndoStep]) -> usize {
         let mut bytes = 0;
-        let fits = |step: &&UndoStep| {
+        let fits = |step: &&&UndoStep| {
             bytes +=
                 STEP_BYTES + 3 * step.key.len() + step.wanted.as_ref().map_or(0, |pair| pair.value.len());
             bytes <= self.bytes_max
@@ -97,15 +103,19 @@ impl<'p> UndoWriter<'p> {
     }
 
     pub async fn run(&mut self) -> Outcome {
-        let (is_atomic, mut rest) = (self.is_atomic(), self.steps);
+        let is_atomic = self.is_atomic();
+        let all = self.steps.clone();
+        let mut rest = &all[..];
         let mut progress = Progress::new("writing", ProgressUnit::Things("keys"), rest.len() as u64);
         while !rest.is_empty() {
             let (steps, later) = rest.split_at(self.fitting(rest));
-            self.write(steps.iter().collect(), is_atomic).await.map_err(|failure| {
-                match is_too_large(&failure) {
-                    true => failure.and_line("give the --max-request-bytes of the members, less 1024"),
-                    false => failure,
-                }
+            let written = match (self.write(steps.to_vec(), is_atomic).await, steps) {
+                (Err(failure), [step]) if is_too_large(&failure) => self.put_unguarded(step).await,
+                (written, _) => written,
+            };
+            written.map_err(|failure| match is_too_large(&failure) {
+                true => failure.and_line("give the --max-request-bytes of the members"),
+                false => failure,
             })?;
             steps.iter().for_each(|_| progress.tick(1));
             rest = later;
@@ -140,6 +150,46 @@ impl<'p> UndoWriter<'p> {
             }
         }
         Err(Failure::error("the keys change faster than a transaction gets through"))
+    }
+
+    /// Writes a pair that fits a put, but no transaction. If another client has changed the key just before that put,
+    /// writes that client's pair again.
+    async fn put_unguarded(&mut self, step: &'p UndoStep) -> Outcome {
+        let Some(wanted) = self.wanted(step) else {
+            return Err(Failure::error("the key is too long to delete"));
+        };
+        let now = self.read(step, 0).await?;
+        if !self.is_still_due(step, now.as_ref()) {
+            return Ok(());
+        }
+        self.put(wanted).await?;
+        let replaced = self.read(step, self.revision - 1).await?;
+        let left_before = self.changed.len();
+        if self.is_still_due(step, replaced.as_ref()) {
+            self.done += 1;
+        }
+        if self.changed.len() == left_before {
+            return Ok(());
+        }
+        match replaced {
+            Some(pair) => self.put(pair).await,
+            None => {
+                let delete = pb::DeleteRangeRequest { key: step.key.clone(), ..Default::default() };
+                self.client.soon(self.client.kv().delete_range(delete)).await.map(drop)
+            }
+        }
+    }
+
+    async fn read(&self, step: &UndoStep, revision: i64) -> Outcome<Option<KeyValue>> {
+        let range = pb::RangeRequest { key: step.key.clone(), revision, ..Default::default() };
+        Ok(self.client.soon(self.client.kv().range(range)).await?.kvs.pop())
+    }
+
+    async fn put(&mut self, KeyValue { key, value, lease, .. }: KeyValue) -> Outcome {
+        let put = pb::PutRequest { key, value, lease, ..Default::default() };
+        self.revision =
+            self.client.soon(self.client.kv().put(put)).await?.header.unwrap_or_default().revision;
+        Ok(())
     }
 
     /// Returns whether a key is as the plan saw it. Otherwise notes its step as done or as overtaken.
@@ -195,6 +245,13 @@ impl<'p> UndoWriter<'p> {
         }
         txn
     }
+}
+
+/// Returns how many keys a step adds, and whether it adds bytes.
+fn growth(step: &UndoStep) -> (i8, bool) {
+    let keys = i8::from(step.wanted.is_some()) - i8::from(step.present.is_some());
+    let bytes = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.len());
+    (keys, bytes(&step.wanted) > bytes(&step.present))
 }
 
 fn mod_revision(pair: Option<&KeyValue>) -> i64 {

@@ -9,15 +9,13 @@
 mod apply;
 mod plan;
 
-use super::{CommandAction, CommandSpec, Invocation, RANGE, kv, past};
+use super::{CommandAction, CommandSpec, Invocation, RANGE, backup::source::READ_FLAGS, kv, past};
 use crate::{
-    archive::reader::READ_FLAGS,
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, FlagValues, joined, number, switch, text},
     interrupt::until_signal,
     json::{Array, Base64, Object},
-    moment::Moment,
-    print, prompt,
+    moment, print, prompt,
     report::{EventReporter, JSON},
 };
 use apply::UndoWriter;
@@ -35,7 +33,7 @@ const FLAGS: &[FlagSpec] = &[
     number("planned-at", "0", "Continue the plan that was made at this revision"),
     JSON,
     past::FULL,
-    text("from", "", "Take the old keys from this continuous backup or snapshot"),
+    text("from", "", "Take the old keys from this backup or snapshot"),
 ];
 
 pub const COMMAND: CommandSpec = CommandSpec {
@@ -89,7 +87,7 @@ pub fn command_line(call: &Invocation, more: &str) -> String {
 async fn undo(call: Invocation) -> Outcome {
     let (values, report) = (&call.values, EventReporter::new(&call.values)?);
     let keys = kv::interval(values, &call.arguments, "undo")?;
-    let to = Moment::of_flag(values, "to")?;
+    let to = moment::of_flag(values, "to")?;
     if let Some(flag) = READ_FLAGS.iter().find(|flag| values.is_set(flag.name) && !values.is_set("from")) {
         return Err(Failure::arguments(format!("--{} needs --from", flag.name)));
     }

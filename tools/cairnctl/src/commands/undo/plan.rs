@@ -7,21 +7,23 @@
 //! Never     writes.
 
 use crate::{
-    archive::{point::decode_change, reader::BackupReader},
-    commands::past::KeyChange,
+    commands::{
+        backup::source::{file_of, open_reader, warn_of_faults},
+        past::KeyChange,
+    },
     connect::Client,
     failure::{Failure, Outcome},
     flags::FlagValues,
-    moment::Moment,
+    moment::{cluster_history, revision_of},
     pairs::PairPager,
     source,
 };
 use bytes::Bytes;
-use cairn_core::{etcd::EtcdDatabase, mirror::MirrorChange};
-use cairn_engine_tool::{
-    progress::{Progress, ProgressUnit},
-    tasks::SnapshotFile,
+use cairn_backup::{
+    files::{Pairs, read_pairs},
+    moment::Moment,
 };
+use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_proto::{errors, etcdserverpb::RangeRequest, mvccpb::KeyValue};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,8 +61,6 @@ pub struct UndoPlan {
     pub gone_leases: BTreeMap<i64, u64>,
 }
 
-type Pairs = BTreeMap<Bytes, KeyValue>;
-
 pub fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
     one.map(|pair| (&pair.value, pair.lease)) == other.map(|pair| (&pair.value, pair.lease))
 }
@@ -73,13 +73,14 @@ impl UndoPlan {
         to: Option<Moment>,
     ) -> Outcome<UndoPlan> {
         let (to, old) = match (values.explicit("from"), to) {
-            (Some(file), _) if Path::new(&file).is_file() => {
-                read_snapshot(values, &file, &keys, to).map(|(to, old)| (to, Some(old)))?
-            }
             (Some(address), _) => {
-                read_backup(values, &address, &keys, to).await.map(|(to, old)| (to, Some(old)))?
+                let (to, old) = match file_of(&address)? {
+                    Some(file) => read_file(values, &file, &keys, to)?,
+                    None => read_backup(client, values, &address, &keys, to).await?,
+                };
+                (to, Some(old))
             }
-            (None, Some(to)) => (to.revision(client).await?, None),
+            (None, Some(to)) => (revision_of(to, client).await?, None),
             (None, None) => {
                 return Err(Failure::arguments(
                     "undo needs --to: `cairnctl history` shows revisions and times",
@@ -154,6 +155,7 @@ fn contains(RangeRequest { key: first, range_end, .. }: &RangeRequest, key: &[u8
 }
 
 async fn read_backup(
+    client: &Client,
     values: &FlagValues,
     address: &str,
     keys: &RangeRequest,
@@ -162,29 +164,20 @@ async fn read_backup(
     if to.is_none() {
         return Err(Failure::arguments("undo needs --to: `cairnctl backup list` shows revisions and times"));
     }
-    let mut reader = BackupReader::open(address, values, to).await?;
-    let (revision, pairs) = reader
-        .with_point(async |reader, point| {
-            let mut pairs = Pairs::new();
-            let collect = async |records: Vec<_>| {
-                let changes = records.iter().filter_map(decode_change);
-                let live = changes.filter(|change| !change.delete && contains(keys, change.kv.key));
-                pairs.extend(live.map(MirrorChange::of).map(|change| (change.kv.key.clone(), change.kv)));
-                Ok(())
-            };
-            reader.changes(&point, point.revision, collect).await?;
-            Ok((point.revision, pairs))
-        })
-        .await?;
+    let mut reader = open_reader(address, values, to, Some(client)).await?;
+    // Whoever names a line means its keys, whatever history it has.
+    let cluster = if values.is_set("line") { None } else { Some(cluster_history(client).await?) };
+    let (revision, pairs) = reader.read_pairs(cluster, |key| contains(keys, key)).await?;
+    warn_of_faults(&reader);
     if let Some(time @ Moment::Second(_)) = reader.goal() {
         eprintln!("At {time}, the revision was {revision}.");
     }
     Ok((revision, pairs))
 }
 
-fn read_snapshot(
+fn read_file(
     values: &FlagValues,
-    file: &str,
+    file: &Path,
     keys: &RangeRequest,
     to: Option<Moment>,
 ) -> Outcome<(i64, Pairs)> {
@@ -194,29 +187,10 @@ fn read_snapshot(
         Some(Moment::Revision(revision)) if !has_backup_flags => Some(revision),
         _ => {
             return Err(Failure::arguments(format!(
-                "{file} is a snapshot: it has no times, lines or encryption"
+                "{} is a snapshot: it has no times, lines or encryption",
+                file.display()
             )));
         }
     };
-    let snapshot = SnapshotFile::open(Path::new(file), &std::env::temp_dir())?;
-    snapshot.check()?;
-    let (database, mut pairs) = (EtcdDatabase::open(snapshot.into_file())?, Pairs::new());
-    let mut progress = Progress::new("reading", ProgressUnit::Things("changes"), 0);
-    let newest = database.changes::<Failure>(|change| {
-        progress.tick(1);
-        if to.is_none_or(|to| change.revision.main <= to) && contains(keys, change.kv.key) {
-            let MirrorChange { kv, delete, .. } = MirrorChange::of(change);
-            if delete {
-                pairs.remove(&kv.key)
-            } else {
-                pairs.insert(kv.key.clone(), kv)
-            };
-        }
-        Ok(())
-    })?;
-    let oldest = database.compact_revision().max(1);
-    match to.unwrap_or(newest) {
-        to if (oldest..=newest).contains(&to) => Ok((to, pairs)),
-        to => Err(Failure::error(format!("{file} has the revisions {oldest} to {newest}, and not {to}"))),
-    }
+    Ok(read_pairs(file, to, |key| contains(keys, key))?)
 }

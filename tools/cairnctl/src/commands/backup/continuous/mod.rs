@@ -1,36 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `backup --continuous`: follows a cluster, and uploads its changes and now and then a base.
+//! `backup --continuous`: runs the writer of `cairn_backup` until a signal comes.
 //!
-//! Three parts run side by side. `feed` asks the cluster for changes, `upload` writes them as segments, and `bases`
-//! writes bases and thins old ones. They work on one *chain*, which lasts until the cluster's history breaks.
-//!
-//! Owns      the flags, the sequence of chains, and the stop.
-//! Holds     1. after the first contact with the cluster and the target, no failure of either ends the command;
-//!           2. changes that were lost before they could be saved are reported as a gap, and a new base follows.
-//! Never     writes to the cluster, or to the local disk.
+//! Owns      the flags, and the stop.
+//! Holds     after a signal, the last line says how far the backup has come.
+//! Never     decides what is saved or removed.
 
-mod bases;
-mod feed;
-mod status;
-mod upload;
+mod cluster;
+mod output;
 
 use super::metrics;
 use crate::{
-    archive::{name::LineId, object::ObjectEncoder, retention::ThinningPolicy, storage::BackupStorage},
     commands::Invocation,
     connect::Connector,
     failure::{Failure, Outcome},
-    flags::{FlagKind, FlagSpec, FlagValues, duration, number},
+    flags::{FlagKind, FlagSpec, FlagValues, duration, number, switch},
     interrupt::until_signal,
     report::EventReporter,
 };
-use feed::{ChainStart, ChangeFeed};
-use status::{BackupStatus, Trouble};
-use std::{cell::Cell, pin::pin, time::Duration};
-use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
-    time::timeout,
+use cairn_backup::{
+    archive::{object::ObjectEncoder, retention::ThinningPolicy},
+    storage::BackupStorage,
+    writer::{BackupWriter, WriterOptions},
 };
+use cluster::RemoteCluster;
+use output::{BackupOutput, summary};
+use std::{pin::pin, rc::Rc, time::Duration};
+use tokio::time::timeout;
 
 /// The flags that only a continuous backup has.
 pub const FLAGS: &[FlagSpec] = &[
@@ -39,120 +34,76 @@ pub const FLAGS: &[FlagSpec] = &[
     duration("interval", "1s", "Continuous: upload the changes this often, at most 3s"),
     number("buffer", "268435456", "Continuous: memory for changes while the target is away").in_bytes(),
     FlagSpec::new("recipient", FlagKind::List, "", "Continuous: encrypt for these public age keys"),
+    switch("unencrypted", "Continuous: go on in the clear with a backup that was encrypted"),
 ];
 
 /// With a longer interval, a member would not keep the next changes from a compaction.
 const INTERVAL_MAX: Duration = Duration::from_secs(3);
-/// After a signal, the command saves the last changes for this long, if the cluster and the target are near.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The segment under way and the last one each need a response and an upload. They get twice their usual time.
-const STOP_LATENCY_FACTOR: u32 = 4;
 /// Kubernetes kills a process after 30 s, and the last line must come before.
 const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(25);
 
-/// What the three parts share.
-struct ContinuousBackup {
-    connector: Connector,
-    storage: BackupStorage,
-    encoder: ObjectEncoder,
-    /// Keeps the objects of two copies of the command apart.
-    writer: u32,
-    interval: Duration,
-    command_timeout: Duration,
-    base_every: Duration,
-    base_bytes_per_second: u64,
-    buffer_bytes: u32,
-    /// One permit for each free byte of the buffer.
-    buffer: Semaphore,
-    thinning: ThinningPolicy,
-    status: BackupStatus,
-    /// `bases` sets this. `feed` then passes on its next response as a segment, also if nothing has changed.
-    segment_waiter: Cell<Option<oneshot::Sender<()>>>,
-    is_stopping: Cell<bool>,
-    /// How long the last response of the cluster has taken.
-    feed_latency: Cell<Duration>,
-    /// How long the upload of the last segment has taken.
-    upload_latency: Cell<Duration>,
-}
-
 pub async fn run(call: &Invocation, address: &str) -> Outcome {
-    let backup = ContinuousBackup::new(&call.values, address)?;
-    if let Some(address) = call.values.explicit("listen-metrics") {
-        metrics::serve(&address, backup.status.subscribe()).await?;
+    let values = &call.values;
+    let options = options_of(values)?;
+    let output = Rc::new(BackupOutput { report: EventReporter::new(values)?, address: address.to_owned() });
+    let cluster = RemoteCluster::new(Connector::new(values)?);
+    let printer = output.clone();
+    let backup = BackupWriter::new(
+        Box::new(cluster),
+        BackupStorage::open(address, true)?,
+        options,
+        Box::new(move |event| Ok(printer.print(event)?)),
+    );
+    if let Some(address) = values.explicit("listen-metrics") {
+        metrics::serve(&address, backup.progress()).await?;
     }
-    let mut feed = ChangeFeed::new(&backup);
-    let start = until_signal(feed.find_start(true)).await?;
+    let start = until_signal(async { Ok(backup.find_start().await?) }).await?;
     let mut following = pin!(async {
         tokio::select! {
-            ended = backup.follow(&mut feed, start) => ended,
-            failed = backup.status.show(call.values.explicit("metrics-file")) => failed,
+            ended = backup.follow(start) => Ok(ended?),
+            failed = output.show(backup.progress(), values.explicit("metrics-file")) => failed,
         }
     });
     let Err(failure) = until_signal(&mut following).await else { unreachable!("only a signal stops it") };
     if failure.is_signal() {
-        backup.is_stopping.set(true);
-        let latency = backup.feed_latency.get() + backup.upload_latency.get();
-        let limit = (STOP_TIMEOUT + STOP_LATENCY_FACTOR * latency).min(STOP_TIMEOUT_MAX);
         // The last line tells how far this came.
-        drop(timeout(limit, following).await);
+        drop(timeout(backup.stop().min(STOP_TIMEOUT_MAX), following).await);
     }
-    Err(failure.and_line(format!("{}: run the same command again to go on", backup.status.summary())))
+    let summary = summary(&backup.progress().borrow());
+    Err(failure.and_line(format!("{summary}: run the same command again to go on")))
 }
 
-impl ContinuousBackup {
-    fn new(values: &FlagValues, address: &str) -> Outcome<ContinuousBackup> {
-        let wrong = |text: &str| Failure::arguments(text);
-        let interval =
-            Some(values.duration("interval")).filter(|time| !time.is_zero() && *time <= INTERVAL_MAX);
-        let interval = interval.ok_or_else(|| wrong("--interval must be above 0 and at most 3s"))?;
-        let base_every = Some(values.duration("base-every")).filter(|time| !time.is_zero());
-        let base_every = base_every.ok_or_else(|| wrong("--base-every must be above 0"))?;
-        let rate = u64::try_from(values.number("base-rate")).ok().filter(|rate| *rate > 0);
-        let base_bytes_per_second = rate.ok_or_else(|| wrong("--base-rate must be above 0"))?;
-        let buffer_bytes = u32::try_from(values.number("buffer")).ok().filter(|bytes| *bytes > 0);
-        let buffer_bytes = buffer_bytes.ok_or_else(|| wrong("--buffer must be above 0 and below 4GiB"))?;
-        let days = usize::try_from(values.number("keep")).map_err(|_| wrong("--keep cannot be negative"))?;
-        let thinning = ThinningPolicy { window: values.duration("keep-for"), days };
-        if days > 0 && thinning.window.is_zero() {
-            return Err(wrong("with --continuous, --keep counts the days before --keep-for: give both"));
-        }
-        Ok(ContinuousBackup {
-            encoder: ObjectEncoder::new(&values.list("recipient"))?,
-            status: BackupStatus::new(EventReporter::new(values)?),
-            connector: Connector::new(values)?,
-            storage: BackupStorage::open(address, true)?,
-            writer: fastrand::u32(..),
-            command_timeout: values.duration("command-timeout"),
-            buffer: Semaphore::new(buffer_bytes as usize),
-            segment_waiter: Cell::new(None),
-            is_stopping: Cell::new(false),
-            feed_latency: Cell::default(),
-            upload_latency: Cell::default(),
-            interval,
-            base_every,
-            base_bytes_per_second,
-            buffer_bytes,
-            thinning,
-        })
-    }
+fn options_of(values: &FlagValues) -> Outcome<WriterOptions> {
+    let require = |holds: bool, text: &str| if holds { Ok(()) } else { Err(Failure::arguments(text)) };
+    let interval = values.duration("interval");
+    require(!interval.is_zero() && interval <= INTERVAL_MAX, "--interval must be above 0 and at most 3s")?;
+    let base_every = values.duration("base-every");
+    require(!base_every.is_zero(), "--base-every must be above 0")?;
+    let base_bytes_per_second = u64::try_from(values.number("base-rate")).unwrap_or(0);
+    require(base_bytes_per_second > 0, "--base-rate must be above 0")?;
+    let buffer_bytes = u32::try_from(values.number("buffer")).unwrap_or(0);
+    require(buffer_bytes > 0, "--buffer must be above 0 and below 4GiB")?;
+    let days = usize::try_from(values.number("keep"))
+        .map_err(|_| Failure::arguments("--keep cannot be negative"))?;
+    let window = values.duration("keep-for");
+    require(
+        days == 0 || !window.is_zero(),
+        "with --continuous, --keep counts the days before --keep-for: give both",
+    )?;
+    let recipients = values.list("recipient");
+    let may_drop_encryption = values.switch("unencrypted");
+    require(
+        !may_drop_encryption || recipients.is_empty(),
+        "--unencrypted and --recipient exclude each other",
+    )?;
 
-    /// Saves one chain after the other. Ends after a signal, or if its output cannot be written.
-    async fn follow(&self, feed: &mut ChangeFeed<'_>, mut start: ChainStart) -> Outcome {
-        loop {
-            let line: LineId = start.line;
-            self.status.begin_chain(line, start.after.revision, &self.storage.address)?;
-            // `buffer` bounds this queue.
-            let (sender, receiver) = mpsc::unbounded_channel();
-            let saving = async { tokio::try_join!(feed.run(&start, sender), self.upload(&start, receiver)) };
-            tokio::select! {
-                saved = saving => saved.map(drop)?,
-                failed = self.keep_bases(line) => failed?,
-            }
-            if self.is_stopping.get() {
-                return Ok(());
-            }
-            self.status.set_trouble(Trouble::Base, None)?;
-            start = feed.find_start(false).await?;
-        }
-    }
+    let mut options = WriterOptions::new(ObjectEncoder::new(&recipients)?);
+    options.may_drop_encryption = may_drop_encryption;
+    options.interval = interval;
+    options.request_timeout = values.duration("command-timeout");
+    options.base_every = base_every;
+    options.base_bytes_per_second = base_bytes_per_second;
+    options.buffer_bytes = buffer_bytes;
+    options.thinning = ThinningPolicy { window, days };
+    Ok(options)
 }

@@ -10,9 +10,9 @@ mod coverage;
 use super::{Invocation, bounded_flag, check_usage, explain, layout::wrapped, print_json};
 use crate::{
     failure::{Failure, FailureCode, Outcome},
-    moment::Moment,
-    print, raw,
+    moment, print, raw,
 };
+use cairn_backup::moment::Moment;
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{
     AuditQuery, AuditResult,
@@ -82,7 +82,7 @@ pub async fn run(call: Invocation) -> Outcome {
 }
 
 fn since_ms(call: &Invocation, now_ms: i64) -> Outcome<Option<i64>> {
-    match Moment::of_flag(&call.values, "since")?.map(|moment| moment.counted_from(now_ms)) {
+    match moment::of_flag(&call.values, "since")?.map(|moment| moment.counted_from(now_ms)) {
         None => Ok(None),
         Some(Moment::Second(second)) => Ok(Some(second.saturating_mul(1000))),
         Some(_) => Err(Failure::arguments("--since needs a time, such as \"2 hours ago\", and no revision")),

@@ -5,6 +5,7 @@
 //! Holds     a name has one spelling, and names of one kind sort by revision.
 //! Never     reads an object.
 
+use crate::moment::local_time;
 use std::{fmt, str::FromStr};
 
 /// A moment of a cluster. Keys change with the revision. Leases, users and roles change with the index of the log.
@@ -20,9 +21,14 @@ impl Position {
     pub fn includes(self, other: Position) -> bool {
         self.revision >= other.revision && self.index >= other.index
     }
+
+    pub fn describe(self) -> String {
+        format!("revision {} of {}", self.revision, local_time(self.time_ms.div_euclid(1000)))
+    }
 }
 
-/// One history of one cluster. A cluster that is restored under its old id gets the next number.
+/// One history of one cluster. Its number comes from the id of the history. If the cluster had none when the line
+/// began, it is the next free one from 1 on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LineId {
     pub cluster_id: u64,
@@ -39,7 +45,7 @@ pub struct BaseId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SegmentId {
     pub to: Position,
-    /// Its time is 0. With index 0, the segment begins with all leases, users and roles.
+    /// With index 0, the segment begins with all leases, users and roles. Only joined segments have a time here.
     pub from: Position,
     pub writer: u32,
 }
@@ -60,6 +66,66 @@ pub struct ObjectName(pub LineId, pub ObjectId);
 #[derive(Debug, thiserror::Error)]
 #[error("no backup has such a name")]
 pub struct ParseNameError;
+
+impl ObjectId {
+    /// Returns the run of the command that has written it. All objects of a run are for the same keys.
+    pub fn writer(self) -> u32 {
+        match self {
+            ObjectId::Part(base, _) | ObjectId::End(base, _) => base.writer,
+            ObjectId::Segment(segment) => segment.writer,
+        }
+    }
+}
+
+impl SegmentId {
+    /// Returns whether the object has many segments in it. The backup has run for all the time between its ends.
+    pub fn is_joined(self) -> bool {
+        self.from.time_ms != 0
+    }
+
+    /// Returns whether this object has been joined from `other`, among others.
+    pub fn covers(self, other: SegmentId) -> bool {
+        let has_changes = other.from.includes(self.from) && self.to.includes(other.to);
+        let has_time = self.from.time_ms <= other.to.time_ms && other.to.time_ms <= self.to.time_ms;
+        self.is_joined() && !other.is_joined() && self.writer == other.writer && has_changes && has_time
+    }
+}
+
+/// Each number that comes from the id of a history has this bit.
+const NAMED_LINE: u32 = 1 << 31;
+
+impl LineId {
+    /// Returns the line that a history with an id begins. So two clusters with one id never choose the same.
+    pub fn of_history(cluster_id: u64, history_id: u64) -> LineId {
+        LineId { cluster_id, number: history_id as u32 | NAMED_LINE }
+    }
+
+    pub fn is_named(self) -> bool {
+        self.number & NAMED_LINE != 0
+    }
+}
+
+/// A running cluster, as far as it tells which lines may be its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClusterHistory {
+    pub cluster_id: u64,
+    /// 0 if it has no id yet, and `None` from a server that knows no such ids.
+    pub history_id: Option<u64>,
+}
+
+impl ClusterHistory {
+    /// Returns false if the name of the line shows that it has another history.
+    pub fn may_own(self, line: LineId) -> bool {
+        let has_other_name =
+            |id| line.is_named() && (id == 0 || line != LineId::of_history(self.cluster_id, id));
+        line.cluster_id == self.cluster_id && !self.history_id.is_some_and(has_other_name)
+    }
+
+    /// Returns false if objects with this id are from another history. Objects without an id have 0.
+    pub fn may_have_written(self, history_id: u64) -> bool {
+        history_id == 0 || self.history_id.is_none_or(|own| own == history_id)
+    }
+}
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -85,7 +151,11 @@ impl fmt::Display for ObjectName {
             ObjectName(line, ObjectId::Part(base, number)) => write!(f, "{line}/{base}/{number:06}.part"),
             ObjectName(line, ObjectId::End(base, parts)) => write!(f, "{line}/{base}/{parts:06}.end"),
             ObjectName(line, ObjectId::Segment(SegmentId { to, from, writer })) => {
-                write!(f, "{line}/changes/{to}-{writer:08x}-{}-{}", from.revision, from.index)
+                write!(f, "{line}/changes/{to}-{writer:08x}-{}-{}", from.revision, from.index)?;
+                if from.time_ms != 0 {
+                    write!(f, "-{}", from.time_ms)?;
+                }
+                Ok(())
             }
         }
     }
@@ -113,7 +183,7 @@ impl FromStr for ObjectName {
 fn parse_name(text: &str) -> Option<ObjectName> {
     let (line, rest) = text.split_once('/')?;
     let words: Vec<&str> = rest.split(['/', '-', '.']).collect();
-    let &[kind, revision, index, time_ms, writer, first, second] = words.as_slice() else { return None };
+    let (&[kind, revision, index, time_ms, writer, first, second], more) = words.split_first_chunk()?;
     let at = Position {
         revision: revision.parse().ok()?,
         index: index.parse().ok()?,
@@ -124,7 +194,8 @@ fn parse_name(text: &str) -> Option<ObjectName> {
         ("bases", "part") => ObjectId::Part(BaseId { at, writer }, first.parse().ok()?),
         ("bases", "end") => ObjectId::End(BaseId { at, writer }, first.parse().ok()?),
         _ => {
-            let from = Position { revision: first.parse().ok()?, index: second.parse().ok()?, time_ms: 0 };
+            let time_ms = more.first().unwrap_or(&"0").parse().ok()?;
+            let from = Position { revision: first.parse().ok()?, index: second.parse().ok()?, time_ms };
             ObjectId::Segment(SegmentId { to: at, from, writer })
         }
     };
@@ -138,13 +209,21 @@ mod tests {
     #[test]
     fn a_name_has_one_spelling() {
         let (line, at) = ("00000000000000ab.2", "0000000000000000012-40-1700000000000-000000ff");
-        for name in ["bases/@/000003.part", "bases/@/000003.end", "changes/@-9-0"] {
+        for name in
+            ["bases/@/000003.part", "bases/@/000003.end", "changes/@-9-0", "changes/@-9-30-1699999999000"]
+        {
             let name = format!("{line}/{}", name.replace('@', at));
             assert_eq!(name.parse::<ObjectName>().expect("a name").to_string(), name);
         }
-        for name in
-            ["bases/@/3.part", "bases/@-000003.end", "changes/@-9-0#1", "other/@-9-0", "changes/@-+9-0", ""]
-        {
+        for name in [
+            "bases/@/3.part",
+            "bases/@-000003.end",
+            "changes/@-9-0#1",
+            "other/@-9-0",
+            "changes/@-+9-0",
+            "changes/@-9-0-0",
+            "",
+        ] {
             assert!(format!("{line}/{}", name.replace('@', at)).parse::<ObjectName>().is_err(), "{name}");
         }
     }

@@ -5,8 +5,14 @@
 //! Holds     a route has every change between its base and its end. Segments of two writers may overlap in it.
 //! Never     reads an object, so a route may still meet a damaged one.
 
-use super::name::{BaseId, LineId, ObjectId, ObjectName, Position, SegmentId};
-use std::collections::{BTreeMap, BTreeSet};
+use super::{
+    name::{BaseId, LineId, ObjectId, ObjectName, Position, SegmentId},
+    object::OBJECT_BYTES_MIN,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 /// The objects of a target.
 #[derive(Default)]
@@ -22,6 +28,8 @@ pub struct LineCatalog {
     pub bases: BTreeMap<BaseId, BaseObjects>,
     /// With their sizes.
     pub segments: BTreeMap<SegmentId, u64>,
+    /// Those of the objects that are too short to be whole, with their sizes.
+    pub stumps: BTreeMap<ObjectId, u64>,
 }
 
 #[derive(Clone, Default)]
@@ -52,7 +60,13 @@ pub struct Span {
 impl Catalog {
     pub fn add(&mut self, path: &str, bytes: u64) {
         match path.parse() {
-            Ok(ObjectName(line, id)) => self.lines.entry(line).or_default().add(id, bytes),
+            Ok(ObjectName(line, id)) => {
+                let objects = self.lines.entry(line).or_default();
+                objects.add(id, bytes);
+                if bytes < OBJECT_BYTES_MIN {
+                    objects.stumps.insert(id, bytes);
+                }
+            }
             Err(_) => self.foreign.push(path.to_owned()),
         }
     }
@@ -71,8 +85,10 @@ impl LineCatalog {
             ObjectId::Segment(segment) => drop(self.segments.insert(segment, bytes)),
             ObjectId::Part(base, number) => {
                 let objects = self.bases.entry(base).or_default();
-                objects.parts.insert(number);
-                objects.bytes += bytes;
+                // A listing may show an object twice.
+                if objects.parts.insert(number) {
+                    objects.bytes += bytes;
+                }
             }
             ObjectId::End(base, parts) => self.bases.entry(base).or_default().end = Some(parts),
         }
@@ -83,6 +99,28 @@ impl LineCatalog {
         match id {
             ObjectId::Segment(segment) => drop(self.segments.remove(&segment)),
             ObjectId::Part(base, _) | ObjectId::End(base, _) => drop(self.bases.remove(&base)),
+        }
+    }
+
+    /// Returns the line without these objects.
+    pub fn without(&self, ids: impl IntoIterator<Item = ObjectId>) -> LineCatalog {
+        let mut rest = self.clone();
+        for id in ids {
+            rest.remove(id);
+        }
+        rest
+    }
+
+    /// Forgets all that one run of the command has written.
+    pub fn remove_writer(&mut self, writer: u32) {
+        self.segments.retain(|segment, _| segment.writer != writer);
+        self.bases.retain(|base, _| base.writer != writer);
+    }
+
+    pub fn contains(&self, id: ObjectId) -> bool {
+        match id {
+            ObjectId::Segment(segment) => self.segments.contains_key(&segment),
+            ObjectId::Part(base, _) | ObjectId::End(base, _) => self.bases.contains_key(&base),
         }
     }
 
@@ -107,7 +145,7 @@ impl LineCatalog {
         self.whole_bases().map(|(base, parts)| self.route(base, parts))
     }
 
-    fn route(&self, base: BaseId, parts: u32) -> Route {
+    pub fn route(&self, base: BaseId, parts: u32) -> Route {
         let mut route = Route { base, parts, segments: Vec::new(), end: base.at };
         // A segment of one writer may become reachable through a later one of another.
         let mut waiting: Vec<SegmentId> = Vec::new();
@@ -119,8 +157,10 @@ impl LineCatalog {
             let mut has_moved = route.extend(*segment);
             while has_moved && !waiting.is_empty() {
                 let end = route.end;
-                let reachable = waiting.extract_if(.., |segment| end.includes(segment.from));
-                has_moved = reachable.filter(|segment| route.extend(*segment)).count() > 0;
+                has_moved = false;
+                for reachable in waiting.extract_if(.., |segment| end.includes(segment.from)) {
+                    has_moved |= route.extend(reachable);
+                }
             }
         }
         route
@@ -128,32 +168,68 @@ impl LineCatalog {
 
     pub fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
-        for route in self.routes() {
-            match spans.last_mut().filter(|span| span.to.revision >= route.base.at.revision) {
-                Some(span) if route.base.at.time_ms <= span.to.time_ms || route.end == span.to => {
-                    (span.to, span.bases) = (span.to.max(route.end), span.bases + 1);
+        for (base, parts) in self.whole_bases() {
+            // A year has a thousand bases. One that a route has passed leads no further than that route.
+            let has_passed = |span: &&mut Span| span.to.includes(base.at) && span.to >= base.at;
+            if let Some(span) = spans.last_mut().filter(has_passed) {
+                span.bases += 1;
+                continue;
+            }
+            let end = self.route(base, parts).end;
+            let is_continued = |span: &&mut Span| {
+                span.to.revision >= base.at.revision && (base.at.time_ms <= span.to.time_ms || end == span.to)
+            };
+            match spans.last_mut().filter(is_continued) {
+                Some(span) => {
+                    span.to = span.to.max(end);
+                    span.bases += 1;
                 }
-                _ => spans.push(Span { from: route.base.at, to: route.end, bases: 1 }),
+                None => spans.push(Span { from: base.at, to: end, bases: 1 }),
             }
         }
         spans
+    }
+
+    /// Returns the revisions that the backup has saved late, so that it has not seen the leases, users, roles and limits
+    /// at them.
+    pub fn unsampled_revisions(&self) -> Vec<RangeInclusive<i64>> {
+        let mut stretches: Vec<(i64, i64)> = Vec::new();
+        for SegmentId { from, to, .. } in self.segments.keys().filter(|segment| segment.from.index == 0) {
+            match stretches.last_mut() {
+                Some((first, last)) if from.revision <= *last => {
+                    *first = from.revision.min(*first);
+                    *last = to.revision;
+                }
+                _ => stretches.push((from.revision, to.revision)),
+            }
+        }
+        stretches
+            .into_iter()
+            .map(|(first, last)| first + 1..=last - 1)
+            .filter(|range| !range.is_empty())
+            .collect()
     }
 }
 
 impl Route {
     /// Adds a segment that begins within the route, if it leads further.
     fn extend(&mut self, segment: SegmentId) -> bool {
-        let (end, to) = (self.end, segment.to);
+        let SegmentId { to, .. } = segment;
+        let end = self.end;
         let leads_further = !end.includes(to) || to.revision == end.revision && to.time_ms > end.time_ms;
-        if leads_further {
-            self.segments.push(segment);
-            self.end = Position {
-                revision: end.revision.max(to.revision),
-                index: end.index.max(to.index),
-                time_ms: if to.revision < end.revision { end.time_ms } else { end.time_ms.max(to.time_ms) },
-            };
+        if !leads_further {
+            return false;
         }
-        leads_further
+        // The segments of a joined object stay for a while.
+        while self.segments.last().is_some_and(|last| segment.covers(*last)) {
+            self.segments.pop();
+        }
+        self.segments.push(segment);
+        // A clock may go back, so the time is that of the later position and not the higher one.
+        let time_ms = end.max(to).time_ms;
+        self.end =
+            Position { revision: end.revision.max(to.revision), index: end.index.max(to.index), time_ms };
+        true
     }
 
     /// Returns the objects that a restore reads, in order.
@@ -165,12 +241,16 @@ impl Route {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A position whose index and second are its revision.
     pub fn at(revision: i64) -> Position {
         Position { revision, index: revision as u64, time_ms: revision * 1000 }
+    }
+
+    pub fn segment(from: i64, to: i64) -> SegmentId {
+        SegmentId { from: Position { time_ms: 0, ..at(from) }, to: at(to), writer: 1 }
     }
 
     pub fn line(bases: &[i64], segments: &[(i64, i64)]) -> LineCatalog {
@@ -179,7 +259,7 @@ pub(super) mod tests {
             [ObjectId::Part(base, 1), ObjectId::End(base, 1)].into_iter().for_each(|id| line.add(id, 1));
         }
         for (from, to) in segments {
-            line.add(ObjectId::Segment(SegmentId { from: at(*from), to: at(*to), writer: 1 }), 1);
+            line.add(ObjectId::Segment(segment(*from, *to)), 1);
         }
         line
     }
@@ -201,11 +281,31 @@ pub(super) mod tests {
 
     #[test]
     fn a_segment_without_the_leases_before_it_is_not_reached() {
-        let (mut line, from) = (line(&[1], &[(1, 5)]), Position { index: 6, ..at(5) });
-        line.add(ObjectId::Segment(SegmentId { from, to: at(9), writer: 1 }), 1);
+        let mut line = line(&[1], &[(1, 5)]);
+        let from = Position { revision: 5, index: 6, time_ms: 0 };
+        line.add(ObjectId::Segment(SegmentId { from, ..segment(5, 9) }), 1);
         assert_eq!(spans(&line), [(1, 5)]);
-        line.add(ObjectId::Segment(SegmentId { from: at(5), to: from, writer: 1 }), 1);
+        line.add(ObjectId::Segment(SegmentId { to: from, ..segment(5, 5) }), 1);
         assert_eq!(spans(&line), [(1, 9)]);
+    }
+
+    #[test]
+    fn a_route_takes_a_joined_object_in_place_of_its_segments() {
+        let mut line = line(&[1], &[(1, 2), (2, 3), (3, 4), (4, 5)]);
+        let joined = SegmentId { from: at(2), to: at(4), writer: 1 };
+        line.add(ObjectId::Segment(joined), 1);
+        let segments = line.routes().next().expect("a route").segments;
+        assert_eq!(segments, [segment(1, 2), joined, segment(4, 5)]);
+    }
+
+    #[test]
+    fn the_revisions_between_two_runs_have_no_sample_of_the_state() {
+        let mut line = line(&[1], &[(1, 5), (20, 30)]);
+        for (from, to) in [(1, 1), (5, 9), (9, 20), (30, 31)] {
+            let from = Position { revision: from, ..Position::default() };
+            line.add(ObjectId::Segment(SegmentId { from, to: at(to), writer: 2 }), 1);
+        }
+        assert_eq!(line.unsampled_revisions(), [6..=19]);
     }
 
     #[test]

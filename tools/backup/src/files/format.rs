@@ -7,11 +7,8 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use cairn_engine::snapshot::is_backup;
-
-use crate::outcome::{Failure, Outcome};
 
 /// How many first bytes decide the format.
 pub const HEAD_BYTES: usize = 8192;
@@ -63,30 +60,12 @@ const FOREIGN: &[(usize, &[u8], &str, &str)] = &[
     (0, b"\x08\0\0\0\0\0\0\0\x08\x04\x10", "a segment of etcd's log", FROM_DATA_DIR),
 ];
 
-/// The kinds of files that the commands of `engine` tell apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FileKind {
+#[non_exhaustive]
+pub enum FileFormat {
     /// Made by `engine backup`.
     Backup,
     /// A database of etcd, or a snapshot, which is a copy of one.
-    Etcd,
-    Other,
-}
-
-impl FileKind {
-    pub fn detect(path: &Path) -> Outcome<FileKind> {
-        let format = File::open(path).and_then(|file| FileFormat::of_file(&file));
-        Ok(match format.map_err(|e| Failure::io("read", path, &e))? {
-            FileFormat::Backup => FileKind::Backup,
-            FileFormat::Bbolt => FileKind::Etcd,
-            _ => FileKind::Other,
-        })
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FileFormat {
-    Backup,
     Bbolt,
     Gzip,
     Zip,

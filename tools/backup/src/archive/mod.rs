@@ -8,11 +8,14 @@
 //! Holds     an object is written once under a name that says what it has, so a listing shows what can be restored.
 //! Never     talks to a cluster.
 
+mod cache;
 pub mod catalog;
+pub(crate) mod joining;
 pub mod name;
 pub mod object;
 pub mod point;
 pub mod reader;
 pub mod rebuild;
+mod refusal;
 pub mod retention;
-pub mod storage;
+mod times;

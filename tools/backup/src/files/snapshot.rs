@@ -17,8 +17,7 @@ use flate2::bufread::MultiGzDecoder;
 use sha2::{Digest as _, Sha256};
 use zip::{ZipArchive, result::ZipError};
 
-use crate::kind::{FileFormat, HEAD_BYTES};
-use crate::outcome::Failure;
+use super::format::{FileFormat, HEAD_BYTES};
 use crate::progress::{Progress, ProgressUnit};
 
 /// The checksum at the end of a snapshot. A database without one has whole sectors.
@@ -65,14 +64,15 @@ enum SnapshotProblem {
     WrongChecksum,
 }
 
-impl From<SnapshotError> for Failure {
-    fn from(error: SnapshotError) -> Failure {
-        match error.problem {
+impl SnapshotError {
+    /// Returns whether the file is a snapshot with damage, and not of another kind or unreadable.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self.problem,
             SnapshotProblem::DamagedPacking { .. }
-            | SnapshotProblem::CutOff { .. }
-            | SnapshotProblem::WrongChecksum => Failure::Damage(error.to_string()),
-            _ => Failure::Unable(error.to_string()),
-        }
+                | SnapshotProblem::CutOff { .. }
+                | SnapshotProblem::WrongChecksum
+        )
     }
 }
 

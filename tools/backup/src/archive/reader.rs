@@ -1,0 +1,498 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads a point from a backup.
+//!
+//! Owns      the choice of the line and the route, and what happens at an object with a fault.
+//! Holds     1. the caller gets the point that it asked for, or an error. It never gets an older point in its place;
+//!           2. every object with a fault is named. Another base or another writer's segment may take its place;
+//!           3. an object that a running backup has joined or removed meanwhile is no fault;
+//!           4. all objects of a point are from one history.
+//! Never     writes to the target.
+
+use super::{
+    cache::ObjectCache,
+    catalog::{LineCatalog, Route},
+    name::{ClusterHistory, LineId, ObjectId, ObjectName, Position},
+    object::{self, ObjectContent, ObjectDecoder, ObjectFault, ObjectHeader},
+    point::{RestorePoint, decode_change},
+    refusal::no_single_line,
+    times::{CLOCK_SKEW_MS_MAX, Crossing, TimeSearch, crossings, find_crossing},
+};
+use crate::{
+    error::{BackupError, Result},
+    files::Pairs,
+    moment::{Moment, unknown_time},
+    mutants::planted,
+    progress::{Progress, ProgressUnit},
+    storage::BackupStorage,
+};
+use cairn_core::mirror::MirrorChange;
+use cairn_insight::{ChangeRecord, ClockStep, TimeMark, message, times::UnknownTime};
+use cairn_mvcc::Revision;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use std::{
+    cell::{OnceCell, RefCell},
+    mem,
+    pin::pin,
+    sync::Arc,
+};
+
+const OBJECTS_AT_ONCE: usize = 16;
+/// The reader gives up after this many objects with a fault.
+pub(super) const FAULTS_MAX: usize = 16;
+/// It lists the line again at most this often, because an object has gone.
+const LISTINGS_MAX: usize = 8;
+/// It looks at this many of the newest objects for one that is sound.
+const NEWEST_TRIED_MAX: usize = 8;
+
+/// Which point a reader wants.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct ReadOptions {
+    pub decoder: ObjectDecoder,
+    /// Without it, the one line that has the point is read.
+    pub line: Option<LineId>,
+    /// `None` means the newest point.
+    pub goal: Option<Moment>,
+    /// The lines of this cluster come first.
+    pub cluster: Option<ClusterHistory>,
+    /// The time from which "ago" counts. By default it is that of this machine.
+    pub now_ms: Option<i64>,
+}
+
+/// Why a point was not read.
+#[non_exhaustive]
+pub enum ReadError {
+    Object(ObjectId, ObjectFault),
+    /// The marks put the time at this revision, which the route does not have.
+    BeforeRoute(i64),
+    Other(BackupError),
+}
+
+impl<E: Into<BackupError>> From<E> for ReadError {
+    fn from(error: E) -> ReadError {
+        ReadError::Other(error.into())
+    }
+}
+
+/// What a route must have.
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    /// The newest position of the line when it was first listed.
+    Newest(Position),
+    Revision(i64),
+    Time(Crossing),
+    /// The names of the line do not pass this second.
+    TimeOutside(i64),
+}
+
+impl Target {
+    pub fn is_before(self, at: Position) -> bool {
+        match self {
+            Target::Newest(_) => false,
+            Target::Revision(revision) => at.revision > revision,
+            Target::Time(crossing) => at > crossing.before,
+            Target::TimeOutside(second) => at.time_ms > second.saturating_mul(1000),
+        }
+    }
+
+    fn is_reached_by(self, end: Position) -> bool {
+        match self {
+            Target::Newest(newest) => end.includes(newest),
+            Target::Revision(revision) => end.revision >= revision,
+            Target::Time(crossing) => end.includes(crossing.after),
+            Target::TimeOutside(_) => false,
+        }
+    }
+
+    /// Returns the route of the newest base that leads to the target.
+    fn route_in(self, objects: &LineCatalog) -> Option<Route> {
+        let bases = objects.whole_bases().rev().filter(|(base, _)| !self.is_before(base.at));
+        bases.map(|(base, parts)| objects.route(base, parts)).find(|route| self.is_reached_by(route.end))
+    }
+}
+
+pub struct BackupReader {
+    pub(super) storage: BackupStorage,
+    decoder: Arc<ObjectDecoder>,
+    cache: RefCell<ObjectCache>,
+    pub line: LineId,
+    /// Without those that have a fault.
+    pub(super) objects: LineCatalog,
+    /// The revision or the second to restore. `None` means the newest point.
+    goal: Option<Moment>,
+    /// It becomes a revision if the marks put a time before the route that the names have led to.
+    pub(super) target: Target,
+    crossing: Option<Crossing>,
+    /// The highest revision in any line of the target.
+    pub(super) highest_revision: i64,
+    /// The id in the objects that were read, if they have one.
+    history_id: OnceCell<u64>,
+    /// The id in the newest objects of the line, or 0.
+    newest_history_id: u64,
+    pub(super) faults: Vec<(ObjectId, ObjectFault)>,
+}
+
+impl BackupReader {
+    /// Lists a backup, and chooses the line.
+    ///
+    /// # Errors
+    /// If no line or several fit, or if a step of a clock makes the time doubtful.
+    pub async fn open(storage: BackupStorage, options: ReadOptions) -> Result<BackupReader> {
+        let now_ms = options.now_ms.unwrap_or_else(|| jiff::Timestamp::now().as_millisecond());
+        let goal = options.goal.map(|goal| goal.counted_from(now_ms));
+        let mut lines = Vec::from_iter(storage.list_all().await?.lines);
+        lines.retain(|(_, objects)| objects.newest().is_some());
+        let newest = lines.iter().filter_map(|(_, objects)| objects.newest());
+        let highest_revision = newest.map(|newest| newest.revision).max().unwrap_or_default();
+        narrow(&mut lines, &options, goal);
+        let [(line, objects)] = <[_; 1]>::try_from(lines)
+            .map_err(|lines| no_single_line(&storage.address, options.line, &lines))?;
+        let newest = objects.newest().expect("lines without a position were dropped");
+        let target = match goal {
+            Some(Moment::Revision(revision)) => Target::Revision(revision),
+            Some(Moment::Second(second)) => {
+                find_crossing(&objects, second)?.map_or(Target::TimeOutside(second), Target::Time)
+            }
+            _ => Target::Newest(newest),
+        };
+        let cache =
+            if storage.is_remote() { ObjectCache::in_temporary_file() } else { ObjectCache::default() };
+        let mut reader = BackupReader {
+            storage,
+            decoder: Arc::new(options.decoder),
+            cache: RefCell::new(cache),
+            line,
+            objects,
+            goal,
+            target,
+            crossing: if let Target::Time(crossing) = target { Some(crossing) } else { None },
+            highest_revision,
+            history_id: OnceCell::new(),
+            newest_history_id: 0,
+            faults: Vec::new(),
+        };
+        let clock_steps = reader.read_newest_headers().await?;
+        if let Some((asked, crossing)) = options.goal.zip(reader.crossing) {
+            asked.check_against_steps(&clock_steps, now_ms, Some(crossing.before.revision))?;
+            crossing.check_leap(&reader.objects, &clock_steps)?;
+            check_ago(asked, crossing, newest, now_ms)?;
+        }
+        Ok(reader)
+    }
+
+    /// Reads what only the end of the line knows: the id of its history, and the steps of the clock.
+    async fn read_newest_headers(&mut self) -> Result<Vec<ClockStep>> {
+        let segments = self.objects.segments.keys().rev().map(|segment| ObjectId::Segment(*segment));
+        let ends = self.objects.whole_bases().rev().map(|(base, parts)| ObjectId::End(base, parts));
+        let headers = [self.first_sound_header(segments).await?, self.first_sound_header(ends).await?];
+        let mut clock_steps = Vec::new();
+        for header in headers.into_iter().flatten() {
+            self.newest_history_id = self.newest_history_id.max(header.history_id);
+            clock_steps.extend(header.clock_steps);
+        }
+        Ok(clock_steps)
+    }
+
+    /// A fault here is told only if the point needs that object.
+    async fn first_sound_header(&self, ids: impl Iterator<Item = ObjectId>) -> Result<Option<ObjectHeader>> {
+        for id in ids.take(NEWEST_TRIED_MAX) {
+            let name = ObjectName(self.line, id);
+            let Some(object) = self.storage.get(name).await? else { continue };
+            if let Ok((header, _)) = object::check(name, &object) {
+                self.cache.borrow_mut().insert(id, &object);
+                return Ok(Some(header));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns false if the line, or an object that was read, is from another history than the cluster's.
+    pub fn may_be_of(&self, cluster: ClusterHistory) -> bool {
+        let ids = [self.newest_history_id, self.history_id.get().copied().unwrap_or_default()];
+        cluster.may_own(self.line) && ids.into_iter().all(|id| cluster.may_have_written(id))
+    }
+
+    /// Returns the goal. A time ago has become a second.
+    pub fn goal(&self) -> Option<Moment> {
+        self.goal
+    }
+
+    /// After a success, returns a line for each object with a fault.
+    pub fn warnings(&self) -> Vec<String> {
+        self.faults().iter().map(|fault| format!("Warning: {fault}. Other objects took its place.")).collect()
+    }
+
+    /// Returns a sentence for each object with a fault.
+    pub(super) fn faults(&self) -> Vec<String> {
+        self.faults.iter().map(|(id, fault)| format!("{} {fault}", ObjectName(self.line, *id))).collect()
+    }
+
+    /// Finds the point, and runs `work` on it. If an object has a fault, runs it again on another route.
+    pub async fn with_point<T>(
+        &mut self,
+        work: impl AsyncFn(&BackupReader, RestorePoint) -> Result<T, ReadError>,
+    ) -> Result<T> {
+        let mut listings = 0;
+        while self.faults.len() < FAULTS_MAX {
+            let Some(route) = self.target.route_in(&self.objects) else {
+                // A listing is no picture of one moment: it may miss both a joined object and its segments.
+                if listings > 0 {
+                    break;
+                }
+                listings += 1;
+                self.list_again().await?;
+                continue;
+            };
+            match async { work(self, self.locate(route).await?).await }.await {
+                Ok(done) => return Ok(done),
+                Err(ReadError::Object(id, ObjectFault::Missing)) if listings < LISTINGS_MAX => {
+                    listings += 1;
+                    self.list_again().await?;
+                    if self.objects.contains(id) {
+                        self.exclude(id, ObjectFault::Missing);
+                    }
+                }
+                Err(ReadError::Object(id, fault)) => self.exclude(id, fault),
+                Err(ReadError::BeforeRoute(revision)) => self.target = Target::Revision(revision),
+                Err(ReadError::Other(error)) => return Err(error),
+            }
+        }
+        Err(self.refusal().await?)
+    }
+
+    async fn list_again(&mut self) -> Result {
+        self.objects = self.storage.list_line(self.line).await?;
+        for (id, fault) in mem::take(&mut self.faults) {
+            self.exclude(id, fault);
+        }
+        Ok(())
+    }
+
+    pub(super) fn exclude(&mut self, id: ObjectId, fault: ObjectFault) {
+        match fault {
+            // A run with the old keys may go on for a while beside one with the new.
+            ObjectFault::WrongKey(_) => self.objects.remove_writer(id.writer()),
+            _ => self.objects.remove(id),
+        }
+        self.faults.push((id, fault));
+    }
+
+    /// Reads what a route says about the point, except the keys of the base.
+    async fn locate(&self, mut route: Route) -> Result<RestorePoint, ReadError> {
+        let revision = match self.target {
+            Target::Revision(revision) => revision,
+            Target::Time(crossing) => self.revision_of(&route, crossing).await?,
+            Target::Newest(_) | Target::TimeOutside(_) => route.end.revision,
+        };
+        let before_point =
+            route.segments.iter().take_while(|segment| segment.to.revision <= revision).count();
+        route.segments.truncate(before_point + 1);
+        let end_id = ObjectId::End(route.base, route.parts);
+        let (_, mut end) = self.read(end_id, Reading::First).await?;
+        let state = end.batches.pop().and_then(|batch| batch.state).ok_or_else(|| no_content(end_id))?;
+        let ids = Vec::from_iter(route.objects().skip(1 + end.compacted_parts.min(route.parts) as usize));
+        let mut progress = Progress::new("finding the point", ProgressUnit::Objects, ids.len() as u64);
+        let mut point =
+            RestorePoint::new(route, revision, self.crossing.map(|crossing| crossing.limit()), state);
+        let mut objects = pin!(self.read_all(ids, Reading::First));
+        while let Some((id, _, content)) = objects.try_next().await? {
+            for batch in content.batches {
+                point.note(batch).ok_or_else(|| no_content(id))?;
+            }
+            progress.tick(1);
+        }
+        Ok(point)
+    }
+
+    /// Returns the revision that was current at a time, from the segments around it.
+    async fn revision_of(&self, route: &Route, crossing: Crossing) -> Result<i64, ReadError> {
+        let mut search = TimeSearch::new(route, crossing);
+        loop {
+            let ids = search.segments().iter().copied().map(ObjectId::Segment).collect();
+            let mut objects = pin!(self.read_all(ids, Reading::First));
+            while let Some((_, header, content)) = objects.try_next().await? {
+                search.note(&header, content);
+            }
+            if !search.widen() {
+                break;
+            }
+        }
+        let revision = search.revision()?;
+        if !search.has_earlier_write() {
+            self.check_written_before(revision, route.base.at, crossing.second).await?;
+        }
+        if revision < route.base.at.revision { Err(ReadError::BeforeRoute(revision)) } else { Ok(revision) }
+    }
+
+    /// A base has the time of a member, which may be a little behind. So its revision may be from after `second`.
+    async fn check_written_before(&self, revision: i64, base: Position, second: i64) -> Result {
+        let ending_there = self.objects.segments.keys().filter(|segment| segment.to.revision == revision);
+        let header = self.first_sound_header(ending_there.map(|segment| ObjectId::Segment(*segment))).await?;
+        let written = match header {
+            Some(header) => header.last.and_then(|last| last.second),
+            None if revision == base.revision => Some((base.time_ms + CLOCK_SKEW_MS_MAX).div_euclid(1000)),
+            None => None,
+        };
+        match written {
+            Some(written) if written >= second => Err(unknown_time(
+                UnknownTime::Before(message!(TimeMark { second: written + 1, revision })),
+                second,
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Passes on the changes that a store at the point has after a compaction at `compact`, in order.
+    pub async fn changes(
+        &self,
+        point: &RestorePoint,
+        compact: i64,
+        mut each: impl AsyncFnMut(Vec<ChangeRecord>) -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
+        let ids = Vec::from_iter(point.route.objects().skip(1));
+        let mut progress = Progress::new("reading the backup", ProgressUnit::Objects, ids.len() as u64);
+        let mut objects = pin!(self.read_all(ids, Reading::Last));
+        let mut last = Revision::default();
+        while let Some((id, _, content)) = objects.try_next().await? {
+            if matches!(id, ObjectId::Segment(_)) {
+                last = last.max(Revision::new(point.route.base.at.revision, i64::MAX));
+            }
+            let mut records = Vec::new();
+            for record in content.batches.into_iter().flat_map(|batch| batch.changes) {
+                let change = decode_change(&record).ok_or_else(|| no_content(id))?;
+                if change.revision > last && change.revision.main <= point.revision {
+                    last = change.revision;
+                    if point.survives(&change, compact) {
+                        records.push(record);
+                    }
+                }
+            }
+            each(records).await?;
+            progress.tick(1);
+        }
+        Ok(())
+    }
+
+    /// Returns the revision of the point, and its pairs with the `wanted` keys.
+    ///
+    /// # Errors
+    /// Also if the point is not from the history of `cluster`.
+    pub async fn read_pairs(
+        &mut self,
+        cluster: Option<ClusterHistory>,
+        wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<(i64, Pairs)> {
+        let read = async |reader: &BackupReader, point: RestorePoint| {
+            if cluster.is_some_and(|cluster| !reader.may_be_of(cluster)) && !planted("undo-from-any-history")
+            {
+                let address = &reader.storage.address;
+                let text =
+                    format!("{address} has that point only from another cluster, or from before a restore");
+                let advice = format!("to take the keys from there, add --line={}", reader.line);
+                return Err(BackupError::usage(text).and_line(advice).into());
+            }
+            let mut pairs = Pairs::new();
+            let collect = async |records: Vec<_>| {
+                let changes = records.iter().filter_map(decode_change);
+                let live = changes.filter(|change| !change.delete && wanted(change.kv.key));
+                pairs.extend(live.map(MirrorChange::of).map(|change| (change.kv.key.clone(), change.kv)));
+                Ok(())
+            };
+            reader.changes(&point, point.revision, collect).await?;
+            Ok((point.revision, pairs))
+        };
+        self.with_point(read).await
+    }
+
+    async fn read(&self, id: ObjectId, reading: Reading) -> Result<(ObjectHeader, ObjectContent), ReadError> {
+        let name = ObjectName(self.line, id);
+        let cached = self.cache.borrow().get(id);
+        let storage = self.storage.clone();
+        let decoder = self.decoder.clone();
+        // As a task it goes on while the caller works on an earlier object.
+        let read = tokio::spawn(async move {
+            let object = match cached {
+                Some(object) => object,
+                None => storage.get(name).await?.ok_or(ReadError::Object(id, ObjectFault::Missing))?,
+            };
+            let bytes = object.clone();
+            let decoded =
+                object::off_thread_if_large(object.len(), move || decoder.decode(name, &bytes)).await?;
+            Ok::<_, ReadError>((object, decoded.map_err(|fault| ReadError::Object(id, fault))?))
+        });
+        let (object, (header, content)) = read.await??;
+        if reading == Reading::First {
+            self.cache.borrow_mut().insert(id, &object);
+        }
+        if header.history_id != 0 && *self.history_id.get_or_init(|| header.history_id) != header.history_id {
+            return Err(ReadError::Object(id, ObjectFault::OtherHistory));
+        }
+        Ok((header, content))
+    }
+
+    pub(super) fn read_all(
+        &self,
+        ids: Vec<ObjectId>,
+        reading: Reading,
+    ) -> impl Stream<Item = Result<(ObjectId, ObjectHeader, ObjectContent), ReadError>> {
+        let read = move |id| async move {
+            let (header, content) = self.read(id, reading).await?;
+            Ok((id, header, content))
+        };
+        stream::iter(ids).map(read).buffered(OBJECTS_AT_ONCE)
+    }
+}
+
+/// Whether an object will be needed again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    First,
+    Last,
+}
+
+/// Keeps the lines that the options mean.
+fn narrow(lines: &mut Vec<(LineId, LineCatalog)>, options: &ReadOptions, goal: Option<Moment>) {
+    lines.retain(|(line, _)| options.line.is_none_or(|wanted| *line == wanted));
+    if let Some(cluster) = options.cluster {
+        prefer(lines, |(line, _)| cluster.may_own(*line));
+    }
+    if lines.len() > 1 {
+        prefer(lines, |(_, objects)| goal.is_some_and(|goal| reaches(objects, goal)));
+    }
+    // A line that an older version began may be the cluster's too, but one with its name is.
+    if let Some(cluster @ ClusterHistory { history_id: Some(_), .. }) = options.cluster {
+        prefer(lines, |(line, _)| line.is_named() && cluster.may_own(*line));
+    }
+}
+
+/// Keeps the items that fit, unless none does.
+fn prefer<T>(items: &mut Vec<T>, fits: impl Fn(&T) -> bool) {
+    if items.iter().any(&fits) {
+        items.retain(fits);
+    }
+}
+
+fn reaches(objects: &LineCatalog, goal: Moment) -> bool {
+    let has_route = |target: Target| target.route_in(objects).is_some();
+    match goal {
+        Moment::Revision(revision) => has_route(Target::Revision(revision)),
+        Moment::Second(second) => crossings(objects, second).into_iter().map(Target::Time).any(has_route),
+        Moment::Ago(_) => unreachable!("the reader has counted it from now"),
+    }
+}
+
+/// Refuses a time ago if the names show that the clock went back since, or that `now_ms` is from another clock.
+fn check_ago(asked: Moment, crossing: Crossing, newest: Position, now_ms: i64) -> Result {
+    if !matches!(asked, Moment::Ago(_)) || planted("clock-steps-ignored") {
+        return Ok(());
+    }
+    match crossing.later_step() {
+        Some(revision) => Err(asked.across_step(revision)),
+        None if newest.time_ms > now_ms + CLOCK_SKEW_MS_MAX => Err(asked.across_step(newest.revision)),
+        None => Ok(()),
+    }
+}
+
+fn no_content(id: ObjectId) -> ReadError {
+    ReadError::Object(id, ObjectFault::Unreadable("its content is not what its name says".to_owned()))
+}

@@ -1,0 +1,151 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Builds the store of a point, and chooses the revision at which its cluster begins.
+//!
+//! Owns      the thread that writes the store while the next objects arrive.
+//! Holds     1. a store is whole only if its changes follow from each other, and its live keys have the size that the
+//!              cluster has reported;
+//!           2. by default a restored cluster begins above every revision that the target knows.
+//! Never     gives the store a name or a log.
+
+use super::{
+    name::LineId,
+    point::{RestorePoint, decode_change},
+    reader::{BackupReader, ReadError},
+};
+use crate::{
+    error::{BackupError, Result},
+    load::StoreLoader,
+    moment::Moment,
+    mutants::planted,
+};
+use cairn_core::{limits::Limit, mirror::UsersStep};
+use cairn_insight::ChangeRecord;
+use prost::Message as _;
+use sha2::{Digest as _, Sha256};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU64,
+};
+use tokio::{sync::mpsc, task::spawn_blocking};
+
+const OBJECTS_WAITING_MAX: usize = 2;
+/// By default a restore skips a whole number of these revisions.
+pub const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
+
+/// What a rebuilt store has.
+#[non_exhaustive]
+pub struct RebuiltPoint {
+    pub line: LineId,
+    pub revision: i64,
+    /// The second that the point stands for, unless it was named by its revision.
+    pub as_of: Option<i64>,
+    /// When the revision was written, if that is known.
+    pub written: Option<i64>,
+    pub keys: u64,
+    /// The TTLs by id.
+    pub leases: BTreeMap<i64, i64>,
+    pub users: UsersStep,
+    /// As [`RestorePoint::is_in_doubt`].
+    pub is_in_doubt: bool,
+    /// Two stores have the same digest only if they have the same state.
+    pub digest: String,
+}
+
+impl RebuiltPoint {
+    /// Returns what an operator must hear about this point.
+    pub fn warning(&self) -> Option<&'static str> {
+        self.is_in_doubt.then_some(
+            "Warning: leases, users, roles or limits may have changed around this point, and\n\
+             the backup does not know on which side. It restores them as they were before.",
+        )
+    }
+}
+
+/// Returns whole steps that take `revision` at least half a step beyond all that the target knows. A cluster from an
+/// earlier restore has had higher revisions, and its clients must not meet them again. Whole steps give all members the
+/// same bump, even if the target grows between their restores.
+pub fn default_bump(reader: &BackupReader, revision: i64) -> NonZeroU64 {
+    if planted("bump-from-the-point") {
+        return BUMP_STEP;
+    }
+    let distance = reader.highest_revision.saturating_sub(revision).max(0).unsigned_abs();
+    let more_steps = (distance + BUMP_STEP.get() / 2) / BUMP_STEP.get();
+    BUMP_STEP.saturating_mul(NonZeroU64::MIN.saturating_add(more_steps))
+}
+
+/// Fills the store of `loader` with a point.
+pub async fn rebuild(
+    reader: &BackupReader,
+    point: &RestorePoint,
+    loader: StoreLoader,
+) -> Result<RebuiltPoint, ReadError> {
+    let compact = loader.compact_revision();
+    let LoadedKeys { loader, keys, named_leases } = load_keys(reader, point, loader).await?;
+    let unreadable =
+        |error| BackupError::other(format!("the users or limits of the backup cannot be read: {error}"));
+    let users = UsersStep::decode(point.access.users.clone()).map_err(unreadable)?;
+    let limits: Result<_, _> = point.access.limits.iter().cloned().map(Limit::decode).collect();
+    let leases = point.leases(&named_leases);
+    let live_bytes = loader.finish(point.revision, &leases, &users, limits.map_err(unreadable)?)?;
+    if let Some(reported) = point.live_bytes().filter(|reported| *reported != live_bytes) {
+        let text = format!(
+            "the keys of the backup have {live_bytes} bytes, and those of the cluster had {reported}"
+        );
+        return Err(BackupError::damaged(text).into());
+    }
+    let as_of = match reader.goal() {
+        Some(Moment::Second(second)) => Some(second),
+        Some(_) => None,
+        None => Some(point.route.end.time_ms.div_euclid(1000)),
+    };
+    let state = format!("{:?}", (reader.line, point.revision, compact, &leases, &point.access));
+    Ok(RebuiltPoint {
+        line: reader.line,
+        revision: point.revision,
+        as_of,
+        written: point.second,
+        keys,
+        leases,
+        users,
+        is_in_doubt: point.is_in_doubt,
+        digest: format!("{:x}", Sha256::digest(state)),
+    })
+}
+
+struct LoadedKeys {
+    loader: StoreLoader,
+    keys: u64,
+    named_leases: BTreeSet<i64>,
+}
+
+async fn load_keys(
+    reader: &BackupReader,
+    point: &RestorePoint,
+    mut loader: StoreLoader,
+) -> Result<LoadedKeys, ReadError> {
+    let compact = loader.compact_revision();
+    let (sender, mut objects) = mpsc::channel::<Vec<ChangeRecord>>(OBJECTS_WAITING_MAX);
+    let loading = spawn_blocking(move || -> Result<StoreLoader> {
+        while let Some(records) = objects.blocking_recv() {
+            loader.load(records.iter().filter_map(decode_change))?;
+        }
+        Ok(loader)
+    });
+    let mut keys = 0;
+    let mut named_leases = BTreeSet::new();
+    let pass_on = async |records: Vec<ChangeRecord>| {
+        for change in records.iter().filter_map(decode_change).filter(|change| point.is_live(change)) {
+            keys += 1;
+            if change.kv.lease != 0 {
+                named_leases.insert(change.kv.lease);
+            }
+        }
+        // If the thread has ended, its own error says why.
+        Ok(sender.send(records).await.map_err(|_| BackupError::other(""))?)
+    };
+    let read = reader.changes(point, compact, pass_on).await;
+    drop(sender);
+    let loader = loading.await??;
+    read?;
+    Ok(LoadedKeys { loader, keys, named_leases })
+}

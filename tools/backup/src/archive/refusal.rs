@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Says why a point cannot be read, and which one can.
+//!
+//! Owns      the words of that refusal, and the search for the nearest whole point.
+//! Holds     a point is offered only after all its objects were read.
+//! Never     restores that point in place of the one that was asked for.
+
+use super::{
+    catalog::{LineCatalog, Route},
+    name::{LineId, ObjectId, ObjectName, Position},
+    object::ObjectFault,
+    reader::{BackupReader, FAULTS_MAX, ReadError, Reading, Target},
+};
+use crate::{
+    error::{BackupError, Result},
+    moment::Moment,
+    progress::{Progress, ProgressUnit},
+};
+use futures_util::TryStreamExt as _;
+
+pub fn no_single_line(address: &str, wanted: Option<LineId>, lines: &[(LineId, LineCatalog)]) -> BackupError {
+    if lines.is_empty() {
+        let of_line = wanted.map(|line| format!(" of the line {line}")).unwrap_or_default();
+        return BackupError::other(format!("{address} has no continuous backup{of_line}"));
+    }
+    let mut ends =
+        Vec::from_iter(lines.iter().map(|(line, objects)| (objects.newest().unwrap_or_default(), line)));
+    ends.sort_by_key(|(newest, _)| newest.time_ms);
+    let ends = String::from_iter(
+        ends.iter().map(|(newest, line)| format!("\n  {line}  up to {}", newest.describe())),
+    );
+    BackupError::usage(format!("{address} has several lines of history: choose one with --line{ends}"))
+}
+
+impl BackupReader {
+    pub(super) async fn refusal(&mut self) -> Result<BackupError> {
+        let mut reasons = if self.faults.is_empty() { self.holes() } else { Vec::new() };
+        let offer = self.nearest_whole_point().await?;
+        reasons.extend(self.faults());
+        let goal = match (self.target, self.goal()) {
+            (Target::Revision(revision), _) => Moment::Revision(revision).to_string(),
+            (_, Some(goal)) => goal.to_string(),
+            (_, None) => "the newest point".to_owned(),
+        };
+        let text = format!("{goal} cannot be read from {}", self.storage.address);
+        let mut error =
+            if reasons.is_empty() { BackupError::other(text) } else { BackupError::damaged(text) };
+        for reason in reasons {
+            error = error.and_line(format_args!("  {reason}"));
+        }
+        Ok(error.and_line(match offer {
+            Some(at) if self.target.is_before(at) => {
+                format!("the oldest whole point is {}: use --to {}", at.describe(), at.revision)
+            }
+            Some(at) => {
+                format!("the newest whole point before it is {}: use --to {}", at.describe(), at.revision)
+            }
+            None => "no point of this line can be read".to_owned(),
+        }))
+    }
+
+    /// Returns the route of the newest whole base before the target.
+    fn last_early_route(&self) -> Option<Route> {
+        let (base, parts) = self.objects.whole_bases().rfind(|(base, _)| !self.target.is_before(base.at))?;
+        Some(self.objects.route(base, parts))
+    }
+
+    /// Names what the listing lacks on the way to the target.
+    fn holes(&self) -> Vec<String> {
+        let line = self.line;
+        let route = self.last_early_route();
+        let mut holes = Vec::new();
+        for (base, objects) in &self.objects.bases {
+            if self.target.is_before(base.at) || route.as_ref().is_some_and(|route| *base <= route.base) {
+                continue;
+            }
+            holes.push(match objects.missing_part() {
+                Some(number) => {
+                    format!("{} {}", ObjectName(line, ObjectId::Part(*base, number)), ObjectFault::Missing)
+                }
+                None => format!("{line}/{base} has no end: it is unfinished, or that object is missing"),
+            });
+        }
+        let Some(Route { end, .. }) = route else { return holes };
+        let next =
+            self.objects.segments.keys().find(|segment| segment.to > end && !end.includes(segment.from));
+        holes.extend(next.map(|next| match next.from {
+            Position { revision, index: 0, .. } => {
+                format!("the changes from revision {} to {revision} were never saved, or are missing", end.revision)
+            }
+            Position { revision, index, .. } => format!(
+                "{line}/changes/{revision:019}-{index}-* is missing, or has expired: it has the changes up to revision \
+                 {revision}"
+            ),
+        }));
+        holes
+    }
+
+    /// Returns the newest point before the target whose objects are all sound, or else the oldest one after it.
+    async fn nearest_whole_point(&mut self) -> Result<Option<Position>> {
+        while self.faults.len() < FAULTS_MAX {
+            let oldest = || {
+                let (base, parts) = self.objects.whole_bases().next()?;
+                Some(Route { base, parts, segments: Vec::new(), end: base.at })
+            };
+            let Some(route) = self.last_early_route().or_else(oldest) else { break };
+            let ids = Vec::from_iter(route.objects());
+            let mut progress =
+                Progress::new("checking another point", ProgressUnit::Objects, ids.len() as u64);
+            let checked =
+                self.read_all(ids, Reading::Last).map_ok(|_| progress.tick(1)).try_collect::<()>().await;
+            match checked {
+                Ok(()) => return Ok(Some(route.end)),
+                Err(ReadError::Object(id, fault)) => self.exclude(id, fault),
+                Err(ReadError::BeforeRoute(_)) => unreachable!("no time was searched"),
+                Err(ReadError::Other(error)) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+}

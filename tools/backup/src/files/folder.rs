@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The names in a folder of snapshots.
+//!
+//! Owns      the form of such a name, and of the note that holds a snapshot.
+//! Never     opens or removes a snapshot.
+
+use std::{fs, io, path::Path, time::SystemTime};
+
+/// The form of a name: the cluster's id, and the time in UTC. `#` stands for a hexadecimal digit.
+const NAME: &str = "cairn-################-########T######.###Z.db";
+const CLUSTER_BYTES: usize = "cairn-################".len();
+/// The note that holds a backup has its name and this ending.
+pub const HOLD_ENDING: &str = ".held";
+
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BackupFile {
+    pub name: String,
+    pub created_at: SystemTime,
+    pub bytes: u64,
+    pub held: bool,
+}
+
+impl BackupFile {
+    /// Describes a file with any name.
+    pub fn at(path: &Path) -> io::Result<BackupFile> {
+        let metadata = fs::metadata(path)?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let held = path.with_file_name(format!("{name}{HOLD_ENDING}")).try_exists()?;
+        Ok(BackupFile { name, created_at: metadata.modified()?, bytes: metadata.len(), held })
+    }
+}
+
+/// Returns the name of a backup that is made now.
+pub fn name(cluster_id: u64) -> String {
+    format!("cairn-{cluster_id:016x}-{}.db", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"))
+}
+
+/// Returns whether two names of backups have the same cluster id.
+pub fn same_cluster(first: &str, second: &str) -> bool {
+    first[..CLUSTER_BYTES] == second[..CLUSTER_BYTES]
+}
+
+pub fn is_name(name: &str) -> bool {
+    let fits = |(byte, form): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { byte == form };
+    name.len() == NAME.len() && name.bytes().zip(NAME.bytes()).all(fits)
+}
+
+/// Lists the backups in a directory, the newest first.
+pub fn list(dir: &Path) -> io::Result<Vec<BackupFile>> {
+    let mut backups = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if !entry.file_name().to_str().is_some_and(is_name) {
+            continue;
+        }
+        match BackupFile::at(&entry.path()) {
+            // Retention may remove one meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            backup => backups.push(backup?),
+        }
+    }
+    backups.sort_by(|a, b| (b.created_at, &b.name).cmp(&(a.created_at, &a.name)));
+    Ok(backups)
+}

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells the kinds of backups apart, and opens those that are single files.
+//!
+//! Owns      which backup an address stands for.
+//! Holds     a folder that has a continuous backup stands for that, whatever files lie beside it.
+//! Never     changes a backup.
+
+pub mod folder;
+mod format;
+mod keys;
+mod snapshot;
+
+pub use format::FileFormat;
+pub use keys::{Pairs, read_pairs};
+pub use snapshot::{SnapshotError, SnapshotFile};
+
+use crate::{
+    archive::name::LineId,
+    error::{BackupError, Result},
+    storage::is_url,
+};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum BackupSource {
+    /// A snapshot of etcd's format, or a file of `engine backup`.
+    File(PathBuf),
+    /// A folder that `cairnctl backup` has filled. `held` is an earlier snapshot that has much more than the newest.
+    Folder {
+        newest: PathBuf,
+        held: Option<PathBuf>,
+    },
+    Continuous,
+    /// A directory without a backup, or nothing at all.
+    Unknown,
+}
+
+impl BackupSource {
+    /// # Errors
+    /// If a folder has snapshots of several clusters.
+    pub fn detect(address: &Path) -> Result<BackupSource> {
+        if address.is_file() {
+            return Ok(BackupSource::File(address.to_owned()));
+        }
+        if address.to_str().is_some_and(is_url) || has_lines(address) {
+            return Ok(BackupSource::Continuous);
+        }
+        let mut snapshots = folder::list(address).unwrap_or_default();
+        // A copy of the folder has other times, but the same names.
+        snapshots.sort_by(|one, other| one.name.cmp(&other.name));
+        let Some(newest) = snapshots.pop() else { return Ok(BackupSource::Unknown) };
+        if !snapshots.iter().all(|snapshot| folder::same_cluster(&snapshot.name, &newest.name)) {
+            return Err(BackupError::usage(format!(
+                "{} has snapshots of several clusters: name one of the files that `cairnctl backup list` shows",
+                address.display()
+            )));
+        }
+        let held = snapshots.iter().rfind(|snapshot| snapshot.held).map(|held| address.join(&held.name));
+        Ok(BackupSource::Folder { newest: address.join(newest.name), held })
+    }
+
+    /// Returns the one file that the source stands for.
+    pub fn file(&self) -> Option<&Path> {
+        match self {
+            BackupSource::File(file) | BackupSource::Folder { newest: file, .. } => Some(file),
+            BackupSource::Continuous | BackupSource::Unknown => None,
+        }
+    }
+
+    /// Returns what an operator must hear about the choice of that file.
+    pub fn notes(&self) -> Vec<String> {
+        let BackupSource::Folder { newest, held } = self else { return Vec::new() };
+        let mut notes = vec![format!("The newest snapshot is {}.", newest.display())];
+        notes.extend(
+            held.iter().map(|held| format!("Warning: it lacks much of what {} has.", held.display())),
+        );
+        notes
+    }
+}
+
+fn has_lines(dir: &Path) -> bool {
+    let is_line = |entry: fs::DirEntry| entry.file_name().to_string_lossy().parse::<LineId>().is_ok();
+    fs::read_dir(dir).into_iter().flatten().flatten().any(is_line)
+}

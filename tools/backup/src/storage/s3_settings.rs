@@ -1,0 +1,218 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The settings for S3, from the variables and files that the tools of AWS read.
+//!
+//! Owns      their order of precedence: a variable, the file of credentials, the file of settings.
+//! Holds     1. a value that would fail in a request is refused with its name before the first one;
+//!           2. no message has the value of a secret.
+//! Never     runs a program for credentials, or assumes the role of a profile.
+
+use super::s3_trust;
+use crate::error::{BackupError, Result};
+use configparser::ini::Ini;
+use http::Uri;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use std::{
+    collections::{BTreeMap, HashMap},
+    env, fs, io,
+    path::{Path, PathBuf},
+};
+
+/// By the names of their variables.
+type Settings = BTreeMap<String, String>;
+type Profile = HashMap<String, Option<String>>;
+
+const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+const TOTAL_TIMEOUT: &str = "AWS_TIMEOUT";
+/// `object_store` has no word that turns the limit of a whole request off.
+const NO_TOTAL_TIMEOUT: &str = "365days";
+/// The first that is set counts.
+const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+/// A profile has them under the same names in lower case.
+const CREDENTIALS: [&str; 3] = [KEY_ID, "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+
+pub struct S3Settings {
+    pub builder: AmazonS3Builder,
+    /// If not, the client asks the container or the machine for some.
+    pub has_credentials: bool,
+    pub limits_whole_requests: bool,
+}
+
+impl S3Settings {
+    pub fn load() -> Result<S3Settings> {
+        let variables =
+            env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let mut settings = settings_among(variables);
+        let profile = read_profile(&settings, env::home_dir().as_deref())?;
+        add_profile(&mut settings, &profile)?;
+        check(&settings)?;
+        let limits_whole_requests = settings.contains_key(TOTAL_TIMEOUT);
+        settings.entry(TOTAL_TIMEOUT.to_owned()).or_insert_with(|| NO_TOTAL_TIMEOUT.to_owned());
+        let mut builder = AmazonS3Builder::new();
+        for (name, value) in &settings {
+            if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
+                builder = builder.with_config(key, value);
+            }
+        }
+        let is_plain = first_of(&settings, &ENDPOINTS).is_some_and(|(_, url)| url.starts_with("http://"));
+        Ok(S3Settings {
+            builder: s3_trust::apply(builder, settings.get("AWS_CA_BUNDLE").map(Path::new), is_plain)?,
+            has_credentials: settings.contains_key(KEY_ID) || settings.contains_key(WEB_IDENTITY),
+            limits_whole_requests,
+        })
+    }
+}
+
+/// A secret that was made from a file ends with a line break, and a file from Windows has carriage returns.
+fn settings_among(variables: impl Iterator<Item = (String, String)>) -> Settings {
+    let trimmed = variables.map(|(name, value)| (name, value.trim().to_owned()));
+    trimmed.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()).collect()
+}
+
+fn quoted(bytes: &[u8]) -> String {
+    format!("\"{}\"", cairn_syntax::escape_bytes(bytes))
+}
+
+fn first_of<'s>(settings: &'s Settings, names: &[&'static str]) -> Option<(&'static str, &'s str)> {
+    names.iter().find_map(|name| Some((*name, settings.get(*name)?.as_str())))
+}
+
+fn read_profile(settings: &Settings, home: Option<&Path>) -> Result<Profile> {
+    let chosen = settings.get("AWS_PROFILE");
+    let name = chosen.map_or("default", String::as_str);
+    let path_of = |variable: &str, file: &str| {
+        settings.get(variable).map(PathBuf::from).or_else(|| Some(home?.join(".aws").join(file)))
+    };
+    let in_config = if name == "default" { name.to_owned() } else { format!("profile {name}") };
+    let places = [
+        (path_of("AWS_CONFIG_FILE", "config"), in_config.as_str()),
+        (path_of("AWS_SHARED_CREDENTIALS_FILE", "credentials"), name),
+    ];
+    let mut profile: Option<Profile> = None;
+    for (path, section) in places {
+        let Some(path) = path else { continue };
+        match read_section(&path, section) {
+            Ok(Some(keys)) => profile.get_or_insert_default().extend(keys),
+            Err(error) if chosen.is_some() && error.kind() != io::ErrorKind::NotFound => {
+                return Err(BackupError::from(error).at(path.display()));
+            }
+            // A service often may not read its home, and needs no profile.
+            Ok(None) | Err(_) => {}
+        }
+    }
+    if profile.is_none() && chosen.is_some() && !settings.contains_key(KEY_ID) {
+        let text = format!("AWS_PROFILE is {}, but no file has that profile", quoted(name.as_bytes()));
+        return Err(BackupError::usage(text).and_line("see ~/.aws/config and ~/.aws/credentials"));
+    }
+    Ok(profile.unwrap_or_default())
+}
+
+fn read_section(path: &Path, section: &str) -> io::Result<Option<Profile>> {
+    let mut parser = Ini::new_cs();
+    // A secret may have `#` and `;` in it.
+    parser.set_inline_comment_symbols(Some(&[]));
+    let text = fs::read_to_string(path)?;
+    let mut sections =
+        parser.read(text.trim_start_matches('\u{feff}').to_owned()).map_err(io::Error::other)?;
+    Ok(sections.remove(section))
+}
+
+/// Adds what the variables leave open.
+fn add_profile(settings: &mut Settings, profile: &Profile) -> Result {
+    let value = |key: &str| profile.get(key).cloned().flatten().filter(|value| !value.is_empty());
+    for (key, names) in
+        [("region", &REGIONS[..]), ("endpoint_url", &ENDPOINTS), ("ca_bundle", &["AWS_CA_BUNDLE"])]
+    {
+        if first_of(settings, names).is_none() {
+            settings.extend(value(key).map(|value| (names[0].to_owned(), value)));
+        }
+    }
+    if settings.contains_key(KEY_ID) || settings.contains_key(WEB_IDENTITY) {
+        return Ok(());
+    }
+    for name in CREDENTIALS {
+        settings.extend(value(&name.to_ascii_lowercase()).map(|value| (name.to_owned(), value)));
+    }
+    let other_kinds = ["role_arn", "credential_process", "sso_session", "sso_start_url"];
+    match other_kinds.into_iter().find(|key| value(key).is_some()) {
+        Some(key) if settings.contains_key("AWS_PROFILE") => Err(BackupError::usage(format!(
+            "the profile gets its credentials by {key}, and Cairn reads only keys: set the variables that \
+             `aws configure export-credentials --format env` prints"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn check(settings: &Settings) -> Result {
+    if let Some((name, url)) = first_of(settings, &ENDPOINTS) {
+        let has_scheme = url.starts_with("http://") || url.starts_with("https://");
+        if !has_scheme || url.parse::<Uri>().is_err() || reqwest::Url::parse(url).is_err() {
+            let url = quoted(url.as_bytes());
+            return Err(BackupError::usage(format!(
+                "{name} is {url}: write a URL such as https://HOST:PORT"
+            )));
+        }
+    }
+    if let Some((name, region)) = first_of(settings, &REGIONS)
+        && !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    {
+        let region = quoted(region.as_bytes());
+        return Err(BackupError::usage(format!("{name} is {region}: write a region such as eu-west-1")));
+    }
+    let has_control = |name: &&str| settings.get(*name).is_some_and(|value| value.contains(char::is_control));
+    match CREDENTIALS.into_iter().find(has_control) {
+        Some(name) => Err(BackupError::usage(format!("{name} has a control character in it: copy it again"))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = "[default]\nregion = us-west-2\n[profile b]\nregion=eu-west-1\ns3 =\n  max_queue_size = 9\n\
+                          [profile sso]\nsso_session = work\n";
+    const KEYS: &str = "\u{feff}[b]\r\naws_access_key_id = id\r\naws_secret_access_key = a#b;c=\r\n";
+
+    fn load(variables: &[(&str, &str)]) -> Result<Settings> {
+        let home = tempfile::tempdir().expect("a directory");
+        fs::create_dir(home.path().join(".aws")).expect("it is ours");
+        fs::write(home.path().join(".aws/config"), CONFIG).expect("it is ours");
+        fs::write(home.path().join(".aws/credentials"), KEYS).expect("it is ours");
+        let mut settings =
+            settings_among(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
+        let profile = read_profile(&settings, Some(home.path()))?;
+        add_profile(&mut settings, &profile)?;
+        check(&settings).map(|()| settings)
+    }
+
+    #[test]
+    fn a_profile_gives_what_the_variables_leave_open() {
+        let of_profile = load(&[("AWS_PROFILE", "b")]).expect("it is there");
+        assert_eq!(
+            [&of_profile["AWS_REGION"], &of_profile["AWS_SECRET_ACCESS_KEY"]],
+            ["eu-west-1", "a#b;c="]
+        );
+        let mixed =
+            load(&[("AWS_PROFILE", "b"), (KEY_ID, "own\n"), ("AWS_DEFAULT_REGION", "r\r")]).expect("trimmed");
+        assert_eq!([&mixed[KEY_ID], &mixed["AWS_DEFAULT_REGION"]], ["own", "r"]);
+        assert!(!mixed.contains_key("AWS_SECRET_ACCESS_KEY") && !mixed.contains_key("AWS_REGION"));
+        assert_eq!(load(&[]).expect("the default")["AWS_REGION"], "us-west-2");
+    }
+
+    #[test]
+    fn a_setting_that_cannot_work_is_refused_by_its_name() {
+        for (name, value, word) in [
+            ("AWS_PROFILE", "missing", "AWS_PROFILE"),
+            ("AWS_PROFILE", "sso", "sso_session"),
+            ("AWS_ENDPOINT_URL", "127.0.0.1:9000", "AWS_ENDPOINT_URL"),
+            ("AWS_ENDPOINT_URL_S3", "http://a b", "AWS_ENDPOINT_URL_S3"),
+            ("AWS_REGION", "eu west", "AWS_REGION"),
+            ("AWS_SESSION_TOKEN", "top\nsecret", "AWS_SESSION_TOKEN"),
+        ] {
+            let text = load(&[(name, value)]).expect_err(value).to_string();
+            assert!(text.contains(word) && !text.contains("secret"), "{text}");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds the line that the cluster continues, or begins a new one.
+//!
+//! Owns      the decision whether the cluster has the history of a saved segment.
+//! Holds     1. a line goes on only with the same id of the history, the same last write, and a log that has not gone
+//!              back;
+//!           2. an encrypted line does not go on in the clear, unless the operator says so;
+//!           3. the work does not grow with the age of a line.
+//! Never     writes to the target.
+
+use super::{
+    BackupWriter,
+    feed::RETRY_PAUSE,
+    status::{BackupEvent, Trouble},
+};
+use crate::{
+    archive::{
+        name::{ClusterHistory, LineId, ObjectId, ObjectName, Position},
+        object::{self, ObjectHeader},
+    },
+    error::{BackupError, Result},
+    mutants::planted,
+};
+use cairn_insight::{ChangesRequest, ChangesResponse, RevisionFingerprint, message};
+use std::collections::BTreeSet;
+use tokio::time::sleep;
+
+/// If so many of the newest segments are damaged, nothing shows whose history a line has.
+const SEGMENTS_TRIED_MAX: usize = 8;
+
+/// Where a chain begins.
+pub struct ChainStart {
+    pub(super) line: LineId,
+    pub(super) saved: SavedEnd,
+}
+
+/// The last revision that a chain has, and what shows whose it is.
+#[derive(Clone, Copy)]
+pub(super) struct SavedEnd {
+    pub at: Position,
+    pub fingerprint: Option<RevisionFingerprint>,
+    /// 0 if the history had no id.
+    pub history_id: u64,
+}
+
+/// How the cluster stands to a saved revision.
+#[derive(PartialEq, Debug)]
+pub(super) enum Continuity {
+    Continues,
+    /// The same history, but a compaction has removed the next changes.
+    Gap,
+    OtherHistory,
+}
+
+fn history_of(response: &ChangesResponse) -> ClusterHistory {
+    let history_id = if planted("history-told-by-the-last-write") { None } else { response.history_id };
+    ClusterHistory { cluster_id: response.cluster_id, history_id }
+}
+
+impl SavedEnd {
+    pub fn continuity(&self, line: LineId, response: &ChangesResponse) -> Continuity {
+        let cluster = history_of(response);
+        if cluster.cluster_id != line.cluster_id || !cluster.may_have_written(self.history_id) {
+            return Continuity::OtherHistory;
+        }
+        // A restore can keep the cluster's id and every revision, but it begins a new log.
+        let state = response.batch.as_ref().and_then(|batch| batch.state.as_ref());
+        if state.is_some_and(|state| state.index < self.at.index)
+            && !planted("history-told-by-the-last-write")
+        {
+            return Continuity::OtherHistory;
+        }
+        // A copy of a data directory has the id of its original, so the writes are compared too.
+        let Some((saved, now)) = self.fingerprint.zip(response.after) else {
+            return Continuity::OtherHistory;
+        };
+        let same_second = saved.second.zip(now.second).map(|(saved, now)| saved == now);
+        let same_change = saved.checksum.zip(now.checksum).map(|(saved, now)| saved == now);
+        let has_same_id = self.history_id != 0 && cluster.history_id.is_some();
+        match (same_second, same_change, &response.batch) {
+            (Some(false), ..) | (_, Some(false), _) => Continuity::OtherHistory,
+            (None, _, None) if !has_same_id => Continuity::OtherHistory,
+            (.., None) => Continuity::Gap,
+            (.., Some(_)) => Continuity::Continues,
+        }
+    }
+}
+
+impl BackupWriter {
+    /// Like [`BackupWriter::find_start`], but tries until it succeeds.
+    pub(super) async fn find_next_start(&self) -> Result<ChainStart> {
+        loop {
+            let start = self.find_start().await;
+            self.status.set_trouble(Trouble::Start, start.as_ref().err())?;
+            if start.is_ok() {
+                return start;
+            }
+            sleep(self.options.interval.max(RETRY_PAUSE)).await;
+        }
+    }
+
+    /// Finds the line that the cluster continues, or begins a new one.
+    ///
+    /// # Errors
+    /// If the cluster or the target fails, or an encrypted line would go on in the clear.
+    pub async fn find_start(&self) -> Result<ChainStart> {
+        let lines = self.storage.lines().await?;
+        let now = self.request_changes(ChangesRequest::default()).await?;
+        let mut forked_history_id = 0;
+        for line in lines.iter().rev().copied().filter(|line| history_of(&now).may_own(*line)) {
+            let objects = self.storage.list_end(line, now.revision).await?;
+            let segments =
+                objects.segments.keys().rev().map(|segment| ObjectName(line, ObjectId::Segment(*segment)));
+            let continued = match self.newest_sound(segments).await? {
+                Some((at, header)) => self.continue_line(line, at, &header, &now).await?,
+                None => None,
+            };
+            if let Some(start) = continued {
+                return Ok(start);
+            }
+            if line.is_named() && !objects.segments.is_empty() {
+                forked_history_id = now.history_id.unwrap_or_default();
+            }
+        }
+        self.begin_line(&lines, forked_history_id).await
+    }
+
+    /// Returns the end and the header of the first of these segments that has no fault.
+    async fn newest_sound(
+        &self,
+        segments: impl Iterator<Item = ObjectName>,
+    ) -> Result<Option<(Position, ObjectHeader)>> {
+        for name in segments.take(SEGMENTS_TRIED_MAX) {
+            let ObjectName(_, ObjectId::Segment(segment)) = name else { continue };
+            let Some(bytes) = self.storage.get(name).await? else { continue };
+            match object::check(name, &bytes) {
+                Ok((header, _)) => return Ok(Some((segment.to, header))),
+                Err(fault) => self.status.report(BackupEvent::Fault { name, fault: &fault })?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` if the line, which ends at `at` with this header, has another history.
+    async fn continue_line(
+        &self,
+        line: LineId,
+        at: Position,
+        header: &ObjectHeader,
+        now: &ChangesResponse,
+    ) -> Result<Option<ChainStart>> {
+        let mut saved = SavedEnd { at, fingerprint: header.last, history_id: header.history_id };
+        let response = self.request_changes(message!(ChangesRequest { after_revision: at.revision })).await?;
+        let continuity = saved.continuity(line, &response);
+        if continuity == Continuity::OtherHistory {
+            return Ok(None);
+        }
+        if !header.recipients.is_empty()
+            && !self.options.encoder.encrypts()
+            && !self.options.may_drop_encryption
+        {
+            return Err(BackupError::usage(format!(
+                "the backup in {} is encrypted: give --recipient, or --unencrypted to go on in the clear",
+                self.storage.address
+            )));
+        }
+        if continuity == Continuity::Gap {
+            self.status.report_gap(at.revision, now.revision)?;
+            saved = present(now);
+        }
+        Ok(Some(ChainStart { line, saved }))
+    }
+
+    /// `forked_history_id` is the cluster's id, if the target has other writes under it.
+    async fn begin_line(&self, lines: &BTreeSet<LineId>, forked_history_id: u64) -> Result<ChainStart> {
+        let now = self.request_changes(message!(ChangesRequest { forked_history_id })).await?;
+        let line = match history_of(&now).history_id.filter(|id| *id != 0 && *id != forked_history_id) {
+            Some(history_id) => LineId::of_history(now.cluster_id, history_id),
+            None => {
+                let counted =
+                    lines.iter().rfind(|line| line.cluster_id == now.cluster_id && !line.is_named());
+                LineId { cluster_id: now.cluster_id, number: counted.map_or(1, |line| line.number + 1) }
+            }
+        };
+        if lines.iter().any(|other| *other != line) {
+            self.status.report_new_line(line)?;
+        }
+        Ok(ChainStart { line, saved: present(&now) })
+    }
+}
+
+fn present(now: &ChangesResponse) -> SavedEnd {
+    SavedEnd {
+        at: Position { revision: now.revision, ..Position::default() },
+        fingerprint: now.last,
+        history_id: now.history_id.unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_insight::{ChangeBatch, StateUpdate};
+
+    /// Compares a line that ends at index 50 with a cluster that has the same last write.
+    fn continuity(saved_id: u64, history_id: Option<u64>, index: u64) -> Continuity {
+        let fingerprint = Some(message!(RevisionFingerprint { second: Some(1), checksum: Some(2) }));
+        let at = Position { revision: 9, index: 50, time_ms: 0 };
+        let batch = Some(message!(ChangeBatch { state: Some(message!(StateUpdate { index })) }));
+        let response = message!(ChangesResponse { cluster_id: 3, after: fingerprint, batch, history_id });
+        SavedEnd { at, fingerprint, history_id: saved_id }
+            .continuity(LineId { cluster_id: 3, number: 1 }, &response)
+    }
+
+    #[test]
+    fn a_line_goes_on_through_an_upgrade_and_at_a_member_of_an_older_version() {
+        for (saved_id, history_id) in [(7, Some(7)), (0, Some(7)), (0, Some(0)), (0, None), (7, None)] {
+            assert_eq!(
+                continuity(saved_id, history_id, 50),
+                Continuity::Continues,
+                "{saved_id} {history_id:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_same_last_write_does_not_make_a_restored_cluster_the_same_history() {
+        for (saved_id, history_id, index) in
+            [(7, Some(8), 50), (7, Some(0), 50), (0, Some(7), 49), (0, None, 49)]
+        {
+            assert_eq!(
+                continuity(saved_id, history_id, index),
+                Continuity::OtherHistory,
+                "{saved_id} {history_id:?}"
+            );
+        }
+    }
+}
