@@ -69,7 +69,7 @@ fn part_of(test: &Program) -> &'static str {
     match (test.folder.as_str(), test.name.as_str()) {
         ("tests", "coverage" | "imports") => "unit",
         ("tests", _) => "process",
-        ("tests/sim", _) => "sim",
+        ("tests/sim", _) | ("tools/backup", "model") => "sim",
         ("server", "daemon") => "daemon",
         (_, "fuzz") => "fuzz",
         _ => "unit",

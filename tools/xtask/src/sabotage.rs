@@ -16,8 +16,12 @@ use crate::runner::{self, at, cargo};
 use crate::{Outcome, TaskError, root};
 
 /// The files that list mistakes, and the least number in each.
-const LISTS: &[(&str, usize)] =
-    &[("engine/src/mutants.rs", 25), ("engine/mvcc/src/mutants.rs", 3), ("server/core/src/mutants.rs", 24)];
+const LISTS: &[(&str, usize)] = &[
+    ("engine/src/mutants.rs", 25),
+    ("engine/mvcc/src/mutants.rs", 3),
+    ("server/core/src/mutants.rs", 24),
+    ("tools/backup/src/mutants.rs", 8),
+];
 
 /// The environment variable that makes tests search for all mistakes, with as many seeds as needed.
 const ALL: (&str, &str) = ("CAIRN_MUTANTS", "all");
@@ -44,7 +48,17 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
     let listed = names(&root)?;
     let mut command = cargo(
         &root,
-        &["test", "--package", "cairn-engine", "--package", "cairn-sim", "--tests", "--no-fail-fast"],
+        &[
+            "test",
+            "--package",
+            "cairn-engine",
+            "--package",
+            "cairn-sim",
+            "--package",
+            "cairn-backup",
+            "--tests",
+            "--no-fail-fast",
+        ],
     );
     command.args(["--", "--nocapture", "--test-threads=1", "mistake"]);
     command.env(ALL.0, ALL.1);
@@ -193,7 +207,7 @@ mod tests {
             assert!(of_tests.contains(&format!("{name} feature \"mutants\"")), "{of_tests}");
         }
         assert!(of_tests.contains("\"mutants\"") && of_tests.contains("\"sim\""), "{of_tests}");
-        for program in ["cairn", "cairn-engine-tool", "cairn-bench"] {
+        for program in ["cairn", "cairnctl", "cairn-engine-tool", "cairn-bench"] {
             let features = features_of(program, "normal,features");
             assert!(!features.contains("mutants") && !features.contains("sim"), "{program}: {features}");
             assert!(!features.contains("feature \"next\""), "{program}: {features}");
