@@ -150,12 +150,12 @@ async fn a_cluster_that_returns_under_its_old_id_begins_a_new_line_and_leaves_th
     backup.wait_for("so it begins the line").await;
     tool.wait_until_saved("b").await;
     assert_eq!(spans(&tool).await, [[(2, 3)], [(4, 4)]]);
-    assert!(objects().filter(|(_, path)| path.to_string_lossy().contains(".1/")).eq(old));
+    let list = tool.json("backup list b").await;
+    let [first, second] = [0, 1].map(|at| list["lines"][at]["line"].as_str().expect("an id"));
+    assert!(objects().filter(|(_, path)| path.to_string_lossy().contains(first)).eq(old));
 
-    tool.run("restore b")
-        .await
-        .fails(128, &["several lines of history", ".1  up to revision 3", ".2  up to revision 4"]);
-    let first = tool.json("backup list b").await["lines"][0]["line"].as_str().expect("an id").to_owned();
+    let choices = [format!("{first}  up to revision 3"), format!("{second}  up to revision 4")];
+    tool.run("restore b").await.fails(128, &["several lines of history", &choices[0], &choices[1]]);
     let (restored, report) = tool.restore("b", &format!("--line={first}")).await;
     assert_eq!(Cairnctl::new([&restored]).values("k").await, ["only-in-the-old-line"]);
     assert!(!first.contains(report["new_cluster"]["cluster_id"].as_str().expect("an id")), "{report}");

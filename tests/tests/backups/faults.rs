@@ -110,7 +110,7 @@ async fn an_older_base_takes_the_place_of_a_faulty_one() {
     backup.wait_for("saved a base").await;
     drop(backup);
     let sound = tool.ok("backup verify sound").await;
-    let end = in_a_copy(&tool, "000003.end");
+    let end = in_a_copy(&tool, ".end");
     fs::write(end.with_file_name("000002.part"), "").expect("it is ours");
     let verified = tool.run("backup verify damaged").await;
     verified.fails(7, &["000002.part is truncated", "Other objects took its place"]);

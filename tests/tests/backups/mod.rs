@@ -5,16 +5,23 @@
 //! Holds     `cairnctl` gets no variable of this machine. For S3 it gets an endpoint on the loopback, and credentials.
 //! Never     reads the bytes of an object with the code that wrote them.
 
+mod clocks;
 mod continuity;
 mod disaster;
 mod faults;
+mod histories;
+mod kinds;
 mod large;
 mod outage;
 mod points;
 mod s3;
+mod s3_proxy;
 mod slow_link;
+mod state;
+mod targets;
 mod times;
 mod undo;
+mod year;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -206,6 +213,13 @@ struct RunningTool {
 }
 
 impl RunningTool {
+    /// Ends a backup by a signal, so that it saves the last changes.
+    #[track_caller]
+    fn stop(mut self) {
+        self.process.signal(rustix::process::Signal::TERM);
+        assert_eq!(self.process.wait().code(), Some(143), "{}", read(&self.log));
+    }
+
     async fn wait_for(&self, text: &str) {
         until(
             async || read(&self.log).contains(text).then_some(()),

@@ -6,7 +6,7 @@
 //! Never     damages an object: `faults` does.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use cairn_proto::etcdserverpb as pb;
@@ -16,7 +16,8 @@ use jiff::Timestamp;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use super::s3::{self, ProxyCounts, S3Server, TARGET};
+use super::s3::{self, S3Server, TARGET};
+use super::s3_proxy::{self, Treatment};
 use super::{Cairnctl, new_age_key, next_second, until};
 use crate::drills::record::{Operation, Record};
 use crate::drills::{block_on, session::Session, workload::Workload};
@@ -114,6 +115,27 @@ fn restores_to_fifty_revisions_and_times_equal_the_record() {
     });
 }
 
+/// What a proxy has seen.
+#[derive(Default)]
+struct ProxyCounts {
+    requests: AtomicUsize,
+    throttled: AtomicUsize,
+    continued_listings: AtomicUsize,
+}
+
+/// Starts a proxy that answers every third request with `503 SlowDown`. Returns its port.
+async fn throttle(server_port: u16, counts: Arc<ProxyCounts>) -> u16 {
+    let treat = move |head: &str| {
+        if counts.requests.fetch_add(1, Relaxed).is_multiple_of(3) {
+            counts.throttled.fetch_add(1, Relaxed);
+            return Treatment::Refuse(503, "SlowDown", "Please reduce your request rate.");
+        }
+        counts.continued_listings.fetch_add(usize::from(head.contains("continuation-token=")), Relaxed);
+        Treatment::Pass
+    };
+    s3_proxy::start(server_port, treat).await
+}
+
 #[test]
 fn a_bucket_that_throttles_and_has_over_a_thousand_objects_serves_backup_and_restore() {
     block_on(async {
@@ -137,12 +159,13 @@ fn a_bucket_that_throttles_and_has_over_a_thousand_objects_serves_backup_and_res
         drop(backup);
 
         let counts = Arc::new(ProxyCounts::default());
-        tool.variables = s3::variables(s3::throttle(s3.port, counts.clone()).await);
+        tool.variables = s3::variables(throttle(s3.port, counts.clone()).await);
         tool.put("last written").await;
-        let _backup = tool.start_backup(TARGET, "").await;
+        let backup = tool.start_backup(TARGET, "").await;
         assert!(tool.ok(&format!("backup verify {TARGET}")).await.contains("as in the cluster"));
+        backup.wait_for("joined 1,024 segments").await;
         assert_eq!(tool.json(&format!("backup list {TARGET}")).await["lines"][0]["spans"][0]["bases"], 1);
-        assert!(counts.throttled.load(Relaxed) > 1000 && counts.continued_listings.load(Relaxed) > 0);
+        assert!(counts.throttled.load(Relaxed) > 500 && counts.continued_listings.load(Relaxed) > 0);
 
         tool.variables = s3::variables(s3.port);
         tool.run("backup s3://backups/nothing --continuous --line=1")

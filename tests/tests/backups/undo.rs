@@ -6,6 +6,7 @@
 //! Never     needs a Kubernetes: `tests/shipped/kubernetes.py` does.
 
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::request;
 use cairn_tests::server::{Program, Server};
 
 use super::{Cairnctl, fill, next_second, read, until};
@@ -164,4 +165,44 @@ async fn a_backup_or_a_snapshot_reaches_behind_the_compaction() {
         tool.ok(&format!("undo k/ --prefix {from} --yes")).await;
         assert_eq!(tool.values("").await, ["2", "1", "v"]);
     }
+}
+
+#[tokio::test]
+async fn an_undo_fits_the_limits_that_its_result_fits_and_writes_back_the_largest_value() {
+    let member = Server::start(Program::cairn().arg("--max-request-bytes=100000")).await;
+    let tool = Cairnctl::new([&member]);
+    let mut kv = member.client().await.kv;
+    let mut bytes = 100_000;
+    while kv.put(request::put("k/large", vec![b'v'; bytes])).await.is_err() {
+        bytes -= 1;
+    }
+    fill(&member, "k/a/", 200, 0).await;
+    let to = tool.json("del k/ --prefix").await["header"]["revision"].as_i64().expect("a revision") - 1;
+    // These sort after the keys that come back.
+    fill(&member, "k/z/", 200, 0).await;
+    tool.ok("limit set prefix k/ --keys=250").await;
+    tool.ok(&format!("undo k/ --prefix --to={to} --yes --max-request-bytes=100000")).await;
+    assert_eq!(tool.values("k/a/").await.len(), 200);
+    assert_eq!(tool.values("k/l").await, ["v".repeat(bytes)]);
+    assert!(tool.values("k/z/").await.is_empty());
+}
+
+#[tokio::test]
+async fn the_history_of_a_deleted_key_needs_only_the_right_to_that_key() {
+    let member = Server::start(Program::cairn()).await;
+    let tool = Cairnctl::new([&member]);
+    for line in [
+        "put app/k v",
+        "del app/k",
+        "put other v",
+        "role add app",
+        "role grant-permission app read app/ --prefix",
+        "user add ann:secret",
+        "user grant-role ann app",
+        "user add root:secret",
+        "auth enable",
+    ] {
+        tool.ok(line).await;
+    }
+    assert_eq!(tool.ok("history app/k --user=ann:secret").await, "2  created  \"v\"\n3  deleted  \"v\"\n");
 }

@@ -60,6 +60,7 @@ const REQUIREMENTS: &[Requirement] = &[
     ),
     process_needs("chromium", "chromium --version", &[Apt("chromium fonts-dejavu-core")]),
     process_needs("weed", "weed version", &[Conda("seaweedfs")]),
+    process_needs("minio", "minio --version", &[Conda("minio-server")]),
     process_needs("faketime", "command -v faketime", &[Apt("faketime")]),
     process_needs("logrotate", "command -v logrotate", &[Apt("logrotate")]),
     process_needs("zstd", "command -v zstd", &[Apt("zstd"), Conda("zstd")]),
