@@ -38,6 +38,7 @@ mod mutants;
 pub mod next;
 pub mod quota;
 pub mod rebuild;
+pub mod registry;
 pub mod repair;
 pub mod replay;
 pub mod replica;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Loads leases, users and limits into a store that is being filled from a copy.
+//! Loads leases, users, limits and the registry into a store that is being filled from a copy.
 //!
 //! Owns      the records that they become there.
 //! Holds     a transaction has a bounded number of records.
@@ -13,6 +13,7 @@ use crate::{
         records::{LimitRecord, MARK, key_of},
     },
     mirror::UsersStep,
+    registry::Registry,
     state::lease_entry,
 };
 use bytes::Bytes;
@@ -63,4 +64,12 @@ pub fn load_limits(loader: &mut Loader, limits: Vec<Limit>) -> Result<(), LoadEr
     loader.small_put(SmallTree::Auth, vec![(MARK.to_vec(), Bytes::new())])?;
     let pair = |record: &LimitRecord| (key_of(&record.limit.subject), record.encode_to_vec().into());
     loader.small_put(SmallTree::Meta, records.iter().map(pair).collect())
+}
+
+/// # Errors
+/// If it cannot be written.
+pub fn load_registry(loader: &mut Loader, registry: &Registry) -> Result<(), LoadError> {
+    let writes = registry.writes_since(&Registry::default()).into_iter();
+    let pairs = Vec::from_iter(writes.filter_map(|(key, value)| Some((key, value?))));
+    if pairs.is_empty() { Ok(()) } else { loader.small_put(SmallTree::Meta, pairs) }
 }

@@ -11,7 +11,7 @@
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
-    CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE, LIMITS, MEMBERS, META, MemberRecord,
+    CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE, LIMITS, MEMBERS, META, MemberRecord, REGISTRY,
     SCHEDULED_COMPACTION, STORAGE_VERSION, revision_key, revision_of, save::LeaseRecord,
 };
 use crate::{
@@ -238,6 +238,9 @@ impl<R: ReadAt> EtcdDatabase<R> {
         load.small(SmallTree::Alarm, &mut alarms)?;
         self.load_users(load)?;
         self.load_limits(load)?;
+        if let Some(value) = self.value(REGISTRY, REGISTRY)? {
+            rebuild::load_registry(&mut load.loader, &decode(REGISTRY, REGISTRY, &value)?)?;
+        }
         let version = self.value(CLUSTER, CLUSTER_VERSION)?;
         if let Some(version) = version.and_then(|text| Version::parse(&String::from_utf8_lossy(&text))) {
             if version > Version::OWN {

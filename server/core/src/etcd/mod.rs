@@ -36,6 +36,8 @@ const KEY: &[u8] = b"key";
 const LEASE: &[u8] = b"lease";
 /// Only Cairn writes this bucket, and only for a store that has limits.
 const LIMITS: &[u8] = b"cairnLimits";
+/// Only Cairn writes this bucket, and only for a store that has a registry. Its only key has the same name.
+const REGISTRY: &[u8] = b"cairnRegistry";
 const MEMBERS: &[u8] = b"members";
 const MEMBERS_REMOVED: &[u8] = b"members_removed";
 const META: &[u8] = b"meta";

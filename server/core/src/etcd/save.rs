@@ -10,15 +10,16 @@
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION, CONF_STATE,
     CONSISTENT_INDEX, ConfState, DOWNGRADE, DowngradeRecord, FINISHED_COMPACTION, KEY, LEASE, LIMITS,
-    MEMBERS, MEMBERS_REMOVED, META, MemberRecord, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM, TOMBSTONE,
-    revision_key,
+    MEMBERS, MEMBERS_REMOVED, META, MemberRecord, REGISTRY, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM,
+    TOMBSTONE, revision_key,
 };
 use crate::{
     Version,
     auth::Auth,
     lessor::StoredLease,
     limits::{Limit, records::key_of},
-    state::{ClusterView, FatalError, members, stored_auth, stored_lease, stored_limits},
+    registry::Registry,
+    state::{ClusterView, FatalError, members, stored_auth, stored_lease, stored_limits, stored_registry},
 };
 use cairn_bbolt::{Layout, PairSink, WriteError};
 use cairn_mvcc::{InspectedStore, KvRef, OpError, Revision, SmallTree, StoredChange};
@@ -94,8 +95,10 @@ impl DatabaseImage {
         let StateCapture { stored, mut leases, auth } = moment;
         leases.sort_unstable_by_key(|lease| lease.id.to_be_bytes());
         let cluster = ClusterView::restore(|tree| stored.small_scan(tree))?;
-        let limits = stored_limits(&stored.small_scan(SmallTree::Meta)?)?;
-        let content = ImageContent { stored, cluster, limits, leases, auth, version, wanted };
+        let values = stored.small_scan(SmallTree::Meta)?;
+        let limits = stored_limits(&values)?;
+        let registry = stored_registry(&values)?;
+        let content = ImageContent { stored, cluster, limits, registry, leases, auth, version, wanted };
         let layout = Layout::measure(|pairs| content.fill(pairs))?;
         Ok(DatabaseImage { content, layout })
     }
@@ -118,6 +121,7 @@ struct ImageContent {
     stored: InspectedStore,
     cluster: ClusterView,
     limits: Vec<Limit>,
+    registry: Registry,
     leases: Vec<StoredLease>,
     auth: Arc<Auth>,
     version: Version,
@@ -129,6 +133,7 @@ impl ImageContent {
         self.alarms(pairs)?;
         self.users(pairs)?;
         self.limits(pairs)?;
+        self.registry(pairs)?;
         self.cluster(pairs)?;
         self.history(pairs)?;
         self.leases(pairs)?;
@@ -169,6 +174,14 @@ impl ImageContent {
         }
         for limit in &self.limits {
             pairs.pair(&key_of(&limit.subject), &limit.encode_to_vec())?;
+        }
+        Ok(())
+    }
+
+    fn registry(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
+        if self.registry != Registry::default() {
+            pairs.bucket(REGISTRY)?;
+            pairs.pair(REGISTRY, &self.registry.encode_to_vec())?;
         }
         Ok(())
     }

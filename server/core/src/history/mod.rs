@@ -15,10 +15,11 @@ mod recent;
 pub use entry::HistoryEntry;
 pub use recent::{AccessSnapshot, RecentChanges, StateChange};
 
+use crate::registry::Registry;
 use bytes::Bytes;
 use cairn_mvcc::{Batch, OpError, SmallTree};
 use prost::Message;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 const RECORD_KEY: &[u8] = b"history";
 
@@ -46,10 +47,12 @@ pub struct HistoryRecord {
 pub struct History {
     pub record: HistoryRecord,
     pub recent: RecentChanges,
-    /// No entry after this one has changed a user, a role or a limit.
+    /// No entry after this one has changed a user, a role, a limit or the registry.
     pub access_index: u64,
     /// No entry after this one has granted or ended a lease.
     pub leases_index: u64,
+    /// The registry after the last applied entry.
+    pub registry: Arc<Registry>,
     /// The term and the second of the newest stamp, if that leader still leads.
     stamp: Option<(u64, i64)>,
 }

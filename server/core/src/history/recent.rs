@@ -9,18 +9,19 @@
 //!           2. it costs nothing until a backup asks this member.
 //! Never     outlives the process.
 
-use crate::{auth::Auth, limits::Limit};
+use crate::{auth::Auth, limits::Limit, registry::Registry};
 use std::{collections::VecDeque, sync::Arc};
 
 const CHANGES_MAX: usize = 16_384;
 /// Each snapshot has a pointer to every user and role.
 const SNAPSHOTS_MAX: usize = 64;
 
-/// All users, roles and limits.
+/// All users, roles and limits, and the registry.
 #[non_exhaustive]
 pub struct AccessSnapshot {
     pub auth: Auth,
     pub limits: Vec<Limit>,
+    pub registry: Arc<Registry>,
 }
 
 /// The last of the changes that came after one revision, and within one second.
@@ -87,7 +88,9 @@ mod tests {
     use super::*;
 
     fn change(revision: i64, index: u64, changes_access: bool) -> StateChange {
-        let snapshot = || Arc::new(AccessSnapshot { auth: Auth::default(), limits: Vec::new() });
+        let snapshot = || {
+            Arc::new(AccessSnapshot { auth: Auth::default(), limits: Vec::new(), registry: Arc::default() })
+        };
         StateChange {
             revision,
             index,

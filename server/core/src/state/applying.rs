@@ -7,7 +7,10 @@
 
 use super::{
     AlarmChange, AppliedCompaction, ApplyResult, CLUSTER_ID, ClusterView, FatalError, LeaseChanges,
-    alarms::Alarms, lease_entry, limiting::AppliedLimits, members::REMOVED, mirroring,
+    alarms::Alarms,
+    lease_entry,
+    limiting::AppliedLimits,
+    members::{REMOVED, peer_urls_of},
 };
 use crate::{
     Command, RpcError,
@@ -18,6 +21,7 @@ use crate::{
     lessor::{Lessor, MAX_TTL_S, StoredLease},
     mirror,
     mutants::planted,
+    registry::Registry,
     replica::{
         conf::{ChangeKind, ConfChange},
         log::LogEntry,
@@ -28,6 +32,7 @@ use cairn_engine::failpoints::failpoint;
 use cairn_mvcc::{Batch, OpError, SmallTree};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use prost::Message;
+use std::sync::Arc;
 
 /// What a batch has changed outside the store.
 #[derive(Default)]
@@ -49,6 +54,7 @@ pub(super) struct BatchApplier<'a, 'b> {
     pub(super) auth: &'a mut Auth,
     pub(super) auth_cell: &'a AuthCell,
     pub(super) limits: &'a mut AppliedLimits,
+    pub(super) registry: &'a mut Arc<Registry>,
     pub(super) token_index_min: u64,
     /// The sender of the current request.
     pub(super) by: Option<Identity>,
@@ -111,7 +117,7 @@ impl BatchApplier<'_, '_> {
         if let Err(error) = self.cluster.alarms.admit_command(&command) {
             return Ok(Err(error));
         }
-        if self.cluster.mirror.is_active() && mirroring::is_write(&command) {
+        if self.cluster.mirror.is_active() && self.is_refused_by_mirror(&command) {
             return Ok(Err(mirror::READ_ONLY));
         }
         let done = match command {
@@ -332,6 +338,9 @@ impl BatchApplier<'_, '_> {
             }
         }
         self.auth_cell.end_tokens(&change.tokens);
+        if let AuthCommand::UserDelete(r) = command {
+            self.edit_registry(|registry| registry.revoke_user(r.name.as_bytes()))?;
+        }
         Ok(ApplyResult::Auth { revision })
     }
 
@@ -362,7 +371,11 @@ impl BatchApplier<'_, '_> {
             let id = Bytes::copy_from_slice(&change.cluster_id.to_be_bytes());
             self.batch.small_put(SmallTree::Meta, CLUSTER_ID, id)?;
         }
+        let peer_urls = self.cluster.members.get(change.member_id).map(peer_urls_of).unwrap_or_default();
         let record = self.cluster.members.apply(&change).map(Message::encode_to_vec);
+        if change.kind == ChangeKind::Remove {
+            self.edit_registry(|registry| registry.revoke_member(change.member_id, &peer_urls))?;
+        }
         let value = record.map_or(Bytes::from_static(REMOVED), Bytes::from);
         let id = change.member_id.to_be_bytes();
         if change.kind == ChangeKind::Remove && planted("removed-id-forgotten") {

@@ -3,7 +3,7 @@
 //!
 //! Owns      the phase of the migration, and the stored parts of a large step.
 //! Holds     1. only an empty cluster becomes a mirror, and only once;
-//!           2. nothing but the steps changes a mirror's keys, leases and users, and no lease of it expires;
+//!           2. nothing but the steps changes the keys, leases and users that they have brought, and no lease expires;
 //!           3. with authentication on, each step needs the role root.
 //! Never     talks to the source: `cairnctl` does.
 
@@ -21,26 +21,11 @@ use crate::{
         LeapStep, LeasesStep, MISFIT, Mirror, MirrorChange, MirrorPhase, MirrorStep, NOT_EMPTY, OTHER_SOURCE,
         OUT_OF_TURN, PART_BYTES, PARTS_MAX, StepPart, StepRequest, UsersStep,
     },
+    registry::MirroredUsers,
 };
 use cairn_mvcc::SmallTree;
 use cairn_proto::etcdserverpb as pb;
 use prost::Message as _;
-
-/// Returns whether a mirror refuses this request.
-pub(super) fn is_write(command: &Command) -> bool {
-    match command {
-        Command::Put(_)
-        | Command::DeleteRange(_)
-        | Command::Txn(_)
-        | Command::Compact(_)
-        | Command::LeaseGrant(_)
-        | Command::LeaseRevoke(_)
-        | Command::LeaseEnd { .. }
-        | Command::LeaseCheckpoint(_) => true,
-        Command::Auth(command) => !matches!(**command, AuthCommand::Authenticate(_)),
-        _ => false,
-    }
-}
 
 /// Returns the key of a part in the tree of single values.
 fn part_key(number: u32) -> Vec<u8> {
@@ -52,6 +37,24 @@ fn fits(fits: bool) -> Result<(), ApplyError> {
 }
 
 impl BatchApplier<'_, '_> {
+    pub(super) fn is_refused_by_mirror(&self, command: &Command) -> bool {
+        match command {
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_)
+            | Command::LeaseEnd { .. }
+            | Command::LeaseCheckpoint(_) => true,
+            Command::Auth(command) => match &self.registry.mirrored_users {
+                Some(mirrored) => !mirrored.allows(command),
+                None => !matches!(**command, AuthCommand::Authenticate(_)),
+            },
+            _ => false,
+        }
+    }
+
     pub(super) fn mirror(&mut self, request: StepRequest) -> Result<ApplyResult, ApplyError> {
         self.auth.check_root(self.by.as_ref())?;
         let StepRequest { source, after, step } = request;
@@ -82,8 +85,20 @@ impl BatchApplier<'_, '_> {
     }
 
     fn begin_mirror(&mut self, source: u64) -> Result<(), ApplyError> {
-        let has_users = self.auth.revision() != Auth::default().revision();
-        let has_data = self.batch.revision() > 1 || !self.lessor.is_empty() || has_users;
+        if self.auth.revision() != Auth::default().revision() {
+            return Err(NOT_EMPTY.into());
+        }
+        self.close_for_mirror(source)
+    }
+
+    pub(super) fn begin_mirror_with_users(&mut self, source: u64) -> Result<(), ApplyError> {
+        self.close_for_mirror(source)?;
+        let none_yet = MirroredUsers { revision: Auth::default().revision(), ..MirroredUsers::default() };
+        Ok(self.edit_registry(|registry| registry.mirrored_users = Some(none_yet))?)
+    }
+
+    fn close_for_mirror(&mut self, source: u64) -> Result<(), ApplyError> {
+        let has_data = self.batch.revision() > 1 || !self.lessor.is_empty();
         if has_data || self.cluster.mirror.phase() != MirrorPhase::Unused {
             return Err(NOT_EMPTY.into());
         }
@@ -129,8 +144,21 @@ impl BatchApplier<'_, '_> {
         Ok(())
     }
 
+    fn mirror_users(&mut self, source: &UsersStep) -> Result<(), ApplyError> {
+        let Some(before) = self.registry.mirrored_users.clone() else { return self.replace_users(source) };
+        self.replace_users(&before.merge_with(self.auth, source))?;
+        let is_gone = |name: &&bytes::Bytes| !str::from_utf8(name).is_ok_and(|name| self.auth.has_user(name));
+        let deleted = Vec::from_iter(before.users.iter().filter(is_gone));
+        Ok(self.edit_registry(|registry| {
+            registry.mirrored_users = Some(MirroredUsers::of(source));
+            for user in deleted {
+                registry.revoke_user(user);
+            }
+        })?)
+    }
+
     /// Replaces all users and roles. All tokens end, because any password may have changed.
-    fn mirror_users(&mut self, users: &UsersStep) -> Result<(), ApplyError> {
+    fn replace_users(&mut self, users: &UsersStep) -> Result<(), ApplyError> {
         let pairs = records::all(users.enabled, users.revision, &users.users, &users.roles);
         let auth = stored_auth(pairs.clone()).map_err(|_| MISFIT)?;
         for (key, _) in self.batch.small_scan(SmallTree::Auth)?.into_iter().filter(|(key, _)| key != MARK) {

@@ -14,9 +14,11 @@ pub mod alarms;
 mod applying;
 mod limiting;
 pub mod members;
+mod merged_users;
 mod mirroring;
 pub mod reconfig;
 mod refound;
+mod registering;
 mod tracking;
 mod unchecked;
 mod versions;
@@ -30,6 +32,7 @@ use crate::{
     lessor::{Lessor, StoredLease},
     limits::{cell::LimitsCell, entry::LimitEntry, records::MARK},
     mirror::Mirror,
+    registry::{Registry, RegistryChange},
     replica::{
         CommittedEntry,
         conf::ConfChange,
@@ -48,6 +51,7 @@ use limiting::AppliedLimits;
 pub use limiting::stored_limits;
 use members::{Members, REMOVED};
 use prost::Message;
+pub use registering::stored_registry;
 use std::sync::{Arc, Mutex};
 
 #[doc(hidden)]
@@ -141,7 +145,7 @@ pub struct BatchOutcome<A> {
     pub events: Vec<Arc<RevisionEvents>>,
     /// Changes of the membership, with the index of each. `None` means that the change was refused.
     pub conf: Vec<(u64, Option<ConfChange>)>,
-    /// Members, alarms or the cluster's version changed.
+    /// Members, alarms, the registry or the cluster's version changed.
     pub cluster_changed: bool,
     /// After a revoke, keep-alives that wait for it may try again.
     pub leases: LeaseChanges,
@@ -296,6 +300,7 @@ pub struct State {
     auth: Auth,
     auth_cell: Arc<AuthCell>,
     limits: AppliedLimits,
+    registry: Arc<Registry>,
     timeline: Arc<Mutex<Timeline>>,
     history: Arc<Mutex<History>>,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
@@ -373,8 +378,10 @@ impl State {
         let mut timeline = Timeline::restore(&values)
             .map_err(|error| FatalError::Stored { what: "times", why: error.to_string() })?;
         timeline.notice_missed_entries(applied.term.0, reader.revision()?);
-        let history = History::restore(&values, applied.index.0)
+        let registry = Arc::new(stored_registry(&values)?);
+        let mut history = History::restore(&values, applied.index.0)
             .map_err(|error| FatalError::Stored { what: "history", why: error.to_string() })?;
+        history.registry = registry.clone();
         Ok(State {
             store,
             lessor,
@@ -382,6 +389,7 @@ impl State {
             auth,
             auth_cell,
             limits,
+            registry,
             timeline: Arc::new(Mutex::new(timeline)),
             history: Arc::new(Mutex::new(history)),
             token_index_min: 0,
@@ -398,6 +406,10 @@ impl State {
     /// Returns the shared limits, for the threads that take requests.
     pub fn limits_cell(&self) -> Arc<LimitsCell> {
         self.limits.cell.clone()
+    }
+
+    pub fn registry(&self) -> Arc<Registry> {
+        self.registry.clone()
     }
 
     /// Returns the times of the revisions, for the threads that take requests.
@@ -468,6 +480,7 @@ impl State {
             auth: &mut self.auth,
             auth_cell: &self.auth_cell,
             limits: &mut self.limits,
+            registry: &mut self.registry,
             token_index_min: self.token_index_min,
             by: None,
             now_ms,
@@ -501,6 +514,12 @@ impl State {
                         outcome
                             .answers
                             .extend(context.map(|context| (context.answer, Ok(ApplyResult::Done))));
+                        continue;
+                    }
+                    if let Some(change) = RegistryChange::of_entry(&entry.data) {
+                        let result = applying.apply_registry_change(change)?;
+                        outcome.answers.extend(context.map(|context| (context.answer, result)));
+                        applying.track(before, &self.history, &timeline)?;
                         continue;
                     }
                     let (command, by, answer) = match context {

@@ -2,12 +2,12 @@
 //! Turns the state of one cluster into that of a new cluster, for a restored backup.
 //!
 //! Owns      everything that belongs to a cluster and not to its data.
-//! Holds     1. keys, revisions, leases, users and limits stay as they are;
+//! Holds     1. keys, revisions, leases, users, limits and settings stay as they are;
 //!           2. the same state and the same founders give the same new state on every member.
 //! Never     touches the log: the code that makes the new members makes their logs.
 
-use super::{CLUSTER_ID, FatalError, State, alarms::Alarms, members::Members};
-use crate::{EntryId, LogIndex, Term, founders::Founders, history::History};
+use super::{CLUSTER_ID, FatalError, State, alarms::Alarms, members::Members, registering};
+use crate::{EntryId, LogIndex, Term, founders::Founders, history::History, registry::Registry};
 use bytes::Bytes;
 use cairn_mvcc::SmallTree;
 use cairn_proto::etcdserverpb::AlarmType;
@@ -38,6 +38,10 @@ impl State {
             self.cluster.alarms.clear(alarm.member_id, alarm.alarm);
         }
         History::lock(&self.history).fork(0, &mut batch)?;
+        let mut registry = Registry::clone(&self.registry);
+        registry.refound(founders.members.len());
+        registering::replace(&mut self.registry, registry, &mut batch)?;
+        History::lock(&self.history).registry = self.registry.clone();
         self.limits.begin(&mut batch);
         while self.limits.count_next(&mut batch)? {}
         self.limits.end(&mut batch)?;

@@ -20,6 +20,7 @@ pub(super) struct StateVersions {
     auth_revision: u64,
     is_auth_enabled: bool,
     limit_changes: u64,
+    registry_version: u64,
     is_mirror: bool,
 }
 
@@ -30,6 +31,7 @@ impl BatchApplier<'_, '_> {
             auth_revision: self.auth.revision(),
             is_auth_enabled: self.auth.enabled(),
             limit_changes: self.limits.change_count,
+            registry_version: self.registry.version,
             is_mirror: self.cluster.mirror.is_active(),
         }
     }
@@ -53,6 +55,7 @@ impl BatchApplier<'_, '_> {
         let changes_only_leases = after == StateVersions { lease_changes: after.lease_changes, ..before };
         if !changes_only_leases {
             history.access_index = self.index;
+            history.registry = self.registry.clone();
         }
         if after.lease_changes != before.lease_changes {
             history.leases_index = self.index;
@@ -60,7 +63,13 @@ impl BatchApplier<'_, '_> {
         if !history.recent.is_recording() {
             return Ok(());
         }
-        let snapshot = || Arc::new(AccessSnapshot { auth: self.auth.clone(), limits: self.limits.all() });
+        let snapshot = || {
+            Arc::new(AccessSnapshot {
+                auth: self.auth.clone(),
+                limits: self.limits.all(),
+                registry: self.registry.clone(),
+            })
+        };
         history.recent.push(StateChange {
             revision: self.batch.revision(),
             index: self.index,

@@ -1,0 +1,156 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The cluster's authority, and the phases in which another one takes its place.
+//!
+//! First every member gets the key of the next authority, and trusts it. Then the next one signs, and every member
+//! takes certificates from it. Then an operator drops the old one.
+//!
+//! Owns      the record of these phases.
+//! Holds     no member shows a certificate that another member does not trust yet, or no longer.
+//! Never     has a private key.
+
+use super::{MemberProgress, NO_AUTHORITY, ROTATION_NOT_READY, Registry};
+use crate::RpcError;
+use prost::Message;
+use sha2::{Digest as _, Sha256};
+
+/// A client that has not restarted through more rotations than this cannot verify a member any more.
+const CHAIN_MAX: usize = 3;
+const DROPPED_MAX: usize = 64;
+
+/// Returns the id of the authority with this encoded name.
+pub fn authority_id(name: &[u8]) -> String {
+    format!("{:.8x}", Sha256::digest(name))
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
+pub struct AuthorityRecord {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// In PEM, like all certificates here.
+    #[prost(string, tag = "2")]
+    pub certificate: String,
+    /// It has signed certificates before the cluster recorded them, so one without a record may be genuine.
+    #[prost(bool, tag = "3")]
+    pub admits_unrecorded: bool,
+    /// The certificates by which earlier authorities vouch for this one, the newest first.
+    #[prost(string, repeated, tag = "4")]
+    pub chain: Vec<String>,
+    /// The ids of earlier authorities, the newest first.
+    #[prost(string, repeated, tag = "5")]
+    pub dropped: Vec<String>,
+    #[prost(message, optional, tag = "6")]
+    pub next: Option<NextAuthority>,
+    /// How often an operator has asked the clients of this authority to connect again.
+    #[prost(uint64, tag = "7")]
+    pub reconnects: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
+pub struct NextAuthority {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub certificate: String,
+    /// The same authority as certified by the present one. Empty if that one may not certify an authority.
+    #[prost(string, tag = "3")]
+    pub cross_certificate: String,
+    /// The members that have its key, and trust it.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub holders: Vec<u64>,
+    /// All members have been holders, so it signs.
+    #[prost(bool, tag = "5")]
+    pub is_signing: bool,
+    /// The members whose own certificates it has signed.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub switched: Vec<u64>,
+}
+
+impl AuthorityRecord {
+    /// Returns the id of the authority that signs new certificates.
+    pub fn signer(&self) -> &str {
+        match &self.next {
+            Some(next) if next.is_signing => &next.id,
+            _ => &self.id,
+        }
+    }
+
+    fn replace_by(&mut self, mut new: AuthorityRecord) {
+        new.dropped = [std::slice::from_ref(&self.id), &self.dropped].concat();
+        new.dropped.retain(|id| *id != new.id);
+        new.dropped.truncate(DROPPED_MAX);
+        new.reconnects = self.reconnects;
+        *self = new;
+    }
+}
+
+impl Registry {
+    /// Records the authority that the members have. Only a single member may bring another one, as after a restore.
+    pub(crate) fn adopt_authority(&mut self, new: AuthorityRecord, member_ids: &[u64]) {
+        match &mut self.authority {
+            None => self.authority = Some(new),
+            Some(old) if old.id != new.id && member_ids.len() == 1 => old.replace_by(new),
+            Some(_) => {}
+        }
+    }
+
+    /// Begins a rotation, unless one is under way whose key some member has.
+    pub(crate) fn begin_rotation(&mut self, next: NextAuthority) -> Result<(), RpcError> {
+        let authority = self.authority.as_mut().ok_or(NO_AUTHORITY)?;
+        if authority.next.as_ref().is_none_or(|begun| begun.holders.is_empty()) {
+            authority.next = Some(next);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn note_progress(&mut self, progress: &MemberProgress) {
+        let next = self.authority.as_mut().and_then(|authority| authority.next.as_mut());
+        let Some(next) = next.filter(|next| next.id == progress.authority) else { return };
+        if !next.holders.contains(&progress.member_id) {
+            next.holders.push(progress.member_id);
+        }
+        if progress.has_switched && !next.switched.contains(&progress.member_id) {
+            next.switched.push(progress.member_id);
+        }
+    }
+
+    /// Lets the next authority sign once all members hold it.
+    pub(crate) fn advance_rotation(&mut self, member_ids: &[u64]) {
+        let Some(next) = self.authority.as_mut().and_then(|authority| authority.next.as_mut()) else {
+            return;
+        };
+        next.holders.retain(|id| member_ids.contains(id));
+        next.switched.retain(|id| member_ids.contains(id));
+        next.is_signing |= member_ids.iter().all(|id| next.holders.contains(id));
+    }
+
+    pub(crate) fn ask_to_reconnect(&mut self) -> Result<(), RpcError> {
+        self.authority.as_mut().ok_or(NO_AUTHORITY)?.reconnects += 1;
+        Ok(())
+    }
+
+    /// Ends the rotation to the authority `id`.
+    pub(crate) fn finish_rotation(&mut self, id: &str, member_ids: &[u64]) -> Result<(), RpcError> {
+        let authority = self.authority.as_mut().ok_or(NO_AUTHORITY)?;
+        if authority.id == id {
+            return Ok(());
+        }
+        let next = authority.next.clone().filter(|next| next.id == id).ok_or(ROTATION_NOT_READY)?;
+        if !member_ids.iter().all(|id| next.switched.contains(id)) {
+            return Err(ROTATION_NOT_READY);
+        }
+        let mut chain = Vec::new();
+        if !next.cross_certificate.is_empty() {
+            chain.push(next.cross_certificate);
+            chain.extend(authority.chain.iter().take(CHAIN_MAX - 1).cloned());
+        }
+        authority.replace_by(AuthorityRecord {
+            id: next.id,
+            certificate: next.certificate,
+            chain,
+            ..AuthorityRecord::default()
+        });
+        Ok(())
+    }
+}
