@@ -5,7 +5,7 @@
 //! Holds     each message can get new fields, and the server's trait new methods, without breaking a program.
 //! Never     runs `protoc`: `protox` compiles the file.
 
-const FILES: [&str; 3] = ["certificates.proto", "history.proto", "insight.proto"];
+const FILES: [&str; 4] = ["certificates.proto", "history.proto", "insight.proto", "settings.proto"];
 /// The messages with keys as bytes. The commands give these their form in JSON.
 const NOT_SERIALIZED: [&str; 9] =
     ["Usage", "Revisions", "AuditQuery", "Change", "Access", "State", "Base", "Times", "Sign"];
@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let set = protox::compile(FILES, ["."])?;
     let mut builder = tonic_prost_build::configure()
         .bytes(".")
+        .btree_map(".")
         .emit_rerun_if_changed(false)
         .generate_default_stubs(true)
         .type_attribute(".", "#[non_exhaustive]")

@@ -175,7 +175,11 @@ const fn describe(rpc: Rpc) -> Method {
         Rpc::Times => ("/cairnpb.History/Times", Unary, "TimesRequest", "TimesResponse", "", ExecutionPath::ReadIndex),
         Rpc::Changes => ("/cairnpb.History/Changes", Unary, "ChangesRequest", "ChangesResponse", "", ExecutionPath::ReadIndex),
         Rpc::Base => ("/cairnpb.History/Base", ServerStream, "BaseRequest", "BaseResponse", "", ExecutionPath::ReadIndex),
-        Rpc::Sign => ("/cairnpb.Certificates/Sign", Unary, "SignRequest", "SignResponse", "", ExecutionPath::Local),
+        Rpc::Sign => ("/cairnpb.Certificates/Sign", Unary, "SignRequest", "SignResponse", "", ExecutionPath::Raft),
+        Rpc::ListCertificates => ("/cairnpb.Certificates/ListCertificates", Unary, "CertificateListRequest", "CertificateList", "", ExecutionPath::ReadIndex),
+        Rpc::Revoke => ("/cairnpb.Certificates/Revoke", Unary, "RevokeRequest", "CertificateList", "", ExecutionPath::Raft),
+        Rpc::Rotate => ("/cairnpb.Certificates/Rotate", Unary, "RotateRequest", "AuthorityFacts", "", ExecutionPath::Raft),
+        Rpc::ChangeSettings => ("/cairnpb.Settings/ChangeSettings", Unary, "SettingsRequest", "SettingsResponse", "", ExecutionPath::Raft),
     };
     Method { path, kind, request, response, since, route, permission: rpc.policy().permission }
 }

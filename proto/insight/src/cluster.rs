@@ -7,8 +7,9 @@
 
 use crate::{
     BackupFacts, ClusterEvent, ClusterFacts, EventKind, LaggingWatcher, Load, MemberFacts, Presence, Role,
-    SlowRequest,
+    Sample, ShownCertificate, SlowRequest,
 };
+use std::collections::BTreeMap;
 
 /// "Recent" means this many seconds.
 const RECENT_SECONDS: f64 = 30.0;
@@ -92,6 +93,26 @@ impl ClusterFacts {
         self.members.iter().find(|member| member.role() == Role::Leader)
     }
 
+    /// Returns whether `cairn init` has made the cluster.
+    pub fn is_from_init(&self) -> bool {
+        self.authority.is_some() || self.members.iter().any(|member| member.renews_certificates)
+    }
+
+    /// Returns the certificate that each user has shown last from each address, at any member.
+    pub fn newest_client_certificates(&self) -> Vec<&ShownCertificate> {
+        let mut newest = BTreeMap::new();
+        for shown in self.members.iter().flat_map(|member| &member.client_certificates) {
+            let known = newest.entry((&shown.user, &shown.address, shown.is_of_machine)).or_insert(shown);
+            let is_same = known.key_id == shown.key_id && known.not_after_s == shown.not_after_s;
+            let is_newer =
+                if is_same { shown.connections > known.connections } else { shown.age_ms < known.age_ms };
+            if is_newer {
+                *known = shown;
+            }
+        }
+        newest.into_values().collect()
+    }
+
     /// Returns the member whose store stands for the cluster's: the one that is farthest ahead.
     pub fn most_advanced(&self) -> Option<&MemberFacts> {
         let with_store = self.members.iter().filter(|member| member.store.is_some());
@@ -140,17 +161,19 @@ impl ClusterFacts {
 
     /// Returns the requests a second of all members in each period, the oldest first.
     pub fn request_rates(&self) -> Vec<f64> {
+        self.series(|sum, sample| sum + sample.requests as f64 / sample.seconds)
+    }
+
+    /// Folds the samples of all members into one value for each period, the oldest first. Each value begins at 0.
+    pub fn series(&self, fold: impl Fn(f64, &Sample) -> f64) -> Vec<f64> {
         let periods = self.members.iter().map(|member| member.history.len()).max().unwrap_or_default();
-        let mut rates = vec![0.0; periods];
+        let mut values = vec![0.0; periods];
         for member in &self.members {
-            let samples = member.history.iter().rev();
-            rates
-                .iter_mut()
-                .rev()
-                .zip(samples)
-                .for_each(|(rate, sample)| *rate += sample.requests as f64 / sample.seconds);
+            for (value, sample) in values.iter_mut().rev().zip(member.history.iter().rev()) {
+                *value = fold(*value, sample);
+            }
         }
-        rates
+        values
     }
 }
 

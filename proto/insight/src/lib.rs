@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn's own facts about a cluster, for the daemon, `cairnctl` and the console alike.
 //!
-//! Owns      the services `Insight`, `History` and `Certificates` of `cairnpb`, the diagnosis of the facts,
+//! Owns      the services `Insight`, `History`, `Certificates` and `Settings` of `cairnpb`, the diagnosis of the facts,
 //!           and the lines of the audit log.
 //! Holds     every type can get new fields. [`message!`] builds one outside this crate.
 //! Never     opens a socket or a file, or reads a clock.
@@ -10,6 +10,7 @@ pub mod audit;
 mod cluster;
 pub mod diagnosis;
 mod load;
+mod members_file;
 pub mod text;
 pub mod times;
 
@@ -21,6 +22,7 @@ mod generated {
 pub use cluster::RecentActivity;
 pub use generated::*;
 pub use load::REQUEST_BYTES;
+pub use members_file::MembersFile;
 
 /// Builds a `#[non_exhaustive]` struct like a literal. The other fields get their defaults.
 #[macro_export]

@@ -35,6 +35,33 @@ pub fn span(ms: f64) -> String {
     if ms > 0.0 && ms < 0.05 { "<0.1 ms".to_owned() } else { format!("{} {unit}", rounded(ms / unit_ms)) }
 }
 
+/// Returns a text as one word of a command line.
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/_-.:@,=+".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Returns the value of a setting for a person. A size gets a unit only if that keeps it exact.
+pub fn setting_value(name: &str, value: &str) -> String {
+    const UNITS: [(u64, &str); 6] = [
+        (1 << 30, "GiB"),
+        (1_000_000_000, "GB"),
+        (1 << 20, "MiB"),
+        (1_000_000, "MB"),
+        (1 << 10, "KiB"),
+        (1000, "kB"),
+    ];
+    let bytes = value.parse::<u64>().unwrap_or_default();
+    match UNITS.into_iter().find(|(unit, _)| bytes >= *unit && bytes.is_multiple_of(*unit)) {
+        Some((unit, symbol)) if name.ends_with("-bytes") => format!("{}{symbol}", bytes / unit),
+        _ if value.is_empty() => "none".to_owned(),
+        _ => value.to_owned(),
+    }
+}
+
 /// Returns how long ago something happened.
 pub fn ago(age_ms: i64) -> String {
     match age_ms / 1000 {

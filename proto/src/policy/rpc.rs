@@ -107,4 +107,8 @@ policies! {
     Changes:              Root                Rechecked Always  Counted Remade   Refuses      Always    Finishes  No;
     Base:                 Root                Rechecked Dump    Counted Reserved Refuses      Always    Ends      No;
     Sign:                 Root                Quorum    Always  Counted Charged  Refuses      Always    Finishes  No;
+    ListCertificates:     Root                Quorum    All     Counted Remade   Refuses      Always    Finishes  No;
+    Revoke:               Root                Quorum    Always  Counted Charged  Refuses      Always    Finishes  No;
+    Rotate:               Root                Quorum    Always  Counted Charged  Refuses      Always    Finishes  No;
+    ChangeSettings:       Root                Quorum    Always  Counted Charged  Refuses      Never     Finishes  No;
 }

@@ -119,6 +119,8 @@ pub enum MarkEvent {
     Members,
     /// The wall clock has stepped.
     Clock,
+    /// The levels have changed.
+    Levels,
     #[default]
     #[serde(other)]
     Other,

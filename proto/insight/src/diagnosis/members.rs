@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Findings about members: the quorum, absence, lag, elections, clocks and certificates.
+//! Findings about members: the quorum, absence, links, lag, elections and clocks.
 //!
 //! Owns      their limits and their words.
 //! Never     looks at a disk or a client.
@@ -7,7 +7,7 @@
 use super::{Finding, Severity};
 use crate::{
     ClusterFacts, EventKind, MemberFacts, Presence, Role,
-    text::{counted, grouped, listed, span},
+    text::{counted, grouped, listed, shell_word, span},
 };
 
 const LAG_ENTRIES_MAX: u64 = 20_000;
@@ -15,8 +15,10 @@ const LAG_ENTRIES_MAX: u64 = 20_000;
 const ELECTIONS_MAX: usize = 6;
 const ELECTIONS_MS: i64 = 15 * 60_000;
 const CLOCK_OFFSET_MS_MAX: i64 = 5000;
-/// A certificate needs attention with fewer days left.
-const CERTIFICATE_DAYS_MIN: i64 = 30;
+/// After this many periods, the others have connected to a member that has started or thawed.
+const SETTLED_PERIODS: usize = 3;
+/// A member was frozen during a longer period.
+const PERIOD_SECONDS_MAX: f64 = 4.0;
 
 fn names(members: &[&MemberFacts]) -> String {
     listed(&Vec::from_iter(members.iter().map(|member| member.name.as_str())))
@@ -41,10 +43,48 @@ pub(super) fn lost_quorum(facts: &ClusterFacts) -> Option<Finding> {
     let finding = missing
         .iter()
         .fold(finding, |finding, member| finding.measured(format!("{}: {}", member.name, member.error)));
-    Some(finding.then(format!(
-        "Start {}, or mend the network. If the data are lost, see `cairnctl recover --help`.",
-        names(&missing)
-    )))
+    let if_lost = match facts.is_from_init() {
+        true => "If they are lost, see --from in `cairn init --help`.",
+        false => "If the data are lost, see `cairnctl recover --help`.",
+    };
+    Some(finding.then(format!("Start {}, or mend the network. {if_lost}", names(&missing))))
+}
+
+/// Returns how to replace a member, in a sentence that begins with `opening`.
+pub(super) fn replacement(facts: &ClusterFacts, member: &MemberFacts, opening: &str) -> String {
+    if !facts.is_from_init() {
+        return format!("{opening} see `cairnctl member replace --help`.");
+    }
+    let name = shell_word(&member.name);
+    format!(
+        "{opening} run `cairnctl member remove {name}`, and then `cairn token` for the machine that joins."
+    )
+}
+
+/// Finds pairs of members that both answer, and have no connection to each other.
+pub(super) fn cut_links(facts: &ClusterFacts) -> Vec<Finding> {
+    let is_settled = |member: &&MemberFacts| {
+        let last = member.history.last_chunk::<SETTLED_PERIODS>();
+        last.is_some_and(|periods| periods.iter().all(|period| period.seconds < PERIOD_SECONDS_MAX))
+    };
+    let settled = Vec::from_iter(facts.members.iter().filter(is_settled));
+    let mut findings = Vec::new();
+    for (at, one) in settled.iter().enumerate() {
+        findings.extend(settled[at + 1..].iter().filter_map(|other| cut_link(one, other)));
+    }
+    findings
+}
+
+fn cut_link(one: &MemberFacts, other: &MemberFacts) -> Option<Finding> {
+    let cause = format!("the link between {} and {} is cut.", one.name, other.name);
+    let mut finding = Finding::new("link-cut", Severity::Warning, cause)
+        .then("Check the network and the firewalls between their peer ports. Their logs name the error.");
+    for (from, to) in [(one, other), (other, one)] {
+        if from.unconnected_ids.contains(&to.id) {
+            finding = finding.measured(format!("{} has no connection to {}, which runs", from.name, to.name));
+        }
+    }
+    (!finding.measurements.is_empty()).then_some(finding)
 }
 
 pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
@@ -64,7 +104,7 @@ pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
         Finding::new(id, Severity::Warning, cause)
             .measured(format!("{} asked {name}: {}", facts.reported_by, member.error))
             .measured(spare)
-            .then(format!("{step} If it is lost, see `cairnctl member replace --help`."))
+            .then(format!("{step} {}", replacement(facts, member, "If it is lost,")))
     })
 }
 
@@ -138,47 +178,4 @@ pub(super) fn wrong_clocks(facts: &ClusterFacts) -> Vec<Finding> {
             ))
     };
     wrong.map(finding).collect()
-}
-
-/// Returns at most one finding about authorities and one about the members' own certificates.
-pub(super) fn ending_certificates(facts: &ClusterFacts) -> Vec<Finding> {
-    let ending = |is_authority: bool| {
-        let all =
-            facts.members.iter().flat_map(|member| member.certificates.iter().map(move |end| (member, end)));
-        // A certificate ends with its authority at the latest. A renewal does not help it then.
-        let ends_with_authority = |member: &MemberFacts, days_left| {
-            member.certificates.iter().any(|end| end.is_authority && end.days_left <= days_left)
-        };
-        all.filter(move |(_, end)| end.is_authority == is_authority && end.days_left < CERTIFICATE_DAYS_MIN)
-            .filter(move |(member, end)| is_authority || !ends_with_authority(member, end.days_left))
-    };
-    let finding = |is_authority: bool| {
-        let (member, first) = ending(is_authority).min_by_key(|(_, end)| end.days_left)?;
-        let (id, what, step) = if is_authority {
-            let step = "Make a new authority, and let all members trust both: see docs/security-setup.md.";
-            ("authority-ends", format!("an authority that {} depends on", member.name), step)
-        } else {
-            let step = "Renew it, for example with `cairn cert rotate`. Members load it without a restart.";
-            ("certificate-ends", format!("a certificate of {}", member.name), step)
-        };
-        let severity = if first.days_left < 0 { Severity::Critical } else { Severity::Warning };
-        let finding = Finding::new(id, severity, format!("{what} {}.", ends_in(first.days_left))).then(step);
-        Some(ending(is_authority).fold(finding, |finding, (member, end)| {
-            finding.measured(format!(
-                "{}, {} connections: it {}",
-                member.name,
-                end.connections,
-                ends_in(end.days_left)
-            ))
-        }))
-    };
-    [true, false].into_iter().filter_map(finding).collect()
-}
-
-fn ends_in(days_left: i64) -> String {
-    match days_left {
-        ..0 => "has ended".to_owned(),
-        0 => "ends within a day".to_owned(),
-        days => format!("ends in {}", counted(days as u64, "day")),
-    }
 }

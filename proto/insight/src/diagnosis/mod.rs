@@ -6,14 +6,17 @@
 //!           2. a fact that is missing raises nothing.
 //! Never     asks a member: it is a pure function of the facts.
 
+mod certificates;
 mod clients;
 mod members;
 mod protections;
+mod settings;
 mod storage;
 #[cfg(test)]
 mod tests;
 
 use crate::{ClusterFacts, text::counted};
+pub use certificates::{CERTIFICATE_DAYS_MIN, ENDED_DAYS_MAX};
 use serde::Serialize;
 
 /// The upper half of the member id in the alarm by which `cairnctl migrate live` fences its source.
@@ -99,21 +102,29 @@ impl Diagnosis {
         // A slow disk or a missing leader makes every client's requests wait. That is no flood.
         let is_held_up = !slow_disks.is_empty() || facts.leader().is_none();
         findings.extend(slow_disks);
+        findings.extend(storage::closed(facts));
         findings.extend(storage::quota(facts));
         findings.extend(members::absent(facts));
         findings.extend(members::no_leader(facts));
+        findings.extend(members::cut_links(facts));
         findings.extend(members::wrong_clocks(facts));
-        findings.extend(members::ending_certificates(facts));
+        findings.extend(facts.members.iter().filter_map(certificates::failed_renewal));
+        findings.extend(certificates::of_members(facts));
+        findings.extend(certificates::of_authority(facts));
+        findings.extend(certificates::of_clients(facts));
+        findings.extend(facts.full_prefixes.iter().map(storage::full_prefix));
+        findings.extend(settings::skipped_changes(facts));
+        findings.extend(settings::differences(facts));
         findings.extend(storage::backup_behind(facts));
+        findings.extend(storage::no_backup(facts));
         findings.extend(clients::flood(facts, is_held_up));
         findings.extend(members::lagging(facts));
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));
         findings.extend(facts.members.iter().filter_map(clients::dropped_audit_lines));
-        let (notices, warnings): (Vec<_>, Vec<_>) = protections::missing(facts)
-            .into_iter()
-            .partition(|finding| finding.severity == Severity::Healthy);
-        findings.extend(warnings);
+        findings.extend(protections::missing(facts));
+        let (notices, findings) =
+            findings.into_iter().partition(|finding| finding.severity == Severity::Healthy);
         Diagnosis { notices, ..Diagnosis::new(findings, describe_healthy(facts)) }
     }
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Findings about disks and the store: room, speed, the quota, damage and the backup.
+//! Findings about disks and the store: room, speed, the quota, limits, damage, a migration and the backup.
 //!
 //! Owns      their limits and their words.
 //! Holds     the alarm NOSPACE is blamed on a full disk if a member has one, and otherwise on the quota.
@@ -7,13 +7,14 @@
 
 use super::{FENCE_MARK, Finding, Severity};
 use crate::{
-    ClusterFacts, MemberFacts,
-    text::{ago, grouped, percent, span},
+    ClusterFacts, FullPrefix, MemberFacts,
+    text::{ago, counted, grouped, percent, setting_value, shell_word, span},
 };
 use cairn_syntax::format_size;
 
 /// A disk is nearly full with less than this share free, unless the store could grow to its quota twice.
 const DISK_FREE_PERCENT_MIN: u64 = 5;
+const QUOTA: &str = "quota-backend-bytes";
 const QUOTA_PERCENT_MAX: u32 = 80;
 /// Fewer syncs say nothing about a disk.
 const SYNCS_MIN: u64 = 5;
@@ -23,6 +24,8 @@ const STALLED_SYNCS_MIN: u64 = 3;
 const BACKUP_AGE_MS_MAX: i64 = 30_000;
 /// A cluster with members of an older version cannot be told that its backup has ended. It assumes so after this silence.
 const BACKUP_FORGOTTEN_MS: i64 = 24 * 3_600_000;
+/// A new cluster gets this long for its first backup.
+const FIRST_BACKUP_S_MAX: u64 = 24 * 3600;
 const BACKUP_SILENT: &str = "See whether `cairnctl backup --continuous` runs, and read its output. If you have \
                              ended it on purpose, run `cairnctl backup --forget`.";
 
@@ -33,7 +36,10 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
             Some(member) => (
                 "corrupt",
                 format!("{} holds wrong data, so writes are refused.", member.name),
-                "Replace that member with `cairnctl member replace`, and then run `cairnctl alarm disarm`.",
+                match facts.is_from_init() {
+                    true => "Remove that member, let it join again, and then run `cairnctl alarm disarm`.",
+                    false => "Replace that member with `cairnctl member replace`, and then run `cairnctl alarm disarm`.",
+                },
             ),
             None if is_fence => (
                 "fenced",
@@ -118,6 +124,14 @@ pub(super) fn quota(facts: &ClusterFacts) -> Option<Finding> {
         false => return None,
     };
     let compact = format!("Run `cairnctl compaction {}`", member.revision);
+    let is_shared = facts.is_from_init() && !member.own_settings.iter().any(|name| name == QUOTA);
+    let raise = match is_shared {
+        true => {
+            format!("run `cairnctl setting set {QUOTA} {}`", setting_value(QUOTA, &doubled(store.used_bytes)))
+        }
+        false => format!("raise --{QUOTA}"),
+    };
+    let shorten = if is_shared { "auto-compaction-retention" } else { "--auto-compaction-retention" };
     let finding = match store.live_bytes.zip(store.history_bytes) {
         Some(_) if used_percent < QUOTA_PERCENT_MAX / 2 => Finding::new(
             "nospace-alarm",
@@ -127,10 +141,10 @@ pub(super) fn quota(facts: &ClusterFacts) -> Option<Finding> {
         .then("If no migration has set it as a fence, run `cairnctl alarm disarm`."),
         Some((live_bytes, history_bytes)) if history_bytes > live_bytes => {
             Finding::new("quota-history", severity, format!("{state}, mostly of history."))
-                .then(format!("{compact}. Set --auto-compaction-retention to keep the history short."))
+                .then(format!("{compact}. Set {shorten} to keep the history short."))
         }
         Some(_) => Finding::new("quota-live", severity, format!("{state}, mostly of live keys."))
-            .then("Find them with `cairnctl du`. Delete some and compact, or raise --quota-backend-bytes."),
+            .then(format!("Find them with `cairnctl du`. Delete some and compact, or {raise}.")),
         None => Finding::new("quota", severity, format!("{state}."))
             .then(format!("{compact}, `cairnctl defrag --cluster` and `cairnctl alarm disarm`.")),
     };
@@ -147,6 +161,58 @@ pub(super) fn quota(facts: &ClusterFacts) -> Option<Finding> {
             "live keys take {live}, and the history of {revisions} revisions about {history}"
         )),
     )
+}
+
+/// Returns twice a size, rounded up to a power of two.
+fn doubled(bytes: u64) -> String {
+    bytes.saturating_mul(2).checked_next_power_of_two().unwrap_or(bytes).to_string()
+}
+
+pub(super) fn closed(facts: &ClusterFacts) -> Option<Finding> {
+    let migration = facts.migration.as_ref().filter(|migration| migration.is_closed)?;
+    let finding =
+        Finding::new("closed", Severity::Critical, "a migration is under way, so writes are refused.")
+            .measured(format!("this cluster mirrors the cluster {}", migration.source_cluster_id))
+            .then("When all members have joined, cut over: see `cairnctl migrate live --help`.");
+    Some(finding)
+}
+
+pub(super) fn full_prefix(full: &FullPrefix) -> Finding {
+    let FullPrefix { prefix, is_of_keys, used, max } = full;
+    let cause = match used < max {
+        true => format!("the prefix {prefix} is {} % full.", percent(*used as f64, *max as f64)),
+        false => format!("the prefix {prefix} is full, so it refuses to grow."),
+    };
+    let (flag, usage) = match is_of_keys {
+        true => ("keys", format!("it has {} of {}", grouped(*used), counted(*max, "key"))),
+        false => ("bytes", format!("it has {} of {}", format_size(*used), format_size(*max))),
+    };
+    // An escaped or shortened prefix would name another one.
+    let raise = match prefix.contains(['\\', '…', '`']) {
+        true => "raise its limit".to_owned(),
+        false => {
+            format!("run `cairnctl limit set prefix {} --{flag} {}`", shell_word(prefix), doubled(*used))
+        }
+    };
+    Finding::new("prefix-full", Severity::Warning, cause)
+        .measured(usage)
+        .then(format!("Delete keys there, or {raise}."))
+}
+
+/// Another kind of cluster may have a backup that no member can see, such as one of its volumes.
+pub(super) fn no_backup(facts: &ClusterFacts) -> Option<Finding> {
+    let has_snapshots = facts.members.iter().any(|member| member.has_served_snapshot);
+    let has_keys = facts.most_advanced()?.store?.keys > 0;
+    if !facts.is_from_init() || !has_keys || facts.waives_backup || facts.backup().is_some() || has_snapshots
+    {
+        return None;
+    }
+    let uptime_s = facts.members.iter().map(|member| member.uptime_s).max()?;
+    let severity = if uptime_s > FIRST_BACKUP_S_MAX { Severity::Warning } else { Severity::Healthy };
+    let finding = Finding::new("no-backup", severity, "the cluster has no backup.")
+        .measured(format!("none has called in {}", span(uptime_s as f64 * 1000.0)))
+        .then("Start one: see `cairnctl backup --help`. If it needs none, run `cairnctl backup --forget`.");
+    Some(finding)
 }
 
 pub(super) fn backup_behind(facts: &ClusterFacts) -> Option<Finding> {

@@ -107,3 +107,66 @@ fn the_clock_that_differs_from_most_is_blamed_even_if_its_member_tells_the_facts
     assert_eq!(causes(&[0], Some(-hour_ms)), ["the clock of this machine is 60 min behind that of a."]);
     assert_eq!(causes(&[0, 900, -900], Some(2000)), [""; 0]);
 }
+
+#[test]
+fn a_link_counts_as_cut_only_between_members_that_have_run_for_a_while() {
+    let cut = |periods: usize| {
+        ids(|facts| {
+            for member in &mut facts.members {
+                member.history = vec![Sample { seconds: 2.0, ..Sample::default() }; periods];
+            }
+            facts.members[1].unconnected_ids = vec!["c".into()];
+        })
+    };
+    assert_eq!(cut(3), ["link-cut"]);
+    assert_eq!(cut(2), [""; 0]);
+}
+
+#[test]
+fn a_member_that_lags_differs_in_no_setting_and_one_that_has_skipped_a_change_is_named() {
+    let with_old_quota = |version: u64, applied_index: u64| {
+        ids(|facts| {
+            for member in &mut facts.members {
+                member.settings.insert("quota-backend-bytes".into(), "8".into());
+                member.registry_version = Some(2);
+                member.registry_index = 10;
+                member.applied_index = 10;
+            }
+            facts.members[2].settings.insert("quota-backend-bytes".into(), "2".into());
+            facts.members[2].registry_version = Some(version);
+            facts.members[2].applied_index = applied_index;
+        })
+    };
+    assert_eq!(with_old_quota(2, 10), ["settings-differ"]);
+    assert_eq!(with_old_quota(1, 9), [""; 0]);
+    assert_eq!(with_old_quota(1, 10), ["changes-skipped"]);
+}
+
+#[test]
+fn only_a_certificate_that_does_not_renew_itself_needs_an_operator() {
+    let ending = |renews_certificates: bool, renewal_error: &str| {
+        ids(|facts| {
+            let member = &mut facts.members[0];
+            member.certificates.push(CertificateEnd { days_left: 3, ..CertificateEnd::default() });
+            member.renews_certificates = renews_certificates;
+            member.renewal_error = renewal_error.into();
+        })
+    };
+    assert_eq!(ending(false, ""), ["certificate-ends"]);
+    assert_eq!(ending(true, ""), [""; 0]);
+    assert_eq!(ending(true, "no space"), ["renewal-fails"]);
+}
+
+#[test]
+fn a_cluster_of_init_needs_a_backup_after_its_first_day_unless_that_is_waived() {
+    let without_backup = |uptime_s: u64, waives_backup: bool| {
+        ids(|facts| {
+            facts.authority = Some(AuthorityFacts::default());
+            facts.members[0].uptime_s = uptime_s;
+            facts.waives_backup = waives_backup;
+        })
+    };
+    assert_eq!(without_backup(3600, false), [""; 0]);
+    assert_eq!(without_backup(90_000, false), ["no-backup"]);
+    assert_eq!(without_backup(90_000, true), [""; 0]);
+}
