@@ -11,6 +11,7 @@ pub mod commands;
 mod compat;
 pub mod config;
 pub mod daemon;
+mod enrollment;
 mod insight;
 pub mod log;
 pub mod member;
@@ -18,6 +19,7 @@ mod memory;
 pub mod net;
 pub mod process;
 pub mod security;
+mod setting_values;
 pub mod telemetry;
 
 #[doc(hidden)]

@@ -5,6 +5,7 @@
 //! Holds     no request reaches the member before it is ready. Liveness checks and metrics already work before.
 //! Never     binds a socket.
 
+pub(crate) mod gate;
 pub mod grpc;
 pub mod listen;
 mod router;
@@ -12,6 +13,7 @@ pub mod web;
 
 use crate::audit::AuditLog;
 use crate::config::{Config, ConsoleConfig};
+use crate::enrollment::join::JoinServer;
 use crate::insight::Insight;
 use crate::log::Log;
 use crate::member::Member;
@@ -20,9 +22,10 @@ use crate::memory::{Account, MemoryBudget, default_budget_bytes};
 use crate::net::transport::buckets::AbuseLimiter;
 use crate::net::transport::response_memory::Room;
 pub use crate::net::transport::{buckets, connection};
-use crate::security::pki::{PkiDir, join::JoinServer};
+use crate::security::pki::PkiDir;
 use crate::security::tls::ListenerTls;
 use crate::telemetry::metrics::Metrics;
+use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
 pub use router::{Router, serve};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -107,8 +110,9 @@ pub struct ApiState {
     pub(crate) insight: Arc<Insight>,
     /// `None` if the console is off.
     console: Option<ConsoleConfig>,
-    /// `None` without `--pki-dir`.
+    /// Both are `None` without `--pki-dir`.
     join: Option<Arc<JoinServer>>,
+    gate: Option<CertificateGate>,
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
@@ -156,6 +160,7 @@ impl ApiState {
             insight: Arc::new(Insight::new(&config, metrics.clone(), None)),
             console: None,
             join: None,
+            gate: None,
             config,
             tls: TlsByRole::default(),
             log,
@@ -188,7 +193,17 @@ impl ApiState {
     }
 
     pub(crate) fn with_pki(self, pki: Option<PkiDir>) -> ApiState {
-        ApiState { join: pki.map(|pki| Arc::new(JoinServer::new(pki))), ..self }
+        let gate = pki.clone().map(CertificateGate::new);
+        ApiState { join: pki.map(|pki| Arc::new(JoinServer::new(pki))), gate, ..self }
+    }
+
+    pub(crate) fn pki(&self) -> Option<&PkiDir> {
+        self.gate.as_ref().map(|gate| &gate.pki)
+    }
+
+    /// Returns `--max-request-bytes`, or the cluster's setting.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        self.running().map_or(self.config.max_request_bytes, Member::request_bytes_max)
     }
 
     pub(crate) fn budget(&self) -> &MemoryBudget {
@@ -220,6 +235,9 @@ impl ApiState {
     /// Lets peers talk to the member, which now runs.
     pub fn admit_peers(&self, member: Member) {
         assert!(self.running.set(member).is_ok(), "a member begins to run once");
+        if let Some(gate) = &self.gate {
+            gate.open();
+        }
     }
 
     /// Sets the object that serves peers while the member receives another store.

@@ -5,10 +5,10 @@
 //! Holds     a listener serves only what its role allows, over either version of HTTP.
 //! Never     reads a body.
 
-use super::{ApiState, ListenerRole, RemoteClient, grpc, web};
+use super::{ApiState, ListenerRole, RemoteClient, gate, grpc, web};
 use crate::{
     insight,
-    member::peers,
+    member::{RpcError, peers},
     net::transport::{
         body::ResponseBody, connection::ConnectionState, http2::adapt, reply::ServiceResponse,
         upload::IncomingBody,
@@ -19,7 +19,7 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Either},
 };
-use http::{HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http::{HeaderValue, Request, Response, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
 use std::{future::ready, sync::Arc};
 use tower::service_fn;
@@ -44,10 +44,11 @@ impl Router {
         let target = if self.role.serves_grpc() && head.is_grpc_call() {
             let metadata = head.fields().collect();
             let account = self.front.account_of(&self.connection, &self.remote);
-            Either::Left((
-                grpc::begin(self.front.clone(), self.remote.clone(), account, head.path(), &metadata),
-                upload,
-            ))
+            let call = match self.connection.refusal() {
+                None => grpc::begin(self.front.clone(), self.remote.clone(), account, head.path(), &metadata),
+                Some(refusal) => Err(refusal.into()),
+            };
+            Either::Left((call.map(|call| call.over(&self.connection)), upload))
         } else {
             let router = self.clone();
             Either::Right(adapt(
@@ -73,7 +74,14 @@ impl Router {
             web::decode_path(&api, &mut request);
         }
         let path = request.uri().path();
-        if role == ListenerRole::Peer && (peers::is_ours(path) || insight::is_peer_path(path)) {
+        if let Some(refusal) = connection.refusal()
+            && !(role == ListenerRole::Peer && gate::is_key_question(path))
+        {
+            Box::pin(ready(refuse(refusal, is_grpc && role.serves_grpc())))
+        } else if role == ListenerRole::Peer && gate::is_peer_path(path) {
+            let path = path.to_owned();
+            Box::pin(async move { gate::serve_peer(&api, &connection, &path).await })
+        } else if role == ListenerRole::Peer && (peers::is_ours(path) || insight::is_peer_path(path)) {
             Box::pin(
                 async move { route_peer(&api, &remote.address, connection.is_certified(), request).await },
             )
@@ -106,6 +114,13 @@ pub fn serve(
     let (active, router) =
         (connection.begin(), Router { front: api, role, remote, connection: connection.clone() });
     router.route(request.map(IncomingBody::from)).map(|response| response.map(|body| body.counted(active)))
+}
+
+fn refuse(refusal: RpcError, is_grpc: bool) -> Response<ResponseBody> {
+    if is_grpc {
+        return grpc::status::RpcStatus::from(refusal).response();
+    }
+    peers::http::reply(StatusCode::FORBIDDEN, format!("{}\n", refusal.text))
 }
 
 async fn route_peer(

@@ -177,13 +177,13 @@ impl CallAudit {
         let Some(notes) = self.notes().take() else { return };
         let code = notes.hidden_code.unwrap_or(code);
         let has_call_line = self.rule() != Audit::Keys || notes.operations.0.is_empty();
-        let logs_call = has_call_line && self.log.levels.default >= self.level_of_call(&notes, code);
+        let logs_call = has_call_line && self.log.levels().default >= self.level_of_call(&notes, code);
         self.write(&notes, code, response_bytes as u64, logs_call);
     }
 
     /// Writes the lines of the operations that their levels ask for, after one for the call itself if `logs_call`.
     fn write(&self, notes: &CallNotes, code: u32, response_bytes: u64, logs_call: bool) {
-        let levels = &self.log.levels;
+        let levels = self.log.levels();
         let is_refused_stranger = self.is_refused_stranger(notes, code);
         let is_denied = code == errors::PERMISSION_DENIED.code;
         let is_wanted = |operation: &&KeyOperation| {

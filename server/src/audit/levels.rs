@@ -40,8 +40,8 @@ impl FromStr for AuditLevel {
     }
 }
 
-pub(super) struct AuditLevels {
-    pub default: AuditLevel,
+pub(crate) struct AuditLevels {
+    pub(super) default: AuditLevel,
     /// The longest prefix first.
     prefixes: Vec<(Vec<u8>, AuditLevel)>,
     /// The keys at which the level may change.
@@ -71,7 +71,7 @@ impl AuditLevels {
     }
 
     /// Returns the level of a key or a range, as etcd's requests name them.
-    pub fn of(&self, key: &[u8], range_end: &[u8]) -> AuditLevel {
+    pub(super) fn of(&self, key: &[u8], range_end: &[u8]) -> AuditLevel {
         let is_inside =
             |border: &&Vec<u8>| key < &border[..] && (range_end == [0] || &border[..] < range_end);
         self.borders

@@ -15,6 +15,7 @@ mod run;
 mod writer;
 
 pub(crate) use call::{CallAudit, RouteRequest};
+pub(crate) use levels::AuditLevels;
 pub(crate) use run::begin_run;
 
 use crate::config::AuditConfig;
@@ -26,7 +27,7 @@ use cairn_insight::{
 };
 use cairn_mvcc::Event;
 use cairn_syntax::MetricsText;
-use levels::{AuditLevel, AuditLevels, LevelError};
+use levels::{AuditLevel, LevelError};
 use output::AuditOutput;
 use queue::{AuditedKey, LineGroup, LineQueue, QueueEntry};
 use run::RunId;
@@ -34,7 +35,7 @@ use std::{
     fs, io,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -57,10 +58,22 @@ pub(crate) enum AuditError {
     NoFile,
 }
 
+/// The levels, and the texts that they come from.
+struct AuditRules {
+    levels: Arc<AuditLevels>,
+    level: String,
+    prefix_levels: Vec<String>,
+}
+
+impl AuditRules {
+    fn parse(level: String, prefix_levels: Vec<String>) -> Result<AuditRules, LevelError> {
+        Ok(AuditRules { levels: Arc::new(AuditLevels::parse(&level, &prefix_levels)?), level, prefix_levels })
+    }
+}
+
 pub(crate) struct AuditLog {
     path: PathBuf,
-    config: AuditConfig,
-    levels: AuditLevels,
+    rules: RwLock<AuditRules>,
     queue: Arc<LineQueue>,
     /// The mark that the writer would write next. It is set when the run begins.
     position: OnceLock<Mutex<AuditMark>>,
@@ -71,15 +84,14 @@ pub(crate) struct AuditLog {
 impl AuditLog {
     /// Opens the file and starts its thread. Returns `None` if the flags name no file.
     pub fn open(config: &AuditConfig) -> Result<Option<Arc<AuditLog>>, AuditError> {
-        let levels = AuditLevels::parse(&config.level, &config.prefix_levels)?;
+        let rules = AuditRules::parse(config.level.clone(), config.prefix_levels.clone())?;
         let Some(path) = config.path.clone() else {
             let needs_file = config.is_blocking || !config.prefix_levels.is_empty();
             return if needs_file { Err(AuditError::NoFile) } else { Ok(None) };
         };
         let log = Arc::new(AuditLog {
             path: path.clone(),
-            config: config.clone(),
-            levels,
+            rules: RwLock::new(rules),
             queue: Arc::new(LineQueue::new(config.is_blocking)),
             position: OnceLock::new(),
             written_lines: AtomicU64::new(0),
@@ -107,12 +119,49 @@ impl AuditLog {
             revision: Some(lease.revision),
             result: "OK".into(),
         });
+        let levels = self.levels();
         let recorded =
-            deletions.iter().filter(|deletion| self.levels.of(&deletion.key, b"") >= AuditLevel::Deletes);
+            deletions.iter().filter(|deletion| levels.of(&deletion.key, b"") >= AuditLevel::Deletes);
         self.push_keys(
             &line,
             recorded.map(|deletion| AuditedKey::new(AuditOperation::Delete, &deletion.key, b"", Some(1))),
         );
+    }
+
+    /// Returns the level, and those of prefixes.
+    pub fn level_texts(&self) -> (String, Vec<String>) {
+        let rules = self.rules();
+        (rules.level.clone(), rules.prefix_levels.clone())
+    }
+
+    /// Changes the levels, and marks that in the file.
+    pub async fn set_levels(&self, level: String, prefix_levels: Vec<String>) -> Result<(), AuditError> {
+        let new = AuditRules::parse(level.clone(), prefix_levels.clone())?;
+        let (old_level, old_prefix_levels) = self.level_texts();
+        if old_level == level && old_prefix_levels == prefix_levels {
+            return Ok(());
+        }
+        let only_rises = old_prefix_levels == prefix_levels && self.levels().default < new.levels.default;
+        // The first mark of a run has the levels of that moment.
+        let mut mark = self.position.get().map(|_| QueueEntry::Levels(level, prefix_levels));
+        // A mark must never promise lines that the log does not take.
+        if let Some(mark) = mark.take_if(|_| !only_rises) {
+            self.queue.push(mark);
+            self.queue.flush().await;
+        }
+        *self.rules.write().expect("nothing fails under this lock") = new;
+        if let Some(mark) = mark {
+            self.queue.push(mark);
+        }
+        Ok(())
+    }
+
+    fn levels(&self) -> Arc<AuditLevels> {
+        self.rules().levels.clone()
+    }
+
+    fn rules(&self) -> RwLockReadGuard<'_, AuditRules> {
+        self.rules.read().expect("nothing fails under this lock")
     }
 
     /// Lets the writer open the path again.
@@ -186,12 +235,13 @@ impl AuditLog {
 
     /// Lets the writer begin.
     fn begin(&self, run: RunId, member_id: String, members: Vec<MarkedMember>) {
+        let (level, prefix_levels) = self.level_texts();
         let position = message!(AuditMark {
             member_id,
             series: run.series,
             run: run.number,
-            level: self.config.level.clone(),
-            prefix_levels: self.config.prefix_levels.clone(),
+            level,
+            prefix_levels,
             members,
         });
         assert!(self.position.set(Mutex::new(position)).is_ok(), "a process has one run");

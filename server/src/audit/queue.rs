@@ -68,6 +68,8 @@ pub(super) enum QueueEntry {
         time: String,
     },
     Members(Vec<MarkedMember>),
+    /// The level, and those of prefixes.
+    Levels(String, Vec<String>),
     /// SIGHUP has come.
     Reopen,
     /// Somebody waits for the writer to check the file.

@@ -111,6 +111,12 @@ impl AuditWriter {
                 self.log.position().members = members;
                 self.write_mark(MarkEvent::Members);
             }
+            QueueEntry::Levels(level, prefix_levels) => {
+                self.write_chunk();
+                self.log.position().level = level;
+                self.log.position().prefix_levels = prefix_levels;
+                self.write_mark(MarkEvent::Levels);
+            }
             QueueEntry::Reopen => self.output.reopen(),
             // Every write begins with the check.
             QueueEntry::Check => {}

@@ -6,7 +6,10 @@
 //! Never     refuses a value: `raw` has checked its type.
 
 use super::{FlagReader, raw::RawConfig};
-use crate::member::config::MemberRoles;
+use crate::member::{
+    config::MemberRoles,
+    setting::{OwnSettings, SharedSetting},
+};
 use cairn_syntax::parse_list;
 use std::path::PathBuf;
 
@@ -56,6 +59,7 @@ impl ExtraConfig {
             roles: MemberRoles {
                 leader_priority: read.int("leader-priority"),
                 serves_as_learner: read.bool("learner-serves-clients"),
+                own_settings: own_settings(raw),
             },
             audit: AuditConfig {
                 path: Some(read.text("audit-log")).filter(|path| !path.is_empty()).map(PathBuf::from),
@@ -83,4 +87,15 @@ impl Default for ExtraConfig {
             roles: MemberRoles::default(),
         }
     }
+}
+
+fn own_settings(raw: &RawConfig) -> OwnSettings {
+    let mut own = OwnSettings::default();
+    for setting in SharedSetting::ALL {
+        let value = raw.text(setting.name()).unwrap_or_default();
+        // etcd's sample of a config file has these values, which ask for the default.
+        let is_default = value.is_empty() || setting == SharedSetting::Quota && value == "0";
+        own.add_if(setting, !is_default);
+    }
+    own
 }

@@ -6,10 +6,12 @@
 //! Never     serves a request itself.
 
 mod adopt;
+mod audit_log;
 mod bootstrap;
 mod data_dir_owner;
 pub mod discovery;
 pub mod failure;
+mod keeper;
 mod listeners;
 mod protections;
 mod serve;
@@ -123,7 +125,7 @@ async fn run_to_exit(config: Config, extra: &ExtraConfig, log: Log, connections_
     stop::stop(&mut daemon).await;
     match cause {
         Ok(StopCause::Signal(signal)) => DaemonExit::Signal(signal),
-        Ok(StopCause::Member(ended)) => stop::exit_after_member(&log, daemon.member, &ended).await,
+        Ok(StopCause::Member(ended)) => stop::exit_after_member(&daemon.api, daemon.member, &ended).await,
         Err(error) => report_failure(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}")),
     }
 }

@@ -7,21 +7,23 @@
 
 use super::{
     RunningDaemon,
+    audit_log::{self, AuditFollower},
+    keeper::{PkiKeeper, write_members},
     listeners::ListenerTasks,
     protections::ProtectionMonitor,
     stop::{exit_after_member, log_quarantine},
-    tls::{open_tls, start_renewal, watch_certificates},
+    tls::{keep_renewing, open_tls, renew, watch_certificates},
 };
 use crate::{
     ETCD_VERSION,
     api::listen::{self, Listener},
     api::{ApiState, ListenerRole},
-    audit::{self, AuditLog},
     config::{Config, ExtraConfig, help::go_arch},
     daemon::bootstrap::{self, BootstrapPlan},
     daemon::data_dir_owner,
     daemon::discovery,
     daemon::failure::status_of,
+    enrollment::membership::MemberPki,
     log::{Log, json},
     member::{
         Member, StartError, TokenKind,
@@ -31,7 +33,8 @@ use crate::{
     memory,
     net::urls::ListenUrl,
     process::exit::{DaemonExit, ExitStatus},
-    process::{signals, systemd},
+    process::systemd,
+    security::pki::PkiDir,
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
@@ -82,12 +85,13 @@ pub(super) async fn start(
     }
     let bound = listen::bind_all(&config)
         .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;
-    let audit = open_audit_log(extra)?;
+    let audit = audit_log::open(&extra.audit).map_err(refused)?;
     super::adopt::convert_if_restored(&config.member)
         .map_err(|error| StartAbort::Failed(ExitStatus::DataForeign, error.to_string()))?;
     restrict_permissions(&config)?;
     warn_of_leftover(&config);
-    let pki = extra.pki_dir.clone().map(start_renewal).transpose().map_err(refused)?;
+    let pki = extra.pki_dir.clone().map(PkiDir);
+    let renewal = pki.as_ref().map(|pki| renew(pki, &config)).transpose().map_err(refused)?;
     let (secure, dialer) = open_tls(&config).map_err(refused)?;
     let config = data_dir_owner::check_owner(config, &dialer).await.map_err(refused)?;
     let config = discovery::add_members(config).await.map_err(refused)?;
@@ -100,6 +104,9 @@ pub(super) async fn start(
     }
     let api = ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes);
     let api = Arc::new(api.with_audit_log(audit).with_console(extra.console.clone()).with_pki(pki));
+    if let Some(renewal) = renewal {
+        keep_renewing(renewal, api.insight.clone());
+    }
     let mut listeners = ListenerTasks::new(api.clone(), connections_max);
     let (early, clients): (Vec<_>, Vec<_>) = bound
         .into_iter()
@@ -113,36 +120,31 @@ pub(super) async fn start(
     let mut tasks = JoinSet::new();
     let receiver = api.clone();
     let extending = tasks.spawn(systemd::extend_start(move || receiver.receives_store()));
-    let member = start_member(&api, plan, extra.roles, dialer, &mut tasks).await?;
+    let member = start_member(&api, plan, extra, dialer, &mut tasks).await?;
     extending.abort();
     Ok((RunningDaemon { api, member, listeners, tasks }, clients))
 }
 
-/// Opens the audit log, and lets SIGHUP reopen it.
-fn open_audit_log(extra: &ExtraConfig) -> Result<Option<Arc<AuditLog>>, StartAbort> {
-    let audit = AuditLog::open(&extra.audit).map_err(refused)?;
-    if let Some(audit) = audit.clone() {
-        signals::on_hangup(move || audit.reopen()).map_err(refused)?;
-    }
-    Ok(audit)
-}
-
 /// Opens the member, and waits until it has a leader and has published its name.
 async fn start_member(
-    api: &ApiState,
+    api: &Arc<ApiState>,
     plan: BootstrapPlan,
-    roles: MemberRoles,
+    extra: &ExtraConfig,
     dialer: PeerDialer,
     tasks: &mut JoinSet<()>,
 ) -> Result<Member, StartAbort> {
-    let (log, config, fresh) = (&api.log, &api.config, plan.fresh);
+    let config = &api.config;
+    let fresh = plan.fresh;
     let observer = MetricsObserver { metrics: api.metrics.clone(), warn_apply: config.warn_apply };
     if config.auth.tokens == TokenKind::Simple {
         warn!("simple token is not cryptographically signed");
     }
-    let member = open(api, plan, roles, dialer, Arc::new(observer)).await?;
-    if let Some(audit) = api.insight.audit.clone() {
-        member.on_lease_end(Box::new(move |lease, deletions| audit.record_lease_end(lease, deletions)));
+    let member = open(api, plan, extra.roles, dialer, Arc::new(observer)).await?;
+    if let Some(audit) = api.insight.audit() {
+        audit_log::record_lease_ends(audit.clone(), &member);
+    }
+    if let Some(dir) = api.pki() {
+        tasks.spawn(write_members(MemberPki { dir: dir.clone(), member: member.clone() }));
     }
     tasks.spawn(api.insight.clone().take_samples(member.clone()));
     api.admit_peers(member.clone());
@@ -153,11 +155,16 @@ async fn start_member(
     match member.publish_itself().await {
         Ok(()) => {}
         Err(StartError::Again(reason)) => {
-            return Err(StartAbort::Exit(exit_after_member(log, member, &reason).await));
+            return Err(StartAbort::Exit(exit_after_member(api, member, &reason).await));
         }
         Err(error) => return Err(error.into()),
     }
-    audit::begin_run(api.insight.audit.as_ref(), &member, &config.data_dir, tasks).await;
+    AuditFollower { api: api.clone(), member: member.clone(), own: extra.audit.clone() }.start(tasks).await;
+    if let Some(dir) = api.pki() {
+        let keeper = PkiKeeper::new(dir.clone(), member.clone(), config);
+        keeper.begin().await;
+        tasks.spawn(keeper.run());
+    }
     defragment_if_worth_it(config, &member).await;
     Ok(member)
 }

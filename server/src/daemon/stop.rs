@@ -7,9 +7,8 @@
 
 use super::RunningDaemon;
 use crate::{
-    api::UnhealthyReason,
+    api::{ApiState, UnhealthyReason},
     daemon::failure::{report_failure, status_of_failure},
-    log::Log,
     member::{EndReason, FailureKind, Member, MemberFailure},
     process::exit::{DaemonExit, ExitStatus},
 };
@@ -63,7 +62,7 @@ pub(super) async fn stop(daemon: &mut RunningDaemon) {
     if peers.is_err() {
         info!("connections of peers are closed");
     }
-    if let Some(audit) = &api.insight.audit
+    if let Some(audit) = api.insight.audit()
         && !audit.close(deadline).await
     {
         warn!("the audit log did not take its last lines in time: they are lost");
@@ -83,7 +82,8 @@ async fn hand_over(member: &Member, deadline: Instant) {
     }
 }
 
-pub(super) async fn exit_after_member(log: &Log, member: Member, ended: &EndReason) -> DaemonExit {
+pub(super) async fn exit_after_member(api: &ApiState, member: Member, ended: &EndReason) -> DaemonExit {
+    let log = &api.log;
     match ended {
         EndReason::Stopped => DaemonExit::Status(ExitStatus::Done),
         // The cluster has removed the member (CL-4).
@@ -91,6 +91,13 @@ pub(super) async fn exit_after_member(log: &Log, member: Member, ended: &EndReas
             let error = "the member has been permanently removed from the cluster";
             warn!(error, "server error");
             warn!("data-dir used by this member must be removed");
+            match api.pki().map(|pki| pki.give_up_authority()) {
+                Some(Ok(())) => info!("removed the key of the authority from --pki-dir"),
+                Some(Err(error)) => {
+                    warn!(%error, "cannot remove the key of the authority: remove it by hand")
+                }
+                None => {}
+            }
             DaemonExit::Status(ExitStatus::Done)
         }
         EndReason::Replaced => match member.install().await {

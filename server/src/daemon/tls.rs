@@ -7,13 +7,14 @@
 use crate::{
     api::TlsByRole,
     config::{Config, tls::TlsConfig},
+    insight::Insight,
     member::peers::dialer::PeerDialer,
     security::pki::PkiDir,
     security::tls::{DialTls, ListenerTls, load::TlsError, self_signed},
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
 };
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 /// Loads the TLS settings for listeners and for dialling members. Makes missing certificates if the flags ask for it.
 pub(super) fn open_tls(config: &Config) -> Result<(TlsByRole, PeerDialer), TlsError> {
@@ -23,13 +24,45 @@ pub(super) fn open_tls(config: &Config) -> Result<(TlsByRole, PeerDialer), TlsEr
     Ok((TlsByRole { client, peer }, PeerDialer { tls }))
 }
 
-/// Renews the certificates of `--pki-dir` now, because they may have ended while the member was off, and from now on.
-pub(super) fn start_renewal(dir: PathBuf) -> Result<PkiDir, TlsError> {
-    let pki = PkiDir(dir);
-    let certificate_ttl = Duration::from_secs(pki.settings()?.certificate_ttl_s);
-    pki.renew_and_log();
-    tokio::spawn(pki.clone().keep_renewing(certificate_ttl));
-    Ok(pki)
+/// The first renewal of a process.
+pub(super) struct FirstRenewal {
+    pki: PkiDir,
+    certificate_ttl: Duration,
+    error: Option<String>,
+}
+
+/// Renews the certificates of `--pki-dir`, because they may have ended while the member was off, or it may have moved.
+pub(super) fn renew(pki: &PkiDir, config: &Config) -> Result<FirstRenewal, TlsError> {
+    let mut settings = pki.settings()?;
+    let before = settings.member.clone();
+    if let Some((_, port)) = config.advertise_client.first().and_then(|url| host_and_port_of(url)) {
+        settings.member.client_port = port;
+    }
+    if let Some((host, port)) = config.advertise_peer.first().and_then(|url| host_and_port_of(url)) {
+        settings.member.host = host;
+        settings.member.peer_port = port;
+    }
+    if settings.member != before {
+        pki.set_settings(&settings)?;
+    }
+    let certificate_ttl = Duration::from_secs(settings.certificate_ttl_s);
+    Ok(FirstRenewal { pki: pki.clone(), certificate_ttl, error: pki.renew_and_log() })
+}
+
+pub(super) fn keep_renewing(first: FirstRenewal, insight: Arc<Insight>) {
+    insight.note_renewal(first.error);
+    tokio::spawn(first.pki.keep_renewing(first.certificate_ttl, move |error| insight.note_renewal(error)));
+}
+
+/// Returns the hosts of all URLs that the member announces.
+pub(super) fn announced_hosts(config: &Config) -> Vec<String> {
+    let urls = config.advertise_client.iter().chain(&config.advertise_peer);
+    urls.filter_map(|url| host_and_port_of(url)).map(|(host, _)| host).collect()
+}
+
+fn host_and_port_of(url: &str) -> Option<(String, u16)> {
+    let (host, port) = url.strip_prefix("https://")?.trim_end_matches('/').rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']).to_ascii_lowercase(), port.parse().ok()?))
 }
 
 fn open_one(config: &TlsConfig) -> Result<Arc<ListenerTls>, TlsError> {

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Collects facts and audit lines from all members.
 //!
-//! Owns      the two paths of the peer port for that, and what a missing answer means.
+//! Owns      the paths of the peer port for that, and what a missing answer means.
 //! Holds     1. all peers are asked at once, and nothing here needs a leader;
 //!           2. callers that wait at the same time share one round of questions;
-//!           3. a build that does not know a path answers 404, and counts as up.
+//!           3. a build that does not know a path answers 404, and counts as up;
+//!           4. a member to which this one has no connection is also asked through the others. So one cut link does not
+//!              change who seems to be up, or to lead.
 //! Never     diagnoses.
 
 use super::{Insight, unix_ms};
@@ -19,14 +21,19 @@ use crate::{
 use bytes::Bytes;
 use cairn_insight::{AuditQuery, AuditResult, AuditResults, ClusterFacts, MemberFacts, Presence, message};
 use cairn_proto::errors;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use prost::Message;
-use std::time::{Duration, Instant};
+use std::{
+    future::ready,
+    time::{Duration, Instant},
+};
 use tokio::{sync::Mutex, time::timeout};
 
 const FACTS_PATH: &str = "/members/facts";
+/// Its body is the id of the member to ask.
+const RELAY_PATH: &str = "/members/facts-of";
 const AUDIT_PATH: &str = "/members/audit";
 /// The time for a member to collect its facts. An operator waits for them, so only measured round trips are added.
 const FACTS_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -54,7 +61,7 @@ impl Insight {
         let arrived = Instant::now();
         let mut newest = self.collector.0.lock().await;
         if newest.as_ref().is_none_or(|(ended, _)| *ended < arrived) {
-            let mut facts = member.cluster_outline();
+            let mut facts = member.shared_facts();
             facts.members =
                 join_all(facts.members.iter().map(|outline| self.member_facts(member, outline))).await;
             facts.derive_from_members();
@@ -69,8 +76,7 @@ impl Insight {
         let told = if id == member.member_id() {
             timeout(FACTS_TIMEOUT, self.own_facts(member)).await.ok().flatten().ok_or(PeerError::Silent)
         } else {
-            let timeout = FACTS_TIMEOUT + REQUEST_ROUND_TRIPS * member.round_trip();
-            request(member, id, FACTS_PATH, Bytes::new(), timeout).await
+            peer_facts(member, id).await
         };
         let mut facts: MemberFacts = told.unwrap_or_else(|error| {
             let presence = match error {
@@ -85,15 +91,50 @@ impl Insight {
             facts.clock_offset_ms = facts.time_ms - facts.time_ms.clamp(asked_ms, unix_ms().max(asked_ms));
         }
         (facts.id, facts.name, facts.role) = (outline.id.clone(), outline.name.clone(), outline.role);
+        facts.client_urls.clone_from(&outline.client_urls);
         facts
     }
 
     async fn search_own_audit_log(&self, query: AuditQuery) -> AuditResult {
-        match &self.audit {
+        match self.audit() {
             Some(audit) => audit.search(query).await,
             None => message!(AuditResult { error: "it runs without --audit-log".into() }),
         }
     }
+}
+
+fn facts_timeout(member: &Member) -> Duration {
+    FACTS_TIMEOUT + REQUEST_ROUND_TRIPS * member.round_trip()
+}
+
+/// Returns the first facts that arrive, or else the error of the direct way.
+async fn peer_facts(member: &Member, id: MemberId) -> Result<MemberFacts, PeerError> {
+    let direct = request(member, id, FACTS_PATH, Bytes::new(), facts_timeout(member));
+    if member.is_connected_to(id) {
+        return direct.await;
+    }
+    let cluster = member.cluster_view();
+    let relays =
+        cluster.members.iter().map(|other| MemberId(other.id)).filter(|id| member.is_connected_to(*id));
+    let relayed =
+        relays.map(|relay| request(member, relay, RELAY_PATH, id.to_string().into(), facts_timeout(member)));
+    let mut relayed = FuturesUnordered::from_iter(relayed).filter_map(|facts| ready(facts.ok()));
+    tokio::select! {
+        direct = direct => match direct {
+            Err(error @ (PeerError::Silent | PeerError::Failed(_))) => relayed.next().await.ok_or(error),
+            answer => answer,
+        },
+        Some(facts) = relayed.next() => Ok(facts),
+    }
+}
+
+/// Asks a member for its facts, for one that cannot reach it.
+async fn relay_facts(member: &Member, id: &[u8]) -> Option<MemberFacts> {
+    let id = MemberId(u64::from_str_radix(str::from_utf8(id).ok()?, 16).ok()?);
+    if !member.is_connected_to(id) {
+        return None;
+    }
+    request(member, id, FACTS_PATH, Bytes::new(), facts_timeout(member)).await.ok()
 }
 
 /// Searches the audit logs of all members that answer.
@@ -146,7 +187,7 @@ async fn request<M: Message + Default>(
 }
 
 pub(crate) fn is_peer_path(path: &str) -> bool {
-    path == FACTS_PATH || path == AUDIT_PATH
+    [FACTS_PATH, RELAY_PATH, AUDIT_PATH].contains(&path)
 }
 
 /// Serves a question of another member. `is_certified` says that the caller has shown a member's certificate.
@@ -162,6 +203,13 @@ pub(crate) async fn serve_peer(
     let encoded = if request.uri().path() == FACTS_PATH {
         let Some(facts) = insight.own_facts(member).await else {
             return reply(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping\n");
+        };
+        facts.encode_to_vec()
+    } else if request.uri().path() == RELAY_PATH {
+        let body = Limited::new(request.into_body(), QUERY_BYTES_MAX).collect().await;
+        let id = body.map(|body| body.to_bytes()).unwrap_or_default();
+        let Some(facts) = relay_facts(member, &id).await else {
+            return reply(StatusCode::BAD_GATEWAY, "that member does not answer here either\n");
         };
         facts.encode_to_vec()
     } else {

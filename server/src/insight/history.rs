@@ -5,27 +5,49 @@
 //! Never     outlives the process: Prometheus keeps the long history.
 
 use super::{Insight, unix_ms};
-use crate::member::Member;
+use crate::member::{Member, MemberId};
 use cairn_insight::{Sample, message};
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
 
 const PERIOD: Duration = Duration::from_secs(2);
+/// A link counts as cut after this many periods.
+const UNCONNECTED_PERIODS_MIN: u32 = 2;
 const SAMPLES_MAX: usize = 300;
 /// Two bounds of the histogram of syncs. `insight.proto` names them.
 const SLOW_SYNC_SECONDS: f64 = 0.032;
 const STALLED_SYNC_SECONDS: f64 = 0.512;
 
 #[derive(Default)]
-pub(super) struct SampleHistory(Mutex<VecDeque<Sample>>);
+pub(super) struct SampleHistory {
+    samples: Mutex<VecDeque<Sample>>,
+    /// For how many periods in a row each member has had no connection at their end.
+    unconnected: Mutex<BTreeMap<MemberId, u32>>,
+}
 
 impl SampleHistory {
     pub fn list(&self) -> Vec<Sample> {
         self.lock().iter().copied().collect()
+    }
+
+    /// Returns the members to which this one has had no connection for some seconds.
+    pub fn unconnected(&self, member: &Member) -> Vec<MemberId> {
+        let unconnected = self.unconnected.lock().expect("nothing fails under this lock");
+        let for_long = unconnected.iter().filter(|(_, periods)| **periods >= UNCONNECTED_PERIODS_MIN);
+        for_long.map(|(id, _)| *id).filter(|id| !member.is_connected_to(*id)).collect()
+    }
+
+    fn note_connections(&self, member: &Member) {
+        let cluster = member.cluster_view();
+        let ids = cluster.members.iter().map(|other| MemberId(other.id));
+        let ids = ids.filter(|id| *id != member.member_id() && !member.is_connected_to(*id));
+        let mut unconnected = self.unconnected.lock().expect("nothing fails under this lock");
+        let counted = ids.map(|id| (id, unconnected.get(&id).map_or(1, |periods| periods.saturating_add(1))));
+        *unconnected = counted.collect();
     }
 
     fn push(&self, sample: Sample) {
@@ -37,7 +59,7 @@ impl SampleHistory {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.samples.lock().expect("nothing fails under this lock")
     }
 }
 
@@ -50,6 +72,8 @@ impl Insight {
             let (now, seconds) =
                 (self.totals(&member), std::mem::replace(&mut began, Instant::now()).elapsed().as_secs_f64());
             let rise = |count: fn(&Sample) -> u64| count(&now).saturating_sub(count(&before));
+            let (latency_ms, errors) = self.latency.end_period();
+            self.history.note_connections(&member);
             self.history.push(message!(Sample {
                 time_ms: unix_ms(),
                 seconds,
@@ -62,6 +86,8 @@ impl Insight {
                 dropped_audit_lines: rise(|totals| totals.dropped_audit_lines),
                 used_bytes: now.used_bytes,
                 lagging_watchers: now.lagging_watchers,
+                latency_ms,
+                errors,
             }));
             before = now;
         }
@@ -80,7 +106,7 @@ impl Insight {
             sync_ms: self.metrics.wal_sync_seconds.sum() * 1000.0,
             slow_syncs: syncs - up_to(SLOW_SYNC_SECONDS),
             stalled_syncs: syncs - up_to(STALLED_SYNC_SECONDS),
-            dropped_audit_lines: self.audit.as_ref().map_or(0, |audit| audit.dropped_lines()),
+            dropped_audit_lines: self.audit().map_or(0, |audit| audit.dropped_lines()),
             used_bytes,
             lagging_watchers: lagging_watchers as u64,
         })

@@ -5,8 +5,10 @@
 //! Holds     all that it remembers has a fixed bound, whatever clients send.
 //! Never     checks a right: the service in `api` does.
 
+mod clients;
 mod cluster;
 mod history;
+mod latency;
 mod load;
 mod sketch;
 mod slow;
@@ -18,17 +20,21 @@ pub(crate) use load::{CallLoad, LoadTracker};
 use crate::{
     audit::AuditLog,
     config::Config,
-    member::{FairSemaphore, Member},
+    member::{FairSemaphore, Member, MemberId, printable, setting::SharedSetting},
     process::protections,
     telemetry::metrics::{CertificateRole, Metrics},
 };
 use cairn_insight::{CertificateEnd, MemberFacts, message};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 
 pub(crate) struct Insight {
     pub load: LoadTracker,
     pub slow_requests: slow::SlowRequests,
-    pub audit: Option<Arc<AuditLog>>,
+    pub latency: latency::LatencyTracker,
+    pub clients: clients::ShownCertificates,
+    /// `None` without `--pki-dir`. Otherwise the error of the last renewal, which is empty after a success.
+    renewal_error: Mutex<Option<String>>,
+    audit: OnceLock<Arc<AuditLog>>,
     history: history::SampleHistory,
     metrics: Arc<Metrics>,
     /// The kinds of connections that have a certificate.
@@ -42,7 +48,10 @@ impl Insight {
         Insight {
             load: LoadTracker::default(),
             slow_requests: Default::default(),
-            audit,
+            latency: Default::default(),
+            clients: Default::default(),
+            renewal_error: Mutex::default(),
+            audit: audit.map_or_else(OnceLock::new, OnceLock::from),
             history: Default::default(),
             metrics,
             certified: CertificateRole::ALL.into_iter().filter(|role| role.is_used_by(config)).collect(),
@@ -51,10 +60,40 @@ impl Insight {
         }
     }
 
+    pub fn audit(&self) -> Option<&Arc<AuditLog>> {
+        self.audit.get()
+    }
+
+    pub fn set_audit(&self, audit: Arc<AuditLog>) {
+        assert!(self.audit.set(audit).is_ok(), "a process has one audit log");
+    }
+
+    pub fn note_renewal(&self, error: Option<String>) {
+        *self.renewal_error.lock().expect("nothing fails under this lock") = Some(error.unwrap_or_default());
+    }
+
+    /// Adds the settings of the audit log. Its path may well differ between members.
+    fn add_audit_settings(&self, facts: &mut MemberFacts) {
+        let mut add = |setting: SharedSetting, value: String| {
+            facts.settings.insert(setting.name().to_owned(), cairn_syntax::escape_bytes(value.as_bytes()));
+        };
+        let Some(audit) = self.audit() else { return add(SharedSetting::AuditLog, String::new()) };
+        let (level, prefix_levels) = audit.level_texts();
+        add(SharedSetting::AuditLog, "on".to_owned());
+        add(SharedSetting::AuditLevel, level);
+        add(SharedSetting::AuditPrefixLevels, prefix_levels.join(","));
+    }
+
     /// Returns `None` if the runtime ends.
     async fn own_facts(&self, member: &Member) -> Option<MemberFacts> {
-        let member = member.clone();
-        let mut facts = tokio::task::spawn_blocking(move || member.own_facts()).await.ok()?;
+        let own = member.clone();
+        let mut facts = tokio::task::spawn_blocking(move || own.own_facts()).await.ok()?;
+        self.add_audit_settings(&mut facts);
+        let renewal_error = self.renewal_error.lock().expect("nothing fails under this lock").clone();
+        facts.renews_certificates = renewal_error.is_some();
+        facts.renewal_error = printable(renewal_error.unwrap_or_default());
+        facts.client_certificates = self.clients.list();
+        facts.unconnected_ids = self.history.unconnected(member).iter().map(MemberId::to_string).collect();
         facts.certificates = self.certified.iter().flat_map(|role| self.certificate_ends(*role)).collect();
         facts.load = Some(self.load.recent());
         facts.slow_requests = self.slow_requests.list();

@@ -40,7 +40,7 @@ pub use super::compat::Level;
 pub use crate::compat::aliases::member_config::*;
 
 /// The quota if `--quota-backend-bytes` is 0.
-const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
+pub(crate) const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
 /// The default of `--snapshot-catchup-entries`.
 pub(super) const CATCH_UP_ENTRIES_DEFAULT: u64 = 5000;
 /// The overlay's size at which a checkpoint is due in a small store.
@@ -53,6 +53,7 @@ pub(crate) struct MemberRoles {
     pub leader_priority: i64,
     /// `--learner-serves-clients`.
     pub serves_as_learner: bool,
+    pub own_settings: super::setting::OwnSettings,
 }
 
 /// Everything that a member needs to know before it starts. The fields of `boot` can be used as its own.
@@ -150,7 +151,7 @@ impl MemberConfig {
         if self.quota_bytes == 0 { QUOTA_BYTES_DEFAULT } else { self.quota_bytes }
     }
 
-    /// Returns the quota in bytes, or `None` if there is none (QU-1).
+    /// Returns the quota of these settings in bytes, or `None` if there is none (QU-1).
     pub(super) fn quota(&self) -> Option<u64> {
         u64::try_from(self.effective_quota()).ok()
     }
@@ -171,11 +172,6 @@ impl MemberConfig {
 
     pub(crate) fn peer_timeouts(&self) -> PeerTimeouts {
         PeerTimeouts::new(&self.boot)
-    }
-
-    /// Returns the size above which a watch response is cut into fragments, if the client asked for that (WATCH-32).
-    pub(super) fn fragment_bytes(&self) -> usize {
-        self.max_request_bytes + (512 << 10)
     }
 }
 
@@ -374,6 +370,13 @@ pub enum RequestKind {
     Range,
     ReadonlyTxn,
     Proposal(CommandKind),
+}
+
+impl MemberStatus {
+    /// Returns the quota as etcd reports it. Without one, that is the negative value of the flag.
+    pub(crate) fn reported_quota(&self, config: &MemberConfig) -> i64 {
+        self.quota_bytes.map_or(config.effective_quota(), u64::cast_signed)
+    }
 }
 
 /// The member's statistics for Status, health and metrics. They cost a few loads and locks.

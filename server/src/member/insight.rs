@@ -14,7 +14,7 @@ use super::{
         hashes::other_members,
         http::{PeerResponse, request_peer},
     },
-    requests::{base::BaseMessages, facts},
+    requests::{base::BaseMessages, facts, registry_facts},
 };
 use crate::net::transport::body::ResponseBody;
 use bytes::Bytes;
@@ -30,6 +30,19 @@ use std::time::Duration;
 impl Member {
     pub(crate) fn cluster_outline(&self) -> ClusterFacts {
         facts::cluster_outline(self.shared())
+    }
+
+    /// Returns the outline, and all else that is the same on every member.
+    pub(crate) fn shared_facts(&self) -> ClusterFacts {
+        let mut facts = self.cluster_outline();
+        registry_facts::add_to_cluster(self.shared(), &mut facts);
+        facts.waives_backup = self.parts.history.backups.history_record().backups_forgotten > 0;
+        facts
+    }
+
+    /// Returns when a revision was written, if that is known.
+    pub(crate) fn second_of(&self, revision: i64) -> Option<i64> {
+        self.parts.history.second_of(revision)
     }
 
     /// It may wait for the disk.

@@ -29,8 +29,8 @@ use super::{
         slices::SliceHasher,
     },
     shared::{
-        ClusterState, Lifecycle, LocalProposal, MemberClock, MemberDisk, RaftStatus, ReadWaiter, SharedState,
-        ThreadQueues, spawn,
+        ClusterState, Lifecycle, LiveSettings, LocalProposal, MemberClock, MemberDisk, RaftStatus,
+        ReadWaiter, SharedState, ThreadQueues, spawn,
     },
     threads,
 };
@@ -100,7 +100,7 @@ impl MemberParts {
         for damage in shared.disk.wal.passed_over() {
             warn!(error = %damage, "an old segment of the log is damaged, and nothing needs it");
         }
-        shared.update_cluster(state.cluster());
+        shared.update_cluster(&state);
         let is_removed = state.cluster().members.is_removed(shared.member_id.0);
         let timeline = state.timeline();
         let history = state.history();
@@ -175,13 +175,14 @@ fn build_shared(
     raft.set_applied(state.last_applied());
     let peers = Peers::new(Handle::current(), config.known_peers.clone(), config.named_peers.clone());
     let peers = Arc::new(peers.with_timeouts(config.peer_timeouts()));
-    let cluster = Arc::new(ClusterState::new(member_id, cluster_id, roles, raft.clone(), peers.clone()));
+    let settings = Arc::new(LiveSettings::new(config.clone(), roles.own_settings));
+    let cluster = Arc::new(ClusterState::new(member_id, cluster_id, roles, raft.clone(), peers.clone(), settings.clone()));
     let life = Arc::new(Lifecycle::new(cluster.clone(), admission.clone(), queues.clone()));
     let linearizer = part!(Linearizer: config, cluster, life, queues);
     let auth = part!(Authorizer: config, clock, cluster, linearizer, users, jwt);
     let disk_reads = DiskReadPool::new(clock);
     let preloader = Arc::new(Preloader::new(clock, reader.clone(), disk_reads.clone()));
-    let disk = Arc::new(MemberDisk::new(config.clone(), admission.clone(), dir, db, wal, overlay_bytes, space));
+    let disk = Arc::new(MemberDisk::new(settings, admission.clone(), dir, db, wal, overlay_bytes, space));
     let pacer = &disk.pacer;
     let proposer = part!(Proposer:
         config, observer, cluster, life, queues, linearizer, auth, admission, ids, reader, preloader, pacer);

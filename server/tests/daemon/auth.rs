@@ -177,9 +177,8 @@ fn messages(method: &str) -> Vec<Vec<u8>> {
         | "RoleRevokePermission"
         | "List" => empty(),
         // The same holds for these methods, which etcd lacks.
-        "Step" | "Change" | "Facts" | "Usage" | "SearchAudit" | "Times" | "Changes" | "Base" | "Sign" => {
-            empty()
-        }
+        "Step" | "Change" | "Facts" | "Usage" | "SearchAudit" | "Times" | "Changes" | "Base" | "Sign"
+        | "ListCertificates" | "Revoke" | "Rotate" | "ChangeSettings" => empty(),
         other => panic!("the matrix does not know {other}: say how it is tried"),
     }
 }

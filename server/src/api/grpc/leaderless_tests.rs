@@ -90,6 +90,7 @@ fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Resu
     let watch = routes::find("/etcdserverpb.Watch/Watch").expect("a method");
     let end = StreamEnd {
         stopping: api.stopping(),
+        retirement: None,
         error_at_stop: Some(errors::STOPPED),
         leaderless: requires_leader.then(|| api.leaderless()),
         deadline: None,

@@ -49,7 +49,7 @@ use crate::{
 };
 use cairn_proto::{
     errors,
-    methods::MethodKind,
+    methods::{MethodKind, Permission},
     policy::{Freshness, Learner, Rpc},
 };
 use futures_util::future::BoxFuture;
@@ -83,6 +83,8 @@ pub struct GrpcCall {
     deadline: Option<Instant>,
     requires_leader: bool,
     remote: RemoteClient,
+    /// It turns true when the client of a stream is asked to connect again.
+    retirement: Option<tokio::sync::watch::Receiver<bool>>,
     /// As in [`CallOrigin`].
     user: Option<Arc<str>>,
     audit: Option<Arc<CallAudit>>,
@@ -234,7 +236,7 @@ impl GrpcCall {
         let account = for_user(account, user.clone());
         // Without authentication, a certificate that has no name is as good as none.
         let user = user.filter(|user| !user.is_empty() || member.auth_enabled());
-        let audit = api.insight.audit.as_ref().map(|log| {
+        let audit = api.insight.audit().map(|log| {
             let origin = CallOrigin { user: user.clone(), address: remote.address.clone(), rpc: route.rpc };
             Arc::new(CallAudit::new(log.clone(), origin))
         });
@@ -248,6 +250,7 @@ impl GrpcCall {
             member: member.for_client(account.client_id()),
             account,
             is_prepaid: false,
+            retirement: None,
             route,
             request_encoding: encoding,
             encoding: if metadata.accepts_gzip() { encoding } else { MessageEncoding::Identity },
@@ -289,11 +292,15 @@ impl GrpcCall {
         if !self.member.auth_enabled() {
             return Ok(());
         }
+        // As in etcd, any name may otherwise grant and end leases, also that of a deleted user.
+        if self.api.gate.is_some() && self.route.policy.permission != Permission::None {
+            self.member.check_certificate_user().await?;
+        }
         Ok(Box::pin(self.member.check_method(self.route.policy.permission)).await?)
     }
 
     fn message_bytes_max(&self) -> usize {
-        self.api.config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+        self.member.request_bytes_max() + MESSAGE_OVERHEAD_BYTES
     }
 
     /// Adds the headers to a body of messages.

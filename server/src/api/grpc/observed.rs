@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_insight::audit::{AuditOperation, KEY_BYTES_MAX};
-use cairn_proto::{errors, etcdserverpb::WatchCreateRequest, serve::WatchResponse};
+use cairn_proto::{errors, etcdserverpb::WatchCreateRequest, policy::Wait, serve::WatchResponse};
 use std::{
     collections::VecDeque,
     sync::{Arc, OnceLock},
@@ -77,6 +77,9 @@ impl<'a> PendingCall<'a> {
     pub fn finish(mut self, time: Duration, key: &[u8], result: Result<usize, &RpcStatus>) {
         let (call, response_bytes) = (self.call.take().expect("a call ends once"), result.unwrap_or(0));
         call.count_load(self.request_bytes + response_bytes, time, key);
+        if call.route.policy.wait == Wait::No {
+            call.api.insight.latency.record(time, result.is_err());
+        }
         call.finish_audit(result.map_or_else(|status| status.code, |_| 0), response_bytes);
     }
 }

@@ -10,7 +10,7 @@
 //! Never     decides whether a write was proposed: the member's error says that.
 
 use super::{GrpcCall, status::RpcStatus};
-use crate::net::transport::{body::ResponseBody, reply::RefuseStream};
+use crate::net::transport::{body::ResponseBody, connection::ConnectionState, reply::RefuseStream};
 use cairn_core::RETRY_ELSEWHERE;
 use cairn_proto::{
     errors::{self, WireError},
@@ -27,6 +27,14 @@ impl RpcStatus {
 }
 
 impl GrpcCall {
+    /// Lets a stream end as at a stop when this connection retires.
+    pub(in crate::api) fn over(mut self, connection: &ConnectionState) -> GrpcCall {
+        if self.route.method.kind != MethodKind::Unary {
+            self.retirement = connection.retirement();
+        }
+        self
+    }
+
     /// Returns whether the call must go to another member without beginning here.
     pub(super) fn is_too_late(&self) -> bool {
         match self.route.policy.stop {

@@ -59,6 +59,7 @@ impl GrpcCall {
             let request_memory = Arc::new(OnceLock::new());
             let mut end = StreamEnd {
                 stopping: self.api.stopping(),
+                retirement: self.retirement.clone(),
                 error_at_stop: self.stream_error_at_stop(),
                 leaderless: self.requires_leader.then(|| self.api.leaderless()),
                 deadline: self.deadline,
@@ -145,6 +146,7 @@ pub fn bounded<M>(
 /// The events that end a stream from outside.
 pub struct StreamEnd {
     pub stopping: channel::Receiver<bool>,
+    pub retirement: Option<channel::Receiver<bool>>,
     /// `None` if the stream may finish while the process stops.
     pub error_at_stop: Option<errors::WireError>,
     pub leaderless: Option<channel::Receiver<bool>>,
@@ -167,8 +169,16 @@ impl StreamEnd {
         };
         tokio::select! {
             Some(error) = wait_until_true(&mut self.stopping).map(|()| self.error_at_stop) => error.into(),
+            Some(error) = until_retired(&mut self.retirement).map(|()| self.error_at_stop) => error.into(),
             () = leaderless => errors::NO_LEADER.into(),
             () = deadline => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
         }
+    }
+}
+
+async fn until_retired(retirement: &mut Option<channel::Receiver<bool>>) {
+    match retirement {
+        Some(retirement) => wait_until_true(retirement).await,
+        None => std::future::pending().await,
     }
 }

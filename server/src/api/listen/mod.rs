@@ -9,17 +9,19 @@
 #[doc(hidden)]
 pub use crate::compat::aliases::api_listen::*;
 
+use crate::api::gate::{CallerCertificate, GatedConnection};
 use crate::api::{ApiState, ListenerRole, RemoteClient, wait_until_true};
+use crate::enrollment::join;
 use crate::log::LogThrottle;
+use crate::member::printable;
 use crate::net::inline::InlineTask;
 use crate::net::stream::{MaybeTlsStream, RawSocket};
 use crate::net::transport::connection::ConnectionState;
 use crate::net::transport::response_memory::Room;
 use crate::net::transport::slow_reader::until_abandoned;
-use crate::net::transport::{http1, http2, protocol};
+use crate::net::transport::{buckets, http1, http2, protocol};
 use crate::net::urls::{ListenAddress, ListenHost, ListenUrl};
 use crate::process::protections;
-use crate::security::pki::join;
 use crate::security::tls::accept;
 use crate::security::tls::accept::{AcceptedTls, HANDSHAKE_LIMIT};
 use crate::security::tls::gather::BatchingTlsStream;
@@ -27,6 +29,8 @@ use crate::security::tls::handshake_error::HandshakeError;
 use crate::{api::Router, config::Config};
 use cairn_http2::budget::ListenerDebt;
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
+use cairn_insight::{ShownCertificate, message};
+use futures_util::future::{BoxFuture, OptionFuture};
 use rustix::{io::Errno, net::sockopt};
 use std::{
     fs, io,
@@ -346,10 +350,17 @@ impl AcceptedSocket {
             begun = begun => begun,
             () = wait_until_true(&mut closing) => return,
         };
-        if let Some((stream, remote)) = begun {
-            serve_stream(stream, remote, api, role, debts, closing).await;
+        if let Some(negotiated) = begun {
+            serve_stream(negotiated, api, role, debts, closing).await;
         }
     }
+}
+
+/// A connection that is ready for HTTP.
+struct NegotiatedStream {
+    stream: MaybeTlsStream,
+    remote: RemoteClient,
+    certificate: Option<CallerCertificate>,
 }
 
 /// Waits for the first byte, and does the TLS handshake if the connection needs one. Returns `None` if that fails or
@@ -360,7 +371,7 @@ async fn negotiate(
     api: &ApiState,
     role: ListenerRole,
     protection: ListenerSecurity,
-) -> Option<(MaybeTlsStream, RemoteClient)> {
+) -> Option<NegotiatedStream> {
     let Ok(first) = timeout(HANDSHAKE_LIMIT, socket.first_byte()).await else {
         debug!(remote = %address, "a connection said nothing in time");
         return None;
@@ -373,13 +384,15 @@ async fn negotiate(
         ListenerSecurity::Either => first != TLS_HANDSHAKE,
     };
     if plain {
-        return Some((MaybeTlsStream::Plain(socket), RemoteClient { address, user: None, secure: false }));
+        let remote = RemoteClient { address, user: None, secure: false };
+        return Some(NegotiatedStream { stream: MaybeTlsStream::Plain(socket), remote, certificate: None });
     }
     match accept::in_time(Box::pin(handshake(socket, api, role))).await.transpose()? {
-        Ok(accepted) => Some((
-            MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
-            RemoteClient { address, user: accepted.user, secure: true },
-        )),
+        Ok(accepted) => Some(NegotiatedStream {
+            certificate: accepted.stream.get_ref().1.peer_certificates().and_then(CallerCertificate::of),
+            stream: MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
+            remote: RemoteClient { address, user: accepted.user, secure: true },
+        }),
         Err(refused) => {
             refused.log_rejection(role == ListenerRole::Peer, &address);
             None
@@ -399,13 +412,12 @@ async fn handshake(
     if let Some(server) =
         api.join.clone().filter(|_| role == ListenerRole::Peer && join::is_requested(&start))
     {
-        let endpoints = api.member().map(|member| member.voter_client_urls()).unwrap_or_default();
         let record = |is_granted| {
-            if let Some(audit) = &api.insight.audit {
+            if let Some(audit) = api.insight.audit() {
                 audit.record_join(address, is_granted);
             }
         };
-        server.serve(start, address, endpoints, record).await;
+        server.serve(start, address, api.member().cloned(), record).await;
         return Ok(None);
     }
     let checked = match role {
@@ -432,12 +444,11 @@ pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
 }
 
 async fn serve_stream(
-    stream: MaybeTlsStream,
-    remote: RemoteClient,
+    NegotiatedStream { stream, remote, certificate }: NegotiatedStream,
     api: Arc<ApiState>,
     role: ListenerRole,
     debts: Option<Arc<ListenerDebt>>,
-    closing: watch::Receiver<bool>,
+    mut closing: watch::Receiver<bool>,
 ) {
     let traffic = Arc::new(match role {
         ListenerRole::Peer => ConnectionState::default(),
@@ -447,8 +458,46 @@ async fn serve_stream(
         traffic.certify();
     }
     let router = Router { front: api.clone(), role, remote: remote.clone(), connection: traffic.clone() };
-    let result = serve_http(stream, router, debts, closing).await;
-    traffic.run_sequel().await;
+    let (retire, mut retired) = watch::channel(false);
+    if api.gate.is_some() {
+        traffic.set_retirement(retired.clone());
+    }
+    let closing = Box::pin(async move {
+        tokio::select! {
+            () = wait_until_true(&mut closing) => {}
+            () = wait_until_true(&mut retired) => {}
+        }
+    });
+    let is_at_peer_port = role == ListenerRole::Peer;
+    let gated = api.gate.as_ref().zip(certificate.as_ref()).map(|(gate, certificate)| GatedConnection {
+        api: &api,
+        gate,
+        certificate,
+        is_at_peer_port,
+        state: &traffic,
+        retire: &retire,
+    });
+    let mut _counted = None;
+    if let Some(certificate) = &certificate
+        && !is_at_peer_port
+    {
+        if let Some(gated) = &gated {
+            Box::pin(gated.admit_client()).await;
+        }
+        _counted = api.insight.clients.count(shown(&api, certificate, &remote));
+    }
+    let supervised = gated.as_ref().map(|gated| Box::pin(gated.supervise()));
+    let served = async {
+        let result = serve_http(stream, router, debts, closing).await;
+        traffic.run_sequel().await;
+        result
+    };
+    let result = tokio::select! {
+        // So a request that arrives after a revocation finds its refusal.
+        biased;
+        Some(()) = OptionFuture::from(supervised) => Ok(()),
+        result = served => result,
+    };
     if role != ListenerRole::Peer && traffic.was_abused(result.is_err()) {
         let now = Instant::now();
         // No connection waits longer than `ABUSE_WAIT_MAX`, so further abuse need not be counted.
@@ -461,17 +510,29 @@ async fn serve_stream(
     }
 }
 
+fn shown(api: &ApiState, certificate: &CallerCertificate, remote: &RemoteClient) -> ShownCertificate {
+    let registry = api.running().map(|member| member.registry()).unwrap_or_default();
+    message!(ShownCertificate {
+        user: printable(&certificate.name),
+        address: buckets::address(&remote.address).to_string(),
+        key_id: certificate.key_id.clone(),
+        authority_id: certificate.issuer().to_owned(),
+        not_before_s: certificate.not_before_s,
+        not_after_s: certificate.not_after_s,
+        is_of_machine: registry.keys.get(&certificate.key_id).is_some_and(|record| record.is_of_machine()),
+    })
+}
+
 async fn serve_http(
     mut stream: MaybeTlsStream,
     router: Router,
     debts: Option<Arc<ListenerDebt>>,
-    mut closing: watch::Receiver<bool>,
+    mut closing: BoxFuture<'static, ()>,
 ) -> io::Result<()> {
     let first = tokio::select! {
         first = protocol::first_bytes(&mut stream) => first?,
-        () = wait_until_true(&mut closing) => return Ok(()),
+        () = &mut closing => return Ok(()),
     };
-    let closing = Box::pin(async move { wait_until_true(&mut closing).await });
     let traffic = router.connection.clone();
     let response_budget = traffic
         .account()

@@ -3,7 +3,7 @@
 //!
 //! Owns      the headers that reach the call, and the reading of its frames and its status.
 //! Holds     1. the call takes the same way as one from the network: same rights, limits and metrics;
-//!           2. only a token names its user, never a certificate (AU-32, S03);
+//!           2. only a token names its user, never a certificate (AU-32, S03). The console may ask for an exception;
 //!           3. the connection's account pays for the call, and each request comes with its reservation;
 //!           4. a call without a time limit ends when its client stops sending, because that client may be gone.
 //! Never     opens a connection.
@@ -112,6 +112,11 @@ impl LocalClient {
     pub fn set_token(&mut self, token: HeaderValue) {
         self.metadata.insert(header::AUTHORIZATION, token);
         self.account = grpc::account_of_caller(&self.api, self.account.clone(), &self.metadata);
+    }
+
+    /// Lets the client's certificate name the user, unless a token does.
+    pub fn accept_certificate(&mut self, remote: &RemoteClient) {
+        self.remote.user.clone_from(&remote.user);
     }
 
     /// Waits for one reservation that covers all later calls of [`LocalClient::send`].

@@ -148,7 +148,7 @@ fn metrics(api: &ApiState) -> Response<ResponseBody> {
     let status = api.member().map(|member| member.status());
     let clients = render_clients(api.budget(), api.member().map(|member| member.admission_metrics()));
     let limits = render_limits(&api.member().map(|member| member.limit_statuses()).unwrap_or_default());
-    let audit = api.insight.audit.as_ref().map(|audit| audit.render_metrics()).unwrap_or_default();
+    let audit = api.insight.audit().map(|audit| audit.render_metrics()).unwrap_or_default();
     let text = api.metrics.render(&api.config, status.as_ref()) + &clients + &limits + &audit;
     text_response(StatusCode::OK, METRICS, text)
 }

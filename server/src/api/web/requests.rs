@@ -13,8 +13,8 @@ use super::{
     upload::{FREE_TEXT_BYTES, RequestBody, ReservedBody, reserve},
 };
 use crate::{
-    api::grpc::MessageCost,
-    config::{Config, MESSAGE_OVERHEAD_BYTES},
+    api::{ApiState, grpc::MessageCost},
+    config::MESSAGE_OVERHEAD_BYTES,
     memory::{Account, MemoryPool, Reservation},
     net::transport::{stall::StallTimer, upload::IncomingBody},
 };
@@ -51,8 +51,8 @@ impl PaidRequest {
 }
 
 /// Returns the largest request in JSON. Base64 and names make it larger than its message.
-pub fn request_bytes_max(config: &Config) -> usize {
-    config.max_request_bytes.saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2)
+pub fn request_bytes_max(api: &ApiState) -> usize {
+    api.request_bytes_max().saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2)
 }
 
 /// Translates the requests of one call.
@@ -66,7 +66,7 @@ pub struct JsonParser {
 
 impl JsonParser {
     pub fn new(caller: &LocalClient, route: &'static GatewayRoute) -> JsonParser {
-        let (account, bytes_max) = (caller.account().clone(), request_bytes_max(&caller.api.config));
+        let (account, bytes_max) = (caller.account().clone(), request_bytes_max(&caller.api));
         JsonParser { route, account, cost: caller.message_cost(route.rpc()), bytes_max }
     }
 

@@ -83,7 +83,7 @@ impl<'a> RouteCaller<'a> {
 
     /// Writes the audit line of the request, with gRPC's code for its result.
     pub fn audit(&self, target: Option<&str>, code: u32) {
-        let Some(log) = &self.api.insight.audit else { return };
+        let Some(log) = self.api.insight.audit() else { return };
         let user = self.user.as_deref();
         log.record_route(&RouteRequest { route: self.route, user, address: self.address, target, code });
     }

@@ -108,7 +108,7 @@ async fn run(caller: &LocalClient, route: &'static GatewayRoute, upgraded: Upgra
     let ((ping_sender, pings), (request_sender, requests)) = (mpsc::channel(1), mpsc::channel(1));
     // A call with only one request takes a blank message for `{}`, as it takes an empty body.
     let blank: &[u8] = if route.method.kind == MethodKind::BidiStream { b"" } else { b"{}" };
-    let mut reader = FrameReader::new(input, ping_sender, request_bytes_max(&caller.api.config), blank);
+    let mut reader = FrameReader::new(input, ping_sender, request_bytes_max(&caller.api), blank);
     let mut writer = FrameWriter::new(output);
     let received = JsonRequests::new(JsonParser::new(caller, route), &mut reader);
     let ended = tokio::select! {

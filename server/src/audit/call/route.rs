@@ -41,7 +41,7 @@ impl AuditLog {
         let Some(rule) = request.route.policy().audit else { return };
         let is_refused_stranger = request.code != 0 && request.user == Some("");
         let is_always_logged = rule == Audit::Always && !is_refused_stranger;
-        if !is_always_logged && self.levels.default < AuditLevel::All {
+        if !is_always_logged && self.levels().default < AuditLevel::All {
             return;
         }
         self.push(&message!(AuditLine<'_> {

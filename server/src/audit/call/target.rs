@@ -7,7 +7,9 @@
 
 use bytes::Bytes;
 use cairn_core::limits::ChangeRequest;
-use cairn_insight::{AuditQuery, SignRequest, audit::KEY_BYTES_MAX};
+use cairn_insight::{
+    AuditQuery, RevokeRequest, RotateRequest, SettingsRequest, SignRequest, audit::KEY_BYTES_MAX,
+};
 use cairn_proto::{etcdserverpb as pb, policy::Rpc};
 use prost::Message as _;
 
@@ -61,6 +63,9 @@ pub(super) fn target_of(rpc: Rpc, message: Bytes) -> Option<String> {
         Rpc::ChangeLimit => describe!(ChangeRequest, |r| "{}", describe_limit(&r)),
         Rpc::SearchAudit => describe!(AuditQuery, |r| "key {}", text(&r.key)),
         Rpc::Sign => describe!(SignRequest, |r| "user {}, {} s", r.user, r.ttl_s),
+        Rpc::Revoke => describe!(RevokeRequest, |r| "key {}", text(r.id.as_bytes())),
+        Rpc::Rotate => describe!(RotateRequest, |r| "{}", r.step().as_str_name()),
+        Rpc::ChangeSettings => describe!(SettingsRequest, |r| "{}", describe_settings(&r)),
         _ => None,
     }
 }
@@ -75,6 +80,11 @@ fn describe_limit(change: &ChangeRequest) -> String {
     parts.extend(change.bytes_max.map(|bytes| format!("bytes {bytes}")));
     parts.extend(change.only_reports.map(|only_reports| format!("only reports {only_reports}")));
     parts.join(", ")
+}
+
+fn describe_settings(request: &SettingsRequest) -> String {
+    let pairs = Vec::from_iter(request.values.iter().map(|(name, value)| format!("{name}={value}")));
+    text(pairs.join(", ").as_bytes())
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -45,6 +45,8 @@ where a caller may do everything, refuses certificates that are for clients alon
 members peer certificates of one NAME, and --peer-cert-allowed-cn=NAME.
 ";
 
+const OF_MEMBER: &str = "it belongs to a member of `cairn init`, which renews its own certificates, and admits only \
+                         those that its cluster has signed: see `cairnctl certificate --help`";
 const CUT: &str = "made: ends with its authority";
 
 /// The result of a command.
@@ -199,6 +201,12 @@ fn host_advice(text: &str) -> String {
 
 fn execute(options: &CertOptions) -> Result<String, TlsError> {
     let CertOptions { command, dir, days, json } = options;
+    if dir.join(crate::security::pki::SETTINGS_FILE).exists() {
+        if matches!(command, CertCommand::Rotate { .. }) {
+            return Err(TlsError::Unusable(format!("{}: {OF_MEMBER}", dir.display())));
+        }
+        eprintln!("Warning: {}: {OF_MEMBER}", dir.display());
+    }
     match command {
         CertCommand::Init { name } => {
             let authority = CertificateAuthority::init(dir, name, *days)?;

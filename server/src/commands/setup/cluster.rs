@@ -7,9 +7,10 @@
 
 use super::{error::SetupError, service::MemberService};
 use crate::{
+    api::gate::is_certificate_refusal,
     member::peers::dialer::PeerDialer,
     security::{
-        pki::PkiDir,
+        pki::{PkiDir, token::random_secret},
         tls::{
             DialTls,
             settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
@@ -18,19 +19,21 @@ use crate::{
 };
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
 use cairn_core::RpcError;
+use cairn_insight::{SettingsRequest, message, settings_client::SettingsClient};
 use cairn_proto::{
-    authpb::UserAddOptions,
     errors,
     etcdserverpb::{
         self as pb, auth_client::AuthClient, cluster_client, kv_client::KvClient,
         maintenance_client::MaintenanceClient,
     },
 };
+use futures_util::future::join_all;
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 /// A step fails after this time without progress.
@@ -40,6 +43,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A step that takes longer says what it waits for.
 const QUIET_TIME: Duration = Duration::from_secs(8);
+const UNHEALTHY: &str = "a voter is down. Start it, or run `cairnctl member remove` on another member";
 
 fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     urls.iter().map(|url| Endpoint::new(url)).collect()
@@ -52,12 +56,19 @@ fn unless_done<T>(result: Result<T, Status>, done: RpcError) -> Result<(), Statu
 
 pub struct ClusterClient {
     channel: Channel,
+    /// A refusal of this machine's certificate will not pass.
+    ends_at_refusal: bool,
 }
 
 impl ClusterClient {
     pub fn new(urls: &[String], dialer: PeerDialer) -> ClusterClient {
         let channel = Channel::new(endpoints(urls), Arc::new(dialer), ConnectionOptions::default());
-        ClusterClient { channel }
+        ClusterClient { channel, ends_at_refusal: false }
+    }
+
+    /// Returns a client whose calls end with [`SetupError::Removed`] if the cluster refuses its certificate.
+    pub fn ending_at_refusal(self) -> ClusterClient {
+        ClusterClient { ends_at_refusal: true, ..self }
     }
 
     /// Returns a client that shows the certificate of the user root.
@@ -67,6 +78,8 @@ impl ClusterClient {
             revoked: None,
             allowed: AllowedSubjects::Any,
         };
+        // The running member holds this lock while it replaces the key and the certificate, as after a recovery.
+        let _lock = pki.lock()?;
         let shown = Some((pki.file("root.pem"), pki.file("root.key")));
         let tls = DialTls::new(DialTlsSettings { shown, trust, protocol: TlsProtocol::default() })?;
         Ok(ClusterClient::new(urls, PeerDialer { tls: Some(Arc::new(tls)) }))
@@ -95,6 +108,10 @@ impl ClusterClient {
         loop {
             let reason = match self.attempt(call()).await {
                 Ok(response) => return Ok(response),
+                Err(status) if self.ends_at_refusal && is_certificate_refusal(status.message()) => {
+                    return Err(SetupError::Removed);
+                }
+                Err(status) if status.message() == errors::UNHEALTHY.text => UNHEALTHY.to_owned(),
                 Err(status) => status.message().to_owned(),
             };
             service.map_or(Ok(()), MemberService::check_running)?;
@@ -120,6 +137,45 @@ impl ClusterClient {
         Ok(self.retry("reach a member with a quorum", service, list).await?.into_inner())
     }
 
+    /// Asks once. Returns whether a member has a quorum, or belongs to a cluster that has shut this machine out.
+    pub async fn finds_live_cluster(&self) -> bool {
+        let ask = async |endpoint: &Endpoint| {
+            let mut cluster = cluster_client::ClusterClient::new(self.channel.to_endpoint(endpoint));
+            let answer =
+                timeout(CALL_TIMEOUT, cluster.member_list(pb::MemberListRequest { linearizable: true }))
+                    .await;
+            answer.is_ok_and(|answer| {
+                answer.map_or_else(|status| is_certificate_refusal(status.message()), |_| true)
+            })
+        };
+        join_all(self.channel.endpoints().iter().map(ask)).await.contains(&true)
+    }
+
+    /// Returns all settings of the cluster afterwards.
+    pub async fn change_settings(
+        &self,
+        values: BTreeMap<String, String>,
+        is_automatic: bool,
+    ) -> Result<BTreeMap<String, String>, SetupError> {
+        let request = message!(SettingsRequest { values, is_automatic });
+        let change =
+            async || match SettingsClient::new(self.channel.clone()).change_settings(request.clone()).await {
+                Ok(response) => Ok(Ok(response.into_inner().values)),
+                // The cluster has a member of an older version, or this is one.
+                Err(status) if [Code::Unimplemented, Code::FailedPrecondition].contains(&status.code()) => {
+                    Ok(Ok(BTreeMap::new()))
+                }
+                Err(status) if status.code() == Code::InvalidArgument => Ok(Err(status.message().to_owned())),
+                Err(status) => Err(status),
+            };
+        let what = "give the cluster its settings";
+        self.retry(what, None, change).await?.map_err(|reason| SetupError::Stalled { what, reason })
+    }
+
+    pub async fn settings(&self) -> Result<BTreeMap<String, String>, SetupError> {
+        self.change_settings(BTreeMap::new(), false).await
+    }
+
     /// Sends later calls to these voters.
     pub fn follow(&self, members: &[pb::Member]) {
         self.channel.set_endpoints(endpoints(&voter_urls(members)));
@@ -140,12 +196,15 @@ impl ClusterClient {
         self.retry("count the keys of the member that is here", Some(service), count).await
     }
 
-    /// Makes the user root, who has a certificate and no password, and turns authentication on.
+    /// Makes the user root, and turns authentication on. Nobody learns root's password, but `user passwd` can replace
+    /// it. A user without a password could never get one.
     pub async fn enable_auth(&self) -> Result<(), SetupError> {
-        let (root, options) = (|| "root".to_owned(), Some(UserAddOptions { no_password: true }));
+        let root = || "root".to_owned();
+        let password = format!("{:032x}", u128::from_le_bytes(random_secret()));
         let enable = async || {
             let mut auth = AuthClient::new(self.channel.clone());
-            let user = pb::AuthUserAddRequest { name: root(), options, ..Default::default() };
+            let user =
+                pb::AuthUserAddRequest { name: root(), password: password.clone(), ..Default::default() };
             unless_done(auth.user_add(user).await, errors::USER_ALREADY_EXIST)?;
             unless_done(
                 auth.role_add(pb::AuthRoleAddRequest { name: root() }).await,

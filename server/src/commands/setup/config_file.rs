@@ -5,7 +5,7 @@
 //! Holds     the operator's other keys stay, and a copy keeps the file as it was, with its comments.
 //! Never     leaves half a file.
 
-use super::error::SetupError;
+use super::{error::SetupError, settings::RETENTION_DEFAULT};
 use crate::{
     config::encoding,
     security::pki::{MemberAddress, PkiDir, host_and_port},
@@ -22,6 +22,8 @@ use yaml_rust2::{Yaml, YamlEmitter, YamlLoader, yaml::Hash};
 const HEADER: &str = "# `cairn init` or `cairn join` wrote this file. `man cairn` describes the keys.\n# After a change, restart the member.";
 /// Several machines can join at once, and learners can serve readers.
 const LEARNERS_MAX: i64 = 8;
+
+const RETENTION: &str = "auto-compaction-retention";
 
 pub struct ConfigFile {
     path: PathBuf,
@@ -56,6 +58,31 @@ impl ConfigFile {
         self.keys.get(&text(key))
     }
 
+    /// Returns a text or a number as the flag would get it.
+    pub fn scalar(&self, key: &str) -> Option<String> {
+        match self.get(key)? {
+            Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
+            Yaml::Integer(number) => Some(number.to_string()),
+            _ => None,
+        }
+    }
+
+    pub fn remove(&mut self, key: &str) {
+        self.keys.remove(&text(key));
+    }
+
+    /// Removes the retention that the package or an earlier version has written, which would overrule the cluster's.
+    pub fn leave_retention_to_cluster(&mut self) {
+        if self.scalar(RETENTION).as_deref() == Some(RETENTION_DEFAULT) {
+            self.remove(RETENTION);
+        }
+    }
+
+    /// Sets the retention for a cluster that has none of its own.
+    pub fn set_default_retention(&mut self) {
+        self.set_default(RETENTION, text(RETENTION_DEFAULT));
+    }
+
     pub fn set(&mut self, key: &str, value: Yaml) {
         self.keys.replace(text(key), value);
     }
@@ -64,8 +91,7 @@ impl ConfigFile {
         self.keys.entry(text(key)).or_insert(value);
     }
 
-    /// Sets the member's name, addresses and certificates.
-    pub fn secure(&mut self, member: &MemberAddress, pki: &PkiDir) {
+    pub fn set_address(&mut self, member: &MemberAddress) {
         let is_loopback = member.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         let listen = |port| {
             text(format_args!(
@@ -78,6 +104,11 @@ impl ConfigFile {
         self.set("advertise-client-urls", text(member.client_url()));
         self.set("listen-peer-urls", listen(member.peer_port));
         self.set("initial-advertise-peer-urls", text(member.peer_url()));
+    }
+
+    /// Sets the member's name, addresses and certificates.
+    pub fn secure(&mut self, member: &MemberAddress, pki: &PkiDir) {
+        self.set_address(member);
         self.set("pki-dir", text(pki.0.display()));
         let security = |name: &str| {
             let file = |name: &str| text(pki.file(name).display());
@@ -94,7 +125,7 @@ impl ConfigFile {
         self.set("client-transport-security", Yaml::Hash(security("server")));
         self.set("peer-transport-security", Yaml::Hash(peers));
         self.set_default("max-learners", Yaml::Integer(LEARNERS_MAX));
-        self.set_default("auto-compaction-retention", text("8h"));
+        self.set_default("enable-console", Yaml::Boolean(true));
     }
 
     pub fn write(&self) -> Result<(), SetupError> {

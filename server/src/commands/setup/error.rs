@@ -4,10 +4,8 @@
 //! Owns      the texts. Each names the cause and the next step.
 //! Never     has a token.
 
-use crate::security::{
-    pki::{join::JoinError, token::MistypedToken},
-    tls::load::TlsError,
-};
+use crate::enrollment::join::JoinError;
+use crate::security::{pki::token::MistypedToken, tls::load::TlsError};
 use std::{fmt::Display, io, path::PathBuf};
 
 const CONTINUES: &str = "Remove the cause, and run the same command again. It continues from here.";
@@ -28,13 +26,17 @@ pub enum SetupError {
     Address(String),
     #[error("this machine has no usable name: give --name")]
     NoName,
-    #[error("this member is set up as {name} at {url}: leave out the flags that say otherwise")]
-    OtherAddress { name: String, url: String },
+    #[error("this member is set up as {0}, and keeps that name: leave out --name")]
+    OtherName(String),
+    #[error(
+        "cannot move to {url}: {error}. Nothing was changed: give an address and free ports of this machine"
+    )]
+    CannotMove { url: String, error: io::Error },
     #[error("this member is set up already, so --{flag} would change nothing: leave it out, or edit {}", file.display())]
     TooLate { flag: &'static str, file: PathBuf },
     #[error("this member was not set up by `cairn init` or `cairn join`: run one of them, or name its --dir")]
     NotSetUp,
-    #[error("{} belongs to a cluster that this machine has joined: run `cairn join` again, or remove it", .0.display())]
+    #[error("{} belongs to a cluster that this machine has joined: run `cairn join` again. If that cluster is lost, give --from", .0.display())]
     HasJoined(PathBuf),
     #[error("{} has the authority of another cluster. If that cluster is gone, remove it and the member's data", .0.display())]
     OtherCluster(PathBuf),
@@ -43,10 +45,43 @@ pub enum SetupError {
          `cairn init --keep-data` secures it with its data. To give the data up, stop it and empty its data directory."
     )]
     HasData(String),
+    #[error(
+        "this machine has founded a cluster, and its data are not here. If other members run, remove this one there, \
+         and run `cairn join`. Otherwise name a backup with --from"
+    )]
+    LostCluster,
+    #[error("{} has ca.pem without ca.key: put the key there too, or remove ca.pem to get a new authority", .0.display())]
+    HalfAuthority(PathBuf),
+    #[error(
+        "{0} is no source: name one backup, the data directories of members, or the URLs of etcd with http:// or https://"
+    )]
+    NoSource(String),
+    #[error("--{0} does not fit this kind of source: see `cairn init --help`")]
+    UnfitFlag(&'static str),
+    #[error("the source was not read, for the reason above. No store here was changed.")]
+    UnreadSource,
+    #[error("`cairn init --from` was interrupted here: run it again")]
+    UnfinishedSource,
+    #[error("--from needs the log in the data directory: take wal-dir out of the config file")]
+    HasWalDir,
+    #[error(
+        "the cluster of this machine still runs, and there would be two. Nothing was changed.\n\
+         To give that cluster up, stop all its members first."
+    )]
+    StillRuns,
+    #[error(
+        "the member here has data, which may be newer than the source. Nothing was changed.\n\
+         `cairn init --from {dir}` goes on with them. To give them up, move {dir}/member away.",
+        dir = .0.display()
+    )]
+    OwnStore(PathBuf),
+    #[error("this member has no such token: see `cairn token --list`. Each member has its own")]
+    NoSuchToken,
     #[error("--keep-data needs a member, and there is none here")]
     NoData,
     #[error(
-        "the member here is one of {0}, and would lose the others. Nothing was changed. See docs/security-setup.md"
+        "the member here is one of {0}, and would lose the others. Nothing was changed.\n\
+         If they are lost, give its data directory to --from. Otherwise see docs/security-setup.md"
     )]
     NotAlone(usize),
     #[error(
@@ -60,11 +95,14 @@ pub enum SetupError {
     #[error("the cluster has a member named {0}: run the command again with another --name")]
     NameTaken(String),
     #[error(
-        "member {0} had this address, and its data are not here: run `cairnctl member remove {0}`, and join again"
+        "member {0} had this address, and its data are not here: run `cairnctl member remove {0}` on another member, and join again"
     )]
     LostData(String),
-    #[error("this member was removed from its cluster: stop it, empty its data directory, and join again")]
+    #[error(
+        "this member was removed from its cluster: run `cairn token` on a member, and join with the new token"
+    )]
     Removed,
+
     #[error("the member has ended. Its log ends with:\n{0}\n{CONTINUES}")]
     Ended(String),
     #[error("cannot {what}: {reason}\n{CONTINUES}")]

@@ -17,11 +17,11 @@ pub const BACKGROUND_MEMBER_COMMAND: &str = "background-member";
 #[command(name = "cairn", next_line_help = true)]
 pub enum SetupCommand {
     /// Found a cluster on this machine, with TLS and authentication
-    Init(InitFlags),
+    Init(Box<InitFlags>),
     /// Make this machine a member of a cluster that `cairn init` made
     Join(JoinFlags),
     /// Print a line with which one more machine can join at this member
-    Token(MachineFlags),
+    Token(TokenFlags),
     /// Run a cluster to try things on, and remove it at Ctrl-C
     Dev {
         /// The number of members
@@ -61,7 +61,8 @@ pub struct MemberFlags {
     #[arg(long, value_parser = name)]
     pub name: Option<String>,
     /// The address or host name at which others reach this machine
-    #[arg(long, value_name = "HOST", value_parser = host)]
+    /// A member that is set up moves there
+    #[arg(long, value_name = "HOST", value_parser = host, verbatim_doc_comment)]
     pub address: Option<String>,
     /// The port for clients [default: 2379]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
@@ -81,11 +82,78 @@ pub struct InitFlags {
     #[command(flatten)]
     pub member: MemberFlags,
     /// Secure the member that is here, with its keys and users
-    #[arg(long)]
+    #[arg(long, conflicts_with = "from")]
     pub keep_data: bool,
     /// How long the members' certificates last [default: 90d]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub certificate_ttl: Option<Duration>,
+    #[command(flatten)]
+    pub source: SourceFlags,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Data from elsewhere")]
+pub struct SourceFlags {
+    /// Begin with the data of one of these, and `cairn join` the others:
+    /// - a backup: a file, a directory or s3://BUCKET/PREFIX
+    /// - the data directories of the members that are left
+    /// - a running etcd: http://HOST:2379, or https://
+    #[arg(long, value_name = "SOURCE", num_args = 1.., verbatim_doc_comment)]
+    pub from: Vec<String>,
+    /// Backup: the revision or time to restore [default: the newest]
+    #[arg(long, value_name = "POINT", requires = "from", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// Backup: the file with its secret age key
+    #[arg(long, value_name = "FILE", requires = "from")]
+    identity_file: Option<String>,
+    /// Backup: the line of history, if `cairnctl backup list` shows several
+    #[arg(long, value_name = "ID", requires = "from")]
+    line: Option<String>,
+    /// etcd: the authority of its certificates
+    #[arg(long, value_name = "FILE", requires = "from")]
+    from_cacert: Option<String>,
+    /// etcd: a certificate of a client
+    #[arg(long, value_name = "FILE", requires = "from")]
+    from_cert: Option<String>,
+    /// etcd: the key of that certificate
+    #[arg(long, value_name = "FILE", requires = "from")]
+    from_key: Option<String>,
+    /// etcd: a user with the role root. ETCDCTL_FROM_PASSWORD has the password
+    #[arg(long, value_name = "NAME", requires = "from")]
+    from_user: Option<String>,
+}
+
+fn given<'a>(flags: &[(&'static str, &'a Option<String>)]) -> Vec<(&'static str, &'a str)> {
+    flags.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?))).collect()
+}
+
+impl SourceFlags {
+    /// Returns the flags that `cairnctl restore` takes, with their values.
+    pub fn of_backup(&self) -> Vec<(&'static str, &str)> {
+        given(&[("to", &self.to), ("identity-file", &self.identity_file), ("line", &self.line)])
+    }
+
+    /// Returns the flags that `cairnctl migrate live` takes, with their values.
+    pub fn of_etcd(&self) -> Vec<(&'static str, &str)> {
+        given(&[
+            ("from-cacert", &self.from_cacert),
+            ("from-cert", &self.from_cert),
+            ("from-key", &self.from_key),
+            ("from-user", &self.from_user),
+        ])
+    }
+}
+
+#[derive(Args)]
+pub struct TokenFlags {
+    #[command(flatten)]
+    pub machine: MachineFlags,
+    /// List the tokens that this member has made
+    #[arg(long, conflicts_with_all = ["revoke", "token_ttl"])]
+    pub list: bool,
+    /// Withdraw a token. Give the token, its id, or `all`
+    #[arg(long, value_name = "TOKEN", conflicts_with = "token_ttl")]
+    pub revoke: Option<String>,
 }
 
 #[derive(Args)]

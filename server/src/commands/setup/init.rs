@@ -1,72 +1,214 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairn init`: a cluster of one, with TLS and authentication.
+//! `cairn init`: a cluster of one, with TLS and authentication. It is empty, or has the data of a source.
 //!
 //! Owns      the order of its steps.
 //! Holds     1. the member asks for a certificate from its first moment on the network;
-//!           2. a founder that loses its data does not found the cluster again.
-//! Never     makes a second authority.
+//!           2. a founder that loses its data does not found the cluster again, unless it is given a source.
+//! Never     overwrites an authority.
 
 use super::{
     address,
-    cluster::ClusterClient,
+    cluster::{ClusterClient, voter_urls},
     config_file::{ConfigFile, text},
     error::SetupError,
     flags::InitFlags,
     machine::Machine,
+    rebuild::{self, StoreRebuild},
+    relocate::relocate,
+    settings,
+    source::{self, Source},
     summary,
 };
-use crate::security::pki::{AuthorityPem, PkiSettings, SETTINGS_FILE};
+use crate::security::pki::{MemberAddress, PkiSettings, SETTINGS_FILE, authority::CERTIFICATES_FILE};
+use cairn_insight::text::shell_word;
+use std::os::unix::process::CommandExt as _;
 
 /// A certificate is renewed with 60 days left, so the warnings at 30 and 14 days mean trouble.
 const CERTIFICATE_TTL_S: u64 = 90 * 24 * 3600;
 
-pub async fn run(flags: &InitFlags) -> Result<(), SetupError> {
-    let machine = Machine::find(&flags.member.machine)?;
-    let (_lock, pki, earlier) = (machine.lock().await?, &machine.pki, machine.pki.settings_if_any()?);
-    if earlier.as_ref().is_some_and(|settings| !settings.endpoints.is_empty()) {
-        return Err(SetupError::HasJoined(pki.0.clone()));
-    }
-    machine.check_old_member(flags.keep_data).await?;
-    let member = machine.address(&flags.member, earlier.as_ref(), address::find_host)?;
-    let ttl_s =
-        flags.certificate_ttl.map(|ttl| ttl.as_secs()).or(earlier.as_ref().map(|old| old.certificate_ttl_s));
-    if earlier.is_none() {
-        eprintln!("Making an authority and certificates.");
-        pki.set_authority(&AuthorityPem::generate()?)?;
-    }
-    let was_set_up = machine.is_set_up()?;
-    if !was_set_up || machine.existing_member()?.is_none() && !has_founded(&machine)? {
-        let certificate_ttl_s = ttl_s.unwrap_or(CERTIFICATE_TTL_S);
-        machine.retire_old_member(flags.keep_data).await?;
-        pki.set_settings(&PkiSettings { member: member.clone(), certificate_ttl_s, endpoints: Vec::new() })?;
-        let mut file = machine.secured_config(&member, &flags.member)?;
-        file.set("initial-cluster", text(format_args!("{}={}", member.name, member.peer_url())));
-        file.set("initial-cluster-state", text("new"));
-        // The member's id follows from the token, and an interrupted start may have written that id to its log.
-        if !was_set_up {
-            file.set("initial-cluster-token", text(format_args!("cairn-{:016x}", fastrand::u64(..))));
-        }
-        file.write()?;
-    } else if ttl_s != earlier.map(|old| old.certificate_ttl_s) {
-        return Err(SetupError::TooLate { flag: "certificate-ttl", file: pki.file(SETTINGS_FILE) });
-    }
-    pki.renew()?;
-    eprintln!("Starting the member.");
-    machine.service.start().await?;
-    let client = ClusterClient::as_root(&[member.client_url()], pki)?;
-    if let [only] = &client.members(Some(&machine.service)).await?.members[..]
-        && only.peer_urls != [member.peer_url()]
-    {
-        client.set_peer_url(only.id, member.peer_url()).await?;
-    }
-    eprintln!("Turning authentication on.");
-    client.enable_auth().await?;
-    let mut file = ConfigFile::read(&machine.config_file)?;
-    file.set("initial-cluster-state", text("existing"));
-    file.write()?;
-    summary::print(&machine, &client.members(None).await?, &flags.member.machine)
+struct Founder<'a> {
+    machine: &'a Machine,
+    flags: &'a InitFlags,
+    /// The settings of an earlier run, or of the cluster that this machine belonged to.
+    earlier: Option<PkiSettings>,
 }
 
-fn has_founded(machine: &Machine) -> Result<bool, SetupError> {
-    Ok(machine.config()?.is_some_and(|config| !config.found_cluster))
+pub async fn run(flags: &InitFlags) -> Result<(), SetupError> {
+    let source = Source::of(&flags.source)?;
+    let machine = Machine::find(&flags.member.machine)?;
+    let lock = machine.lock().await?;
+    let founder = Founder { machine: &machine, flags, earlier: machine.pki.settings_if_any()? };
+    let member = match &source {
+        None | Some(Source::RunningEtcd(_)) => founder.prepare().await?,
+        Some(source) => founder.prepare_from(source).await?,
+    };
+    let client = founder.start(&member).await?;
+    let list = client.members(None).await?;
+    summary::print(&machine, &list, &flags.member.machine)?;
+    drop(lock);
+    match &source {
+        Some(Source::RunningEtcd(urls)) => Err(founder.follow(urls, &voter_urls(&list.members))),
+        _ => Ok(()),
+    }
+}
+
+impl Founder<'_> {
+    /// Writes the files of a new member, or finds those of an earlier run.
+    async fn prepare(&self) -> Result<MemberAddress, SetupError> {
+        let Founder { machine, flags, earlier } = self;
+        let was_set_up = machine.is_set_up()?;
+        let has_joined = earlier.as_ref().is_some_and(|settings| !settings.endpoints.is_empty());
+        // After a total loss, an operator may put a member's whole directory back beside restored data.
+        if has_joined && (was_set_up || !flags.keep_data) {
+            return Err(SetupError::HasJoined(machine.pki.0.clone()));
+        }
+        if rebuild::is_unfinished(machine) {
+            return Err(SetupError::UnfinishedSource);
+        }
+        machine.check_old_member(flags.keep_data).await?;
+        let member = machine.address(&flags.member, earlier.as_ref(), address::find_host)?;
+        let has_store = machine.existing_member()?.is_some();
+        match earlier {
+            Some(earlier) if was_set_up && (has_store || self.has_founded()?) => {
+                if !has_store {
+                    return Err(SetupError::LostCluster);
+                }
+                if self.certificate_ttl_s() != earlier.certificate_ttl_s {
+                    return Err(SetupError::TooLate {
+                        flag: "certificate-ttl",
+                        file: machine.pki.file(SETTINGS_FILE),
+                    });
+                }
+                if member != earlier.member {
+                    relocate(machine, &earlier.member, &member).await?;
+                }
+            }
+            _ => {
+                self.ensure_authority(None)?;
+                machine.retire_old_member(flags.keep_data).await?;
+                // The member's id follows from the token, and an interrupted start may have written that id to its log.
+                self.write_files(&member, !was_set_up)?;
+            }
+        }
+        Ok(member)
+    }
+
+    async fn prepare_from(&self, source: &Source) -> Result<MemberAddress, SetupError> {
+        let machine = self.machine;
+        let earlier = self.earlier.as_ref().map(|settings| &settings.member);
+        let member = address::choose(&self.flags.member, earlier, address::find_host)?;
+        let rebuild = StoreRebuild { machine, source, flags: self.flags };
+        if rebuild.build(&member).await? {
+            self.ensure_authority(Some(source))?;
+            machine.service.enable()?;
+            machine.service.stop().await?;
+            machine.pki.withdraw_tokens(|_| true)?;
+            self.write_files(&member, true)?;
+            rebuild.install()?;
+        } else if let Some(earlier) = earlier.filter(|earlier| **earlier != member) {
+            relocate(machine, earlier, &member).await?;
+        }
+        Ok(member)
+    }
+
+    fn has_founded(&self) -> Result<bool, SetupError> {
+        Ok(self.machine.config()?.is_some_and(|config| !config.found_cluster))
+    }
+
+    fn certificate_ttl_s(&self) -> u64 {
+        let earlier = self.earlier.as_ref().map(|settings| settings.certificate_ttl_s);
+        self.flags.certificate_ttl.map(|ttl| ttl.as_secs()).or(earlier).unwrap_or(CERTIFICATE_TTL_S)
+    }
+
+    fn ensure_authority(&self, source: Option<&Source>) -> Result<(), SetupError> {
+        let pki = &self.machine.pki;
+        if !pki.has_authority()
+            && let Some(beside) = source.and_then(Source::authority_beside)
+        {
+            pki.set_authority(&beside.authority_pem()?)?;
+        }
+        if pki.has_authority() {
+            pki.authorities()?;
+            eprintln!("Using the authority in {}.", pki.0.display());
+            return Ok(());
+        }
+        if pki.file(CERTIFICATES_FILE).exists() && self.earlier.is_none() {
+            return Err(SetupError::HalfAuthority(pki.0.clone()));
+        }
+        eprintln!("Making an authority and certificates.");
+        if source.is_some() {
+            eprintln!("The source has no authority, so each client needs new certificates.");
+        }
+        Ok(pki.make_authority()?)
+    }
+
+    fn write_files(&self, member: &MemberAddress, needs_token: bool) -> Result<(), SetupError> {
+        let certificate_ttl_s = self.certificate_ttl_s();
+        self.machine.pki.set_settings(&PkiSettings {
+            member: member.clone(),
+            certificate_ttl_s,
+            endpoints: Vec::new(),
+        })?;
+        let mut file = self.machine.secured_config(member, &self.flags.member)?;
+        file.leave_retention_to_cluster();
+        file.set("initial-cluster", text(format_args!("{}={}", member.name, member.peer_url())));
+        file.set("initial-cluster-state", text("new"));
+        if needs_token {
+            file.set("initial-cluster-token", text(format_args!("cairn-{:016x}", fastrand::u64(..))));
+        }
+        file.write()
+    }
+
+    /// Starts the member, and does what is left to do in its cluster.
+    async fn start(&self, member: &MemberAddress) -> Result<ClusterClient, SetupError> {
+        let machine = self.machine;
+        machine.pki.renew()?;
+        eprintln!("Starting the member.");
+        machine.service.start().await?;
+        let client = ClusterClient::as_root(&[member.client_url()], &machine.pki)?;
+        let members = client.members(Some(&machine.service)).await?;
+        let own_id = members.header.unwrap_or_default().member_id;
+        if members.members.iter().any(|own| own.id == own_id && !own.peer_urls.contains(&member.peer_url())) {
+            client.set_peer_url(own_id, member.peer_url()).await?;
+        }
+        eprintln!("Turning authentication on.");
+        client.enable_auth().await?;
+        if !self.has_founded()? {
+            let needs_restart = settings::found(machine, &client).await?;
+            let mut file = ConfigFile::read(&machine.config_file)?;
+            file.set("initial-cluster-state", text("existing"));
+            file.write()?;
+            if needs_restart {
+                machine.service.stop().await?;
+                machine.service.start().await?;
+                client.members(Some(&machine.service)).await?;
+            }
+        }
+        rebuild::finish(machine)?;
+        Ok(client)
+    }
+
+    /// Turns this process into `cairnctl migrate live`, and returns only an error.
+    fn follow(&self, urls: &str, endpoints: &[String]) -> SetupError {
+        let mut source = vec![format!("--from={urls}")];
+        source.extend(source::arguments(&self.flags.source.of_etcd()));
+        let shown = source.iter().map(|word| match word.strip_prefix("--from-user=") {
+            Some(user) => shell_word(&format!("--from-user={}", user.split(':').next().unwrap_or_default())),
+            None => shell_word(word),
+        });
+        eprintln!(
+            "\nThis command now copies etcd, and follows it. Add the other machines meanwhile.\n\
+             To end the migration, run this in another terminal:\n\n  cairnctl migrate live {} --cut-over\n",
+            Vec::from_iter(shown).join(" ")
+        );
+        let work_dir = match self.machine.data_dir() {
+            Ok(dir) => dir,
+            Err(error) => return error,
+        };
+        let mut command = source::cairnctl();
+        command.args(["migrate", "live"]).args(source).arg("--work-dir").arg(work_dir);
+        command.arg(format!("--to={}", endpoints.join(","))).args(summary::root_flags(&self.machine.pki));
+        command.args(self.flags.member.machine.json.then_some("--json"));
+        SetupError::io("run cairnctl")(command.exec())
+    }
 }

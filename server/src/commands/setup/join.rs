@@ -2,46 +2,30 @@
 //! `cairn join`: a new member of a cluster that `cairn init` made.
 //!
 //! Owns      the order of its steps: token, certificates, learner, start, catching up, vote.
-//! Holds     1. the member votes only after it has caught up and answers clients;
-//!           2. a refused token changes nothing here.
-//! Never     needs the token again once this machine has the authority.
+//! Holds     the member votes only after it has caught up and answers clients.
+//! Never     removes a member.
 
 use super::{
-    address::PEER_PORT,
+    admission::{Admission, admit},
     cluster::{ClusterClient, RETRY_PAUSE, STEP_TIMEOUT, voter_urls},
     config_file::text,
     error::SetupError,
-    flags::{self, JoinFlags, TOKEN_VARIABLE},
+    flags::{JoinFlags, TOKEN_VARIABLE},
     machine::Machine,
-    summary,
+    relocate::relocate,
+    settings, summary,
 };
 use crate::{
     config::encoding,
-    security::pki::{
-        MemberAddress, PkiDir, PkiSettings, host_and_port,
-        join::{JoinError, JoinGrant, request_grant},
-        token::{JoinRefusal, JoinToken, random_secret},
-    },
+    member::setting::SharedSetting,
+    security::pki::{MemberAddress, PkiSettings, token::JoinToken},
 };
 use cairn_proto::etcdserverpb as pb;
 use indicatif::{ProgressBar, ProgressStyle};
-use std::{
-    fs, io,
-    os::unix::fs::MetadataExt as _,
-    path::Path,
-    time::{Duration, Instant},
-};
-use tokio::{
-    net::TcpStream,
-    time::{sleep, timeout},
-};
+use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Instant};
+use tokio::time::sleep;
 use yaml_rust2::Yaml;
 
-const CLAIM_FILE: &str = "claim";
-/// The time for the connection, and again for the exchange with a near server.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A far server gets this many round trips more: for TLS, and for the write that uses up the token.
-const EXCHANGE_ROUND_TRIPS: u32 = 20;
 /// A new member ends if another one is added while it starts. It then starts again with the new list.
 const STARTS_MAX: usize = 5;
 
@@ -54,23 +38,35 @@ pub async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
         "learner-serves-clients",
         flags.learner.then_some(Yaml::Boolean(true)),
     )?;
-    let settings = settings(&machine, flags, token).await?;
+    let Admission { mut settings, member } = admit(&machine, flags, token).await?;
+    let is_member = machine.has_secured_store()?;
+    if !is_member {
+        settings.member = member.clone();
+        machine.forget_member_id()?;
+    }
     machine.pki.set_settings(&settings)?;
+    if settings.member != member {
+        relocate(&machine, &settings.member, &member).await?;
+    }
     machine.pki.renew()?;
-    let client = ClusterClient::as_root(&settings.endpoints, &machine.pki)?;
-    let joiner = Joiner { machine: &machine, client: &client, member: &settings.member, flags };
-    if machine.has_secured_store()? {
+    if is_member {
         // The quorum may need this member.
         machine.service.start().await?;
     }
+    let client = ClusterClient::as_root(&settings.endpoints, &machine.pki)?.ending_at_refusal();
+    let joiner = Joiner { machine: &machine, client: &client, member: &member, flags };
     joiner.add_learner().await?;
     let record = joiner.start_and_catch_up().await?;
-    if record.is_learner && !flags.learner {
+    let needs_vote = record.is_learner && !flags.learner;
+    if !is_member || needs_vote {
+        settings::fit_quota(&machine, &client).await?;
+    }
+    if needs_vote {
         eprintln!("Becoming a voter.");
         client.promote(record.id, &machine.service).await?;
     }
     let list = client.members(Some(&machine.service)).await?;
-    machine.pki.set_settings(&PkiSettings { endpoints: voter_urls(&list.members), ..settings.clone() })?;
+    machine.pki.set_settings(&PkiSettings { member, endpoints: voter_urls(&list.members), ..settings })?;
     summary::print(&machine, &list, &flags.member.machine)
 }
 
@@ -81,82 +77,6 @@ fn read_token(flags: &JoinFlags) -> Result<Option<JoinToken>, SetupError> {
     };
     let text = flags.token_file.as_deref().map(read).transpose()?.or_else(|| flags.token.clone());
     Ok(text.or_else(|| std::env::var(TOKEN_VARIABLE).ok()).map(|text| text.parse()).transpose()?)
-}
-
-fn host_and_peer_port(server: &str) -> (String, u16) {
-    let server = server.trim_start_matches("https://").trim_end_matches('/');
-    let with_port = || {
-        server.rsplit_once(':').and_then(|(host, port)| Some((flags::host(host).ok()?, port.parse().ok()?)))
-    };
-    flags::host(server)
-        .ok()
-        .map(|host| (host, PEER_PORT))
-        .or_else(with_port)
-        .unwrap_or((server.to_owned(), PEER_PORT))
-}
-
-/// Returns the settings of an earlier run, or else those that the token gets.
-async fn settings(
-    machine: &Machine,
-    flags: &JoinFlags,
-    token: Option<JoinToken>,
-) -> Result<PkiSettings, SetupError> {
-    let earlier = machine.pki.settings_if_any()?;
-    if earlier.is_some() && token.as_ref().is_some_and(|token| !machine.pki.is_pinned_by(token)) {
-        return Err(SetupError::OtherCluster(machine.pki.0.clone()));
-    }
-    match earlier {
-        Some(earlier) if !earlier.endpoints.is_empty() => {
-            let member =
-                machine.address(&flags.member, Some(&earlier), || Ok(earlier.member.host.clone()))?;
-            Ok(PkiSettings { member, ..earlier })
-        }
-        // A founder knows no other member.
-        earlier => enrol(machine, flags, &token.ok_or(SetupError::NoToken)?, earlier.as_ref()).await,
-    }
-}
-
-/// Trades the token for the cluster's authority.
-async fn enrol(
-    machine: &Machine,
-    flags: &JoinFlags,
-    token: &JoinToken,
-    earlier: Option<&PkiSettings>,
-) -> Result<PkiSettings, SetupError> {
-    let (host, port) = host_and_peer_port(&flags.server);
-    let server = host_and_port(&host, port);
-    let failed = |error| SetupError::Join { server: server.clone(), error };
-    eprintln!("Asking {server} for admission.");
-    let began = Instant::now();
-    let connected = async { timeout(EXCHANGE_TIMEOUT, TcpStream::connect(&server)).await? }.await;
-    let stream = connected.map_err(|error| failed(error.into()))?;
-    let limit = EXCHANGE_TIMEOUT + EXCHANGE_ROUND_TRIPS * began.elapsed();
-    let own_host =
-        || stream.local_addr().map(|own| own.ip().to_string()).map_err(|error| failed(error.into()));
-    let member = machine.address(&flags.member, earlier, own_host)?;
-    let grant = redeem(&machine.pki, stream, token, limit).await?.map_err(failed)?;
-    machine.pki.set_authority(&grant.authority)?;
-    Ok(PkiSettings { member, certificate_ttl_s: grant.certificate_ttl_s, endpoints: grant.endpoints })
-}
-
-async fn redeem(
-    pki: &PkiDir,
-    stream: TcpStream,
-    token: &JoinToken,
-    limit: Duration,
-) -> Result<Result<JoinGrant, JoinError>, SetupError> {
-    let is_first_attempt = !pki.file(CLAIM_FILE).exists();
-    if is_first_attempt {
-        pki.write_json(CLAIM_FILE, &random_secret())?;
-    }
-    let exchange = timeout(limit, request_grant(stream, token, pki.read_json(CLAIM_FILE)?)).await;
-    let result = exchange.unwrap_or_else(|late| Err(JoinError::Io(late.into())));
-    let may_be_used =
-        matches!(result, Ok(_) | Err(JoinError::Io(_) | JoinError::Refused(JoinRefusal::Unavailable)));
-    if is_first_attempt && !may_be_used {
-        fs::remove_file(pki.file(CLAIM_FILE)).map_err(SetupError::io("remove the claim"))?;
-    }
-    Ok(result)
 }
 
 struct Joiner<'a> {
@@ -171,7 +91,7 @@ impl Joiner<'_> {
     async fn members(&self) -> Result<(Vec<pb::Member>, Option<pb::Member>), SetupError> {
         let members = self.client.members(None).await?.members;
         self.client.follow(&members);
-        let own = members.iter().find(|member| member.peer_urls.contains(&self.member.peer_url())).cloned();
+        let own = self.machine.find_own(&members, self.member).cloned();
         Ok((members, own))
     }
 
@@ -180,6 +100,10 @@ impl Joiner<'_> {
         let has_store = self.machine.has_secured_store()?;
         match own {
             Some(own) if !has_store && !own.name.is_empty() => Err(SetupError::LostData(own.name)),
+            // A member that was alone at its move has not told the cluster yet.
+            Some(own) if !own.peer_urls.contains(&self.member.peer_url()) => {
+                self.client.set_peer_url(own.id, self.member.peer_url()).await
+            }
             Some(_) => Ok(()),
             None if has_store => Err(SetupError::Removed),
             None if members.iter().any(|other| other.name == self.member.name) => {
@@ -214,6 +138,11 @@ impl Joiner<'_> {
     async fn start(&self, initial_cluster: &str) -> Result<(), SetupError> {
         self.machine.retire_old_member(false).await?;
         let mut file = self.machine.secured_config(self.member, &self.flags.member)?;
+        if self.client.settings().await?.contains_key(SharedSetting::Retention.name()) {
+            file.leave_retention_to_cluster();
+        } else {
+            file.set_default_retention();
+        }
         file.set("initial-cluster", text(initial_cluster));
         file.set("initial-cluster-state", text("existing"));
         if self.flags.learner {

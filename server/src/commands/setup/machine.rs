@@ -19,12 +19,17 @@ use crate::{
         Config,
         raw::{Invocation, RawConfig},
     },
-    member::peers::{dialer::PeerDialer, members::fetch_members},
+    member::{
+        Member,
+        config::MemberConfig,
+        peers::{dialer::PeerDialer, members::fetch_members},
+    },
     security::{
         pki::{MemberAddress, PkiDir, PkiSettings},
         tls::{DialTls, x509::unix_seconds},
     },
 };
+use cairn_proto::etcdserverpb as pb;
 use std::{
     fs::{self, DirBuilder, File},
     os::unix::fs::DirBuilderExt as _,
@@ -40,6 +45,8 @@ const SYSTEMD: &str = "/run/systemd/system";
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A process that a killed command has just forked shares the command's lock until it executes its program.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The name of a store that is moved aside has the first free second from now on.
+const ASIDE_NAMES_MAX: usize = 1000;
 
 pub struct Machine {
     pub service: MemberService,
@@ -117,7 +124,38 @@ impl Machine {
         Ok(Some(config))
     }
 
-    /// Returns how others know this member. That cannot change once it is set up.
+    /// Returns the data directory that the member has, or will get.
+    pub fn data_dir(&self) -> Result<PathBuf, SetupError> {
+        let is_named = ConfigFile::read(&self.config_file)?.has("data-dir");
+        let config = self.config()?.filter(|config| is_named || config.has_member());
+        Ok(config.map_or(self.default_data_dir.clone(), |config| config.data_dir.clone()))
+    }
+
+    /// Returns the client URLs of the cluster as this machine knows them, its own last.
+    pub fn known_endpoints(&self) -> Result<Vec<String>, SetupError> {
+        let Some(settings) = self.pki.settings_if_any()? else { return Ok(Vec::new()) };
+        let mut endpoints = self.pki.members().endpoints;
+        if endpoints.is_empty() {
+            endpoints = settings.endpoints;
+        }
+        let own = settings.member.client_url();
+        endpoints.retain(|url| *url != own);
+        if self.has_secured_store()? {
+            endpoints.push(own);
+        }
+        Ok(endpoints)
+    }
+
+    /// Finds the member of this machine: by the id that it has written down, or else by its address.
+    pub fn find_own<'m>(&self, members: &'m [pb::Member], address: &MemberAddress) -> Option<&'m pb::Member> {
+        let id = self.pki.members().member_id;
+        if !id.is_empty() && self.has_secured_store().is_ok_and(|has_store| has_store) {
+            return members.iter().find(|member| format!("{:x}", member.id) == id);
+        }
+        members.iter().find(|member| member.peer_urls.contains(&address.peer_url()))
+    }
+
+    /// Returns how others are to know this member. Its name cannot change once it is set up.
     pub fn address(
         &self,
         flags: &MemberFlags,
@@ -127,9 +165,9 @@ impl Machine {
         self.check_unchanged("leader-priority", "leader-priority", flags.leader_priority.map(Yaml::Integer))?;
         let earlier = earlier.map(|settings| &settings.member);
         let chosen = address::choose(flags, earlier, find_host)?;
-        match earlier.filter(|earlier| **earlier != chosen) {
-            Some(earlier) if self.has_secured_store()? => {
-                Err(SetupError::OtherAddress { name: earlier.name.clone(), url: earlier.peer_url() })
+        match earlier {
+            Some(earlier) if earlier.name != chosen.name && self.has_secured_store()? => {
+                Err(SetupError::OtherName(earlier.name.clone()))
             }
             _ => Ok(chosen),
         }
@@ -154,16 +192,35 @@ impl Machine {
         if self.is_set_up()? {
             return Ok(());
         }
-        let Some(old) = self.existing_member()? else {
-            return if keeps_data { Err(SetupError::NoData) } else { Ok(()) };
-        };
+        // The member of the package may be making its first store just now.
         let was_running = self.service.is_running();
+        let Some(old) = self.config()?.filter(|config| config.has_member() || was_running) else {
+            return self.check_stray_store(keeps_data);
+        };
         self.service.start().await?;
         let result = self.ask_old_member(&old, keeps_data).await;
         if !was_running {
             self.service.stop().await?;
         }
         result
+    }
+
+    /// Judges a store that no config file names, as after a restore into the place that `init` uses.
+    fn check_stray_store(&self, keeps_data: bool) -> Result<(), SetupError> {
+        let data_dir = self.data_dir()?;
+        match (cairn_core::repair::store_file(&data_dir.join("member")).exists(), keeps_data) {
+            (false, false) => Ok(()),
+            (false, true) => Err(SetupError::NoData),
+            (true, false) => Err(SetupError::HasData(format!("has a store in {}", data_dir.display()))),
+            (true, true) => {
+                let mut config = MemberConfig::new(data_dir, 0);
+                config.peer_urls.clear();
+                match Member::peer_urls_in_store(&config).len() {
+                    count @ 2.. => Err(SetupError::NotAlone(count)),
+                    _ => Ok(()),
+                }
+            }
+        }
     }
 
     async fn ask_old_member(&self, old: &Config, keeps_data: bool) -> Result<(), SetupError> {
@@ -196,12 +253,30 @@ impl Machine {
         self.check_old_member(keeps_data).await?;
         self.service.enable()?;
         self.service.stop().await?;
-        let is_kept = keeps_data || self.is_set_up()?;
-        if let Some(old) = self.existing_member()?.filter(|_| !is_kept) {
-            let aside = old.data_dir.join(format!("member.before-{}", unix_seconds(SystemTime::now())));
-            fs::rename(old.data_dir.join("member"), &aside)
-                .map_err(SetupError::io(format_args!("make {}", aside.display())))?;
-            eprintln!("Moved the empty store to {}. You can remove it.", aside.display());
+        if keeps_data || self.is_set_up()? { Ok(()) } else { self.move_store_aside() }
+    }
+
+    /// The member must not run.
+    pub fn move_store_aside(&self) -> Result<(), SetupError> {
+        let data_dir = self.data_dir()?;
+        if !data_dir.join("member").exists() {
+            return Ok(());
+        }
+        let names = (unix_seconds(SystemTime::now())..)
+            .map(|second| data_dir.join(format!("member.before-{second}")));
+        let aside = names.take(ASIDE_NAMES_MAX).find(|name| !name.exists()).unwrap_or(data_dir.clone());
+        fs::rename(data_dir.join("member"), &aside)
+            .and_then(|()| File::open(&data_dir)?.sync_all())
+            .map_err(SetupError::io(format_args!("make {}", aside.display())))?;
+        eprintln!("Moved the store from before to {}. You can remove it later.", aside.display());
+        self.forget_member_id()
+    }
+
+    /// Removes the id of a member whose store is gone, so that it is not taken for that of the next one.
+    pub fn forget_member_id(&self) -> Result<(), SetupError> {
+        let mut file = self.pki.members();
+        if !std::mem::take(&mut file.member_id).is_empty() {
+            self.pki.write_json(cairn_insight::MembersFile::NAME, &file)?;
         }
         Ok(())
     }
@@ -214,8 +289,7 @@ impl Machine {
     ) -> Result<ConfigFile, SetupError> {
         let mut file = ConfigFile::read(&self.config_file)?;
         // Without the key, the place of the data follows the name, which may change.
-        let data_dir = self.existing_member()?.map(|old| old.data_dir.clone());
-        file.set_default("data-dir", text(data_dir.as_ref().unwrap_or(&self.default_data_dir).display()));
+        file.set_default("data-dir", text(self.data_dir()?.display()));
         file.secure(member, &self.pki);
         if let Some(priority) = flags.leader_priority {
             file.set("leader-priority", Yaml::Integer(priority));

@@ -6,6 +6,7 @@
 //! Never     is the member: that is another process, which outlives `init` and `join`.
 
 mod address;
+mod admission;
 mod cluster;
 mod config_file;
 mod dev;
@@ -14,8 +15,13 @@ mod flags;
 mod init;
 mod join;
 mod machine;
+mod rebuild;
+mod relocate;
 mod service;
+mod settings;
+mod source;
 mod summary;
+mod tokens;
 
 use crate::process::exit::ExitStatus;
 use clap::Parser as _;
@@ -57,7 +63,7 @@ async fn execute(command: SetupCommand) -> Result<(), SetupError> {
     match command {
         SetupCommand::Init(flags) => init::run(&flags).await,
         SetupCommand::Join(flags) => join::run(&flags).await,
-        SetupCommand::Token(flags) => summary::print_token(&machine::Machine::find(&flags)?, &flags),
+        SetupCommand::Token(flags) => tokens::run(&flags),
         SetupCommand::Dev { members, json } => dev::run(members.into(), json).await,
         SetupCommand::DevMember { parent, arguments } => Err(dev::become_member(parent, &arguments)),
         SetupCommand::BackgroundMember { dir } => {

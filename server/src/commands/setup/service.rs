@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    os::unix::process::CommandExt as _,
+    os::unix::{fs::OpenOptionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -140,13 +140,13 @@ impl MemberService {
     }
 
     /// Returns a sentence for the operator.
-    pub fn describe(&self) -> String {
+    pub fn describe(&self, command: &str) -> String {
         match self {
             MemberService::Systemd => {
                 "It runs as cairn.service, with the settings in /etc/cairn/cairn.yml.".into()
             }
             MemberService::Background(dir) => format!(
-                "It runs in the background. Its settings, log and process id are in\n{}. After a reboot, run this command again.",
+                "It runs in the background. Its settings, log and process id are in\n{}. After a reboot, run {command}.",
                 dir.display()
             ),
         }
@@ -155,7 +155,7 @@ impl MemberService {
 
 /// The member gets the locked file as its standard input, so the lock lasts as long as the member.
 fn spawn(dir: &Path) -> io::Result<()> {
-    let open = |name| OpenOptions::new().create(true).append(true).open(dir.join(name));
+    let open = |name| OpenOptions::new().create(true).append(true).mode(0o600).open(dir.join(name));
     let (pid_file, log) = (open(PID_FILE)?, open(LOG_FILE)?);
     pid_file.lock()?;
     pid_file.set_len(0)?;

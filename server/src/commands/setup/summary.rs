@@ -12,17 +12,26 @@ use super::{
     flags::MachineFlags,
     machine::Machine,
     service::{MemberService, output},
+    source::cairnctl,
 };
 use crate::security::pki::{PkiDir, host_and_port};
 use cairn_insight::text::{counted, span};
 use cairn_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
-use std::{io, process::Command};
+use std::{io, time::Duration};
+
+/// A token that lasts longer gets a warning.
+const TOKEN_TTL_ADVISED: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the words for the next machine, and the same as JSON.
 fn invitation(machine: &Machine, flags: &MachineFlags) -> Result<(String, Value), SetupError> {
     let member = machine.pki.settings_if_any()?.ok_or(SetupError::NotSetUp)?.member;
-    let token = machine.pki.create_token(flags.token_ttl)?.reveal();
+    let token = machine.pki.create_token(flags.token_ttl)?;
+    let id = token.id();
+    let token = token.reveal();
+    if flags.token_ttl > TOKEN_TTL_ADVISED {
+        eprintln!("Warning: anybody with this token becomes root. `cairn token --revoke {id}` withdraws it.");
+    }
     let address = if member.peer_port == PEER_PORT {
         member.host
     } else {
@@ -33,7 +42,7 @@ fn invitation(machine: &Machine, flags: &MachineFlags) -> Result<(String, Value)
     let words = format!(
         "To add a machine, run this there within {ttl}. It works once:\n\n  {sudo}cairn join {address} --token {token}"
     );
-    Ok((words, json!({"address": address, "token": token, "ttl_s": flags.token_ttl.as_secs()})))
+    Ok((words, json!({"address": address, "token": token, "id": id, "ttl_s": flags.token_ttl.as_secs()})))
 }
 
 pub fn print_token(machine: &Machine, flags: &MachineFlags) -> Result<(), SetupError> {
@@ -47,7 +56,11 @@ pub fn print(
     list: &pb::MemberListResponse,
     flags: &MachineFlags,
 ) -> Result<(), SetupError> {
-    let (member, endpoints) = (machine.pki.settings()?.member, voter_urls(&list.members).join(","));
+    let settings = machine.pki.settings()?;
+    let member = &settings.member;
+    let endpoints = voter_urls(&list.members).join(",");
+    let command =
+        if settings.endpoints.is_empty() { "`cairn init` with this --dir" } else { "this command again" };
     let voters = list.members.iter().filter(|member| !member.is_learner).count();
     let is_learner =
         list.members.iter().any(|other| other.is_learner && other.peer_urls.contains(&member.peer_url()));
@@ -70,7 +83,7 @@ pub fn print(
         if is_learner { "learner" } else { "voter" },
         member.client_url()
     );
-    println!("{}\n{}", machine.service.describe(), describe_voters(voters));
+    println!("{}\n{}", machine.service.describe(command), describe_voters(voters));
     if let Some(context) = context {
         println!("`cairnctl status` reaches it as root, through the context {context}.");
     }
@@ -86,18 +99,15 @@ fn describe_voters(voters: usize) -> String {
     }
 }
 
-fn leave_context(name: &str, endpoints: &str, pki: &PkiDir) -> io::Result<()> {
-    let beside = std::env::current_exe()?.with_file_name("cairnctl");
-    let cairnctl = |verb: &str| {
-        let mut command =
-            Command::new(if beside.exists() { beside.as_os_str() } else { "cairnctl".as_ref() });
-        let others =
-            std::env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"ETCDCTL_"));
-        command.env_clear().envs(others).args(["ctx", verb, name]);
-        command
-    };
+/// Returns the flags with which `cairnctl` is root.
+pub fn root_flags(pki: &PkiDir) -> [String; 3] {
     let files = [("cacert", "ca.pem"), ("cert", "root.pem"), ("key", "root.key")];
-    let files = files.map(|(flag, file)| format!("--{flag}={}", pki.file(file).display()));
-    output(cairnctl("set").arg(format!("--endpoints={endpoints}")).args(files))?;
-    output(&mut cairnctl("use")).map(drop)
+    files.map(|(flag, file)| format!("--{flag}={}", pki.file(file).display()))
+}
+
+fn leave_context(name: &str, endpoints: &str, pki: &PkiDir) -> io::Result<()> {
+    output(
+        cairnctl().args(["ctx", "set", name]).arg(format!("--endpoints={endpoints}")).args(root_flags(pki)),
+    )?;
+    output(cairnctl().args(["ctx", "use", name])).map(drop)
 }

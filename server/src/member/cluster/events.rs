@@ -117,10 +117,7 @@ impl SharedState {
         };
         let (id, name) = (MemberId(leader), self.name_of_id(&self.cluster.view(), leader));
         if matches!(event, LeaderEvent::Elected { .. }) {
-            self.journal.record(
-                EventKind::Election,
-                &format!("{} became leader in term {term}", self.label_of(leader)),
-            );
+            self.journal.record_election(&self.label_of(leader), term);
         }
         if matches!(event, LeaderEvent::Lost { .. }) {
             warn!(

@@ -14,7 +14,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -27,6 +27,9 @@ pub(crate) type LeaseListener = Box<dyn Fn(&EndedLease, &[Event]) + Send + Sync>
 pub(in crate::member) struct EventJournal {
     events: Mutex<VecDeque<ClusterEvent>>,
     has_caught_up: AtomicBool,
+    /// The term of the last election.
+    election_term: AtomicU64,
+    pub has_served_snapshot: AtomicBool,
     pub lease_listener: OnceLock<LeaseListener>,
 }
 
@@ -34,6 +37,13 @@ impl EventJournal {
     /// Notes that the member has applied the entries from before its start.
     pub fn catch_up(&self) {
         self.has_caught_up.store(true, Ordering::Relaxed);
+    }
+
+    /// A follower that finds its leader again has seen no election.
+    pub fn record_election(&self, leader: &str, term: u64) {
+        if self.election_term.fetch_max(term, Ordering::Relaxed) < term {
+            self.record(EventKind::Election, &format!("{leader} became leader in term {term}"));
+        }
     }
 
     pub fn record(&self, kind: EventKind, text: &str) {

@@ -89,7 +89,7 @@ impl QuotaState {
 impl MemberDisk {
     /// Returns how much of its quota the store holds, or `None` without a quota.
     fn usage(&self) -> Option<QuotaUsage> {
-        let quota_bytes = self.config.quota()?;
+        let quota_bytes = self.settings.quota()?;
         Some(QuotaUsage { held_bytes: self.db.held_bytes(), quota_bytes })
     }
 

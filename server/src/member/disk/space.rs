@@ -324,7 +324,7 @@ impl MemberDisk {
         let calm = signed(space.reserve_bytes / CALM_PART);
         // One very large write does not stop the others.
         let short = left < if space.is_short() { calm } else { wanted.min(calm) };
-        let sure = needs.sure_bytes(self.config.max_request_bytes as u64);
+        let sure = needs.sure_bytes(self.settings.request_bytes_max() as u64);
         let until_measure = left.min(signed(sure * COPIES));
         space.left.store(if short { -1 } else { until_measure }, Ordering::Release);
         let shortage = short.then(|| self.shortage_of(&needs));

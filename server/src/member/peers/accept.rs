@@ -10,7 +10,7 @@
 //! Never     judges what a message says: the replica does.
 
 use super::{
-    callers::{KNOWS_HISTORY, KNOWS_LIMITS, LEADER_PRIORITY, NAMES_ITSELF},
+    callers::{KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF},
     pending, repair, snapshot,
     stats::PeerCounters,
     timeouts::PeerTimeouts,
@@ -38,7 +38,7 @@ use tokio::{sync::mpsc, time::timeout};
 pub(super) const HELLO_BYTES_MAX: usize = 64 << 10;
 
 /// The answer to a removed member, in etcd's words.
-pub(super) const REMOVED: &str = "cannot process message from removed member";
+pub(crate) const REMOVED: &str = "cannot process message from removed member";
 
 /// Why this member refuses a peer.
 pub(super) struct PeerRejection(pub StatusCode, pub String);
@@ -72,6 +72,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let names_itself = request.headers().contains_key(NAMES_ITSELF);
     let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
     let knows_history = request.headers().contains_key(KNOWS_HISTORY);
+    let knows_registry = request.headers().contains_key(KNOWS_REGISTRY);
     let priority = request.headers().get(LEADER_PRIORITY).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
@@ -91,6 +92,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     shared.peers.features.set_names_itself(hello.from, names_itself);
     shared.peers.features.set_knows_limits(hello.from, knows_limits);
     shared.peers.features.set_knows_history(hello.from, knows_history);
+    shared.peers.features.set_knows_registry(hello.from, knows_registry);
     frames.allow(frame_bytes_max(&shared.config));
     match &path[..] {
         TALK => {

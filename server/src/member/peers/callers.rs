@@ -29,6 +29,8 @@ pub(super) const NAMES_ITSELF: &str = "x-cairn-names-itself";
 pub(super) const KNOWS_LIMITS: &str = "x-cairn-knows-limits";
 /// A header of the handshake. It says that the sender applies the entries about the id of a history.
 pub(super) const KNOWS_HISTORY: &str = "x-cairn-knows-history";
+/// A header of the handshake. It says that the sender applies the entries about the registry.
+pub(super) const KNOWS_REGISTRY: &str = "x-cairn-knows-registry";
 /// A header of the handshake, with the sender's `--leader-priority`.
 pub(super) const LEADER_PRIORITY: &str = "x-cairn-leader-priority";
 
@@ -63,6 +65,7 @@ pub(super) struct PeerFeatures {
     named: Mutex<BTreeSet<u64>>,
     knows_limits: Mutex<BTreeMap<u64, bool>>,
     knows_history: Mutex<BTreeMap<u64, bool>>,
+    knows_registry: Mutex<BTreeMap<u64, bool>>,
     leader_priorities: Mutex<BTreeMap<u64, i64>>,
 }
 
@@ -98,6 +101,15 @@ impl PeerFeatures {
     /// Returns false also for a member that has not called since this one started.
     pub fn knows_history(&self, id: u64) -> bool {
         self.knows_history.lock().expect("nothing fails under this lock").get(&id) == Some(&true)
+    }
+
+    pub fn set_knows_registry(&self, from: u64, knows_registry: bool) {
+        self.knows_registry.lock().expect("nothing fails under this lock").insert(from, knows_registry);
+    }
+
+    /// Returns `None` for a member that has not called since this one started.
+    pub fn knows_registry(&self, id: u64) -> Option<bool> {
+        self.knows_registry.lock().expect("nothing fails under this lock").get(&id).copied()
     }
 
     pub fn set_leader_priority(&self, from: u64, priority: i64) {

@@ -8,7 +8,7 @@
 use super::{
     Lane, Peer,
     accept::REMOVED,
-    callers::{KNOWS_HISTORY, KNOWS_LIMITS, LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity},
+    callers::{KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity},
     dialer::{ConnectError, PeerDialer, PeerSocket, TlsFailure},
     http::PeerResponse,
     limit_filter::LimitFilter,
@@ -173,6 +173,7 @@ impl PeerConnection {
             .header(NAMES_ITSELF, "true")
             .header(KNOWS_LIMITS, "true")
             .header(KNOWS_HISTORY, "true")
+            .header(KNOWS_REGISTRY, "true")
             .header(LEADER_PRIORITY, self.leader_priority)
             .body(body(frames).boxed_unsync())
             .map_err(|error| ConnectError::Io(io::Error::other(error)))?;

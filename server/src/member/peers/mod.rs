@@ -41,6 +41,7 @@ use crate::net::inline::InlineTask;
 use crate::net::transport::body::ResponseBody;
 use crate::net::transport::upload::IncomingBody;
 use ::http::{Request, Response};
+pub(crate) use accept::REMOVED;
 use cairn_core::{
     MemberId,
     replica::{
@@ -417,6 +418,11 @@ impl Peers {
     /// Returns whether a peer's last handshake said that it applies the entries about the id of a history.
     pub(super) fn knows_history(&self, id: u64) -> bool {
         self.features.knows_history(id)
+    }
+
+    /// Returns whether a peer applies the entries about the registry, or `None` if it has not called yet.
+    pub(super) fn knows_registry(&self, id: u64) -> Option<bool> {
+        self.features.knows_registry(id)
     }
 
     /// Returns a peer's `--leader-priority`. One that has not called yet outranks nobody.

@@ -24,13 +24,14 @@ pub(crate) fn printable(name: impl AsRef<[u8]>) -> String {
     }
 }
 
-/// Returns the alarms, and the members with only their ids, names and the role of learners.
+/// Returns the alarms, and the members with only their ids, names, client URLs and the role of learners.
 pub(in crate::member) fn cluster_outline(shared: &SharedState) -> ClusterFacts {
     let cluster = shared.cluster.view();
     let members = cluster.members.iter().map(|member| {
         let role = if is_learner(member) { Role::Learner } else { Role::Unknown };
         let (id, name) = (MemberId(member.id).to_string(), printable(shared.label_of(member.id)));
-        message!(MemberFacts { id, name, role: role.into() })
+        let urls = member.member_attributes.iter().flat_map(|attributes| &attributes.client_urls);
+        message!(MemberFacts { id, name, role: role.into(), client_urls: urls.map(printable).collect() })
     });
     let alarms = cluster.alarms.list(pb::AlarmType::None as i32).into_iter().map(|alarm| {
         message!(Alarm {
@@ -64,7 +65,7 @@ pub(in crate::member) fn own_facts(shared: &SharedState) -> MemberFacts {
     });
     let leader = Some(raft.leader.load(Ordering::Relaxed)).filter(|id| *id != 0);
     let leases = shared.leases.lessor().len() as u64;
-    message!(MemberFacts {
+    let mut facts = message!(MemberFacts {
         id: shared.member_id.to_string(),
         version: env!("CARGO_PKG_VERSION").into(),
         leader_id: leader.map(|id| MemberId(id).to_string()).unwrap_or_default(),
@@ -78,7 +79,11 @@ pub(in crate::member) fn own_facts(shared: &SharedState) -> MemberFacts {
         watchers: hub.watchers as u64,
         lagging_watchers: lagging.collect(),
         events: shared.journal.events(),
-    })
+        uptime_s: shared.now_ms() / 1000,
+        has_served_snapshot: shared.journal.has_served_snapshot.load(Ordering::Relaxed),
+    });
+    super::registry_facts::add_to_member(shared, &mut facts);
+    facts
 }
 
 fn store_facts(shared: &SharedState) -> StoreFacts {
@@ -88,7 +93,7 @@ fn store_facts(shared: &SharedState) -> StoreFacts {
     message!(StoreFacts {
         keys: reader.keys().unwrap_or_default() as u64,
         used_bytes,
-        quota_bytes: shared.config.quota().unwrap_or_default(),
+        quota_bytes: shared.cluster.settings.quota().unwrap_or_default(),
         live_bytes,
         history_bytes: reader.history_bytes().ok().map(|bytes| bytes.min(others_bytes)),
     })

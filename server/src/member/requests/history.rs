@@ -20,6 +20,7 @@ use cairn_core::{
     lessor::Lessor,
     limits::LimitStatus,
     mirror::UsersStep,
+    registry::Registry,
     timeline::Timeline,
 };
 use cairn_insight::{
@@ -187,6 +188,7 @@ impl HistoryHandler {
         history.recent.begin(index);
         let History { access_index, leases_index, .. } = *history;
         let history_id = history.record.id;
+        let registry = history.registry.clone();
         let changes = known.and_then(|known| history.recent.after(known.index));
         drop(history);
         // A caller that cannot get each step gets the whole state. Its segment then shows where steps are missing.
@@ -208,9 +210,11 @@ impl HistoryHandler {
             is_auth_enabled: auth.enabled(),
             limits_checksum: crc32fast::hash(&limits.concat()),
             index,
+            registry_version: registry.version,
         });
-        let rules =
-            |cursor: ChangesCursor| (cursor.auth_revision, cursor.is_auth_enabled, cursor.limits_checksum);
+        let rules = |cursor: ChangesCursor| {
+            (cursor.auth_revision, cursor.is_auth_enabled, cursor.limits_checksum, cursor.registry_version)
+        };
         let state = message!(StateUpdate {
             revision: stored.revision(),
             index,
@@ -219,15 +223,20 @@ impl HistoryHandler {
             live_bytes: stored.live_bytes(),
             leases,
             has_all_leases,
-            access: (known.map(rules) != Some(rules(cursor))).then(|| access_rules(&auth, limits)),
+            access: (known.map(rules) != Some(rules(cursor))).then(|| access_rules(&auth, limits, &registry)),
             has_steps: steps.is_some(),
         });
         let steps = steps.unwrap_or_default();
         Ok(CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor })
     }
 
-    fn fingerprint(&self, stored: &InspectedStore, revision: i64) -> Result<RevisionFingerprint, OpError> {
+    pub fn second_of(&self, revision: i64) -> Option<i64> {
         let marks = Vec::from_iter(lock(&self.timeline).from_revision(revision).take(1).map(mark));
+        second_of(&marks, revision)
+    }
+
+    fn fingerprint(&self, stored: &InspectedStore, revision: i64) -> Result<RevisionFingerprint, OpError> {
+        let second = self.second_of(revision);
         let (first, mut checksum) = (Revision::new(revision, 0), None);
         stored.changes::<OpError>(first, |change| {
             if change.revision == first {
@@ -237,7 +246,7 @@ impl HistoryHandler {
             }
             Ok(ControlFlow::Break(()))
         })?;
-        Ok(message!(RevisionFingerprint { second: second_of(&marks, revision), checksum }))
+        Ok(message!(RevisionFingerprint { second, checksum }))
     }
 }
 
@@ -266,7 +275,8 @@ fn steps_of(changes: &[StateChange], known: u64, leases: &[LeaseChange]) -> Vec<
         // A caller's cursor may claim anything.
         let end = (change.lease_changes.saturating_sub(known) as usize).min(leases.len());
         let access = change.access.as_ref().map(|snapshot| {
-            access_rules(&snapshot.auth, snapshot.limits.iter().map(|limit| limit.encode_to_vec()).collect())
+            let limits = snapshot.limits.iter().map(|limit| limit.encode_to_vec()).collect();
+            access_rules(&snapshot.auth, limits, &snapshot.registry)
         });
         steps.push(message!(StateUpdate {
             revision: change.revision,
@@ -335,7 +345,7 @@ fn leases_since(lessor: &Lessor, known: Option<u64>) -> (Vec<LeaseChange>, bool)
     }
 }
 
-fn access_rules(auth: &Auth, limits: Vec<Vec<u8>>) -> AccessRules {
+fn access_rules(auth: &Auth, limits: Vec<Vec<u8>>, registry: &Registry) -> AccessRules {
     let users = UsersStep {
         enabled: auth.enabled(),
         revision: auth.revision(),
@@ -344,6 +354,7 @@ fn access_rules(auth: &Auth, limits: Vec<Vec<u8>>) -> AccessRules {
     };
     message!(AccessRules {
         users: users.encode_to_vec().into(),
-        limits: limits.into_iter().map(Into::into).collect()
+        limits: limits.into_iter().map(Into::into).collect(),
+        registry: registry.encode_to_vec().into(),
     })
 }

@@ -76,6 +76,7 @@ pub(in crate::member) async fn begin_image(shared: &Arc<SharedState>) -> Result<
     let moment = spawn_blocking(capturing).await.map_err(|_| errors::STOPPED)?;
     let name = shared.label_of(shared.member_id.0);
     shared.journal.record(EventKind::Snapshot, &format!("{name} began a snapshot for a client"));
+    shared.journal.has_served_snapshot.store(true, std::sync::atomic::Ordering::Relaxed);
     let (shared, runtime) = (shared.clone(), Handle::current());
     let making = move || {
         let _permit = permit;

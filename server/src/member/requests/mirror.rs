@@ -10,6 +10,7 @@ use crate::member::{ClientContext, RpcError};
 use cairn_core::{
     Command,
     mirror::{MirrorStatus, MirrorStep, StepRequest},
+    registry::RegistryChange,
 };
 use prost::Message as _;
 
@@ -23,7 +24,11 @@ impl KvHandler {
         if matches!(request.step, Some(MirrorStep::Leap(_) | MirrorStep::Repeat(_) | MirrorStep::Part(_))) {
             self.quota.check_quota(client, request.encoded_len() as u64).await?;
         }
-        if request.step.is_some() {
+        if request.step == Some(MirrorStep::Begin(())) && self.cluster.registry().authority.is_some() {
+            // A cluster of `cairn init` has the user root from its first day.
+            self.auth.check_root_now(client).await?;
+            self.proposer.change_registry(client.id, RegistryChange::BeginMirror(request.source)).await?;
+        } else if request.step.is_some() {
             self.proposer.propose(client, Command::Mirror(Box::new(request))).await?;
         } else {
             self.linearizer.catch_up().await?;
@@ -32,12 +37,17 @@ impl KvHandler {
         }
         let stored = self.reads.reader.stored().map_err(|error| self.reads.rpc_error(error.into()))?;
         let auth = self.auth.users.auth();
+        // The sender compares these with the source's, to find out whether it must copy the users again.
+        let (auth_enabled, auth_revision) = match &self.cluster.registry().mirrored_users {
+            Some(copied) => (copied.is_enabled, copied.revision),
+            None => (auth.enabled(), auth.revision()),
+        };
         Ok(MirrorStatus {
             mirror: self.cluster.view().mirror,
             revision: stored.revision(),
             compact_revision: stored.compact_revision(),
-            auth_revision: auth.revision(),
-            auth_enabled: auth.enabled(),
+            auth_revision,
+            auth_enabled,
         })
     }
 }

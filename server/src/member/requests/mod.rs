@@ -23,6 +23,7 @@ mod mirror;
 pub(super) mod preloader;
 pub(super) mod proposer;
 pub(super) mod reads;
+pub(super) mod registry_facts;
 pub(super) mod scans;
 pub(super) mod slices;
 pub(super) mod status;

@@ -22,6 +22,7 @@ use cairn_core::{
     command::CommandKind,
     convert,
     ids::RequestIds,
+    registry::{MEMBER_TOO_OLD, RegistryChange},
     replica::{Input, Proposal, conf::ConfChange, log::EntryKind},
     state::{ApplyResult, ProposalContext},
 };
@@ -90,6 +91,16 @@ impl Proposer {
         self.propose_encoded(client, None, None, (id, data)).await
     }
 
+    /// Proposes a change of the registry, unless a member would skip it.
+    pub async fn change_registry(&self, client: ClientId, change: RegistryChange) -> Result<(), RpcError> {
+        if !self.cluster.may_change_registry() {
+            return Err(MEMBER_TOO_OLD);
+        }
+        self.linearizer.check_can_respond().await?;
+        let id = self.ids.draw();
+        self.propose_bytes(client, id, change.into_entry(id)).await.map(drop)
+    }
+
     /// Proposes a change of the membership. The caller decides how long to wait (CL-12).
     pub async fn propose_change(
         &self,
@@ -137,7 +148,11 @@ impl Proposer {
     }
 
     fn check_size(&self, data: Bytes) -> Result<Bytes, RpcError> {
-        if data.len() > self.config.max_request_bytes { Err(errors::REQUEST_TOO_LARGE) } else { Ok(data) }
+        if data.len() > self.cluster.settings.request_bytes_max() {
+            Err(errors::REQUEST_TOO_LARGE)
+        } else {
+            Ok(data)
+        }
     }
 
     async fn propose_encoded(

@@ -443,7 +443,7 @@ impl RangeChunks {
     /// Doubles the keys of a chunk while chunks are small, and halves them after a large one (KV-30).
     fn adapt(&mut self) {
         let bytes = self.bytes;
-        let max = self.member.shared().config.max_request_bytes;
+        let max = self.member.request_bytes_max();
         if bytes < max / 2 {
             self.keys = self.keys.saturating_mul(2);
         } else if bytes > max * 2 {

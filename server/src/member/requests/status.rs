@@ -39,7 +39,7 @@ pub(in crate::member) fn member_status(shared: &SharedState) -> MemberStatus {
         applied_index: raft.applied_index.load(Ordering::Relaxed),
         db_size: db_size as i64,
         db_size_in_use: db_size_in_use as i64,
-        quota_bytes: shared.config.quota(),
+        quota_bytes: shared.cluster.settings.quota(),
         cluster_version: cluster.version,
         storage_version: shared.cluster.versions.storage(),
         downgrade: cluster.downgrade,

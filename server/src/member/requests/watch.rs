@@ -136,7 +136,8 @@ impl WatchStream {
     /// Returns the first message of a response, and keeps the others for later.
     fn respond(&self, out: OutboxItem) -> Option<serve::WatchResponse> {
         let (shared, header, mut unsent) = (self.shared(), self.shared().cluster.header_at(0), self.unsent());
-        let send = |out: OutboxItem| out.respond(header, shared.config.fragment_bytes(), &mut unsent);
+        let send =
+            |out: OutboxItem| out.respond(header, shared.cluster.settings.fragment_bytes(), &mut unsent);
         self.outbox.split(out, || shared.now_ms(), send);
         unsent.pop_front()
     }

@@ -1,22 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The cluster as this member sees it.
 //!
-//! Owns      the member's identity, and the members, alarms and versions that it has applied.
+//! Owns      the member's identity, and the members, alarms, versions and registry that it has applied.
 //! Holds     a view never changes: the state's stage replaces it.
 //! Never     proposes a change.
 
-use super::RaftStatus;
+use super::{LiveSettings, RaftStatus};
 use crate::member::config::MemberRoles;
 use crate::member::{
     cluster::{removed::RemovalLog, version::StorageVersion},
     peers::{PeerIdentity, Peers},
 };
-use cairn_core::{ClusterId, MemberId, state::ClusterView};
+use cairn_core::{ClusterId, MemberId, registry::Registry, state::ClusterView};
 use cairn_proto::etcdserverpb as pb;
 use std::{
     mem,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
 };
+use tokio::sync::watch;
 
 pub(in crate::member) struct ClusterState {
     pub member_id: MemberId,
@@ -26,7 +30,11 @@ pub(in crate::member) struct ClusterState {
     pub peers: Arc<Peers>,
     pub versions: StorageVersion,
     pub removals: RemovalLog,
+    pub settings: Arc<LiveSettings>,
+    /// No entry after this one has changed the registry.
+    pub registry_index: AtomicU64,
     view: Mutex<Arc<ClusterView>>,
+    registry: watch::Sender<Arc<Registry>>,
 }
 
 impl ClusterState {
@@ -36,9 +44,44 @@ impl ClusterState {
         roles: MemberRoles,
         raft: Arc<RaftStatus>,
         peers: Arc<Peers>,
+        settings: Arc<LiveSettings>,
     ) -> ClusterState {
-        let (versions, removals, view) = Default::default();
-        ClusterState { member_id, cluster_id, roles, raft, peers, versions, removals, view }
+        ClusterState {
+            member_id,
+            cluster_id,
+            roles,
+            raft,
+            peers,
+            versions: StorageVersion::default(),
+            removals: RemovalLog::default(),
+            settings,
+            registry_index: AtomicU64::new(0),
+            view: Mutex::default(),
+            registry: watch::Sender::default(),
+        }
+    }
+
+    pub fn registry(&self) -> Arc<Registry> {
+        self.registry.borrow().clone()
+    }
+
+    pub fn watch_registry(&self) -> watch::Receiver<Arc<Registry>> {
+        self.registry.subscribe()
+    }
+
+    /// Publishes the registry as of the entry `index`.
+    pub fn publish_registry(&self, registry: Arc<Registry>, index: u64) {
+        self.settings.follow(&registry);
+        self.registry_index.store(index, Ordering::Release);
+        self.registry.send_replace(registry);
+    }
+
+    /// Returns whether no member would skip a change of the registry. Once the cluster has one, a member that is down
+    /// holds nothing up: it has said so before, or has joined since.
+    pub fn may_change_registry(&self) -> bool {
+        let is_in_use = self.registry().version > 0;
+        let knows = |id: u64| id == self.member_id.0 || self.peers.knows_registry(id).unwrap_or(is_in_use);
+        self.view().members.iter().all(|member| knows(member.id))
     }
 
     /// Returns the cluster as it is applied here.

@@ -16,6 +16,7 @@ use crate::member::{
     },
     pacing::{BackgroundPacer, LatencySource},
     requests::admission::AdmissionQueue,
+    shared::LiveSettings,
 };
 use cairn_engine::{Db, Error, Options, snapshot::SnapshotReceiver, wal::Wal};
 use std::{
@@ -31,6 +32,7 @@ pub(in crate::member) const SNAPSHOT_FILE: &str = "incoming.tmp";
 /// The member's files, and what is known of the disks under them.
 pub(in crate::member) struct MemberDisk {
     pub config: Arc<MemberConfig>,
+    pub settings: Arc<LiveSettings>,
     /// The writes in it will need space.
     pub admission: Arc<AdmissionQueue>,
     pub db: Db,
@@ -52,7 +54,7 @@ pub(in crate::member) struct MemberDisk {
 
 impl MemberDisk {
     pub fn new(
-        config: Arc<MemberConfig>,
+        settings: Arc<LiveSettings>,
         admission: Arc<AdmissionQueue>,
         dir: DataDir,
         db: Db,
@@ -61,7 +63,8 @@ impl MemberDisk {
         space: SpaceTracker,
     ) -> MemberDisk {
         MemberDisk {
-            config,
+            config: settings.config.clone(),
+            settings,
             admission,
             db,
             wal,

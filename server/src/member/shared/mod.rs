@@ -13,6 +13,7 @@ pub(super) mod inbox;
 mod lifecycle;
 mod queues;
 mod raft;
+mod settings;
 pub(super) mod stage;
 
 pub(super) use cluster::ClusterState;
@@ -23,6 +24,7 @@ pub(super) use queues::{
     ThreadQueues,
 };
 pub(super) use raft::RaftStatus;
+pub(super) use settings::LiveSettings;
 
 use super::{
     auth::Authorizer,
@@ -34,7 +36,7 @@ use super::{
 use cairn_core::{
     ClusterId, MemberId,
     limits::cell::LimitsCell,
-    state::{ClusterView, members::is_learner},
+    state::{State, members::is_learner},
     watch::Hub,
 };
 use std::{
@@ -102,7 +104,8 @@ impl SharedState {
     }
 
     /// Takes over the cluster as it was just applied.
-    pub fn update_cluster(self: &Arc<Self>, cluster: &ClusterView) {
+    pub fn update_cluster(self: &Arc<Self>, state: &State) {
+        let cluster = state.cluster();
         let own = cluster.members.get(self.member_id.0);
         self.raft.learns.store(own.is_some_and(is_learner), Ordering::Release);
         let ends_by_itself = cluster.alarms.until_room().next().is_some();
@@ -110,6 +113,7 @@ impl SharedState {
         self.cluster.update_version(&before, cluster);
         self.disk.quota.note_alarms(ends_by_itself);
         self.peers.follow(self);
+        self.cluster.publish_registry(state.registry(), state.last_applied().index.0);
     }
 
     /// Returns whether a committed entry is not applied yet.

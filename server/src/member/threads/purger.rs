@@ -121,7 +121,7 @@ impl PurgePacer {
             (self.compactions, self.worked) = (self.compactions.saturating_add(1), now);
         }
         let nears_quota =
-            shared.config.quota().is_some_and(|quota| db.held_bytes() > quota - quota / QUOTA_PART);
+            shared.cluster.settings.quota().is_some_and(|quota| db.held_bytes() > quota - quota / QUOTA_PART);
         let hurries = is_urgent || nears_quota || now - self.applied.1 > IDLE_AFTER;
         self.account.parts =
             if hurries { TIME_PARTS } else { parts_of_time(self.compactions, now - self.began) };

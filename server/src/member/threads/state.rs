@@ -22,7 +22,7 @@ use crate::member::{
 };
 use crate::net::inline::run_woken;
 use cairn_core::{
-    Command, LogIndex, MemberId, RpcError,
+    AutoCompaction, Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
     compactor::Compactor,
     leaders::LeaderTracker,
@@ -74,6 +74,7 @@ struct StateStage {
     messages: Vec<StateMessage>,
     state: State,
     history: ReaderHistory,
+    compaction: AutoCompaction,
     compactor: Compactor,
     /// The last revision that this member's auto-compaction asked for.
     auto_compacts: Option<i64>,
@@ -124,13 +125,15 @@ enum PurgeState {
 }
 
 pub(in crate::member) fn start(shared: &Arc<SharedState>, state: State) {
-    let compactor = Compactor::new(shared.config.auto_compaction, shared.now_ms(), revision(shared));
+    let compaction = shared.cluster.settings.compaction();
+    let compactor = Compactor::new(compaction, shared.now_ms(), revision(shared));
     let history = ReaderHistory::new(shared.reads.reader.clone());
     let stage = StateStage {
         shared: shared.clone(),
         messages: Vec::new(),
         state,
         history,
+        compaction,
         compactor,
         auto_compacts: None,
         leadership: Leadership::default(),
@@ -276,7 +279,8 @@ impl StateStage {
         // Before any other thread can see that the members are gone.
         removed().for_each(|(index, id)| self.shared.cluster.removals.applied(id, index));
         if outcome.cluster_changed {
-            self.shared.update_cluster(self.state.cluster());
+            self.shared.update_cluster(&self.state);
+            self.follow_retention();
             // The alarm that ended may have kept leases from ending.
             self.next_scan_ms = 0;
         }
@@ -321,6 +325,14 @@ impl StateStage {
             .extend(conf.map(|(index, change)| Input::ConfApplied { index, change }.into()));
         self.shared.observer.applied(entries, started.elapsed().as_secs_f64());
         Ok(())
+    }
+
+    /// Begins a new period of the auto-compaction if its setting has changed.
+    fn follow_retention(&mut self) {
+        let compaction = self.shared.cluster.settings.compaction();
+        if std::mem::replace(&mut self.compaction, compaction) != compaction {
+            self.compactor = Compactor::new(compaction, self.shared.now_ms(), revision(&self.shared));
+        }
     }
 
     /// Reports the ends of leases that this member may have committed. Every member applies them, and does so again

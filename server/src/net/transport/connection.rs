@@ -2,19 +2,21 @@
 //! State that the requests of a connection share with its handshake and its task: whether requests are active,
 //! whether the other end has shown a certificate or has stopped sending, and whether the connection was abused.
 //!
-//! Owns      its account of memory, a counter, four flags, and the work that continues the connection after an upgrade.
+//! Owns      its account of memory, a counter, its flags, its refusal, and the work that continues the connection after
+//!           an upgrade.
 //! Never     detects a flood: `cairn-http2` does.
 
 use crate::memory::Account;
+use cairn_proto::errors::WireError;
 use futures_util::future::BoxFuture;
 use std::sync::{
-    Arc, Mutex,
+    Arc, Mutex, OnceLock,
     atomic::{
         AtomicBool, AtomicU64,
         Ordering::{Relaxed, SeqCst},
     },
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::net_transport_connection::*;
@@ -35,6 +37,12 @@ pub struct ConnectionState {
     condemned: AtomicBool,
     /// True if the other end has shown an accepted certificate.
     certified: AtomicBool,
+    /// True while the cluster records the key of that certificate as a member's.
+    of_member: AtomicBool,
+    /// The answer to every request, once that certificate has no rights.
+    refusal: OnceLock<WireError>,
+    /// It turns true when the client is asked to connect again. Only a connection with a certificate may have it.
+    retirement: OnceLock<watch::Receiver<bool>>,
     /// Set once a client of HTTP/1 has closed its sending side. It may still read, or it may be gone.
     half_closed: AtomicBool,
     on_half_close: Notify,
@@ -113,6 +121,31 @@ impl ConnectionState {
 
     pub fn is_certified(&self) -> bool {
         self.certified.load(Relaxed)
+    }
+
+    pub(crate) fn set_of_member(&self, is_of_member: bool) {
+        self.of_member.store(is_of_member, Relaxed);
+    }
+
+    pub(crate) fn is_of_member(&self) -> bool {
+        self.of_member.load(Relaxed)
+    }
+
+    /// The first refusal stays.
+    pub(crate) fn refuse(&self, refusal: WireError) {
+        self.refusal.get_or_init(|| refusal);
+    }
+
+    pub(crate) fn refusal(&self) -> Option<WireError> {
+        self.refusal.get().copied()
+    }
+
+    pub(crate) fn set_retirement(&self, retirement: watch::Receiver<bool>) {
+        self.retirement.get_or_init(|| retirement);
+    }
+
+    pub(crate) fn retirement(&self) -> Option<watch::Receiver<bool>> {
+        self.retirement.get().cloned()
     }
 
     pub fn condemn(&self) {

@@ -5,10 +5,12 @@
 //! Never     signs or stores one.
 
 use crate::security::tls::load::TlsError;
-use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
-use std::time::{Duration, SystemTime};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SerialNumber,
+};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Certificates begin this long ago, so that machines whose clocks are behind accept them.
+/// Certificates of `cairn cert` begin this long ago, so that machines whose clocks are behind accept them.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
 pub fn authority(common_name: &str) -> CertificateParams {
@@ -17,6 +19,14 @@ pub fn authority(common_name: &str) -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+/// Returns an authority of `cairn init`. It may vouch for the authority that follows it.
+pub fn cluster_authority(common_name: &str) -> CertificateParams {
+    let mut params = authority(common_name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    valid_always(&mut params);
     params
 }
 
@@ -31,9 +41,25 @@ pub fn leaf(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = uses;
     params.use_authority_key_identifier_extension = true;
-    // rcgen's own number is a hash of the key, which a renewal keeps.
-    params.serial_number = Some(fastrand::u64(1..1 << 63).into());
+    params.serial_number = Some(random_serial());
     Ok(params)
+}
+
+/// rcgen's own number is a hash of the key, which a renewal keeps.
+pub fn random_serial() -> SerialNumber {
+    fastrand::u64(1..1 << 63).into()
+}
+
+/// Gives a certificate dates that no clock can miss. RFC 5280 has the year 9999 for "no end".
+pub fn valid_always(params: &mut CertificateParams) {
+    params.not_before = UNIX_EPOCH.into();
+    params.not_after = rcgen::date_time_ymd(9999, 12, 31);
+}
+
+/// Gives a certificate an end, and a beginning that no clock can miss.
+pub fn valid_until(params: &mut CertificateParams, ttl: Duration) {
+    params.not_before = UNIX_EPOCH.into();
+    params.not_after = (SystemTime::now() + ttl).into();
 }
 
 pub fn valid_for(params: &mut CertificateParams, ttl: Duration) {

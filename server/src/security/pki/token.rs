@@ -2,13 +2,14 @@
 //! The tokens of `cairn join`, and the records of them at the member that made them.
 //!
 //! Owns      the text of a token, and its one use.
-//! Holds     1. a token serves only the first claim that comes with it. That claim may repeat it;
+//! Holds     1. a token serves only the first claim that comes with it. That claim may repeat it, until the key
+//!              that it has brought is revoked;
 //!           2. no file and no error has a token.
 //! Never     leaves this member, so a token needs no quorum and no kind of log entry.
 
-use super::PkiDir;
+use super::{PkiDir, authority::CERTIFICATES_FILE};
 use crate::security::tls::{
-    load::TlsError,
+    load::{TlsError, certificates},
     x509::{DAY_S, unix_seconds},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -26,6 +27,10 @@ const PIN_BYTES: usize = 16;
 const SECRET_BYTES: usize = 16;
 /// A record stays this long after its end, so that a late caller hears why it is refused.
 const RECORD_KEPT_S: i64 = DAY_S as i64;
+/// The id of a token is this much of the hash of its secret.
+const ID_CHARS: usize = 8;
+/// A token that was made later than now, by more than this, was made by a wrong clock.
+const CLOCK_STEP_S_MAX: i64 = 60;
 
 pub type Secret = [u8; SECRET_BYTES];
 
@@ -49,6 +54,11 @@ pub struct MistypedToken;
 impl JoinToken {
     pub fn pins(&self, authority: &[u8]) -> bool {
         Sha256::digest(authority).starts_with(&self.pin)
+    }
+
+    /// Returns a name for the token that opens nothing.
+    pub fn id(&self) -> String {
+        id_of(&record_name(&self.secret))
     }
 
     pub fn reveal(&self) -> String {
@@ -77,7 +87,9 @@ impl FromStr for JoinToken {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JoinRefusal {
-    #[error("it did not make this token: use the address that was printed with the token")]
+    #[error(
+        "it did not make this token, or it was withdrawn: use the address that was printed with the token"
+    )]
     Unknown,
     #[error("the token has expired: `cairn token` on a member prints a new one")]
     Expired,
@@ -87,67 +99,146 @@ pub enum JoinRefusal {
     TooManyAttempts,
     #[error("it cannot admit members now: read its log, and try again")]
     Unavailable,
+    #[error("this machine has the authority of another cluster")]
+    OtherCluster,
+    /// The caller asks again with new keys.
+    #[error("the keys of this machine were revoked")]
+    KeysRevoked,
+    #[error("the clock of this machine is {} s {} its own: set the clocks, and try again", .0.abs(), if *.0 > 0 { "ahead of" } else { "behind" })]
+    ClockOff(i64),
+}
+
+/// What can be told about a token.
+#[derive(Serialize)]
+pub struct TokenStatus {
+    pub id: String,
+    /// `open`, `used` or `expired`.
+    pub state: &'static str,
+    /// Unix time.
+    pub expires_s: i64,
 }
 
 #[derive(Serialize, Deserialize)]
-struct TokenRecord {
+pub struct TokenRecord {
+    #[serde(default)]
+    created_s: i64,
     expires_s: i64,
     /// The hash of the claim that has used the token.
     used_by: Option<String>,
+    /// The id of the key that the claim has brought last.
+    #[serde(default)]
+    pub key_id: Option<String>,
+}
+
+impl TokenRecord {
+    fn has_expired(&self, now_s: i64) -> bool {
+        !(self.created_s - CLOCK_STEP_S_MAX..self.expires_s).contains(&now_s)
+    }
 }
 
 fn hash(secret: &Secret) -> String {
     URL_SAFE_NO_PAD.encode(Sha256::digest(secret))
 }
 
+fn record_name(secret: &Secret) -> String {
+    format!("{RECORD_PREFIX}{}", hash(secret))
+}
+
+/// The name of a record may begin with a hyphen, which a command line would take for a flag.
+fn id_of(record_name: &str) -> String {
+    format!("{:.ID_CHARS$x}", Sha256::digest(record_name))
+}
+
 impl PkiDir {
     pub fn is_pinned_by(&self, token: &JoinToken) -> bool {
-        self.certificate("ca").is_ok_and(|authority| token.pins(&authority))
+        let authorities = certificates(&self.file(CERTIFICATES_FILE)).unwrap_or_default();
+        authorities.iter().any(|authority| token.pins(authority))
     }
 
     pub fn create_token(&self, ttl: Duration) -> Result<JoinToken, TlsError> {
         let now_s = unix_seconds(SystemTime::now());
-        self.remove_tokens_before(now_s - RECORD_KEPT_S);
-        let pin = *Sha256::digest(self.certificate("ca")?).first_chunk().expect("a hash is longer");
+        // A record that cannot be removed does no harm, and the next call tries again.
+        drop(self.withdraw_tokens(|token| token.expires_s < now_s - RECORD_KEPT_S));
+        let authority = self.authorities()?.remove(0);
+        let pin = *Sha256::digest(authority.certificate).first_chunk().expect("a hash is longer");
         let token = JoinToken { pin, secret: random_secret() };
-        let record = TokenRecord { expires_s: now_s.saturating_add_unsigned(ttl.as_secs()), used_by: None };
-        self.write_json(&format!("{RECORD_PREFIX}{}", hash(&token.secret)), &record)?;
+        let expires_s = now_s.saturating_add_unsigned(ttl.as_secs());
+        let record = TokenRecord { created_s: now_s, expires_s, used_by: None, key_id: None };
+        self.write_json(&record_name(&token.secret), &record)?;
         Ok(token)
     }
 
-    /// A record that cannot be removed does no harm, and the next call tries again.
-    fn remove_tokens_before(&self, end_s: i64) {
-        let names = fs::read_dir(&self.0)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(|entry| entry.file_name().into_string().ok());
+    /// Returns the tokens with the names of their records, in the order of their ends.
+    fn token_records(&self) -> Result<Vec<(String, TokenStatus)>, TlsError> {
+        let now_s = unix_seconds(SystemTime::now());
+        let files =
+            fs::read_dir(&self.0).map_err(|source| TlsError::Read { file: self.0.clone(), source })?;
+        let names = files.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let mut tokens = Vec::new();
         for name in names.filter(|name| name.starts_with(RECORD_PREFIX)) {
-            if self.read_json(&name).is_ok_and(|record: TokenRecord| record.expires_s < end_s) {
-                drop(fs::remove_file(self.file(&name)));
-            }
+            // A record that cannot be read admits nobody.
+            let Ok(record) = self.read_json::<TokenRecord>(&name) else { continue };
+            let state = match record.used_by {
+                Some(_) => "used",
+                None if record.has_expired(now_s) => "expired",
+                None => "open",
+            };
+            let status = TokenStatus { id: id_of(&name), state, expires_s: record.expires_s };
+            tokens.push((name, status));
         }
+        tokens.sort_by_key(|(_, status)| status.expires_s);
+        Ok(tokens)
     }
 
-    /// Uses a token. The caller must make only one such call at a time.
-    pub(super) fn redeem(
+    pub fn tokens(&self) -> Result<Vec<TokenStatus>, TlsError> {
+        Ok(self.token_records()?.into_iter().map(|(_, status)| status).collect())
+    }
+
+    /// Returns the tokens that it has withdrawn.
+    pub fn withdraw_tokens(
+        &self,
+        is_meant: impl Fn(&TokenStatus) -> bool,
+    ) -> Result<Vec<TokenStatus>, TlsError> {
+        let _lock = self.lock()?;
+        let meant = self.token_records()?.into_iter().filter(|(_, status)| is_meant(status));
+        meant.map(|(name, status)| self.remove(&name).map(|()| status)).collect()
+    }
+
+    /// Returns the record of a token that this claim may use now.
+    pub fn check_token(
         &self,
         secret: &Secret,
         claim: &Secret,
         now: SystemTime,
-    ) -> Result<Result<(), JoinRefusal>, TlsError> {
-        let name = format!("{RECORD_PREFIX}{}", hash(secret));
+    ) -> Result<Result<TokenRecord, JoinRefusal>, TlsError> {
+        let name = record_name(secret);
         if !self.file(&name).exists() {
             return Ok(Err(JoinRefusal::Unknown));
         }
-        let (record, claim): (TokenRecord, _) = (self.read_json(&name)?, hash(claim));
-        if record.used_by.as_ref().is_some_and(|first| *first != claim) {
+        let record: TokenRecord = self.read_json(&name)?;
+        if record.used_by.as_ref().is_some_and(|first| *first != hash(claim)) {
             return Ok(Err(JoinRefusal::Used));
         }
-        if unix_seconds(now) >= record.expires_s {
+        if record.has_expired(unix_seconds(now)) {
             return Ok(Err(JoinRefusal::Expired));
         }
-        self.write_json(&name, &TokenRecord { used_by: Some(claim), ..record }).map(Ok)
+        Ok(Ok(record))
+    }
+
+    /// Uses a token for the machine with this key.
+    pub fn redeem(
+        &self,
+        secret: &Secret,
+        claim: &Secret,
+        key_id: Option<String>,
+        now: SystemTime,
+    ) -> Result<Result<(), JoinRefusal>, TlsError> {
+        let _lock = self.lock()?;
+        let record = match self.check_token(secret, claim, now)? {
+            Ok(record) => TokenRecord { used_by: Some(hash(claim)), key_id, ..record },
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        self.write_json(&record_name(secret), &record).map(Ok)
     }
 }
 
@@ -176,14 +267,16 @@ mod tests {
     fn a_token_serves_its_first_claim_until_it_expires() {
         let ((_home, pki), now) = (founded(), SystemTime::now());
         let token = pki.create_token(TTL).expect("a token");
-        let redeem = |secret, claim, now| pki.redeem(secret, &[claim; SECRET_BYTES], now).expect("no fault");
+        let redeem =
+            |secret, claim, now| pki.redeem(secret, &[claim; SECRET_BYTES], None, now).expect("no fault");
         assert_eq!(redeem(&[0; SECRET_BYTES], 1, now), Err(JoinRefusal::Unknown));
         assert_eq!(redeem(&token.secret, 2, now + TTL * 2), Err(JoinRefusal::Expired));
+        assert_eq!(redeem(&token.secret, 2, now - TTL), Err(JoinRefusal::Expired), "its clock was ahead");
         assert_eq!(
             [1, 2, 1].map(|claim| redeem(&token.secret, claim, now)),
             [Ok(()), Err(JoinRefusal::Used), Ok(())]
         );
-        pki.remove_tokens_before(i64::MAX);
+        assert_eq!(pki.withdraw_tokens(|status| status.id == token.id()).expect("removed")[0].state, "used");
         assert_eq!(redeem(&token.secret, 1, now), Err(JoinRefusal::Unknown));
     }
 }

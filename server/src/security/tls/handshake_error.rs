@@ -172,7 +172,9 @@ fn advice(cause: HandshakeCause, end: HandshakeSide) -> &'static str {
         (HandshakeCause::Ended, _) => {
             "issue it again with a valid authority, and add that authority to --peer-trusted-ca-file"
         }
-        (HandshakeCause::NotInForce, _) => "check the clocks, and issue it again: cairn cert rotate",
+        (HandshakeCause::NotInForce, _) => {
+            "check the clocks, and issue it again with the command that has made it"
+        }
         (HandshakeCause::Purpose, HandshakeSide::Clients) => "issue it for a client: cairn cert issue client",
         (HandshakeCause::Purpose, _) => {
             "issue it for both ends, cairn cert issue peer, or give --peer-client-cert-file too"

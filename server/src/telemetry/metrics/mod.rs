@@ -439,7 +439,7 @@ fn render_member(text: &mut MetricsText, config: &Config, status: &MemberStatus)
         ("etcd_server_proposals_committed_total", "Committed index.", status.committed_index as i64),
         ("etcd_server_proposals_applied_total", "Applied index.", status.applied_index as i64),
         ("etcd_server_proposals_pending", "Proposals that wait.", status.pending_proposals as i64),
-        ("etcd_server_quota_backend_bytes", "Effective quota.", config.effective_quota()),
+        ("etcd_server_quota_backend_bytes", "Effective quota.", status.reported_quota(config)),
         ("etcd_mvcc_db_total_size_in_bytes", "What Status.dbSize tells.", status.db_size),
         ("etcd_mvcc_db_total_size_in_use_in_bytes", "What Status.dbSizeInUse tells.", status.db_size_in_use),
         ("etcd_debugging_mvcc_keys_total", "Live keys.", status.keys),

@@ -1,12 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Cairn's own service for the certificates of users.
+//! Cairn's own service for the certificates of a cluster that `cairn init` made.
 //!
-//! Owns      the function behind its method.
-//! Holds     the log names each certificate that this member signs.
+//! Owns      the function behind each method.
+//! Holds     the log names each certificate that this member signs or revokes.
 //! Never     sees the private key of a user.
 
 use super::{ServiceResult, authorize};
-use cairn_insight::{SignRequest, SignResponse, certificates_server, message};
+use crate::{
+    api::grpc::{GrpcCall, status::RpcStatus},
+    enrollment::membership::{MemberPki, PkiError},
+    security::pki::authority::CERTIFICATES_FILE,
+};
+use cairn_core::registry::{self, AuthorityRecord, MEMBER_TOO_OLD, RegistryChange};
+use cairn_insight::{
+    AuthorityFacts, CertificateList, CertificateListRequest, RevokeRequest, RotateRequest, RotationStep,
+    SignRequest, SignResponse, certificates_server, message,
+};
 use rcgen::SubjectPublicKeyInfo;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -14,17 +23,50 @@ use tracing::info;
 
 const USER_BYTES_MAX: usize = 256;
 const NO_AUTHORITY: &str = "this member has no authority, because `cairn init` did not make its cluster: \
-                            use `cairn cert issue client`, or your own authority";
+                            use `cairn cert`, or your own authority";
+const AUTH_OFF: &str = "cairn: authentication is off, so any client could get a certificate for root: \
+                        run `cairnctl auth enable` first";
 
 pub(super) struct CertificatesService;
+
+impl From<PkiError> for Status {
+    fn from(error: PkiError) -> Status {
+        match error {
+            PkiError::Cluster(error) => RpcStatus::from(error).into(),
+            other => Status::internal(other.to_string()),
+        }
+    }
+}
+
+fn pki_of(call: &GrpcCall) -> Result<MemberPki, Status> {
+    let gate = call.api.gate.as_ref().ok_or_else(|| Status::failed_precondition(NO_AUTHORITY))?;
+    Ok(MemberPki { dir: gate.pki.clone(), member: call.member.clone() })
+}
+
+async fn recorded_authority(pki: &MemberPki) -> Result<AuthorityRecord, PkiError> {
+    Ok(pki.authority_record().await?.ok_or(MEMBER_TOO_OLD)?)
+}
+
+async fn take_step(pki: &MemberPki, request: RotateRequest) -> Result<(), PkiError> {
+    let present = recorded_authority(pki).await?;
+    let is_under_way = present.next.as_ref().is_some_and(|next| !next.holders.is_empty());
+    let change = match request.step() {
+        RotationStep::Begin if present.id == request.authority_id && !is_under_way => {
+            return pki.begin_rotation(&present).await;
+        }
+        RotationStep::Reconnect => RegistryChange::Reconnect(()),
+        RotationStep::Finish => RegistryChange::FinishRotation(request.authority_id),
+        _ => return Ok(()),
+    };
+    Ok(pki.member.change_registry(change).await?)
+}
 
 #[tonic::async_trait]
 impl certificates_server::Certificates for CertificatesService {
     async fn sign(&self, request: Request<SignRequest>) -> ServiceResult<SignResponse> {
-        let (call, SignRequest { user, public_key, ttl_s, .. }) =
-            (authorize(&request)?, request.into_inner());
-        let pki =
-            call.api.join.as_ref().ok_or_else(|| Status::failed_precondition(NO_AUTHORITY))?.pki.clone();
+        let call = authorize(&request)?;
+        let SignRequest { user, public_key, ttl_s, .. } = request.into_inner();
+        let pki = pki_of(&call)?;
         let key = SubjectPublicKeyInfo::from_der(&public_key)
             .map_err(|_| Status::invalid_argument("the public key cannot be read"))?;
         if !(1..=USER_BYTES_MAX).contains(&user.len()) || ttl_s == 0 {
@@ -32,18 +74,46 @@ impl certificates_server::Certificates for CertificatesService {
                 "a certificate needs a time, and a name of 1 to {USER_BYTES_MAX} bytes"
             )));
         }
+        if !call.member.auth_enabled() {
+            return Err(Status::failed_precondition(AUTH_OFF));
+        }
         info!(
             user,
             "ttl-seconds" = ttl_s,
             by = call.member.caller_name().as_deref(),
             "signing a certificate for a user"
         );
-        let sign = move || {
-            let certificate = pki.sign_for_user(&user, &key, Duration::from_secs(ttl_s))?;
-            pki.read("ca.pem")
-                .map(|authority| message!(SignResponse { certificate, authority: authority.to_string() }))
-        };
-        let signed = tokio::task::spawn_blocking(sign).await.expect("signing does not panic");
-        signed.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+        let certificate = pki.sign_for_user(&user, &key, Duration::from_secs(ttl_s)).await?;
+        let authority = pki.with_files(|dir| dir.read(CERTIFICATES_FILE)).await.map_err(PkiError::from)?;
+        Ok(Response::new(message!(SignResponse { certificate, authority: authority.to_string() })))
+    }
+
+    async fn list_certificates(
+        &self,
+        request: Request<CertificateListRequest>,
+    ) -> ServiceResult<CertificateList> {
+        let call = authorize(&request)?;
+        recorded_authority(&pki_of(&call)?).await?;
+        Ok(Response::new(call.member.certificate_list()))
+    }
+
+    async fn revoke(&self, request: Request<RevokeRequest>) -> ServiceResult<CertificateList> {
+        let call = authorize(&request)?;
+        let id = request.into_inner().id;
+        recorded_authority(&pki_of(&call)?).await?;
+        if !call.member.registry().keys.contains_key(&id) {
+            return Err(RpcStatus::from(registry::NO_SUCH_KEY).into());
+        }
+        call.member.change_registry(RegistryChange::RevokeKey(id.clone())).await.map_err(RpcStatus::from)?;
+        info!(key = id, by = call.member.caller_name().as_deref(), "revoked a key");
+        let mut list = call.member.certificate_list();
+        list.keys.retain(|key| key.id == id);
+        Ok(Response::new(list))
+    }
+
+    async fn rotate(&self, request: Request<RotateRequest>) -> ServiceResult<AuthorityFacts> {
+        let call = authorize(&request)?;
+        take_step(&pki_of(&call)?, request.into_inner()).await?;
+        Ok(Response::new(call.member.authority_facts().unwrap_or_default()))
     }
 }

@@ -38,9 +38,9 @@ impl insight_server::Insight for InsightService {
             Err(denied) => Ok(Err(denied)),
         });
         respond(changes.await.flatten().map(|changes| {
-            let changes = changes
-                .into_iter()
-                .map(|(revision, is_deletion)| message!(KeyChange { revision, is_deletion }));
+            let changes = changes.into_iter().map(|(revision, is_deletion)| {
+                message!(KeyChange { revision, is_deletion, second: call.member.second_of(revision) })
+            });
             message!(RevisionsResponse { changes: changes.collect() })
         }))
     }

@@ -98,7 +98,7 @@ fn status_response(config: &Config, status: &MemberStatus, header: ResponseHeade
         db_size_in_use: status.db_size_in_use,
         is_learner: status.is_learner,
         storage_version: status.storage_version.map(|version| version.to_string()).unwrap_or_default(),
-        db_size_quota: config.effective_quota(),
+        db_size_quota: status.reported_quota(config),
         downgrade_info: Some(DowngradeInfo {
             enabled: status.downgrade.is_some(),
             target_version: status.downgrade.map(|version| version.to_string()).unwrap_or_default(),

@@ -19,6 +19,7 @@ mod history;
 mod insight;
 mod lock;
 mod maintenance;
+mod settings;
 mod wait_queue;
 
 use super::{
@@ -28,7 +29,7 @@ use super::{
 };
 use crate::net::transport::body::WhenUnread;
 use bytes::Bytes;
-use cairn_insight::{certificates_server, history_server, insight_server};
+use cairn_insight::{certificates_server, history_server, insight_server, settings_server};
 use cairn_proto::{
     errors,
     etcdserverpb::{auth_server, cluster_server, maintenance_server},
@@ -112,6 +113,9 @@ async fn call_server(
         lock_server::SERVICE_NAME => call!(lock_server::LockServer::new(lock::LockService)),
         maintenance_server::SERVICE_NAME => {
             call!(maintenance_server::MaintenanceServer::new(maintenance::MaintenanceService))
+        }
+        settings_server::SERVICE_NAME => {
+            call!(settings_server::SettingsServer::new(settings::SettingsService))
         }
         _ => unreachable!("{} is in the table of methods and has no server", method.path),
     };

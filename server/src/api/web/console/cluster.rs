@@ -8,7 +8,7 @@
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, plot::Plot, redirect};
 use askama::Template;
 use cairn_insight::{
-    ClusterFacts, FactsRequest, Load, LoadRow, Sample, StoreFacts,
+    ClusterFacts, FactsRequest, Load, LoadRow, MemberFacts, Sample, StoreFacts,
     diagnosis::Diagnosis,
     text::{self, percent},
 };
@@ -22,7 +22,7 @@ struct OverviewPage<'a> {
     frame: PageFrame,
     facts: &'a ClusterFacts,
     diagnosis: Diagnosis,
-    plots: [Plot; 4],
+    plots: [Plot; 6],
     /// The time that the plots cover.
     plotted: String,
     store: StoreFacts,
@@ -57,11 +57,19 @@ pub(super) async fn overview(page: &PageRequest) -> PageResult {
     };
     let memory = RenderMemory::reserve(&page.client).await;
     let member = facts.most_advanced();
-    let history = member.map_or(&[][..], |member| &member.history);
+    // A member that has restarted remembers less.
+    let history = facts.members.iter().map(|member| &member.history[..]).max_by_key(|history| history.len());
+    let history = history.unwrap_or_default();
     let store = member.and_then(|member| member.store).unwrap_or_default();
     let series = |value: fn(&Sample) -> f64| Vec::from_iter(history.iter().map(value));
     let plots = [
         Plot::new("Requests a second", &facts.request_rates(), text::rounded),
+        Plot::new("Latency, p99", &facts.series(|most, sample| most.max(sample.latency_ms)), text::span),
+        Plot::new(
+            "Errors a second",
+            &facts.series(|sum, sample| sum + sample.errors as f64 / sample.seconds),
+            text::rounded,
+        ),
         Plot::new(
             "Revisions a second",
             &series(|sample| sample.revisions as f64 / sample.seconds),
@@ -148,6 +156,23 @@ mod show {
 
     pub fn ago(age_ms: impl Borrow<i64>) -> String {
         text::ago(*age_ms.borrow())
+    }
+
+    pub fn backup(facts: &ClusterFacts) -> String {
+        match facts.backup() {
+            None => "no continuous backup".to_owned(),
+            Some((backup, _)) if backup.is_unheard => "has not called since the members started".to_owned(),
+            Some((backup, _)) if backup.point_ms == 0 => "no point can be restored yet".to_owned(),
+            Some((backup, now_ms)) => format!("newest point {}", text::ago(now_ms - backup.point_ms)),
+        }
+    }
+
+    pub fn tls_end(member: &MemberFacts) -> String {
+        match member.certificates.iter().map(|end| end.days_left).min() {
+            None => "–".to_owned(),
+            Some(..0) => "ended".to_owned(),
+            Some(days) => text::counted(days.unsigned_abs(), "day"),
+        }
     }
 
     pub fn quota_percent(store: &StoreFacts) -> u32 {

@@ -58,6 +58,12 @@ struct KeyPage {
     value: Option<ValueView>,
 }
 
+/// Returns the time of a change in UTC, or nothing if the cluster does not know it.
+fn time_of(change: &KeyChange) -> String {
+    let time = change.second.and_then(|second| jiff::Timestamp::from_second(second).ok());
+    time.map(|time| time.strftime("%F %T UTC").to_string()).unwrap_or_default()
+}
+
 fn prefix_href(prefix: &[u8]) -> String {
     format!("keys?prefix={}", encode(prefix))
 }

@@ -17,7 +17,7 @@ const VALUES_MAX: usize = 2;
 
 /// Waits until the page may fetch its data. The client keeps the reservation until it is dropped.
 pub(super) async fn reserve_fetched(client: &mut LocalClient) {
-    let bytes = VALUES_MAX * client.api.config.max_request_bytes;
+    let bytes = VALUES_MAX * client.api.request_bytes_max();
     client.prepay(bytes).await;
 }
 

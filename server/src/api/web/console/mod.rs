@@ -2,11 +2,13 @@
 //! The web console at `/console`: pages that the member renders, without any script.
 //!
 //! Owns      its paths, the headers of its responses, and the frame around each page.
-//! Holds     1. every page comes from ordinary calls with the token of the user who has logged in;
+//! Holds     1. every page comes from ordinary calls with the token of the user who has logged in. In a cluster of
+//!              `cairn init` the client's certificate does too, because that is all that its users have;
 //!           2. no page of another origin can read a response or embed it, whatever `--cors` allows;
 //!           3. a page loads nothing from another host. Its links are relative, so a proxy may serve it below a path.
 //! Never     changes the store.
 
+mod access;
 mod cluster;
 mod keys;
 mod kubernetes;
@@ -122,7 +124,10 @@ pub(super) async fn serve(
     let (path, query) =
         (&head.uri.path()[ROOT.len()..], Query::parse(head.uri.query().unwrap_or_default().as_bytes()));
     let user = session::resume(&mut client, &head.headers);
-    let section = ["/members", "/load", "/key", "/log"]
+    if client.api.gate.is_some() {
+        client.accept_certificate(remote);
+    }
+    let section = ["/members", "/access", "/load", "/key", "/log"]
         .into_iter()
         .find(|section| path.starts_with(section))
         .unwrap_or("/");
@@ -164,6 +169,7 @@ async fn route_to_data(page: &mut PageRequest, path: &str) -> PageResult {
         "/" => cluster::overview(page).await,
         "/members" => cluster::members(page).await,
         "/load" => cluster::load(page).await,
+        "/access" => access::page(page).await,
         "/keys" => keys::tree(page).await,
         "/key" => keys::key(page).await,
         _ => Err(Status::not_found("The console has no such page.")),

@@ -56,8 +56,7 @@ pub async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Respo
         let key = key_in(&caller.api, head.uri.path()).unwrap_or_default();
         let cost = |len| caller.message_cost(Rpc::Txn).for_len(len + KEY_COPIES * key.len());
         let is_write = matches!(head.method, Method::PUT | Method::DELETE);
-        let body =
-            body.read(caller.api.config.max_request_bytes, |len| if is_write { cost(len) } else { len });
+        let body = body.read(caller.api.request_bytes_max(), |len| if is_write { cost(len) } else { len });
         let body = body.await.map_err(|status| match status.code() {
             Code::ResourceExhausted => Status::invalid_argument(errors::REQUEST_TOO_LARGE.text),
             _ => status,

@@ -44,7 +44,7 @@ const QUOTA_PART: u64 = 16;
 
 /// Returns the limits on pinned snapshots. `tight` says that the disk is nearly full.
 pub(in crate::member) fn snapshot_limits(shared: &SharedState, tight: bool) -> SnapshotLimits {
-    let pinned_bytes = pinned_bytes_max(shared.disk.db.held_bytes(), shared.config.quota(), tight);
+    let pinned_bytes = pinned_bytes_max(shared.disk.db.held_bytes(), shared.cluster.settings.quota(), tight);
     SnapshotLimits { stall_ms: PIN_STALL_MS, pinned_bytes }
 }
 

@@ -5,19 +5,32 @@
 //!
 //! Owns      both ends, and the bounds on a caller.
 //! Holds     1. the caller sends the token only to a server with a certificate of the authority that the token pins;
-//!           2. the server sends the authority only for a token whose use is on its disk.
-//! Never     changes the membership, or carries the key of a member.
+//!           2. the server sends the authority only for a token whose use is on its disk, and after the cluster has
+//!              recorded the caller's public keys;
+//!           3. no clock decides about the handshake, so the server can name a wrong one.
+//! Never     changes the membership, or carries the private key of a member.
 
-use super::{
-    AuthorityPem, PkiDir,
-    token::{JoinRefusal, JoinToken, Secret},
+use super::membership::{MemberPki, PkiError, machine_key, now_s};
+use crate::{
+    member::Member,
+    security::{
+        pki::{
+            PkiDir,
+            authority::AuthorityPem,
+            params,
+            renewal::{OwnCertificate, new_key},
+            token::{JoinRefusal, JoinToken, Secret},
+        },
+        tls::load::TlsError,
+    },
 };
-use crate::security::tls::load::TlsError;
+use cairn_core::registry::{AuthorityRecord, KeyRecord};
 use cairn_tls::{AcceptAnyServer, ConnectionSide, TrustStore};
+use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use rustls::{
     ClientConfig, ServerConfig,
     crypto::aws_lc_rs::default_provider,
-    pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime, pem::PemObject as _},
     version::TLS13,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -43,6 +56,8 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 /// An address gets this many attempts in a period, and a period admits this many addresses.
 const ATTEMPTS_MAX: u32 = 20;
 const ADDRESSES_MAX: usize = 1024;
+/// A smaller difference of two clocks may be the time of the exchange.
+const CLOCK_OFFSET_S_MIN: u64 = 30;
 const PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]
@@ -50,6 +65,21 @@ struct JoinRequest {
     secret: Secret,
     /// The caller has this on its disk, so that it can ask again after an interruption.
     claim: Secret,
+    /// An older version tells nothing about itself.
+    #[serde(default)]
+    machine: Option<JoiningMachine>,
+}
+
+/// What a new machine tells about itself.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct JoiningMachine {
+    pub peer_url: String,
+    /// The ids of its keys, in the order of [`OwnCertificate::CALLING`].
+    pub key_ids: [String; 2],
+    /// The id of the authority whose key it has already.
+    pub authority_id: Option<String>,
+    /// Unix time.
+    pub time_s: i64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,6 +88,14 @@ pub struct JoinGrant {
     pub certificate_ttl_s: u64,
     /// The client URLs of the voters.
     pub endpoints: Vec<String>,
+    /// The server has checked the caller's authority. An older version does not.
+    #[serde(default)]
+    pub knows_authority: bool,
+    /// The ids of the cluster and its members, in hexadecimal.
+    #[serde(default)]
+    pub cluster_id: String,
+    #[serde(default)]
+    pub member_ids: Vec<String>,
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
@@ -96,7 +134,7 @@ impl AttemptCounts {
 pub struct JoinServer {
     pub pki: PkiDir,
     attempts: Mutex<AttemptCounts>,
-    redeeming: Mutex<()>,
+    redeeming: tokio::sync::Mutex<()>,
 }
 
 pub fn is_requested<S: AsyncRead + AsyncWrite + Unpin>(start: &StartHandshake<S>) -> bool {
@@ -106,17 +144,17 @@ pub fn is_requested<S: AsyncRead + AsyncWrite + Unpin>(start: &StartHandshake<S>
 impl JoinServer {
     pub fn new(pki: PkiDir) -> JoinServer {
         let attempts = Mutex::new(AttemptCounts { since: Instant::now(), by_address: BTreeMap::new() });
-        JoinServer { pki, attempts, redeeming: Mutex::default() }
+        JoinServer { pki, attempts, redeeming: Default::default() }
     }
 
-    /// Serves one caller. `endpoints` is empty while the member starts. The caller limits the time.
+    /// Serves one caller. `member` is `None` while it starts. The caller limits the time.
     ///
     /// `on_decision` learns whether the caller gets the authority, before the caller does.
     pub async fn serve<S>(
         self: Arc<Self>,
         start: StartHandshake<S>,
         address: Option<IpAddr>,
-        endpoints: Vec<String>,
+        member: Option<Member>,
         on_decision: impl FnOnce(bool),
     ) where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -129,7 +167,7 @@ impl JoinServer {
             let mut stream = start.into_stream(Arc::new(config)).await?;
             let request = receive(&mut stream, REQUEST_BYTES_MAX).await?;
             let response = if is_admitted {
-                spawn_blocking(move || self.grant(&request, endpoints)).await?
+                self.grant(request, member).await
             } else {
                 Err(JoinRefusal::TooManyAttempts)
             };
@@ -149,9 +187,15 @@ impl JoinServer {
         }
     }
 
+    /// The certificate serves one handshake, and holds at any time.
     fn tls_config(&self) -> Result<ServerConfig, TlsError> {
-        let chain = vec![self.pki.certificate("peer")?, self.pki.certificate("ca")?];
-        let key = PrivatePkcs8KeyDer::from(self.pki.key("peer")?.serialize_der());
+        let authority = self.pki.authorities()?.remove(0);
+        let key = new_key()?;
+        let mut params = params::leaf("join", vec![ServerAuth], &[])?;
+        params::valid_always(&mut params);
+        let own = CertificateDer::from_pem_slice(authority.sign(&params, &key)?.as_bytes());
+        let chain = vec![own.expect("it was just made"), authority.certificate];
+        let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_protocol_versions(&[&TLS13])
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key.into()))
@@ -160,21 +204,90 @@ impl JoinServer {
         Ok(config)
     }
 
-    fn grant(&self, request: &JoinRequest, endpoints: Vec<String>) -> Result<JoinGrant, JoinRefusal> {
-        if endpoints.is_empty() {
-            return Err(JoinRefusal::Unavailable);
-        }
-        let _alone = self.redeeming.lock().unwrap_or_else(PoisonError::into_inner);
-        let grant = || {
-            let certificate_ttl_s = self.pki.settings()?.certificate_ttl_s;
-            let grant = JoinGrant { authority: self.pki.authority()?, certificate_ttl_s, endpoints };
-            Ok(self.pki.redeem(&request.secret, &request.claim, SystemTime::now())?.map(|()| grant))
-        };
-        grant().unwrap_or_else(|error: TlsError| {
-            warn!(%error, "cannot use --pki-dir for a join");
+    async fn grant(&self, request: JoinRequest, member: Option<Member>) -> Result<JoinGrant, JoinRefusal> {
+        let pki = MemberPki { dir: self.pki.clone(), member: member.ok_or(JoinRefusal::Unavailable)? };
+        let _alone = self.redeeming.lock().await;
+        admit(&pki, request).await.unwrap_or_else(|error| {
+            warn!(%error, "cannot admit a machine");
             Err(JoinRefusal::Unavailable)
         })
     }
+}
+
+async fn admit(pki: &MemberPki, request: JoinRequest) -> Result<Result<JoinGrant, JoinRefusal>, PkiError> {
+    let JoinRequest { secret, claim, machine } = request;
+    // A stranger gets no further than this, so it cannot make the member ask its cluster.
+    let token = match pki.with_files(move |dir| dir.check_token(&secret, &claim, SystemTime::now())).await? {
+        Ok(token) => token,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    pki.member.catch_up().await?;
+    let authority = pki.authority_record().await?;
+    let certificate_ttl_s = pki.with_files(PkiDir::settings).await?.certificate_ttl_s;
+    let registry = pki.member.registry();
+    let is_revoked = |id: &String| registry.keys.get(id).is_some_and(KeyRecord::is_revoked);
+    if token.key_id.as_ref().is_some_and(is_revoked) {
+        return Ok(Err(JoinRefusal::Used));
+    }
+    if let Some(machine) = &machine {
+        let held = pki.with_files(PkiDir::authorities).await?;
+        let mut known = Vec::from_iter(held.into_iter().map(|authority| authority.id));
+        known.extend(authority.iter().flat_map(|authority| authority.dropped.clone()));
+        if let Err(refusal) = check_machine(machine, &known, certificate_ttl_s) {
+            return Ok(Err(refusal));
+        }
+        if machine.key_ids.iter().any(is_revoked) {
+            return Ok(Err(JoinRefusal::KeysRevoked));
+        }
+    } else if authority.is_some() {
+        warn!("a machine with an older version of Cairn cannot join this cluster: upgrade it");
+        return Ok(Err(JoinRefusal::Unavailable));
+    }
+
+    let key_id = machine.as_ref().map(|machine| machine.key_ids[0].clone());
+    let redeemed = pki.with_files(move |dir| dir.redeem(&secret, &claim, key_id, SystemTime::now())).await?;
+    if let Err(refusal) = redeemed {
+        return Ok(Err(refusal));
+    }
+    if let Some((machine, authority)) = machine.zip(authority) {
+        record_machine(pki, machine, &authority).await?;
+    }
+    let authority = pki.with_files(PkiDir::authority_pem).await?;
+    Ok(Ok(JoinGrant {
+        authority,
+        certificate_ttl_s,
+        endpoints: pki.member.voter_client_urls(),
+        knows_authority: true,
+        cluster_id: pki.member.cluster_id().to_string(),
+        member_ids: pki
+            .member
+            .cluster_view()
+            .members
+            .iter()
+            .map(|member| format!("{:x}", member.id))
+            .collect(),
+    }))
+}
+
+fn check_machine(machine: &JoiningMachine, authorities: &[String], ttl_s: u64) -> Result<(), JoinRefusal> {
+    if machine.authority_id.as_ref().is_some_and(|id| !authorities.contains(id)) {
+        return Err(JoinRefusal::OtherCluster);
+    }
+    // Beyond this, each of the two would take the other's certificates for ended.
+    let offset_s = machine.time_s.saturating_sub(now_s());
+    if offset_s.unsigned_abs() > (ttl_s / 3).max(CLOCK_OFFSET_S_MIN) {
+        return Err(JoinRefusal::ClockOff(offset_s));
+    }
+    Ok(())
+}
+
+async fn record_machine(
+    pki: &MemberPki,
+    machine: JoiningMachine,
+    authority: &AuthorityRecord,
+) -> Result<(), PkiError> {
+    let records = OwnCertificate::CALLING.map(|own| machine_key(own, &authority.id, &machine.peer_url, 0));
+    Ok(pki.record_keys(machine.key_ids.into_iter().zip(records)).await?)
 }
 
 /// Why the caller got no grant. Each text follows the server's address.
@@ -197,6 +310,7 @@ pub async fn request_grant(
     stream: TcpStream,
     token: &JoinToken,
     claim: Secret,
+    machine: JoiningMachine,
 ) -> Result<JoinGrant, JoinError> {
     let provider = Arc::new(default_provider());
     // The handshake proves that the server has the key of its certificate. `check_chain` judges the certificate.
@@ -214,7 +328,7 @@ pub async fn request_grant(
         return Err(JoinError::NoRoute);
     }
     check_chain(connection.peer_certificates().unwrap_or_default(), token)?;
-    send(&mut stream, &JoinRequest { secret: token.secret, claim }).await?;
+    send(&mut stream, &JoinRequest { secret: token.secret, claim, machine: Some(machine) }).await?;
     receive::<Result<_, _>>(&mut stream, RESPONSE_BYTES_MAX).await?.map_err(JoinError::Refused)
 }
 
@@ -230,7 +344,8 @@ fn check_chain(chain: &[CertificateDer<'_>], token: &JoinToken) -> Result<(), Jo
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::founded, *};
+    use super::*;
+    use crate::security::pki::tests::founded;
 
     #[test]
     fn only_a_member_of_the_pinned_authority_gets_the_token() {

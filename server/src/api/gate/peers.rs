@@ -1,0 +1,115 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What members ask each other about keys, at the peer port.
+//!
+//! Owns      the question whether a key is a member's, and the path with the keys of the authorities.
+//! Holds     1. a member that is behind admits a key for which another member vouches;
+//!           2. a refused caller may still ask that question, so two members that are both behind find each other;
+//!           3. only a recorded key of a member gets the keys of the authorities.
+//! Never     makes a connection wait: its caller tries again.
+
+use crate::{
+    api::ApiState,
+    member::{Member, peers::http::reply},
+    net::transport::{body::ResponseBody, connection::ConnectionState},
+    security::pki::{authority::KEYS_FILE, renewal::OwnCertificate},
+};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use http::{Response, StatusCode};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+use tokio::task::spawn_blocking;
+use tracing::info;
+
+const KEY_PATH: &str = "/members/keys/";
+pub(crate) const AUTHORITY_PATH: &str = "/members/authority";
+const CONFIRMED_MAX: usize = 64;
+const QUESTIONS_MAX: usize = 8;
+/// The others are asked about one key at most this often.
+const QUESTION_PAUSE: Duration = Duration::from_millis(300);
+
+#[derive(Default)]
+pub(super) struct PeerKeys(Arc<Mutex<KeyQuestions>>);
+
+#[derive(Default)]
+struct KeyQuestions {
+    confirmed: VecDeque<String>,
+    open: BTreeSet<String>,
+}
+
+fn lock(questions: &Mutex<KeyQuestions>) -> MutexGuard<'_, KeyQuestions> {
+    questions.lock().expect("nothing fails under this lock")
+}
+
+impl PeerKeys {
+    /// Returns whether a member has vouched for this key. Otherwise asks the members, for the caller's next try.
+    pub fn confirm(&self, api: &ApiState, id: &str) -> bool {
+        let mut questions = lock(&self.0);
+        if questions.confirmed.iter().any(|confirmed| confirmed == id) {
+            return true;
+        }
+        if let Some(member) = api.running()
+            && questions.open.len() < QUESTIONS_MAX
+            && questions.open.insert(id.to_owned())
+        {
+            tokio::spawn(ask_members(self.0.clone(), member.clone(), id.to_owned()));
+        }
+        false
+    }
+}
+
+async fn ask_members(questions: Arc<Mutex<KeyQuestions>>, member: Member, id: String) {
+    let path = format!("{KEY_PATH}{id}");
+    let urls = member.other_peer_urls();
+    let mut answers = FuturesUnordered::from_iter(urls.iter().map(|url| member.ask_peer_url(url, &path)));
+    while let Some(answer) = answers.next().await {
+        if answer.is_ok_and(|answer| answer.status == StatusCode::OK) {
+            info!(key = id, "a member vouches for a key that is not applied here yet");
+            let confirmed = &mut lock(&questions).confirmed;
+            confirmed.push_front(id.clone());
+            confirmed.truncate(CONFIRMED_MAX);
+            break;
+        }
+    }
+    drop(answers);
+    tokio::time::sleep(QUESTION_PAUSE).await;
+    lock(&questions).open.remove(&id);
+}
+
+pub(in crate::api) fn is_key_question(path: &str) -> bool {
+    path.starts_with(KEY_PATH)
+}
+
+pub(in crate::api) fn is_peer_path(path: &str) -> bool {
+    is_key_question(path) || path == AUTHORITY_PATH
+}
+
+pub(in crate::api) async fn serve_peer(
+    api: &ApiState,
+    connection: &ConnectionState,
+    path: &str,
+) -> Response<ResponseBody> {
+    let Some((gate, member)) = api.gate.as_ref().zip(api.running()) else {
+        return reply(StatusCode::NOT_FOUND, "this member has no authority\n");
+    };
+    let pki = gate.pki.clone();
+    if let Some(id) = path.strip_prefix(KEY_PATH) {
+        let is_known = match member.registry().keys.get(id) {
+            Some(record) => record.is_peer && !record.is_revoked(),
+            None => {
+                let own = spawn_blocking(move || pki.key_id(OwnCertificate::Peer)).await;
+                own.is_ok_and(|own| own.as_deref() == Some(id))
+            }
+        };
+        return reply(if is_known { StatusCode::OK } else { StatusCode::NOT_FOUND }, "");
+    }
+    if !connection.is_of_member() {
+        return reply(StatusCode::FORBIDDEN, "the cluster has not recorded this key as a member's\n");
+    }
+    match spawn_blocking(move || pki.read(KEYS_FILE)).await {
+        Ok(Ok(keys)) => reply(StatusCode::OK, keys.to_string()),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, "this member cannot read the keys\n"),
+    }
+}

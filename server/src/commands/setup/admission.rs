@@ -1,0 +1,193 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The first step of `cairn join`: this machine trades its token for the cluster's authority.
+//!
+//! Owns      the claim and the keys that go with the token, and what becomes of a membership from before.
+//! Holds     1. a refused token changes nothing here;
+//!           2. a machine that has its authority and its keys goes on without a token;
+//!           3. the store of a membership that has ended is moved aside, unless its own cluster still has a quorum.
+//! Never     overwrites the key of an authority that the cluster does not know.
+
+use super::{
+    address::PEER_PORT,
+    cluster::ClusterClient,
+    error::SetupError,
+    flags::{self, JoinFlags},
+    machine::Machine,
+};
+use crate::enrollment::{
+    join::{JoinError, JoinGrant, JoiningMachine, request_grant},
+    membership::now_s,
+};
+use crate::security::pki::{
+    MemberAddress, PkiSettings, host_and_port,
+    renewal::{OwnCertificate, id_of, new_key},
+    token::{JoinRefusal, JoinToken, random_secret},
+};
+use rcgen::KeyPair;
+use std::time::{Duration, Instant};
+use tokio::{net::TcpStream, time::timeout};
+
+const CLAIM_FILE: &str = "claim";
+/// The time for the connection, and again for the exchange with a near server.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A far server gets this many round trips more: for TLS, and for the writes that use up the token.
+const EXCHANGE_ROUND_TRIPS: u32 = 20;
+
+/// How this machine belongs to the cluster.
+pub struct Admission {
+    /// They have the address from before, if the member is to move.
+    pub settings: PkiSettings,
+    /// The address that the flags ask for.
+    pub member: MemberAddress,
+}
+
+struct Applicant<'a> {
+    machine: &'a Machine,
+    flags: &'a JoinFlags,
+    token: &'a JoinToken,
+    earlier: Option<&'a PkiSettings>,
+}
+
+pub async fn admit(
+    machine: &Machine,
+    flags: &JoinFlags,
+    token: Option<JoinToken>,
+) -> Result<Admission, SetupError> {
+    let earlier = machine.pki.settings_if_any()?;
+    let enrolled = match &token {
+        Some(token) => Applicant { machine, flags, token, earlier: earlier.as_ref() }.enrol().await,
+        None => Err(SetupError::NoToken),
+    };
+    let is_of_this_cluster = token.as_ref().is_none_or(|token| machine.pki.is_pinned_by(token));
+    let is_member = machine.has_secured_store()?;
+    let has_joined = |earlier: &PkiSettings| !earlier.endpoints.is_empty() || is_member;
+    match (enrolled, earlier) {
+        (Err(SetupError::Join { error: JoinError::Refused(JoinRefusal::OtherCluster), .. }), _) => {
+            Err(SetupError::OtherCluster(machine.pki.0.clone()))
+        }
+        // The token of the first day is used up by now, and may be of an earlier authority.
+        (Err(SetupError::NoToken | SetupError::Join { .. }), Some(earlier))
+            if machine.pki.has_authority() && has_joined(&earlier) && (is_of_this_cluster || is_member) =>
+        {
+            let member =
+                machine.address(&flags.member, Some(&earlier), || Ok(earlier.member.host.clone()))?;
+            Ok(Admission {
+                settings: PkiSettings { endpoints: machine.known_endpoints()?, ..earlier },
+                member,
+            })
+        }
+        (enrolled, _) => enrolled,
+    }
+}
+
+fn host_and_peer_port(server: &str) -> (String, u16) {
+    let server = server.trim_start_matches("https://").trim_end_matches('/');
+    let with_port = || {
+        server.rsplit_once(':').and_then(|(host, port)| Some((flags::host(host).ok()?, port.parse().ok()?)))
+    };
+    flags::host(server)
+        .ok()
+        .map(|host| (host, PEER_PORT))
+        .or_else(with_port)
+        .unwrap_or((server.to_owned(), PEER_PORT))
+}
+
+impl Applicant<'_> {
+    async fn enrol(&self) -> Result<Admission, SetupError> {
+        let pki = &self.machine.pki;
+        let (host, port) = host_and_peer_port(&self.flags.server);
+        let server = host_and_port(&host, port);
+        eprintln!("Asking {server} for admission.");
+        // A machine without a store is a new member. The keys that it has may be those of the member that it was.
+        let has_keys = OwnCertificate::CALLING.into_iter().all(|own| pki.key_id(own).is_some());
+        let mut new_keys =
+            if has_keys && self.machine.has_secured_store()? { None } else { Some(make_keys()?) };
+        let mut answer = self.ask(&server, new_keys.as_ref()).await;
+        if matches!(answer, Err(SetupError::Join { error: JoinError::Refused(JoinRefusal::KeysRevoked), .. }))
+        {
+            new_keys = Some(make_keys()?);
+            answer = self.ask(&server, new_keys.as_ref()).await;
+        }
+        let (member, grant) = answer?;
+        if pki.has_authority() && !grant.knows_authority && !pki.is_pinned_by(self.token) {
+            return Err(SetupError::OtherCluster(pki.0.clone()));
+        }
+        self.leave_old_cluster(&grant).await?;
+
+        let is_member = self.machine.has_secured_store()?;
+        // A member follows a rotation by itself.
+        if !is_member || !pki.has_authority() {
+            pki.set_authority(&grant.authority)?;
+        }
+        for (own, key) in OwnCertificate::CALLING.into_iter().zip(new_keys.iter().flatten()) {
+            pki.write_key(own, key)?;
+        }
+        let present = match self.earlier {
+            Some(earlier) if is_member => earlier.member.clone(),
+            _ => member.clone(),
+        };
+        let JoinGrant { certificate_ttl_s, endpoints, .. } = grant;
+        Ok(Admission { settings: PkiSettings { member: present, certificate_ttl_s, endpoints }, member })
+    }
+
+    /// Makes one exchange. Returns the member's address too, which may be the one from which this machine calls.
+    async fn ask(
+        &self,
+        server: &str,
+        new_keys: Option<&[KeyPair; 2]>,
+    ) -> Result<(MemberAddress, JoinGrant), SetupError> {
+        let pki = &self.machine.pki;
+        let failed = |error| SetupError::Join { server: server.to_owned(), error };
+        let began = Instant::now();
+        let connected = async { timeout(EXCHANGE_TIMEOUT, TcpStream::connect(server)).await? }.await;
+        let stream = connected.map_err(|error| failed(error.into()))?;
+        let limit = EXCHANGE_TIMEOUT + EXCHANGE_ROUND_TRIPS * began.elapsed();
+        let own_host =
+            || stream.local_addr().map(|own| own.ip().to_string()).map_err(|error| failed(error.into()));
+        let member = self.machine.address(&self.flags.member, self.earlier, own_host)?;
+        let own_id = |own| pki.key_id(own).unwrap_or_default();
+        let machine = JoiningMachine {
+            peer_url: member.peer_url(),
+            key_ids: new_keys.map_or(OwnCertificate::CALLING.map(own_id), |keys| keys.each_ref().map(id_of)),
+            authority_id: pki.authorities().ok().map(|mut held| held.remove(0).id),
+            time_s: now_s(),
+        };
+
+        let is_first_attempt = !pki.file(CLAIM_FILE).exists();
+        if is_first_attempt {
+            pki.write_json(CLAIM_FILE, &random_secret())?;
+        }
+        let exchange =
+            timeout(limit, request_grant(stream, self.token, pki.read_json(CLAIM_FILE)?, machine)).await;
+        let result = exchange.unwrap_or_else(|late| Err(JoinError::Io(late.into())));
+        let may_be_used =
+            matches!(result, Ok(_) | Err(JoinError::Io(_) | JoinError::Refused(JoinRefusal::Unavailable)));
+        if is_first_attempt && !may_be_used {
+            pki.remove(CLAIM_FILE)?;
+        }
+        Ok((member, result.map_err(failed)?))
+    }
+
+    /// Stops a member that was removed, or whose cluster was replaced, and moves its store aside.
+    async fn leave_old_cluster(&self, grant: &JoinGrant) -> Result<(), SetupError> {
+        let own = self.machine.pki.members();
+        let is_known = !own.member_id.is_empty() && !grant.member_ids.is_empty();
+        let is_member = own.cluster_id == grant.cluster_id && grant.member_ids.contains(&own.member_id);
+        let Some(earlier) = self.earlier else { return Ok(()) };
+        if !is_known || is_member || !self.machine.has_secured_store()? {
+            return Ok(());
+        }
+        if own.cluster_id != grant.cluster_id && self.machine.service.is_running() {
+            let client = ClusterClient::as_root(&[earlier.member.client_url()], &self.machine.pki)?;
+            if client.finds_live_cluster().await {
+                return Err(SetupError::StillRuns);
+            }
+        }
+        self.machine.service.stop().await?;
+        self.machine.move_store_aside()
+    }
+}
+
+fn make_keys() -> Result<[KeyPair; 2], SetupError> {
+    Ok([new_key()?, new_key()?])
+}

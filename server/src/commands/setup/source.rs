@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What `cairn init --from` names, and the command of `cairnctl` that reads it.
+//!
+//! Owns      the kinds of sources, and which flags fit each.
+//! Never     reads or changes a source itself.
+
+use super::{error::SetupError, flags::SourceFlags};
+use crate::security::pki::{PkiDir, authority::KEYS_FILE};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// Clients must notice that the newest writes may be lost. `cairnctl restore` skips as many.
+const SKIPPED_REVISIONS: &str = "--bump-revision=1000000000";
+/// These keep the source's password out of the list of processes.
+const SOURCE_LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD"];
+
+#[derive(PartialEq, Debug)]
+pub enum Source {
+    /// A file, a directory or a bucket.
+    Backup(String),
+    /// The data directories of members of Cairn.
+    Survivors(Vec<PathBuf>),
+    /// The data directories of a stopped etcd.
+    StoppedEtcd(Vec<PathBuf>),
+    /// The client URLs of an etcd, with commas between them.
+    RunningEtcd(String),
+}
+
+/// Returns `cairnctl` from beside this program, without the variables that name a cluster.
+pub fn cairnctl() -> Command {
+    let beside = std::env::current_exe().map(|own| own.with_file_name("cairnctl"));
+    let mut command = Command::new(beside.ok().filter(|beside| beside.exists()).unwrap_or("cairnctl".into()));
+    let is_kept = |name: &OsString| {
+        !name.as_encoded_bytes().starts_with(b"ETCDCTL_")
+            || SOURCE_LOGIN_VARIABLES.iter().any(|kept| name == kept)
+    };
+    command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_kept(name)));
+    command
+}
+
+/// Returns the data directory that a path stands for: itself, or the one in a `--dir`.
+fn data_dir_at(path: &str) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    [path.clone(), path.join("data")].into_iter().find(|dir| dir.join("member").is_dir())
+}
+
+impl Source {
+    pub fn of(flags: &SourceFlags) -> Result<Option<Source>, SetupError> {
+        let is_url = |word: &String| word.starts_with("http://") || word.starts_with("https://");
+        let dirs = flags.from.iter().map(|word| data_dir_at(word)).collect::<Option<Vec<_>>>();
+        let source = match (&flags.from[..], dirs) {
+            ([], _) => return Ok(None),
+            (urls, _) if urls.iter().all(is_url) => Source::RunningEtcd(urls.join(",")),
+            (_, Some(dirs)) if dirs.iter().any(|dir| is_of_etcd(dir)) => Source::StoppedEtcd(dirs),
+            (_, Some(dirs)) => Source::Survivors(dirs),
+            ([address], _) if address.contains("://") || Path::new(address).exists() => {
+                Source::Backup(address.clone())
+            }
+            (words, _) => {
+                let wrong = words.iter().find(|word| data_dir_at(word).is_none());
+                return Err(SetupError::NoSource(wrong.cloned().unwrap_or_default()));
+            }
+        };
+        let unfit = match source {
+            Source::Backup(_) => flags.of_etcd(),
+            Source::RunningEtcd(_) => flags.of_backup(),
+            _ => [flags.of_backup(), flags.of_etcd()].concat(),
+        };
+        match unfit.first() {
+            Some((flag, _)) => Err(SetupError::UnfitFlag(flag)),
+            None => Ok(Some(source)),
+        }
+    }
+
+    /// Returns the command that makes a data directory from this source. It lacks the flags of the new member.
+    pub fn builder(&self, flags: &SourceFlags, pki: &PkiDir) -> Command {
+        let mut command = cairnctl();
+        match self {
+            Source::Backup(address) => {
+                command.args(["restore", address]).args(arguments(&flags.of_backup()));
+                command.arg("--authority-dir").arg(&pki.0)
+            }
+            Source::Survivors(dirs) => {
+                command.arg("recover").args(dirs).args([SKIPPED_REVISIONS, "--mark-compacted"])
+            }
+            Source::StoppedEtcd(dirs) => command.args(["migrate", "from-data-dir"]).args(dirs),
+            Source::RunningEtcd(_) => unreachable!("a running etcd is copied into a running cluster"),
+        };
+        command
+    }
+
+    /// Returns a directory with the authority that lies beside the data of a survivor.
+    pub fn authority_beside(&self) -> Option<PkiDir> {
+        let Source::Survivors(dirs) = self else { return None };
+        let beside = dirs.iter().flat_map(|dir| [dir.with_file_name("pki"), dir.with_file_name("cairn-pki")]);
+        beside.map(PkiDir).find(|pki| pki.file(KEYS_FILE).exists())
+    }
+
+    pub fn has_dir(&self, dir: &Path) -> bool {
+        let (Source::Survivors(dirs) | Source::StoppedEtcd(dirs)) = self else { return false };
+        dirs.iter().any(|own| own.canonicalize().ok() == dir.canonicalize().ok())
+    }
+}
+
+fn is_of_etcd(dir: &Path) -> bool {
+    dir.join("member/snap/db").exists()
+}
+
+pub fn arguments(flags: &[(&str, &str)]) -> Vec<String> {
+    flags.iter().map(|(name, value)| format!("--{name}={value}")).collect()
+}

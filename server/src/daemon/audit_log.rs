@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The audit log of the daemon, by its own flags or by the settings of its cluster.
+//!
+//! Owns      the moment at which the log is opened, and changes of its levels.
+//! Holds     a log that the cluster asks for is open before the first client comes.
+//! Never     closes the log or changes its file while the member runs: a reader would find no end of the run.
+
+use crate::{
+    api::ApiState,
+    audit::{self, AuditError, AuditLog},
+    config::AuditConfig,
+    member::{Member, setting::SharedSetting},
+    process::signals,
+};
+use cairn_syntax::parse_list;
+use std::{io, sync::Arc};
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    #[error(transparent)]
+    Log(#[from] AuditError),
+    #[error(transparent)]
+    Signal(#[from] io::Error),
+}
+
+/// Opens the audit log if `config` names one, and lets SIGHUP reopen it.
+pub(super) fn open(config: &AuditConfig) -> Result<Option<Arc<AuditLog>>, OpenError> {
+    let audit = AuditLog::open(config)?;
+    if let Some(audit) = audit.clone() {
+        signals::on_hangup(move || audit.reopen())?;
+    }
+    Ok(audit)
+}
+
+pub(super) fn record_lease_ends(audit: Arc<AuditLog>, member: &Member) {
+    member.on_lease_end(Box::new(move |lease, deletions| audit.record_lease_end(lease, deletions)));
+}
+
+/// Follows the settings of the cluster.
+pub(super) struct AuditFollower {
+    pub api: Arc<ApiState>,
+    pub member: Member,
+    /// The member's own flags.
+    pub own: AuditConfig,
+}
+
+impl AuditFollower {
+    /// Begins the run's lines, or notes that it has none. Then follows the settings in the background.
+    pub async fn start(self, tasks: &mut JoinSet<()>) {
+        let mut changes = self.member.watch_registry();
+        let mut own_tasks = JoinSet::new();
+        self.follow().await;
+        self.begin_run(&mut own_tasks).await;
+        tasks.spawn(async move {
+            while changes.changed().await.is_ok() {
+                if self.follow().await {
+                    self.begin_run(&mut own_tasks).await;
+                }
+            }
+        });
+    }
+
+    async fn begin_run(&self, tasks: &mut JoinSet<()>) {
+        audit::begin_run(self.api.insight.audit(), &self.member, &self.api.config.data_dir, tasks).await;
+    }
+
+    fn wanted(&self) -> AuditConfig {
+        let mut config = self.own.clone();
+        if let Some(name) = self.member.shared_setting(SharedSetting::AuditLog) {
+            config.path.get_or_insert(self.api.config.data_dir.join(name));
+        }
+        if let Some(level) = self.member.shared_setting(SharedSetting::AuditLevel) {
+            config.level = level;
+        }
+        if let Some(rules) = self.member.shared_setting(SharedSetting::AuditPrefixLevels) {
+            config.prefix_levels = parse_list(&rules);
+        }
+        config
+    }
+
+    /// Returns whether it has opened the log.
+    async fn follow(&self) -> bool {
+        let wanted = self.wanted();
+        if let Some(audit) = self.api.insight.audit() {
+            if let Err(error) = audit.set_levels(wanted.level, wanted.prefix_levels).await {
+                warn!(%error, "cannot take over the cluster's levels of the audit log");
+            }
+            return false;
+        }
+        let Some(path) = &wanted.path else { return false };
+        match open(&wanted) {
+            Ok(audit) => {
+                let audit = audit.expect("it has a path");
+                info!(path = %path.display(), "opened the audit log that the cluster asks for");
+                record_lease_ends(audit.clone(), &self.member);
+                self.api.insight.set_audit(audit);
+                true
+            }
+            Err(error) => {
+                warn!(%error, "cannot open the audit log that the cluster asks for");
+                false
+            }
+        }
+    }
+}

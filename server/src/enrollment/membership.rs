@@ -1,0 +1,159 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The directory of a running member, together with what its cluster records about it.
+//!
+//! Owns      the changes of the registry that need a key from the directory.
+//! Holds     the cluster has recorded a key before anybody can show a certificate of it.
+//! Never     runs by itself: requests and `daemon::keeper` call it.
+
+use crate::{
+    member::{Member, RpcError},
+    security::{
+        pki::{
+            PkiDir,
+            authority::{Authority, NEW_MARK_FILE, key_id},
+            params,
+            renewal::{OwnCertificate, TTL_MAX},
+        },
+        tls::{load::TlsError, x509},
+    },
+};
+use cairn_core::registry::{
+    AuthorityRecord, KeyRecord, KeysChange, MEMBER_TOO_OLD, NextAuthority, RegistryChange,
+};
+use cairn_insight::message;
+use rcgen::{ExtendedKeyUsagePurpose::ClientAuth, PublicKeyData as _, SubjectPublicKeyInfo};
+use std::time::{Duration, SystemTime};
+
+#[derive(Debug, thiserror::Error)]
+pub enum PkiError {
+    #[error(transparent)]
+    Files(#[from] TlsError),
+    #[error("{}", .0.text)]
+    Cluster(RpcError),
+    #[error("--pki-dir has another authority than the cluster: remove this member, and let it join again")]
+    OtherAuthority,
+}
+
+impl From<RpcError> for PkiError {
+    fn from(error: RpcError) -> PkiError {
+        PkiError::Cluster(error)
+    }
+}
+
+#[derive(Clone)]
+pub struct MemberPki {
+    pub dir: PkiDir,
+    pub member: Member,
+}
+
+pub fn now_s() -> i64 {
+    x509::unix_seconds(SystemTime::now())
+}
+
+/// Returns the record of a key of the machine with this peer URL.
+pub fn machine_key(own: OwnCertificate, authority: &str, peer_url: &str, member_id: u64) -> KeyRecord {
+    message!(KeyRecord {
+        name: own.name().to_owned(),
+        authority: authority.to_owned(),
+        machine: peer_url.to_owned(),
+        member_id,
+        is_peer: own == OwnCertificate::Peer,
+    })
+}
+
+impl MemberPki {
+    /// Does work that may wait for the disk.
+    pub async fn with_files<T: Send + 'static>(&self, work: impl FnOnce(&PkiDir) -> T + Send + 'static) -> T {
+        let dir = self.dir.clone();
+        match tokio::task::spawn_blocking(move || work(&dir)).await {
+            Ok(done) => done,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime ends, and drops the caller too.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Returns the cluster's record of its authority, and makes it first if it is missing. The member must have caught
+    /// up. Returns `None` while some member is too old for that.
+    pub async fn authority_record(&self) -> Result<Option<AuthorityRecord>, PkiError> {
+        let mut held = self.with_files(PkiDir::authorities).await?;
+        let is_held =
+            |record: &AuthorityRecord, held: &[Authority]| held.iter().any(|own| own.id == record.id);
+        let is_new = self.dir.file(NEW_MARK_FILE).exists();
+        let recorded = self.member.registry().authority.clone();
+        if !recorded.as_ref().is_some_and(|record| is_held(record, &held)) {
+            if recorded.is_some() && self.member.has_peers() {
+                return Err(PkiError::OtherAuthority);
+            }
+            let own = &held[0];
+            let record = message!(AuthorityRecord {
+                id: own.id.clone(),
+                certificate: own.pem(),
+                admits_unrecorded: !is_new
+            });
+            match self.member.change_registry(RegistryChange::AdoptAuthority(record)).await {
+                Err(MEMBER_TOO_OLD) => return Ok(None),
+                adopted => adopted?,
+            }
+            held.truncate(1);
+        }
+        if is_new {
+            self.with_files(|dir| dir.remove(NEW_MARK_FILE)).await?;
+        }
+        match self.member.registry().authority.clone() {
+            Some(record) if is_held(&record, &held) => Ok(Some(record)),
+            _ => Err(PkiError::OtherAuthority),
+        }
+    }
+
+    /// Returns the authority that signs now. A member that lacks the key of the next one still uses the present one.
+    pub async fn signer(&self, record: Option<&AuthorityRecord>) -> Result<Authority, PkiError> {
+        let mut held = self.with_files(PkiDir::authorities).await?;
+        let find = |id: &str| held.iter().position(|authority| authority.id == id);
+        let at = record.and_then(|record| find(record.signer()).or_else(|| find(&record.id)));
+        Ok(held.swap_remove(at.unwrap_or_default()))
+    }
+
+    pub async fn record_keys(
+        &self,
+        keys: impl IntoIterator<Item = (String, KeyRecord)>,
+    ) -> Result<(), RpcError> {
+        let change = message!(KeysChange { keys: keys.into_iter().collect(), now_s: now_s() });
+        self.member.change_registry(RegistryChange::RecordKeys(change)).await
+    }
+
+    /// Returns a certificate in PEM that is for a client alone, so that the peer port refuses it.
+    pub async fn sign_for_user(
+        &self,
+        user: &str,
+        key: &SubjectPublicKeyInfo,
+        ttl: Duration,
+    ) -> Result<String, PkiError> {
+        let authority = self.authority_record().await?;
+        let signer = self.signer(authority.as_ref()).await?;
+        let mut params = params::leaf(user, vec![ClientAuth], &[])?;
+        params::valid_until(&mut params, ttl.min(TTL_MAX));
+        if authority.is_some() {
+            let not_after_s = params.not_after.unix_timestamp();
+            let record =
+                message!(KeyRecord { name: user.to_owned(), authority: signer.id.clone(), not_after_s });
+            self.record_keys([(key_id(&key.subject_public_key_info()), record)]).await?;
+        }
+        Ok(signer.sign(&params, key)?)
+    }
+
+    /// Makes the authority that follows `present`. Only this member has its key, until the others ask for it.
+    pub async fn begin_rotation(&self, present: &AuthorityRecord) -> Result<(), PkiError> {
+        let id = present.id.clone();
+        let present =
+            self.with_files(move |dir| dir.authority(&id)).await?.ok_or(PkiError::OtherAuthority)?;
+        let next = Authority::generate()?;
+        let record = message!(NextAuthority {
+            id: next.id.clone(),
+            certificate: next.pem(),
+            cross_certificate: present.vouch_for(&next)?.unwrap_or_default(),
+        });
+        self.with_files(move |dir| dir.keep_key(&next)).await?;
+        Ok(self.member.change_registry(RegistryChange::BeginRotation(record)).await?)
+    }
+}

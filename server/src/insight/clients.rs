@@ -1,0 +1,73 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The certificates that clients have shown to this member.
+//!
+//! Owns      one entry for each certificate and address, with its open connections.
+//! Holds     there are at most [`ENTRIES_MAX`]. One without a connection gives way first.
+//! Never     outlives the process.
+
+use cairn_insight::ShownCertificate;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard},
+    time::Instant,
+};
+
+const ENTRIES_MAX: usize = 4096;
+/// `insight.proto` names this bound.
+const LISTED_MAX: usize = 256;
+
+/// The id of the key, the authority, the end, and the address.
+type EntryKey = (String, String, i64, String);
+
+#[derive(Default)]
+pub(crate) struct ShownCertificates(Mutex<BTreeMap<EntryKey, (Instant, ShownCertificate)>>);
+
+/// Counts a connection as open until it is dropped.
+pub(crate) struct ConnectionCount<'a> {
+    all: &'a ShownCertificates,
+    key: EntryKey,
+}
+
+impl ShownCertificates {
+    pub fn count(&self, shown: ShownCertificate) -> Option<ConnectionCount<'_>> {
+        let key =
+            (shown.key_id.clone(), shown.authority_id.clone(), shown.not_after_s, shown.address.clone());
+        let mut entries = self.lock();
+        if entries.len() == ENTRIES_MAX && !entries.contains_key(&key) {
+            let idle = entries.iter().filter(|(_, (_, shown))| shown.connections == 0);
+            let oldest = idle.min_by_key(|(_, (seen, _))| *seen)?.0.clone();
+            entries.remove(&oldest);
+        }
+        let (seen, shown) = entries.entry(key.clone()).or_insert((Instant::now(), shown));
+        *seen = Instant::now();
+        shown.connections += 1;
+        Some(ConnectionCount { all: self, key })
+    }
+
+    /// Returns those with a connection first, and among them those that end first.
+    pub(super) fn list(&self) -> Vec<ShownCertificate> {
+        let aged = |(seen, shown): &(Instant, ShownCertificate)| {
+            let mut shown = shown.clone();
+            shown.age_ms = seen.elapsed().as_millis() as u64;
+            shown
+        };
+        let mut all = Vec::from_iter(self.lock().values().map(aged));
+        all.sort_by_key(|shown| match shown.connections {
+            0 => (true, shown.age_ms as i64),
+            _ => (false, shown.not_after_s),
+        });
+        all.truncate(LISTED_MAX);
+        all
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<EntryKey, (Instant, ShownCertificate)>> {
+        self.0.lock().expect("nothing fails under this lock")
+    }
+}
+
+impl Drop for ConnectionCount<'_> {
+    fn drop(&mut self) {
+        let mut entries = self.all.lock();
+        entries.get_mut(&self.key).expect("an entry with a connection stays").1.connections -= 1;
+    }
+}

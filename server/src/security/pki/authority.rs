@@ -1,0 +1,223 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The authorities in the directory: their certificates in `ca.pem`, and their keys in `ca.key`.
+//!
+//! During a rotation each file has two. The one that clients have known longest comes first.
+//!
+//! Owns      these two files, and the ids of authorities and keys.
+//! Holds     1. after an interruption between the two files, an authority that the cluster uses still has its key;
+//!           2. a certificate without a key here is the operator's, and stays.
+//! Never     decides when an authority comes or goes: the registry does.
+
+use super::{PkiDir, params};
+use crate::security::tls::{load::TlsError, x509};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+pub use cairn_core::registry::authority_id;
+use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use std::time::SystemTime;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+use zeroize::Zeroizing;
+
+pub const CERTIFICATES_FILE: &str = "ca.pem";
+pub const KEYS_FILE: &str = "ca.key";
+/// It exists from the making of an authority until the cluster has recorded it. That authority has signed nothing else.
+pub const NEW_MARK_FILE: &str = "ca.new";
+/// Each attempt to begin a rotation adds a key.
+const KEYS_MAX: usize = 8;
+const PEM_COLUMNS: usize = 64;
+
+/// Returns the id of a SubjectPublicKeyInfo.
+pub fn key_id(public_key: &[u8]) -> String {
+    format!("{:.32x}", Sha256::digest(public_key))
+}
+
+/// The content of both files.
+#[derive(Serialize, Deserialize)]
+pub struct AuthorityPem {
+    certificate: String,
+    key: String,
+}
+
+/// An authority that can sign.
+pub struct Authority {
+    pub id: String,
+    pub certificate: CertificateDer<'static>,
+    key: KeyPair,
+}
+
+pub fn pem_of(certificate: &[u8]) -> String {
+    let text = STANDARD.encode(certificate);
+    let lines = Vec::from_iter(text.as_bytes().chunks(PEM_COLUMNS).map(String::from_utf8_lossy));
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}
+
+fn certificates_in(pem: &str) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect()
+}
+
+fn keys_in(pem: &str) -> Vec<KeyPair> {
+    let keys = PrivateKeyDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
+    keys.filter_map(|key| KeyPair::try_from(&key).ok()).collect()
+}
+
+fn id_of(certificate: &[u8]) -> Option<String> {
+    x509::read(certificate).map(|facts| authority_id(&facts.subject))
+}
+
+impl Authority {
+    pub fn generate() -> Result<Authority, TlsError> {
+        let params = params::cluster_authority(&format!("Cairn authority {:08x}", fastrand::u32(..)));
+        let key = KeyPair::generate().map_err(params::unusable)?;
+        let certificate = params.self_signed(&key).map_err(params::unusable)?.der().clone();
+        Ok(Authority { id: id_of(&certificate).expect("it was just made"), certificate, key })
+    }
+
+    /// Returns those of the certificates whose keys are among `keys`. Both are PEM.
+    pub fn all_in(certificates: &str, keys: &str) -> Vec<Authority> {
+        let mut keys = keys_in(keys);
+        let mut with_key = |certificate: CertificateDer<'static>| {
+            let public_key = x509::public_key(&certificate)?;
+            let at = keys.iter().position(|key| key.subject_public_key_info() == public_key)?;
+            Some(Authority { id: id_of(&certificate)?, certificate, key: keys.remove(at) })
+        };
+        certificates_in(certificates).into_iter().filter_map(&mut with_key).collect()
+    }
+
+    pub fn pem(&self) -> String {
+        pem_of(&self.certificate)
+    }
+
+    /// Returns a certificate in PEM.
+    pub fn sign(&self, params: &CertificateParams, key: &impl PublicKeyData) -> Result<String, TlsError> {
+        let issuer = Issuer::from_ca_cert_der(&self.certificate, &self.key).map_err(params::unusable)?;
+        Ok(params.signed_by(key, &issuer).map_err(params::unusable)?.pem())
+    }
+
+    fn parsed(&self) -> X509Certificate<'_> {
+        X509Certificate::from_der(&self.certificate).expect("its id was read from it").1
+    }
+
+    fn may_certify_authorities(&self) -> bool {
+        let constraints = self.parsed().basic_constraints().ok().flatten().map(|found| found.value.clone());
+        constraints.is_some_and(|constraints| constraints.path_len_constraint.is_none())
+    }
+
+    /// Returns `next` as certified by this authority, so that a client which trusts only this one accepts the members.
+    pub fn vouch_for(&self, next: &Authority) -> Result<Option<String>, TlsError> {
+        if !self.may_certify_authorities() {
+            return Ok(None);
+        }
+        let mut params = params::cluster_authority(&x509::common_name(&next.parsed()));
+        params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(params::random_serial());
+        self.sign(&params, &next.key).map(Some)
+    }
+
+    /// Returns the same authority with dates that hold at any time, if a wrong clock has let it begin in the future.
+    fn with_right_dates(&self) -> Result<Option<String>, TlsError> {
+        if self.parsed().validity().not_before.timestamp() <= x509::unix_seconds(SystemTime::now()) {
+            return Ok(None);
+        }
+        // The members of other machines still have the first certificate, which may certify no authority.
+        let mut params = params::authority(&x509::common_name(&self.parsed()));
+        params::valid_always(&mut params);
+        let again = params.self_signed(&self.key).map_err(params::unusable)?;
+        Ok((id_of(again.der()).as_ref() == Some(&self.id)).then(|| again.pem()))
+    }
+}
+
+impl PkiDir {
+    pub fn authority_pem(&self) -> Result<AuthorityPem, TlsError> {
+        let certificate = self.read(CERTIFICATES_FILE)?.to_string();
+        Ok(AuthorityPem { certificate, key: self.read(KEYS_FILE)?.to_string() })
+    }
+
+    pub fn set_authority(&self, authority: &AuthorityPem) -> Result<(), TlsError> {
+        self.write(KEYS_FILE, &authority.key)?;
+        self.write(CERTIFICATES_FILE, &authority.certificate)
+    }
+
+    /// Returns whether the directory has the key of an authority, which nothing may overwrite.
+    pub fn has_authority(&self) -> bool {
+        let is_half_made = self.file(NEW_MARK_FILE).exists() && !self.file(CERTIFICATES_FILE).exists();
+        self.file(KEYS_FILE).exists() && !is_half_made
+    }
+
+    pub fn make_authority(&self) -> Result<(), TlsError> {
+        let authority = Authority::generate()?;
+        self.write(NEW_MARK_FILE, "")?;
+        self.set_authority(&AuthorityPem { certificate: authority.pem(), key: authority.key.serialize_pem() })
+    }
+
+    /// Returns the authorities that can sign here, at least one.
+    pub fn authorities(&self) -> Result<Vec<Authority>, TlsError> {
+        let all = Authority::all_in(&self.read(CERTIFICATES_FILE)?, &self.read(KEYS_FILE)?);
+        if all.is_empty() {
+            let why = format!("it has no key of a certificate in {CERTIFICATES_FILE}");
+            return Err(TlsError::Content { file: self.file(KEYS_FILE), why });
+        }
+        Ok(all)
+    }
+
+    pub fn authority(&self, id: &str) -> Result<Option<Authority>, TlsError> {
+        Ok(self.authorities()?.into_iter().find(|authority| authority.id == id))
+    }
+
+    /// Keeps the key of an authority that the cluster may take up. It is not trusted yet.
+    pub fn keep_key(&self, next: &Authority) -> Result<(), TlsError> {
+        let _lock = self.lock()?;
+        let mut keys = keys_in(&self.read(KEYS_FILE)?);
+        if keys.len() >= KEYS_MAX {
+            keys.remove(1);
+        }
+        self.write_keys(keys.iter().chain([&next.key]))
+    }
+
+    /// Trusts exactly those of the certificates `wanted` whose keys are here, beside the operator's own.
+    pub fn trust(&self, wanted: &[&str]) -> Result<(), TlsError> {
+        let _lock = self.lock()?;
+        let keys = self.read(KEYS_FILE)?;
+        let present = certificates_in(&self.read(CERTIFICATES_FILE)?);
+        let own = self.authorities()?;
+        let wanted = Authority::all_in(&wanted.concat(), &keys);
+        assert!(!wanted.is_empty(), "the caller has checked that it holds the cluster's authority");
+
+        // The copy here may have mended dates.
+        let known =
+            |new: &Authority| own.iter().find(|old| old.id == new.id).map(|old| old.certificate.clone());
+        let mut trusted =
+            Vec::from_iter(wanted.iter().map(|new| known(new).unwrap_or(new.certificate.clone())));
+        trusted.extend(
+            present.iter().filter(|found| !own.iter().any(|old| old.certificate == **found)).cloned(),
+        );
+        if trusted != present {
+            self.write(CERTIFICATES_FILE, &String::from_iter(trusted.iter().map(|der| pem_of(der))))?;
+        }
+        let first_key = keys_in(&keys).first().map(KeyPair::subject_public_key_info);
+        if first_key != Some(wanted[0].key.subject_public_key_info()) {
+            self.write_keys(wanted.iter().map(|authority| &authority.key))?;
+        }
+        Ok(())
+    }
+
+    fn write_keys<'a>(&self, keys: impl Iterator<Item = &'a KeyPair>) -> Result<(), TlsError> {
+        self.write(KEYS_FILE, &Zeroizing::new(String::from_iter(keys.map(KeyPair::serialize_pem))))
+    }
+
+    /// Mends an authority that an earlier version has made while its clock was ahead.
+    pub(super) fn mend_dates(&self) -> Result<(), TlsError> {
+        for authority in self.authorities()? {
+            if let Some(mended) = authority.with_right_dates()? {
+                let text = |der: &CertificateDer<'_>| match *der == authority.certificate {
+                    true => mended.clone(),
+                    false => pem_of(der),
+                };
+                let present = certificates_in(&self.read(CERTIFICATES_FILE)?);
+                self.write(CERTIFICATES_FILE, &String::from_iter(present.iter().map(text)))?;
+            }
+        }
+        Ok(())
+    }
+}
