@@ -8,7 +8,7 @@
 //! Never     knows where the data comes from, or gives the store a name or a log.
 
 use crate::error::{BackupError, Result};
-use cairn_core::{limits::Limit, mirror::UsersStep, rebuild};
+use cairn_core::{limits::Limit, mirror::UsersStep, rebuild, registry::Registry};
 use cairn_engine::{Db, Error, ShrinkStep, ShrinkUrgency};
 use cairn_mvcc::{InspectedStore, LoadError, Loader, StoredChange};
 use std::collections::BTreeMap;
@@ -41,6 +41,11 @@ impl StoreLoader {
     pub fn load<'c>(&mut self, changes: impl IntoIterator<Item = StoredChange<'c>>) -> Result {
         self.loader.load(changes).map_err(refused)?;
         Ok(fold(&self.db)?)
+    }
+
+    /// Loads the settings of the cluster, and its records of certificates.
+    pub fn load_registry(&mut self, registry: &Registry) -> Result {
+        rebuild::load_registry(&mut self.loader, registry).map_err(refused)
     }
 
     /// Ends the load at `revision`. `leases` has their TTLs by id. Returns the stored size of the live keys.

@@ -9,6 +9,7 @@
 
 use super::{catalog::Route, times::CLOCK_SKEW_MS_MAX};
 use crate::mutants::planted;
+use bytes::Bytes;
 use cairn_insight::{AccessRules, ChangeBatch, ChangeRecord, LeaseChange, StateUpdate};
 use cairn_mvcc::{KvRef, Revision, StoredChange};
 use std::{
@@ -28,7 +29,16 @@ pub fn decode_change(record: &ChangeRecord) -> Option<StoredChange<'_>> {
 
 /// Members list the limits in two orders.
 pub fn is_same_access(one: &AccessRules, other: &AccessRules) -> bool {
-    one.users == other.users && BTreeSet::from_iter(&one.limits) == BTreeSet::from_iter(&other.limits)
+    let has_same_limits = BTreeSet::from_iter(&one.limits) == BTreeSet::from_iter(&other.limits);
+    one.users == other.users && one.registry == other.registry && has_same_limits
+}
+
+/// The files of a cluster's authority, in PEM.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct SavedAuthority {
+    pub certificates: Bytes,
+    pub keys: Bytes,
 }
 
 /// The time of a point.
@@ -65,6 +75,8 @@ pub struct RestorePoint {
     /// Leases, users, roles or limits have changed around the point, and the backup does not know on which side.
     pub is_in_doubt: bool,
     pub access: AccessRules,
+    /// The last one on the route, also after the point: clients have the newest files.
+    pub(crate) authority: Option<SavedAuthority>,
     leases: BTreeMap<i64, i64>,
     /// The TTL of each lease that was granted since the base, also after the point.
     granted: HashMap<i64, i64>,
@@ -94,12 +106,14 @@ impl RestorePoint {
             is_passed: false,
             is_in_doubt: false,
             access: AccessRules::default(),
+            authority: None,
             leases: BTreeMap::new(),
             granted: HashMap::new(),
             changes: HashMap::new(),
             last: Revision::new(base.compact_revision, i64::MAX),
             second: None,
         };
+        point.note_authority(&base);
         point.apply(&base);
         point.set_state(base);
         point
@@ -120,10 +134,20 @@ impl RestorePoint {
                 }
             }
         }
+        for update in batch.steps.iter().chain(&batch.state) {
+            self.note_authority(update);
+        }
         if let Some(update) = batch.state {
             self.note_state(&batch.steps, update);
         }
         Some(())
+    }
+
+    fn note_authority(&mut self, update: &StateUpdate) {
+        if let Some(access) = update.access.as_ref().filter(|access| !access.authority_keys.is_empty()) {
+            let certificates = access.authority_certificates.clone();
+            self.authority = Some(SavedAuthority { certificates, keys: access.authority_keys.clone() });
+        }
     }
 
     fn note_state(&mut self, mut steps: &[StateUpdate], mut update: StateUpdate) {

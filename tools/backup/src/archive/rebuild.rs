@@ -9,7 +9,7 @@
 
 use super::{
     name::LineId,
-    point::{RestorePoint, decode_change},
+    point::{RestorePoint, SavedAuthority, decode_change},
     reader::{BackupReader, ReadError},
 };
 use crate::{
@@ -18,8 +18,8 @@ use crate::{
     moment::Moment,
     mutants::planted,
 };
-use cairn_core::{limits::Limit, mirror::UsersStep};
-use cairn_insight::ChangeRecord;
+use cairn_core::{limits::Limit, mirror::UsersStep, registry::Registry};
+use cairn_insight::{AccessRules, ChangeRecord};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -49,6 +49,7 @@ pub struct RebuiltPoint {
     pub is_in_doubt: bool,
     /// Two stores have the same digest only if they have the same state.
     pub digest: String,
+    pub authority: Option<SavedAuthority>,
 }
 
 impl RebuiltPoint {
@@ -80,11 +81,12 @@ pub async fn rebuild(
     loader: StoreLoader,
 ) -> Result<RebuiltPoint, ReadError> {
     let compact = loader.compact_revision();
-    let LoadedKeys { loader, keys, named_leases } = load_keys(reader, point, loader).await?;
+    let LoadedKeys { mut loader, keys, named_leases } = load_keys(reader, point, loader).await?;
     let unreadable =
         |error| BackupError::other(format!("the users or limits of the backup cannot be read: {error}"));
     let users = UsersStep::decode(point.access.users.clone()).map_err(unreadable)?;
     let limits: Result<_, _> = point.access.limits.iter().cloned().map(Limit::decode).collect();
+    loader.load_registry(&Registry::decode(point.access.registry.clone()).map_err(unreadable)?)?;
     let leases = point.leases(&named_leases);
     let live_bytes = loader.finish(point.revision, &leases, &users, limits.map_err(unreadable)?)?;
     if let Some(reported) = point.live_bytes().filter(|reported| *reported != live_bytes) {
@@ -98,7 +100,8 @@ pub async fn rebuild(
         Some(_) => None,
         None => Some(point.route.end.time_ms.div_euclid(1000)),
     };
-    let state = format!("{:?}", (reader.line, point.revision, compact, &leases, &point.access));
+    let access = access_text(&point.access);
+    let state = format!("({:?}, {}, {compact}, {leases:?}, {access})", reader.line, point.revision);
     Ok(RebuiltPoint {
         line: reader.line,
         revision: point.revision,
@@ -109,7 +112,17 @@ pub async fn rebuild(
         users,
         is_in_doubt: point.is_in_doubt,
         digest: format!("{:x}", Sha256::digest(state)),
+        authority: point.authority.clone(),
     })
+}
+
+/// Every release gives the same text for a backup that it can read whole, so their restores form one cluster.
+fn access_text(access: &AccessRules) -> String {
+    let mut text = format!("AccessRules {{ users: {:?}, limits: {:?} }}", access.users, access.limits);
+    if !access.registry.is_empty() {
+        text += &format!(", {:?}", access.registry);
+    }
+    text
 }
 
 struct LoadedKeys {
