@@ -21,9 +21,15 @@ use crate::{
     prompt,
 };
 use cairn_client::{Channel, ConnectionOptions, Credentials, TransportError, race};
+use cairn_proto::{errors, etcdserverpb::AuthenticateRequest};
 use client::CallLimits;
 use dialer::TlsDialer;
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::{
+    Request, Response,
+    body::{Bytes, Incoming},
+    header::{HOST, HeaderValue},
+};
 use hyper_util::rt::TokioIo;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -79,7 +85,7 @@ impl Connector {
 
     /// Logs in as `other` does, unless this one has its own user or token.
     pub fn or_login_of(mut self, other: &Connector) -> Connector {
-        if matches!(self.credentials, Credentials::None) {
+        if !self.has_login() {
             self.credentials = other.credentials.clone();
         }
         self
@@ -144,18 +150,44 @@ impl Connector {
 
     /// The timeout applies to each step, so that a far member or a long page does not exceed it.
     async fn fetch_metrics(&self, endpoint: &Endpoint) -> Result<Vec<u8>, BoxError> {
-        let socket = timeout(self.options.dial_timeout, self.dialer.dial_http1(endpoint)).await??;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-        tokio::spawn(connection);
-        let request =
-            hyper::Request::get("/metrics").header("host", endpoint.authority()).body(String::new())?;
-        let response = timeout(self.limits.timeout, sender.send_request(request)).await??;
+        let response = self.send_http(endpoint, Request::get("/metrics").body(Full::default())?).await?;
         let mut body = Limited::new(response, METRICS_BYTES_MAX);
         let mut page = Vec::new();
         while let Some(frame) = timeout(self.limits.timeout, body.frame()).await? {
             page.extend_from_slice(&frame?.into_data().unwrap_or_default());
         }
         Ok(page)
+    }
+
+    /// Sends one request over a connection of its own.
+    pub async fn send_http(
+        &self,
+        endpoint: &Endpoint,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, BoxError> {
+        let socket = timeout(self.options.dial_timeout, self.dialer.dial_http1(endpoint)).await??;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+        tokio::spawn(connection);
+        request.headers_mut().insert(HOST, HeaderValue::try_from(endpoint.authority().to_string())?);
+        Ok(timeout(self.limits.timeout, sender.send_request(request)).await??)
+    }
+
+    /// Returns a token for requests over HTTP, unless the certificate names the user or authentication is off.
+    pub async fn token(&self) -> Outcome<Option<String>> {
+        let request = match self.credentials.clone() {
+            Credentials::Password { user, password } => AuthenticateRequest { name: user, password },
+            Credentials::AuthToken(token) => return Ok(Some(token)),
+            _ => return Ok(None),
+        };
+        let client = Connector { credentials: Credentials::None, ..self.clone() }.connect().await?;
+        match client.soon(client.auth().authenticate(request)).await {
+            Err(failure) if failure.is(errors::AUTH_NOT_ENABLED) => Ok(None),
+            response => Ok(Some(response?.token)),
+        }
+    }
+
+    pub fn has_login(&self) -> bool {
+        !matches!(self.credentials, Credentials::None)
     }
 
     /// Returns a channel that has a connection and a token.

@@ -4,13 +4,15 @@
 //! Owns      the file, and when a context counts.
 //! Holds     1. flags come before a context, and a context that is chosen by name comes before variables;
 //!           2. the current context does not count at all once flags or variables name a cluster, so its user and
-//!              certificate reach only its own cluster.
+//!              certificate reach only its own cluster;
+//!           3. a context that `cairn init` or `cairn join` has made follows the members of its cluster.
 //! Never     stores a password or a token.
 
 use crate::{
     connect::ACCESS_FLAGS,
     failure::{Failure, Outcome},
     flags::FlagValues,
+    pki_dir::PkiDir,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -24,6 +26,9 @@ use std::{
 /// The flags that a context may hold.
 pub const FLAGS: [&str; 7] =
     ["endpoints", "user", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
+
+/// `cairn init` and `cairn join` begin the name of their context with this.
+const MACHINE_PREFIX: &str = "cairn-";
 
 /// Values by the names of their flags.
 pub type ContextValues = BTreeMap<String, String>;
@@ -41,13 +46,26 @@ fn file() -> Option<PathBuf> {
     variable("CAIRNCTL_CONTEXTS").or_else(|| Some(dir?.join("cairn/contexts.json")))
 }
 
+fn present_endpoints(context: &ContextValues) -> Option<Vec<String>> {
+    let known = cairn_syntax::parse_list(context.get("endpoints")?);
+    PkiDir::beside(context.get("cacert")?).successors_of(&known)
+}
+
 impl ContextFile {
     pub fn load() -> Outcome<ContextFile> {
         let Some(file) = file().filter(|file| file.exists()) else { return Ok(ContextFile::default()) };
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        read.map_err(|error| {
+        let mut all: ContextFile = read.map_err(|error| {
             Failure::error(format!("{}: {error}: repair or remove the file", file.display()))
-        })
+        })?;
+        for (name, context) in &mut all.contexts {
+            if name.starts_with(MACHINE_PREFIX)
+                && let Some(endpoints) = present_endpoints(context)
+            {
+                context.insert("endpoints".to_owned(), endpoints.join(","));
+            }
+        }
+        Ok(all)
     }
 
     /// Replaces the file in one step. Only its owner may read it, or enter a directory that is made for it.

@@ -21,7 +21,8 @@ pub enum FailureCode {
     Io = 6,
     /// A comparison found differences, `undo` left keys that had changed, or a backup has a fault. etcdctl has no such status.
     Different = 7,
-    /// `status` or `doctor` has found something that needs an operator, or `audit` could not search every log.
+    /// `status` or `doctor` has found something that needs an operator, `audit` could not search every log,
+    /// or a rotation waits for clients.
     Warning = 8,
     /// They have found that clients get errors.
     Critical = 9,

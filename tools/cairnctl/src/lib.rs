@@ -17,6 +17,7 @@ mod json;
 mod log;
 mod moment;
 mod pairs;
+mod pki_dir;
 mod print;
 mod program;
 mod prompt;

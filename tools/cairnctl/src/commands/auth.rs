@@ -4,19 +4,20 @@
 //! Owns      what is printed of users, roles and their permissions.
 //! Holds     a password is typed unseen, or comes from standard input; it is never printed.
 
-use super::{CommandAction, CommandSpec, Invocation, user_certificate};
+use super::{CommandAction, CommandSpec, Invocation, certificate};
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
     flags::{FlagSpec, switch, text},
     json::{Array, Base64, Object},
     print::{self, FieldLines, OutputFormat, with_header},
+    program::stands_in,
     prompt, raw,
     text::quoted,
 };
 use cairn_proto::{
     authpb::{Permission, UserAddOptions, permission::Type},
-    etcdserverpb as pb,
+    errors, etcdserverpb as pb,
     keys::end_of_prefix,
 };
 use std::io::BufRead as _;
@@ -59,9 +60,9 @@ pub const USER: &[CommandSpec] = &[
             INTERACTIVE,
             text("new-user-password", "", "Supply password from the command line flag"),
             switch("no-password", "Create a user without password (CN based auth only)"),
-            user_certificate::WITH_CERTIFICATE,
-            user_certificate::DIR,
-            user_certificate::TTL,
+            certificate::user::WITH_CERTIFICATE,
+            certificate::user::DIR,
+            certificate::user::TTL,
         ],
         user_add
     ),
@@ -204,7 +205,7 @@ fn new_password(call: &Invocation, user: &str) -> Outcome<String> {
 
 async fn user_add(call: Invocation) -> Outcome {
     let argument = one_argument(&call, "user add command requires user name as its argument")?;
-    let with_certificate = user_certificate::is_wanted(&call.values)?;
+    let with_certificate = certificate::user::is_wanted(&call.values)?;
     let has_password = call.values.is_set("new-user-password") || argument.contains(':');
     let no_password = call.values.switch("no-password") || with_certificate && !has_password;
     let (name, password) = if no_password {
@@ -227,7 +228,7 @@ async fn user_add(call: Invocation) -> Outcome {
         ..pb::AuthUserAddRequest::default()
     };
     if with_certificate {
-        return user_certificate::add_user(&call, &client, request).await;
+        return certificate::user::add_user(&call, &client, request).await;
     }
     let response = client.with_long_timeout().soon(client.auth().user_add(request)).await?;
     print_done(&call, format!("User {name} created"), response.header.as_ref(), &response)
@@ -302,8 +303,18 @@ async fn user_password(call: Invocation) -> Outcome {
     let name = one_argument(&call, "user passwd command requires user name as its argument")?.to_owned();
     let password = new_password(&call, &name)?;
     let client = call.client().await?;
+    let login = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
     let response = client.with_long_timeout().soon(client.auth().user_change_password(request)).await?;
+    // As etcd does, a member reports success for a user without a password, and sets none. Only a login tells.
+    if !stands_in()
+        && let Err(failure) = client.soon(client.auth().authenticate(login)).await
+        && failure.is(errors::NO_PASSWORD_USER)
+    {
+        return Err(Failure::error(
+            "this user was made without a password, and cannot get one: add another user with its roles",
+        ));
+    }
     print_done(&call, "Password updated".into(), response.header.as_ref(), &response)
 }
 

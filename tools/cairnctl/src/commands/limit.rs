@@ -7,7 +7,7 @@
 
 use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
-    connect::Client,
+    connect::{Client, Endpoint},
     failure::{Failure, Outcome},
     flags::{FlagSpec, number, text},
     json::{Array, Base64, Object},
@@ -19,10 +19,14 @@ use crate::{
 };
 use cairn_core::limits::{ChangeRequest, Limit, LimitList, LimitStatus, ListRequest, NO_SUCH_LIMIT, Subject};
 use cairn_proto::methods::{CHANGE_LIMIT, LIST_LIMITS, Method};
+use futures_util::future::join_all;
 use hyper::http::uri::PathAndQuery;
 use prost::Message;
+use std::time::Duration;
 use tonic::{Code, Request, Response, Status};
 
+/// How long a member may be silent about the usage of users.
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(1500);
 const SUBJECT: &str = "{prefix <prefix> | user <name>}";
 
 /// The flags for a count and for bytes.
@@ -146,7 +150,35 @@ fn change_request(Invocation { values, .. }: &Invocation, subject: Subject) -> O
 
 async fn fetch(call: &Invocation) -> Outcome<LimitList> {
     let client = call.client().await?;
-    client.read(async || send(&client, &LIST_LIMITS, ListRequest::default()).await).await
+    let list = client.read(async || send(&client, &LIST_LIMITS, ListRequest::default()).await).await?;
+    let has_users = list.limits.iter().any(|status| !status.limit.subject.is_prefix());
+    if has_users && client.channel.endpoints().len() > 1 {
+        return Ok(with_all_members(&client, list).await);
+    }
+    Ok(list)
+}
+
+/// Each member throttles by itself. So a user gets its highest rate at any endpoint, and the sums of their counts.
+async fn with_all_members(client: &Client, mut list: LimitList) -> LimitList {
+    let ask = async |endpoint: &Endpoint| {
+        let member = client.at_endpoint(endpoint).with_idle_timeout(MEMBER_TIMEOUT);
+        let answer = member.soon(send(&member, &LIST_LIMITS, ListRequest::default())).await;
+        answer
+            .inspect_err(|_| eprintln!("Warning: {endpoint} does not answer, so its users' usage is missing"))
+            .ok()
+    };
+    let answers = join_all(client.channel.endpoints().iter().map(ask)).await;
+    let all = Vec::from_iter(answers.into_iter().flatten().flat_map(|answer| answer.limits));
+    for status in list.limits.iter_mut().filter(|status| !status.limit.subject.is_prefix()) {
+        let same = Vec::from_iter(all.iter().filter(|other| other.limit.subject == status.limit.subject));
+        status.count = same.iter().map(|other| other.count).max().unwrap_or_default();
+        status.bytes = same.iter().map(|other| other.bytes).max().unwrap_or_default();
+        status.delayed = same.iter().map(|other| other.delayed).sum();
+        status.refused = same.iter().map(|other| other.refused).sum();
+        status.reported = same.iter().map(|other| other.reported).sum();
+        status.waiting = same.iter().map(|other| other.waiting).sum();
+    }
+    list
 }
 
 async fn send(

@@ -15,6 +15,7 @@ use crate::{
     text::quoted,
 };
 use cairn_proto::etcdserverpb as pb;
+use futures_util::future::select_ok;
 
 const PEER_URLS: FlagSpec =
     FlagSpec::new("peer-urls", FlagKind::List, "", "comma separated peer URLs for the member");
@@ -198,8 +199,26 @@ fn changed(
     }
 }
 
+/// Returns a client of an endpoint that is not this member. A member may stop before it has confirmed its own removal.
+async fn another_member(client: &Client, id: u64) -> Option<Client> {
+    let probe = async |endpoint| {
+        let other = client.redirected_to(endpoint).await?;
+        let list =
+            other.soon(other.cluster().member_list(pb::MemberListRequest { linearizable: true })).await?;
+        match list.header.unwrap_or_default().member_id == id {
+            true => Err(Failure::error("it is the member that leaves")),
+            false => Ok(other),
+        }
+    };
+    let endpoints = client.channel.endpoints().to_vec();
+    select_ok(endpoints.iter().map(|endpoint| Box::pin(probe(endpoint)))).await.ok().map(|(other, _)| other)
+}
+
 async fn remove(call: Invocation) -> Outcome {
-    let (client, id) = named_member(&call).await?;
+    let (mut client, id) = named_member(&call).await?;
+    if !stands_in() && client.channel.endpoints().len() > 1 {
+        client = another_member(&client, id).await.unwrap_or(client);
+    }
     let response = client.soon(client.cluster().member_remove(pb::MemberRemoveRequest { id })).await?;
     changed(&call, id, "removed from", response.header.as_ref(), &response.members, &response)
 }

@@ -6,8 +6,11 @@
 
 mod auth;
 mod backup;
+mod certificate;
 mod check;
+mod cluster_setting;
 mod complete;
+mod console;
 mod ctx;
 mod endpoint;
 mod help;
@@ -31,7 +34,6 @@ mod snapshot;
 mod tree;
 mod txn;
 mod undo;
-mod user_certificate;
 mod watch;
 
 use crate::{
@@ -156,6 +158,9 @@ const OWN: &[&str] = &[
     "audit",
     "undo",
     "restore",
+    "setting",
+    "certificate",
+    "console",
     "member replace",
     "snapshot status",
     "snapshot restore",
@@ -163,7 +168,8 @@ const OWN: &[&str] = &[
 ];
 
 /// These commands need their whole names, so that a released beginning such as `t` for `txn` keeps its meaning.
-const UNABBREVIATED: [&str; 7] = ["status", "doctor", "top", "du", "audit", "undo", "restore"];
+const UNABBREVIATED: [&str; 10] =
+    ["status", "doctor", "top", "du", "audit", "undo", "restore", "setting", "certificate", "console"];
 
 const ETCDUTL: &[CommandSpec] = &[
     offline::DEFRAG,
@@ -256,6 +262,7 @@ const COMMANDS: &[CommandSpec] = &[
     insight::TOP,
     insight::DU,
     insight::AUDIT,
+    console::COMMAND,
     CommandSpec::group("lease", "Lease related commands", lease::COMMANDS),
     CommandSpec::group("member", "Membership related commands", member::COMMANDS),
     CommandSpec::group("endpoint", "Endpoint related commands", endpoint::COMMANDS),
@@ -304,6 +311,16 @@ const COMMANDS: &[CommandSpec] = &[
     CommandSpec::group("user", "User related commands", auth::USER),
     CommandSpec::group("role", "Role related commands", auth::ROLE),
     CommandSpec::group("limit", "Limits the size of a prefix, or the rate of a user", limit::COMMANDS),
+    CommandSpec::group(
+        "setting",
+        "Shows and changes the settings that all members share",
+        cluster_setting::COMMANDS,
+    ),
+    CommandSpec::group(
+        "certificate",
+        "Lists and revokes certificates, and changes their authority",
+        certificate::COMMANDS,
+    ),
     CommandSpec::group("ctx", "Keeps endpoints, certificates and user under a name", ctx::COMMANDS),
     complete::COMMAND,
     offline::HASH_KV,
@@ -466,6 +483,16 @@ fn unknown(name: &str, found: &CommandMatch) -> Failure {
             quoted(path.as_bytes())
         ),
     )
+}
+
+/// Explains the refusal of a server that lacks one of Cairn's newer services.
+fn explained(status: tonic::Status) -> tonic::Status {
+    match status.code() {
+        tonic::Code::Unimplemented => tonic::Status::unimplemented(
+            "cairn: this server is etcd or an older Cairn: upgrade all members first",
+        ),
+        _ => status,
+    }
 }
 
 /// Reads an id in hexadecimal.

@@ -17,7 +17,9 @@ use crate::{
     image::{self, PartialFile},
     interrupt::until_signal,
     json::Object,
-    moment, print,
+    moment,
+    pki_dir::PkiDir,
+    print,
     report::{EventReporter, JSON},
 };
 use cairn_backup::{
@@ -43,6 +45,7 @@ const MEMBER_FLAGS: &[FlagSpec] = &[
     restore::NEW_MEMBER[2],
     restore::NEW_MEMBER[3],
     restore::TOKEN,
+    text("authority-dir", "", "Where to write a saved authority, unless one is there"),
     number("bump-revision", "1000000000", "Revisions to skip and compact; 0 keeps revision and history"),
 ];
 
@@ -50,8 +53,8 @@ pub const COMMAND: CommandSpec = CommandSpec {
     name: "restore",
     arguments: "<file, directory or s3://BUCKET/PREFIX> [options]",
     about: "Makes a member of a new cluster, or a snapshot, from any backup",
-    flags: &joined::<13>(
-        &joined::<8>(
+    flags: &joined::<14>(
+        &joined::<9>(
             &[text("to", "", "The revision or time to restore (default: the newest)")],
             MEMBER_FLAGS,
         ),
@@ -81,6 +84,9 @@ async fn run(mut call: Invocation) -> Outcome {
     if let Some(file) = file_of(&address)? {
         refuse_flags(&call.values, &file, &["to", "snapshot", "storage-version", "line", "identity-file"])?;
         let args = restore::member_args(&call.values, &address)?;
+        if let Some(dir) = call.values.explicit("authority-dir") {
+            eprintln!("A snapshot has no authority, so {dir} gets none.");
+        }
         return Ok(tasks::restore_data_dir(&RestoreArgs { file, ..args }, is_json)?);
     }
     let goal = moment::of_flag(&call.values, "to")?;
@@ -119,6 +125,15 @@ async fn make_member(values: &FlagValues, address: &str, goal: Option<Moment>) -
     report.text += &format!("new cluster  {id}, at revision {}\n", cluster["revision"]);
     if let Some(by) = restored.bump_revision {
         report.text += &format!("             {} revisions are skipped and compacted\n", grouped(by.get()));
+    }
+    if let Some(dir) = values.explicit("authority-dir") {
+        let state = match &restored.point.authority {
+            None => "none in this backup",
+            Some(authority) if PkiDir(dir.into()).add_authority(authority)? => "restored",
+            Some(_) => "kept the one that was here",
+        };
+        report.text += &format!("authority    {state}\n");
+        report.json = report.json.optional("authority", state);
     }
     report.text += &format!("\nrestored to {dir}: start the member on it");
     if cluster["members"].as_array().is_some_and(|members| members.len() > 1) && goal.is_none() {

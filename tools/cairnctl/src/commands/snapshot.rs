@@ -4,7 +4,7 @@
 //! Owns      the flags and outputs of `save`, `status` and `convert`.
 //! Never     knows the file: `image` does.
 
-use super::{CommandAction, CommandSpec, Invocation, restore};
+use super::{CommandAction, CommandSpec, Invocation, migrate::any_member, restore};
 use crate::{
     connect::{Client, Connector},
     failure::{Failure, FailureCode, Outcome},
@@ -68,7 +68,12 @@ async fn save(call: Invocation) -> Outcome {
     };
     let older = storage_version(&call)?;
     let interrupted = |error: Failure| Failure { code: FailureCode::Interrupted, ..error };
-    let connector = Connector::new(&call.values)?;
+    let mut connector = Connector::new(&call.values)?;
+    if connector.endpoints.len() > 1 && !stands_in() && call.values.typed("endpoints").is_none() {
+        // A context has all members. One that answers this read has every acknowledged write.
+        let (client, _) = any_member(&connector).await?;
+        connector.endpoints = client.channel.endpoints().to_vec();
+    }
     let [endpoint] = connector.endpoints.as_slice() else {
         let names: Vec<&str> = connector.endpoints.iter().map(|endpoint| endpoint.name()).collect();
         return Err(Failure::new(

@@ -8,8 +8,10 @@
 use super::{FIRST_KEY, LONG_CALL_TIMEOUT};
 use crate::failure::{Failure, Outcome};
 use cairn_client::{Backoff, Channel, Endpoint, ResumingWatcher};
-use cairn_insight::certificates_client::CertificatesClient;
-use cairn_insight::{history_client::HistoryClient, insight_client::InsightClient};
+use cairn_insight::{ClusterFacts, FactsRequest, certificates_client::CertificatesClient};
+use cairn_insight::{
+    history_client::HistoryClient, insight_client::InsightClient, settings_client::SettingsClient,
+};
 use cairn_proto::etcdserverpb::{
     RangeRequest, ResponseHeader, StatusRequest, WatchCreateRequest, auth_client::AuthClient,
     cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
@@ -72,6 +74,7 @@ impl Client {
         insight: InsightClient,
         history: HistoryClient,
         certificates: CertificatesClient,
+        settings: SettingsClient,
     }
 
     /// A client for methods that have no generated one.
@@ -110,6 +113,12 @@ impl Client {
     /// If the member has no quorum.
     pub async fn now(&self) -> Outcome<ResponseHeader> {
         self.read_at(FIRST_KEY, 0).await
+    }
+
+    /// # Errors
+    /// If the server is etcd, or the user lacks the role root.
+    pub async fn facts(&self) -> Outcome<ClusterFacts> {
+        self.read(async || self.insight().facts(FactsRequest::default()).await).await
     }
 
     /// Makes the cheapest linearizable read at a revision.

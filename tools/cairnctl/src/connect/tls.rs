@@ -31,6 +31,9 @@ use zeroize::Zeroizing;
 const FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 /// The system's authorities lie in many files, so they are loaded again after this time.
 const SYSTEM_TRUST_AGE_MAX: Duration = Duration::from_secs(60);
+const NOT_THE_KEY: &str = "is not the key of";
+/// A renewal replaces a key and its certificate one after the other, within this time.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(300);
 
 /// The certificates that the flags name, as their files hold them now.
 pub struct TlsCredentials {
@@ -54,9 +57,14 @@ impl TlsCredentials {
     /// # Errors
     /// If a file cannot be read or holds something else (GF-3).
     pub fn load(values: &FlagValues) -> Outcome<TlsCredentials> {
-        let versions = file_versions(values);
-        let loaded =
-            LoadedConfig { config: Arc::new(config(values)?), at: Instant::now(), versions, warning: None };
+        let mut versions = file_versions(values);
+        let mut first = config(values);
+        if versions.is_some() && first.as_ref().is_err_and(|failure| failure.text.contains(NOT_THE_KEY)) {
+            std::thread::sleep(RENEWAL_PAUSE);
+            versions = file_versions(values);
+            first = config(values);
+        }
+        let loaded = LoadedConfig { config: Arc::new(first?), at: Instant::now(), versions, warning: None };
         Ok(TlsCredentials { values: values.clone(), loaded: Mutex::new(loaded) })
     }
 
@@ -163,6 +171,6 @@ fn identity(cert: &str, key: &str, provider: &CryptoProvider) -> Outcome<Certifi
     certified_key(chain, &pem, provider).map_err(|error| match error {
         IdentityError::Key(_) => unusable(key, &error),
         IdentityError::Certificate => unusable(cert, &error),
-        IdentityError::Mismatch => Failure::arguments(format!("{error}: {key} is not the key of {cert}")),
+        IdentityError::Mismatch => Failure::arguments(format!("{error}: {key} {NOT_THE_KEY} {cert}")),
     })
 }

@@ -44,9 +44,9 @@ pub const COMMAND: CommandSpec = CommandSpec {
        cairnctl backup list|verify <file, directory or s3://BUCKET/PREFIX> [options]
        cairnctl backup --forget",
     about: "Saves checked snapshots to a directory, or every change to a directory or S3",
-    flags: &joined::<19>(
+    flags: &joined::<20>(
         &joined::<6>(SNAPSHOT_FLAGS, SAVE_FLAGS),
-        &joined::<13>(&joined::<11>(continuous::FLAGS, VERIFY_FLAGS), &[FORGET, JSON]),
+        &joined::<14>(&joined::<12>(continuous::FLAGS, VERIFY_FLAGS), &[FORGET, JSON]),
     ),
     run: CommandAction::Leaf(|call| Box::pin(backup(call))),
 };

@@ -55,6 +55,7 @@ struct Verification {
     hash: u32,
     /// The cluster's hash, or why there is none.
     expected: Result<u32, &'static str>,
+    has_authority: bool,
     state: StateComparison,
 }
 
@@ -72,11 +73,14 @@ impl StateComparison {
         let Some(now) = cluster.batch.as_ref().and_then(|batch| batch.state.as_ref()) else {
             return comparison;
         };
-        let has_access = now.access.as_ref().is_some_and(|access| is_same_access(access, &point.access));
+        let mut access = now.access.clone().unwrap_or_default();
+        let registry = std::mem::replace(&mut access.registry, point.access.registry.clone());
+        let has_access = is_same_access(&access, &point.access);
         let leases =
             BTreeMap::from_iter(now.leases.iter().filter_map(|lease| Some((lease.id, lease.ttl_s?))));
         for (names, is_same, changed_index) in [
             (&["users", "roles", "limits"][..], has_access, cluster.access_index),
+            (&["settings", "certificates"], registry == point.access.registry, cluster.access_index),
             (&["leases"], leases == rebuilt.leases, cluster.leases_index),
         ] {
             // An older version does not tell when they have changed.
@@ -97,25 +101,28 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
     let work_dir = tempfile::Builder::new().prefix("cairn-verify-").tempdir_in(&parent);
     let work_dir = work_dir.map_err(|error| Failure::from(error).at(parent.display()))?;
     let is_offline = call.values.switch("offline");
-    let (Verification { revision, keys, hash, expected, state }, faults) = until_signal(async {
-        let advice = "name the cluster to compare with, or give --offline";
-        let client = if is_offline {
-            None
-        } else {
-            Some(call.client().await.map_err(|failure| failure.and_line(advice))?)
-        };
-        if let Some(file) = file_of(address)? {
-            refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
-            return Ok((verify_file(&file, client.as_ref(), work_dir.path()).await?, 0));
-        }
-        let mut reader = open_reader(address, &call.values, goal, client.as_ref()).await?;
-        let verified = reader
-            .with_point(async |reader, point| verify(reader, &point, client.as_ref(), work_dir.path()).await)
-            .await?;
-        warn_of_faults(&reader);
-        Ok((verified, reader.warnings().len()))
-    })
-    .await?;
+    let (Verification { revision, keys, hash, expected, has_authority, state }, faults) =
+        until_signal(async {
+            let advice = "name the cluster to compare with, or give --offline";
+            let client = if is_offline {
+                None
+            } else {
+                Some(call.client().await.map_err(|failure| failure.and_line(advice))?)
+            };
+            if let Some(file) = file_of(address)? {
+                refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
+                return Ok((verify_file(&file, client.as_ref(), work_dir.path()).await?, 0));
+            }
+            let mut reader = open_reader(address, &call.values, goal, client.as_ref()).await?;
+            let verified = reader
+                .with_point(async |reader, point| {
+                    verify(reader, &point, client.as_ref(), work_dir.path()).await
+                })
+                .await?;
+            warn_of_faults(&reader);
+            Ok((verified, reader.warnings().len()))
+        })
+        .await?;
     let with_keys = keys.map(|keys| counted(keys, "key") + " and ").unwrap_or_default();
     let restored = format!("revision {revision} restores with {with_keys}the hash {hash}");
     let (verdict, sentence, code) = match expected {
@@ -137,8 +144,12 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
         .field("keys", keys)
         .field("hash", hash)
         .field("faulty_objects", faults)
+        .optional("has_authority", has_authority)
         .field("changed_since", &state.changed_since);
     report.event(verdict, fields, &sentence)?;
+    if has_authority {
+        eprintln!("The backup has the authority too.");
+    }
     if !state.changed_since.is_empty() {
         eprintln!(
             "The {} were not compared: the cluster may have changed them since.",
@@ -178,6 +189,7 @@ async fn verify(
         keys: Some(rebuilt.keys),
         hash,
         expected: expected.map(|expected| expected.hash),
+        has_authority: rebuilt.authority.is_some(),
         state,
     })
 }
@@ -215,6 +227,7 @@ async fn verify_file(file: &Path, client: Option<&Client>, work_dir: &Path) -> O
         keys: None,
         hash: restored.hash,
         expected,
+        has_authority: false,
         state: StateComparison::default(),
     })
 }

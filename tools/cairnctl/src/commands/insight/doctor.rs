@@ -14,8 +14,7 @@ use crate::{failure::Outcome, print};
 use cairn_insight::diagnosis::{Diagnosis, Finding};
 use serde::Serialize;
 
-const CHECKED: &str =
-    "The quorum, disks, the quota, alarms, clocks, certificates, clients and watchers show no trouble.";
+const CHECKED: &str = "The quorum, links, disks, the quota, settings, alarms, clocks, certificates, clients and watchers show no trouble.";
 
 #[derive(Serialize)]
 struct DoctorReport<'a> {

@@ -2,7 +2,7 @@
 //! Lays text out for 80 columns, by its width on a screen.
 //!
 //! Owns      wrapping, shortening and aligned columns.
-//! Holds     no line is wider than [`COLUMNS`], however long a name is.
+//! Holds     no line is wider than [`COLUMNS`], however long a name is. Only a command is never cut.
 //! Never     escapes a character: the facts come escaped.
 
 use crate::print::{COLUMNS, Colour, paint};
@@ -32,10 +32,22 @@ pub fn fitted(text: &str, columns: usize) -> String {
     start.into_iter().chain(['…']).chain(end.into_iter().rev()).collect()
 }
 
+/// Cuts the start off a prefix that is wider than `columns`: its last levels tell it from the others.
+pub fn fitted_prefix(prefix: &str, columns: usize) -> String {
+    if prefix.width() <= columns {
+        return prefix.to_owned();
+    }
+    let end = head(prefix.chars().rev(), columns.saturating_sub(1));
+    ['…'].into_iter().chain(end.into_iter().rev()).collect()
+}
+
 /// Returns whole lines. The first begins with `label`, and the others are indented as far.
 pub fn wrapped(label: &str, text: &str) -> String {
     let (indent, mut lines, mut width) = (label.width(), label.to_owned(), 0);
-    for word in words(text).map(|word| fitted(word, COLUMNS - indent)) {
+    let shown = |word: &str| {
+        if word.starts_with("`cairn") { word.to_owned() } else { fitted(word, COLUMNS - indent) }
+    };
+    for word in words(text).map(shown) {
         if width > 0 && indent + width + 1 + word.width() > COLUMNS {
             (lines, width) = (format!("{lines}\n{:indent$}", ""), 0);
         } else if width > 0 {

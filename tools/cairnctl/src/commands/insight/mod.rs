@@ -92,7 +92,7 @@ pub const AUDIT: CommandSpec = CommandSpec {
 ///
 /// # Errors
 /// If the command has arguments that it does not take, or a format that it does not have.
-fn check_usage(call: &Invocation, arguments_max: usize) -> Outcome<bool> {
+pub(super) fn check_usage(call: &Invocation, arguments_max: usize) -> Outcome<bool> {
     if let Some(surplus) = call.arguments.get(arguments_max) {
         return Err(Failure::usage(format!(
             "unexpected argument {}",
@@ -108,9 +108,9 @@ fn bounded_flag(call: &Invocation, name: &str, max: u32) -> Outcome<u32> {
     number.ok_or_else(|| Failure::arguments(format!("--{name} must be from 1 to {max}")))
 }
 
-fn print_json(value: &impl Serialize) -> Outcome {
+pub(super) fn print_json(value: &impl Serialize) -> Outcome {
     print::line(cairn_syntax::escape_hidden_in_json(
-        serde_json::to_string(value).expect("facts have no maps"),
+        serde_json::to_string(value).expect("the keys of maps are texts"),
     ))
 }
 

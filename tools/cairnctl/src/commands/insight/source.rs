@@ -54,14 +54,13 @@ impl FactsSource {
         let mut answers: FuturesUnordered<_> =
             (0..self.clients.len()).map(async |at| (at, self.ask(at).await)).collect();
         let (mut best, mut failures) = (None::<(ClusterFacts, _)>, Vec::new());
-        // A member that is cut off takes the others for lost, so the answer with the most voters counts.
-        while best.as_ref().is_none_or(|(facts, _)| facts.spare_voters < 0)
+        // A member that is cut off takes the others for lost. So an answer with a leader counts, then the most voters.
+        let rank = |facts: &ClusterFacts| (facts.leader().is_some(), facts.spare_voters);
+        while best.as_ref().is_none_or(|(facts, _)| rank(facts) < (true, 0))
             && let Some((at, answer)) = answers.next().await
         {
             match answer {
-                Ok(response)
-                    if best.as_ref().is_none_or(|(best, _)| best.spare_voters < response.0.spare_voters) =>
-                {
+                Ok(response) if best.as_ref().is_none_or(|(best, _)| rank(best) < rank(&response.0)) => {
                     best = Some(response)
                 }
                 Ok(_) => {}
@@ -135,7 +134,8 @@ impl FactsSource {
 }
 
 fn is_refusal(failure: &Failure) -> bool {
-    !failure.transient || failure.is(errors::INVALID_AUTH_TOKEN)
+    let refuses_certificate = failure.text.contains("received fatal alert");
+    !failure.transient || refuses_certificate || failure.is(errors::INVALID_AUTH_TOKEN)
 }
 
 /// Asks each member for its status. `quota_bytes` returns what its quota counts.

@@ -104,7 +104,9 @@ fn store(facts: &ClusterFacts) -> String {
 }
 
 fn backup(facts: &ClusterFacts) -> String {
-    let Some((backup, now_ms)) = facts.backup() else { return String::new() };
+    let Some((backup, now_ms)) = facts.backup() else {
+        return if facts.is_from_init() { labelled("Backup", "no continuous backup") } else { String::new() };
+    };
     match backup.point_ms {
         0 if backup.is_unheard => labelled("Backup", "has not called since the members started"),
         0 => labelled("Backup", "no point can be restored yet"),

@@ -5,7 +5,10 @@
 //! Holds     it fits 80 by 24, uses a larger terminal, and says everything without colour too.
 //! Never     asks the cluster.
 
-use super::{layout::fitted, source::ClusterReport};
+use super::{
+    layout::{fitted, fitted_prefix},
+    source::ClusterReport,
+};
 use crate::{print::COLUMNS, text::size};
 use cairn_insight::{
     ClusterFacts, Load, LoadRow,
@@ -203,8 +206,9 @@ fn table(columns: &[(&str, i16)], rows: Vec<Vec<String>>, if_empty: &str, area: 
     let width =
         |width: i16| if width == 0 { (area.width + 1).saturating_sub(fixed) } else { width.unsigned_abs() };
     let row = |cells: &[String]| {
-        Row::new(cells.iter().zip(columns).map(|(text, &(_, signed))| {
-            let line = Line::raw(fitted(text, width(signed).into()));
+        Row::new(cells.iter().zip(columns).map(|(text, &(title, signed))| {
+            let fit = if title == "PREFIX" { fitted_prefix } else { fitted };
+            let line = Line::raw(fit(text, width(signed).into()));
             if signed < 0 { line.right_aligned() } else { line }
         }))
     };

@@ -22,7 +22,7 @@ use crate::{
     report::EventReporter,
     source,
 };
-use cairn_core::mirror::{FIRST_COPY_LEASE, LeasesStep, MirrorPhase, MirrorStep, OTHER_SOURCE};
+use cairn_core::mirror::{FIRST_COPY_LEASE, LeasesStep, MirrorPhase, MirrorStep, OTHER_SOURCE, OUT_OF_TURN};
 use cairn_proto::errors;
 use std::{
     cell::Cell,
@@ -37,6 +37,8 @@ use tokio::{
 /// The pause between two turns of the follower.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A command that only follows leaves the target to another one for this long.
+const YIELD_PAUSE: Duration = Duration::from_secs(2);
 /// The TTL of a lease whose keys arrived, but not the lease itself.
 const UNKNOWN_TTL_S: i64 = 60;
 
@@ -72,7 +74,7 @@ struct LiveMigration<'a> {
 pub async fn live(call: Invocation) -> Outcome {
     let values = &call.values;
     let (cut_over, report, sides) =
-        (CutOver::new(values)?, EventReporter::new(values)?, ClusterPair::new(&call)?);
+        (CutOver::new(values)?, EventReporter::new(values)?, ClusterPair::new(&call).await?);
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut signalled = async || {
         tokio::select! {
@@ -126,7 +128,8 @@ impl LiveMigration<'_> {
             }
             self.context.sides.source.rotate();
             self.context.sides.target.rotate();
-            sleep(RETRY_PAUSE).await;
+            let yields = self.cut_over.is_none() && failure.is(OUT_OF_TURN);
+            sleep(if yields { YIELD_PAUSE } else { RETRY_PAUSE }).await;
         }
         Ok(())
     }
@@ -142,6 +145,7 @@ impl LiveMigration<'_> {
         let (source, target) = self.context.sides.connect().await?;
         let id = source.now().await.map_err(at_source)?.cluster_id;
         let mut target = TargetCluster::new(target).await?;
+        target.is_cutting_over = self.cut_over.is_some();
         let mirror = target.mirror_status.mirror;
         match mirror.phase() {
             MirrorPhase::Unused => target.begin(id).await?,

@@ -16,6 +16,8 @@ mod spool;
 mod target;
 mod verify;
 
+pub(super) use sides::any_member;
+
 use super::{CommandAction, CommandSpec, restore};
 use crate::{
     flags::{FlagSpec, duration, joined, number, switch, text},

@@ -3,6 +3,7 @@
 //!
 //! Owns      the flags for the source. The global flags are for the target.
 //! Holds     the target gets the source's user if it has none of its own, because a migration copies the users.
+//!           A cluster of `cairn init` has users already, so there the certificate counts.
 //! Never     sends the target's password or certificate to the source.
 
 use crate::{
@@ -33,7 +34,7 @@ pub struct ClusterPair {
 }
 
 impl ClusterPair {
-    pub fn new(call: &Invocation) -> Outcome<ClusterPair> {
+    pub async fn new(call: &Invocation) -> Outcome<ClusterPair> {
         if !call.arguments.is_empty() || call.values.list("from").is_empty() {
             return Err(Failure::arguments(
                 "name the source with --from and the target with --to, and give no arguments",
@@ -46,7 +47,10 @@ impl ClusterPair {
             to.replace("endpoints", "to");
         }
         let source = Connector::new(&from).map_err(at_source)?;
-        let target = Connector::new(&to).map_err(at_target)?.or_login_of(&source);
+        let mut target = Connector::new(&to).map_err(at_target)?;
+        if !(source.has_login() && to.is_set("cert") && is_from_init(&target).await) {
+            target = target.or_login_of(&source);
+        }
         Ok(ClusterPair { source, target })
     }
 
@@ -57,6 +61,11 @@ impl ClusterPair {
             self.target.connect_to_one().await.map_err(at_target)?,
         ))
     }
+}
+
+async fn is_from_init(target: &Connector) -> bool {
+    let facts = async { target.connect_to_one().await?.facts().await };
+    facts.await.is_ok_and(|facts| facts.is_from_init())
 }
 
 /// Returns the first member that answers a linearizable read. It asks all at once, so a frozen one costs no time.

@@ -2,14 +2,15 @@
 //! The Cairn cluster that a live migration feeds.
 //!
 //! Owns      the calls of `cairnpb.Mirror/Step`, and the last standing that the cluster reported.
-//! Never     repeats a step: after a failure the migration asks for the standing, and continues from there.
+//! Holds     a command that only follows cannot keep a cut-over from its steps.
+//! Never     repeats a step that the cluster may have taken: the migration asks for the standing, and continues from there.
 
 use super::sides::at_target;
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
 };
-use cairn_core::mirror::{MirrorStatus, MirrorStep, PART_BYTES, StepRequest};
+use cairn_core::mirror::{MirrorStatus, MirrorStep, OUT_OF_TURN, PART_BYTES, StepRequest};
 use cairn_proto::methods::MIRROR;
 use hyper::http::uri::PathAndQuery;
 use std::time::{Duration, Instant};
@@ -18,6 +19,9 @@ use tonic::{Code, Request, Status};
 /// A step ends with the revision in which it reaches this size. So most steps need no parts.
 pub const STEP_BYTES: usize = PART_BYTES * 3 / 4;
 
+/// How often a cut-over tries a step that another command has overtaken.
+const OVERTAKEN_STEPS_MAX: usize = 50;
+
 pub const NOT_CAIRN: &str = "cairn: this server takes no migration: --to must name Cairn";
 
 pub struct TargetCluster {
@@ -25,6 +29,8 @@ pub struct TargetCluster {
     pub mirror_status: MirrorStatus,
     /// The shortest time that a step has taken.
     pub latency: Option<Duration>,
+    /// This command goes on from wherever another one has brought the cluster.
+    pub is_cutting_over: bool,
 }
 
 impl TargetCluster {
@@ -33,6 +39,7 @@ impl TargetCluster {
             mirror_status: call(&client, StepRequest::default()).await?,
             client,
             latency: None,
+            is_cutting_over: false,
         })
     }
 
@@ -52,7 +59,28 @@ impl TargetCluster {
         self.step(MirrorStep::Begin(())).await
     }
 
-    pub async fn step(&mut self, step: MirrorStep) -> Outcome {
+    pub async fn step(&mut self, mut step: MirrorStep) -> Outcome {
+        let needs_its_revision = matches!(step, MirrorStep::Leap(_) | MirrorStep::Open(()));
+        if !self.is_cutting_over || needs_its_revision {
+            return self.send(step).await;
+        }
+        for _ in 1..OVERTAKEN_STEPS_MAX {
+            match self.send(step.clone()).await {
+                Err(failure) if failure.is(OUT_OF_TURN) => {}
+                sent => return sent,
+            }
+            self.mirror_status = call(&self.client, StepRequest::default()).await?;
+            if let MirrorStep::Repeat(repeat) = &mut step {
+                repeat.changes.retain(|change| change.kv.mod_revision > self.mirror_status.revision);
+                if repeat.changes.is_empty() {
+                    return Ok(());
+                }
+            }
+        }
+        self.send(step).await
+    }
+
+    async fn send(&mut self, step: MirrorStep) -> Outcome {
         let request = StepRequest {
             source: self.mirror_status.mirror.source,
             after: self.mirror_status.revision,
@@ -70,7 +98,8 @@ impl TargetCluster {
             self.mirror_status = call(&self.client, part).await?;
             self.latency = Some(began.elapsed().min(self.latency.unwrap_or(Duration::MAX)));
         }
-        if self.mirror_status.revision != to && self.mirror_status.mirror.is_active() {
+        let is_overtaken = self.is_cutting_over && self.mirror_status.revision > to;
+        if self.mirror_status.revision != to && !is_overtaken && self.mirror_status.mirror.is_active() {
             return Err(Failure::transient("another `migrate live` feeds the target too"));
         }
         Ok(())

@@ -50,7 +50,7 @@ pub async fn verify(call: Invocation) -> Outcome {
         return Err(Failure::arguments("--rev and --limit cannot be negative"));
     }
     let mut found = DifferenceReport { report: EventReporter::new(&call.values)?, count: 0, named_max };
-    let (source, target) = ClusterPair::new(&call)?.connect().await?;
+    let (source, target) = ClusterPair::new(&call).await?.connect().await?;
     let (from, to) =
         tokio::join!(ClusterSummary::read(&source, requested), ClusterSummary::read(&target, requested));
     let (mut from, mut to) = (from.map_err(at_source)?, to.map_err(at_target)?);
@@ -111,6 +111,11 @@ async fn compare_facts(
         from.facts.insert(AUTHENTICATION.into(), auth_words(at_source.enabled, at_source.revision));
         to.facts.insert(AUTHENTICATION.into(), auth_words(at_target.enabled, at_target.revision));
     }
+    let has_own_users = to.has_users() && has_own_users(target).await;
+    if has_own_users {
+        from.facts.remove(AUTHENTICATION);
+        to.facts.retain(|what, _| what.starts_with("lease ") || from.facts.contains_key(what));
+    }
     found.facts(&from.facts, &to.facts)?;
     match &users {
         Ok(users) => {
@@ -119,6 +124,11 @@ async fn compare_facts(
         }
         Err(reason) => report_skipped(&found.report, "passwords", reason)?,
     }
+    if has_own_users {
+        let what = "authentication, and users and roles that the source lacks";
+        report_skipped(&found.report, what, "the target had its own before the migration")?;
+        return Ok(compared);
+    }
     // Without users, authentication is off.
     if users.is_ok() || [&from, &to].iter().all(|side| side.facts.contains_key(AUTHENTICATION)) {
         compared.push(AUTHENTICATION);
@@ -126,6 +136,11 @@ async fn compare_facts(
         report_skipped(&found.report, AUTHENTICATION, "etcd 3.4 tells its state only in a snapshot")?;
     }
     Ok(compared)
+}
+
+async fn has_own_users(target: &Client) -> bool {
+    let migration = target.facts().await.ok().and_then(|facts| facts.migration);
+    migration.is_some_and(|migration| migration.has_own_users)
 }
 
 /// Returns the users of both sides as their snapshots have them: no request returns the hash of a password.

@@ -145,7 +145,17 @@ impl Replacement {
             ReplaceStep::AwaitStart if self.last == Some(step) => {
                 return Err(Failure::transient(format!("{new} has not started, or still copies the data")));
             }
-            ReplaceStep::AwaitStart => self.explain_start(&members)?,
+            ReplaceStep::AwaitStart => {
+                self.explain_start(&members)?;
+                if client.facts().await.is_ok_and(|facts| facts.is_from_init()) {
+                    self.event(
+                        "join",
+                        &format!(
+                            "or simpler: run `cairn token` here, and its command there with --name {new}"
+                        ),
+                    )?;
+                }
+            }
             ReplaceStep::Promote(id) => self.promote(&client, id, &members).await?,
             ReplaceStep::MoveLeader { from, to } => {
                 let leader = &self.survey.clients[&from];

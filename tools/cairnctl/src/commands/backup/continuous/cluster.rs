@@ -2,25 +2,33 @@
 //! The members that a continuous backup reads from, over gRPC.
 //!
 //! Owns      the connection to the member that sends the changes.
-//! Holds     after a failure, the next request goes first to another member.
+//! Holds     1. after a failure, the next request goes first to another member;
+//!           2. with `--with-authority`, each copy of the users has the authority beside it.
 //! Never     repeats a request.
 
 use crate::{
-    connect::{Client, Connector, LONG_CALL_TIMEOUT},
+    connect::{Client, Connector, Endpoint, LONG_CALL_TIMEOUT},
     failure::{Failure, Outcome},
+    pki_dir::PkiDir,
 };
 use cairn_backup::{
     Result,
     writer::{BaseStream, Cluster},
 };
-use cairn_insight::{BaseRequest, BaseResponse, ChangesRequest, ChangesResponse};
+use cairn_insight::{BaseRequest, BaseResponse, ChangeBatch, ChangesRequest, ChangesResponse};
 use futures_util::{FutureExt as _, StreamExt as _, future::LocalBoxFuture, stream};
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
 use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
 pub struct RemoteCluster {
-    connector: Connector,
+    connector: RefCell<Connector>,
+    /// On the machine of a member, it has the endpoints of today's members.
+    members_dir: Option<PkiDir>,
+    authority_dir: Option<PkiDir>,
     /// The client that has got the last changes.
     client: Cell<Option<Client>>,
     /// The endpoint that a new client tries first.
@@ -28,8 +36,22 @@ pub struct RemoteCluster {
 }
 
 impl RemoteCluster {
-    pub fn new(connector: Connector) -> RemoteCluster {
-        RemoteCluster { connector, client: Cell::new(None), first: Cell::new(0) }
+    pub fn new(
+        connector: Connector,
+        members_dir: Option<PkiDir>,
+        authority_dir: Option<PkiDir>,
+    ) -> RemoteCluster {
+        let connector = RefCell::new(connector);
+        RemoteCluster { connector, members_dir, authority_dir, client: Cell::new(None), first: Cell::new(0) }
+    }
+
+    fn present_connector(&self) -> Connector {
+        let mut connector = self.connector.borrow_mut();
+        let known = Vec::from_iter(connector.endpoints.iter().map(ToString::to_string));
+        if let Some(present) = self.members_dir.as_ref().and_then(|dir| dir.successors_of(&known)) {
+            connector.endpoints = present.iter().map(|url| Endpoint::new(url)).collect();
+        }
+        connector.clone()
     }
 
     async fn request_changes(
@@ -45,7 +67,9 @@ impl RemoteCluster {
         match response.map_err(|_| Failure::deadline())? {
             Ok(response) => {
                 self.client.set(Some(client));
-                Ok(response.into_inner())
+                let mut response = response.into_inner();
+                add_authority(self.authority_dir.as_ref(), response.batch.as_mut())?;
+                Ok(response)
             }
             Err(status) if status.code() == Code::Unimplemented => Err(Failure::error(
                 "this server is etcd or an older Cairn: it offers only backups without --continuous",
@@ -55,25 +79,39 @@ impl RemoteCluster {
     }
 
     async fn connect_to_next(&self) -> Outcome<Client> {
-        let mut connector = self.connector.clone();
-        connector.endpoints.rotate_left(self.first.get());
-        self.first.set((self.first.get() + 1) % connector.endpoints.len().max(1));
+        let mut connector = self.present_connector();
+        let first = self.first.get() % connector.endpoints.len().max(1);
+        connector.endpoints.rotate_left(first);
+        self.first.set(first + 1);
         connector.connect_to_one().await
     }
 
     async fn request_base(&self, member: usize) -> Outcome<BaseStream> {
-        let endpoint = self.connector.endpoints.get(member);
+        let connector = self.present_connector();
+        let endpoint = connector.endpoints.get(member);
         let endpoint =
             endpoint.ok_or_else(|| Failure::arguments("no endpoint is named: give --endpoints"))?;
-        let client = self.connector.connect_to(endpoint).await?;
+        let client = connector.connect_to(endpoint).await?;
         let responses = client.soon(client.history().base(BaseRequest::default())).await?;
         // The client keeps the connection open.
-        let responses = stream::try_unfold((client, responses), async |(client, mut responses)| {
-            let response = next_response(&mut responses).await?;
-            Ok(response.map(|response| (response, (client, responses))))
+        let state = (client, responses, self.authority_dir.clone());
+        let responses = stream::try_unfold(state, async |(client, mut responses, authority_dir)| {
+            let Some(mut response) = next_response(&mut responses).await? else { return Ok(None) };
+            add_authority(authority_dir.as_ref(), response.batch.as_mut())?;
+            Ok(Some((response, (client, responses, authority_dir))))
         });
         Ok(responses.boxed_local())
     }
+}
+
+/// A rotation changes the cluster's records after the files, so each new authority reaches the backup.
+fn add_authority(dir: Option<&PkiDir>, batch: Option<&mut ChangeBatch>) -> Outcome {
+    let (Some(dir), Some(batch)) = (dir, batch) else { return Ok(()) };
+    let updates = batch.steps.iter_mut().chain(&mut batch.state);
+    for access in updates.filter_map(|update| update.access.as_mut()) {
+        (access.authority_certificates, access.authority_keys) = dir.read_authority()?;
+    }
+    Ok(())
 }
 
 async fn next_response(responses: &mut Streaming<BaseResponse>) -> Outcome<Option<BaseResponse>> {
@@ -82,7 +120,7 @@ async fn next_response(responses: &mut Streaming<BaseResponse>) -> Outcome<Optio
 
 impl Cluster for RemoteCluster {
     fn members(&self) -> usize {
-        self.connector.endpoints.len()
+        self.connector.borrow().endpoints.len()
     }
 
     fn changes(

@@ -15,6 +15,7 @@ use crate::{
     failure::{Failure, Outcome},
     flags::{FlagKind, FlagSpec, FlagValues, duration, number, switch},
     interrupt::until_signal,
+    pki_dir::PkiDir,
     report::EventReporter,
 };
 use cairn_backup::{
@@ -34,6 +35,7 @@ pub const FLAGS: &[FlagSpec] = &[
     duration("interval", "1s", "Continuous: upload the changes this often, at most 3s"),
     number("buffer", "268435456", "Continuous: memory for changes while the target is away").in_bytes(),
     FlagSpec::new("recipient", FlagKind::List, "", "Continuous: encrypt for these public age keys"),
+    switch("with-authority", "Continuous: also save the authority's key; needs --recipient"),
     switch("unencrypted", "Continuous: go on in the clear with a backup that was encrypted"),
 ];
 
@@ -46,7 +48,8 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
     let values = &call.values;
     let options = options_of(values)?;
     let output = Rc::new(BackupOutput { report: EventReporter::new(values)?, address: address.to_owned() });
-    let cluster = RemoteCluster::new(Connector::new(values)?);
+    let cluster =
+        RemoteCluster::new(Connector::new(values)?, PkiDir::of_flags(values), authority_dir(values)?);
     let printer = output.clone();
     let backup = BackupWriter::new(
         Box::new(cluster),
@@ -71,6 +74,21 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
     }
     let summary = summary(&backup.progress().borrow());
     Err(failure.and_line(format!("{summary}: run the same command again to go on")))
+}
+
+/// Returns the directory of the authority, if the backup is to save that.
+fn authority_dir(values: &FlagValues) -> Outcome<Option<PkiDir>> {
+    const ADVICE: &str =
+        "--with-authority reads the files beside --cacert: run it as root on the machine of a member";
+    if !values.switch("with-authority") {
+        return Ok(None);
+    }
+    if values.list("recipient").is_empty() {
+        return Err(Failure::arguments("the authority is saved only encrypted: give --recipient too"));
+    }
+    let dir = PkiDir::of_flags(values).ok_or_else(|| Failure::arguments(ADVICE))?;
+    dir.read_authority().map_err(|failure| failure.and_line(ADVICE))?;
+    Ok(Some(dir))
 }
 
 fn options_of(values: &FlagValues) -> Outcome<WriterOptions> {

@@ -4,6 +4,7 @@
 //! Owns      these files.
 //! Holds     1. the private key is made here, and only its public half is sent;
 //!           2. a second run keeps the key and renews the certificate, so it also continues an interrupted one.
+//!              Only a revoked key gives way to a new one.
 //! Never     grants a role, or changes a user that exists.
 
 use super::Invocation;
@@ -12,17 +13,18 @@ use crate::{
     failure::{Failure, Outcome},
     flags::{FlagSpec, FlagValues, duration, switch, text},
     json::Object,
+    pki_dir::write_private,
     print::{self, OutputFormat},
 };
-use cairn_insight::{SignRequest, message};
+use cairn_core::registry::{KEY_REVOKED, authority_id};
+use cairn_insight::{SignRequest, SignResponse, message};
 use cairn_proto::{errors, etcdserverpb as pb};
 use rcgen::{KeyPair, PublicKeyData as _};
 use std::{
-    fs::{self, DirBuilder},
-    io::{self, Write as _},
-    os::unix::fs::DirBuilderExt as _,
+    fs, io,
     path::{Path, PathBuf},
 };
+use x509_parser::pem::Pem;
 
 pub const WITH_CERTIFICATE: FlagSpec =
     switch("with-certificate", "Also write a key and a certificate; renew them for an existing user").own();
@@ -49,17 +51,26 @@ pub async fn add_user(call: &Invocation, client: &Client, user: pb::AuthUserAddR
         ["ca.pem", "client.pem", "client.key"].map(|file| dir.join(file));
     let key = read(&key_file)?.map_or_else(KeyPair::generate, |pem| KeyPair::from_pem(&pem));
     let key = key.map_err(|error| Failure::error(error.to_string()).at(key_file.display()))?;
-    let (public_key, ttl_s) =
-        (key.subject_public_key_info().into(), call.values.duration(TTL.name).as_secs());
-    let signed = client
-        .soon(client.certificates().sign(message!(SignRequest { user: name.clone(), public_key, ttl_s })))
-        .await?;
-    if read(&authority_file)?.is_some_and(|old| old != signed.authority) {
-        return Err(Failure::error(format!(
-            "{} is of another cluster: name another --certificate-dir",
-            authority_file.display()
-        )));
+    // The cluster records each certificate, so all that can be refused is refused before.
+    if has_password
+        && client.soon(client.auth().user_get(pb::AuthUserGetRequest { name: name.clone() })).await.is_ok()
+    {
+        return Err(Failure::error(errors::USER_ALREADY_EXIST.text));
     }
+    if let Some(old) = read(&authority_file)?
+        && is_of_other_cluster(call, client, &old).await?
+    {
+        let file = authority_file.display();
+        return Err(Failure::error(format!("{file} is of another cluster: name another --certificate-dir")));
+    }
+    let (key, signed) = match sign(call, client, &name, &key).await {
+        Err(failure) if failure.is(KEY_REVOKED) => {
+            let key = KeyPair::generate().map_err(|error| Failure::error(error.to_string()))?;
+            let signed = sign(call, client, &name, &key).await?;
+            (key, signed)
+        }
+        signed => (key, signed?),
+    };
     let is_new = match client.with_long_timeout().soon(client.auth().user_add(user)).await {
         Err(error) if error.text == errors::USER_ALREADY_EXIST.text && !has_password => false,
         added => added.map(|_| true)?,
@@ -69,23 +80,59 @@ pub async fn add_user(call: &Invocation, client: &Client, user: pb::AuthUserAddR
         (&authority_file, signed.authority),
         (&certificate_file, signed.certificate),
     ] {
-        write(&dir, file, &text).map_err(|error| Failure::from(error).at(file.display()))?;
+        write_private(file, text.as_bytes())?;
     }
-    print_result(call, client, &name, is_new, [authority_file, certificate_file, key_file])
+    let endpoints = endpoints_for_clients(client).await;
+    print_result(call, &endpoints, &name, is_new, [authority_file, certificate_file, key_file])
+}
+
+fn authority_ids(pem: &str) -> Vec<String> {
+    let blocks = Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok);
+    blocks.filter_map(|block| Some(authority_id(block.parse_x509().ok()?.subject().as_raw()))).collect()
+}
+
+/// Returns whether the certificates of `pem` are of no authority that this cluster has, or has had.
+async fn is_of_other_cluster(call: &Invocation, client: &Client, pem: &str) -> Outcome<bool> {
+    let mut own = authority_ids(&read(Path::new(call.values.text("cacert")))?.unwrap_or_default());
+    if let Some(authority) = client.facts().await?.authority {
+        own = [vec![authority.id, authority.next_id], authority.dropped_ids].concat();
+    }
+    Ok(!authority_ids(pem).iter().any(|id| own.contains(id)))
+}
+
+async fn sign(call: &Invocation, client: &Client, user: &str, key: &KeyPair) -> Outcome<SignResponse> {
+    let public_key = key.subject_public_key_info().into();
+    let ttl_s = call.values.duration(TTL.name).as_secs();
+    client
+        .soon(client.certificates().sign(message!(SignRequest { user: user.to_owned(), public_key, ttl_s })))
+        .await
+}
+
+/// Returns the client URLs of all voters. Endpoints that are not those of members, such as a balancer, stay.
+async fn endpoints_for_clients(client: &Client) -> String {
+    let given = Vec::from_iter(client.channel.endpoints().iter().map(ToString::to_string));
+    let list = client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable: true })).await;
+    let members = list.map(|list| list.members).unwrap_or_default();
+    let voters = members.into_iter().filter(|member| !member.is_learner);
+    let mut urls = Vec::from_iter(voters.flat_map(|member| member.client_urls));
+    urls.sort();
+    let is_local =
+        |url: &String| ["//localhost:", "//127.0.0.1:"].iter().any(|host| format!("//{url}").contains(host));
+    let names_members = given.iter().any(|url| is_local(url) || urls.iter().any(|own| own.ends_with(url)));
+    if names_members && !urls.is_empty() { urls.join(",") } else { given.join(",") }
 }
 
 fn print_result(
     call: &Invocation,
-    client: &Client,
+    endpoints: &str,
     name: &str,
     is_new: bool,
     files: [PathBuf; 3],
 ) -> Outcome {
     let [cacert, cert, key] = files.map(|file| file.display().to_string());
-    let endpoints = Vec::from_iter(client.channel.endpoints().iter().map(ToString::to_string)).join(",");
     if call.printer.format == OutputFormat::Json {
         let fields =
-            Object::new().optional("user", name).field("created", is_new).optional("endpoints", &endpoints);
+            Object::new().optional("user", name).field("created", is_new).optional("endpoints", endpoints);
         return print::line(fields.optional("cacert", &cacert).optional("cert", &cert).optional("key", &key));
     }
     print::line(if is_new {
@@ -104,14 +151,4 @@ fn read(file: &Path) -> Outcome<Option<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some).map_err(|error| Failure::from(error).at(file.display())),
     }
-}
-
-/// Replaces a file durably and in one step. Only its owner may read it.
-fn write(dir: &Path, file: &Path, text: &str) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let mut new = tempfile::NamedTempFile::new_in(dir)?;
-    new.write_all(text.as_bytes())?;
-    new.as_file().sync_all()?;
-    new.persist(file)?;
-    std::fs::File::open(dir)?.sync_all()
 }

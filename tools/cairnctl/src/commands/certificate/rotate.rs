@@ -1,0 +1,212 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `certificate rotate`: takes the cluster to a new authority.
+//!
+//! Owns      the order of the steps, and which clients keep the old authority from being dropped.
+//! Holds     1. all progress is in the cluster, so the same command continues on any machine;
+//!           2. without `--force`, no client that the cluster knows of loses its access.
+//! Never     moves a key: the members do.
+
+use super::{Invocation, check_usage, explained, fetch, has_ended};
+use crate::{
+    connect::Client,
+    failure::{Failure, FailureCode, Outcome},
+    interrupt::until_signal,
+    json::{Array, Object},
+    report::EventReporter,
+    table,
+};
+use cairn_insight::{
+    AuthorityFacts, CertifiedKey, ClusterFacts, Presence, RotateRequest, RotationStep, message,
+    text::{listed, shell_word},
+};
+use cairn_proto::etcdserverpb::AuthUserListRequest;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// How long clients may take to come back with their new files.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const UNFINISHED: &str = "Clients of the old authority still work: run the same command again to go on.";
+
+struct Rotation {
+    client: Client,
+    report: EventReporter,
+}
+
+/// A client that would lose its access.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct OldClient {
+    user: String,
+    reason: String,
+    /// The cluster has signed new files for it.
+    is_renewed: bool,
+}
+
+pub async fn run(call: Invocation) -> Outcome {
+    check_usage(&call, 0)?;
+    let client = call.client().await?.repeating_writes();
+    let rotation = Rotation { client, report: EventReporter::new(&call.values)? };
+    let present = rotation.step(RotationStep::None, "").await?;
+    let rotate = async {
+        rotation.step(RotationStep::Begin, &present.id).await?;
+        let authority = rotation.wait_for_members(call.values.duration("wait-for")).await?;
+        if !authority.next_id.is_empty() {
+            rotation.check_clients(&authority, call.values.switch("force")).await?;
+            rotation.step(RotationStep::Finish, &authority.next_id).await?;
+        }
+        let sentence = format!("Done. The old authority {} opens nothing any more.", present.id);
+        rotation.report.event("done", Object::new().optional("dropped", &present.id), &sentence)
+    };
+    until_signal(rotate).await.map_err(|failure| match failure.code {
+        FailureCode::Warning => failure,
+        _ => failure.and_line(UNFINISHED),
+    })
+}
+
+impl Rotation {
+    async fn step(&self, step: RotationStep, id: &str) -> Outcome<AuthorityFacts> {
+        let request = message!(RotateRequest { step: step.into(), authority_id: id.to_owned() });
+        self.client
+            .read(async || self.client.certificates().rotate(request.clone()).await.map_err(explained))
+            .await
+    }
+
+    async fn wait_for_members(&self, timeout: Duration) -> Outcome<AuthorityFacts> {
+        let began = Instant::now();
+        loop {
+            let authority = self.step(RotationStep::None, "").await?;
+            if authority.waiting_for.is_empty() {
+                let fields = Object::new().optional("authority", &authority.next_id);
+                self.report.event("members", fields, "All members have the new authority.")?;
+                return Ok(authority);
+            }
+            let names = listed(&Vec::from_iter(authority.waiting_for.iter().map(String::as_str)));
+            if began.elapsed() >= timeout {
+                return Err(Failure::error(format!(
+                    "{names} did not take up the new authority: see `cairnctl doctor`"
+                )));
+            }
+            let fields = Object::new().field("members", &authority.waiting_for);
+            self.report.status("waiting", fields, &format!("Waiting for {names}."))?;
+            sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Fails with status 8 while clients need the old authority.
+    async fn check_clients(&self, authority: &AuthorityFacts, is_forced: bool) -> Outcome {
+        let mut clients = self.old_clients(authority).await?;
+        if clients.iter().any(|client| client.is_renewed) {
+            self.step(RotationStep::Reconnect, "").await?;
+            let began = Instant::now();
+            while clients.iter().any(|client| client.is_renewed) && began.elapsed() < RECONNECT_TIMEOUT {
+                self.report.status(
+                    "reconnecting",
+                    Object::new(),
+                    "Waiting for clients to load their new files.",
+                )?;
+                sleep(POLL_PAUSE).await;
+                clients = self.old_clients(authority).await?;
+            }
+        }
+        if authority.needs_restarts {
+            clients.extend(self.clients_to_restart(&clients).await?);
+        }
+        if clients.is_empty() {
+            return Ok(());
+        }
+        self.name_clients(&clients, authority, is_forced)?;
+        if is_forced { Ok(()) } else { Err(Failure::new(FailureCode::Warning, "")) }
+    }
+
+    async fn old_clients(&self, authority: &AuthorityFacts) -> Outcome<Vec<OldClient>> {
+        let keys = fetch(&self.client).await?.keys;
+        let facts = self.client.facts().await?;
+        let mut clients = connected_with(&authority.id, &facts, &keys);
+        for key in keys.iter().filter(|key| is_of_user(key) && key.authority_id == authority.id) {
+            let reason = format!("certificate {} is not renewed", super::short_id(key));
+            clients.push(OldClient { user: key.name.clone(), reason, is_renewed: false });
+        }
+        if authority.admits_unrecorded {
+            let users = self.client.soon(self.client.auth().user_list(AuthUserListRequest {})).await?.users;
+            let users = users.iter().map(|user| cairn_syntax::escape_bytes(user.as_bytes()));
+            for user in users.filter(|user| !keys.iter().any(|key| key.name == *user)) {
+                clients.push(OldClient {
+                    user,
+                    reason: "may have an older certificate".into(),
+                    is_renewed: false,
+                });
+            }
+        }
+        for member in facts.members.iter().filter(|member| member.presence() != Presence::Up) {
+            let reason = format!("{} does not tell its clients", member.name);
+            clients.push(OldClient { user: "?".into(), reason, is_renewed: false });
+        }
+        clients.sort();
+        clients.dedup();
+        Ok(clients)
+    }
+
+    /// No member can see which `ca.pem` a client has loaded.
+    async fn clients_to_restart(&self, named: &[OldClient]) -> Outcome<Vec<OldClient>> {
+        let mut keys = fetch(&self.client).await?.keys;
+        keys.retain(|key| is_of_user(key) && !named.iter().any(|client| client.user == key.name));
+        let reason = "must have restarted with the new ca.pem";
+        Ok(keys
+            .into_iter()
+            .map(|key| OldClient { user: key.name, reason: reason.into(), is_renewed: true })
+            .collect())
+    }
+
+    fn name_clients(&self, clients: &[OldClient], authority: &AuthorityFacts, is_forced: bool) -> Outcome {
+        let rows =
+            Vec::from_iter(clients.iter().map(|client| vec![client.user.clone(), client.reason.clone()]));
+        let mut text = format!(
+            "\nThese clients may still use the old authority:\n\n{}",
+            table::fit(&["user", "why"], &rows)
+        );
+        if !is_forced {
+            text += &advice(clients, authority);
+        }
+        let json = |client: &OldClient| {
+            Object::new().optional("user", &client.user).optional("reason", &client.reason)
+        };
+        self.report.event("clients", Object::new().field("clients", Array(clients.iter().map(json))), &text)
+    }
+}
+
+fn is_of_user(key: &CertifiedKey) -> bool {
+    key.machine.is_empty() && key.revocation.is_empty() && !has_ended(key)
+}
+
+/// Returns the clients whose open connections have a certificate of this authority.
+fn connected_with(authority_id: &str, facts: &ClusterFacts, keys: &[CertifiedKey]) -> Vec<OldClient> {
+    let shown = facts.members.iter().flat_map(|member| &member.client_certificates);
+    let mut clients = Vec::new();
+    for shown in shown.filter(|shown| shown.authority_id == authority_id && shown.connections > 0) {
+        let record = keys.iter().find(|key| key.id == shown.key_id);
+        let has_new_files = |key: &CertifiedKey| key.name == shown.user && key.authority_id != authority_id;
+        let is_renewed = shown.is_of_machine || keys.iter().any(has_new_files);
+        if shown.is_of_machine || record.is_none_or(|key| key.revocation.is_empty()) {
+            let reason = format!("is connected from {}", shown.address);
+            clients.push(OldClient { user: shown.user.clone(), reason, is_renewed });
+        }
+    }
+    clients
+}
+
+fn advice(clients: &[OldClient], authority: &AuthorityFacts) -> String {
+    let example = clients.iter().find(|client| !client.is_renewed && client.user != "?");
+    let mut text = match example {
+        Some(client) => format!(
+            "\nGive each its new files, from the directory that has its present ones:\n  \
+             cairnctl user add {} --with-certificate\n",
+            shell_word(&client.user)
+        ),
+        None => "\nGive each its new files, and restart those that have them already.\n".to_owned(),
+    };
+    text += match authority.needs_restarts {
+        true => "Restart each client with them. Then run this command with --force.",
+        false => "Then run this command again. With --force it drops the old authority at once.",
+    };
+    text
+}
