@@ -29,6 +29,7 @@ POD = "k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x11\x0a\x0f\x0a\x05web-0\x1a\x06st
 VIEWS = {
     "overview": ("/", "all 3 members are up"),
     "members": ("/members", "Voters that may still fail: 1 of 3"),
+    "access": ("/access", "root"),
     "load": ("/load", "KV/Txn"),
     "keys": ("/keys", "/registry/"),
     "keys-many": ("/keys?prefix=/registry/pods/", "Next page"),
@@ -174,10 +175,11 @@ def check_views(page: Page) -> None:
     for name, (path, expected) in VIEWS.items():
         wait_for(page, path, expected)
         look(page, name)
-    assert text_of(page, "/") and page.locator("polyline").count() == 4
+    assert text_of(page, "/") and page.locator("polyline").count() == 6
     print("ok views")
     text_of(page, "/key?key=/shop/config")
     assert page.locator(".removed").all_inner_texts() == ['  "replicas": 3,', '    "memory": "384Mi"']
+    assert all(time.endswith(" UTC") for time in page.locator(".history time").all_inner_texts())
     page.click(".history a:last-child")
     assert '"replicas": 2' in page.inner_text("pre")
     text_of(page, "/keys?prefix=/registry/pods/")
@@ -224,7 +226,7 @@ def check_one_prefix(page: Page) -> None:
     assert page.locator(".tree a").all_inner_texts() == ["/shop/"]
     look(page, "one-prefix")
     assert "No key that you may read" in text_of(page, "/keys?prefix=/registry/")
-    for path in ["/key?key=/registry/pods/stores/web-0", "/key?key=/registry/none", "/members", "/load"]:
+    for path in ["/key?key=/registry/pods/stores/web-0", "/key?key=/registry/none", "/members", "/load", "/access"]:
         assert page.goto(console + path).status == 403, path
     look(page, "only-root")
     print("ok one-prefix")

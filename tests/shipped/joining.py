@@ -44,6 +44,8 @@ def kill_at_each_step(line: str, steps: list[str]) -> None:
 
 def ask(request: bytes) -> bytes:
     context = ssl.create_default_context(cafile=first.dir / "pki/ca.pem")
+    # The token names the authority, and no host.
+    context.check_hostname = False
     context.set_alpn_protocols(["cairn-join/1"])
     connection = socket.create_connection((first.address, 2380), source_address=("127.0.9.9", 0))
     with context.wrap_socket(connection, server_hostname=first.address) as stream:

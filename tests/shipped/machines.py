@@ -29,7 +29,7 @@ class Machine:
         self.env = f"env HOME={self.dir}.home"
 
     def init(self, flags: str = "") -> "Machine":
-        print(sh(self.init_line(flags)))
+        sh(self.init_line(flags))
         return self
 
     def init_line(self, flags: str = "") -> str:
@@ -48,6 +48,23 @@ class Machine:
     def ctl(self, line: str, status: int | None = 0) -> str:
         """Asks this member alone."""
         return sh(f"cairnctl {self.as_root()} --endpoints={self.address}:2379 --command-timeout=60s {line}", status)
+
+    def at(self, line: str, status: int | None = 0) -> str:
+        """Asks through the context of this machine."""
+        return sh(f"{self.env} cairnctl {line}", status)
+
+    def remove(self, member: "Machine") -> None:
+        """As in etcd, the voters must have been connected for 5 s."""
+        until("the removal", lambda: "unhealthy" not in self.at(f"member remove {member.name}", None))
+
+    def findings(self) -> dict[str, Any]:
+        return {finding["id"]: finding for finding in json.loads(self.at("doctor --json", None))["findings"]}
+
+    def add_user(self, name: str, flags: str = "") -> str:
+        """Returns the flags of a new user with the role root."""
+        self.at(f"user add {name} --with-certificate {flags}")
+        self.at(f"user grant-role {name} root")
+        return f"--cacert={name}.certs/ca.pem --cert={name}.certs/client.pem --key={name}.certs/client.key"
 
     def as_root(self) -> str:
         return f"--cacert={self.dir}/pki/ca.pem --cert={self.dir}/pki/root.pem --key={self.dir}/pki/root.key"
@@ -69,13 +86,28 @@ class Machine:
         self.send_signal(signal.SIGKILL)
         sh(f"flock {self.dir}/member.pid true")
 
+    def stop(self) -> None:
+        self.send_signal(signal.SIGTERM)
+        sh(f"flock {self.dir}/member.pid true")
+
+    def start(self) -> None:
+        sh(f"{self.env} cairn join {self.address} --dir={self.dir}")
+
+
+def three() -> list[Machine]:
+    first = Machine().init()
+    return [first, Machine().join(first), Machine().join(first)]
+
+
+def endpoints_of(members: list[Machine]) -> str:
+    return ",".join(f"https://{member.address}:2379" for member in members)
+
 
 class Writer:
     """Each write has a new connection."""
 
-    def __init__(self, members: list[Machine]) -> None:
-        endpoints = ",".join(f"{member.address}:2379" for member in members)
-        self.line = f"cairnctl {members[0].as_root()} --endpoints={endpoints} --command-timeout=60s"
+    def __init__(self, members: list[Machine], user: str = "") -> None:
+        self.line = f"cairnctl {user or members[0].as_root()} --endpoints={endpoints_of(members)} --command-timeout=60s"
         self.prefix = f"load-{next(NUMBERS)}/"
         self.acknowledged: set[str] = set()
         self.failures: list[str] = []

@@ -29,12 +29,14 @@ def drop_in(home: str, unit: str, name: str, text: str) -> Path:
     return file
 
 
-@contextlib.contextmanager
-def booted(archive: str, home: str, network: str = "") -> Iterator[Callable[[str], str]]:
-    """Unpacks to `home`/root. Yields what turns a line into one that runs there. `network` is a file of a namespace."""
-    sh(f"mkdir -p {home}/root; tar -xf {archive} -C {home}/root")
+def make_strict(home: str) -> None:
     for unit in "cairn", "cairn-backup":
         drop_in(home, unit, "strict", STRICT)
+
+
+@contextlib.contextmanager
+def running(home: str, network: str = "") -> Iterator[Callable[[str], str]]:
+    """Boots `home`/root, and kills it at the end. Yields what turns a line into one that runs there."""
     group = tempfile.mkdtemp(prefix="cairn-", dir="groups" + sh("sed -n s/^0:://p /proc/self/cgroup"))
     # It becomes /sys/fs/cgroup there, which every user may read.
     Path(group).chmod(0o755)
@@ -48,11 +50,22 @@ def booted(archive: str, home: str, network: str = "") -> Iterator[Callable[[str
         def inside(line: str) -> str:
             return f"nsenter --target={init} --mount --pid --uts --ipc --cgroup --net bash -ec {shlex.quote(line)}"
 
+        until("systemd", lambda: sh(inside("systemctl is-active basic.target"), None) == "active")
+        yield inside
+    finally:
+        system.kill()
+        system.wait()
+        until("its end", lambda: "populated 0" in Path(group, "cgroup.events").read_text())
+        sh(f"find {group} -type d -delete")
+
+
+@contextlib.contextmanager
+def booted(archive: str, home: str, network: str = "") -> Iterator[Callable[[str], str]]:
+    """Unpacks to `home`/root, and runs that system. `network` is a file of a namespace."""
+    sh(f"mkdir -p {home}/root; tar -xf {archive} -C {home}/root")
+    make_strict(home)
+    with running(home, network) as inside:
         until("systemd", lambda: sh(inside("systemctl is-active multi-user.target"), None) == "active")
         yield inside
         journal = sh(inside("journalctl --sync; journalctl _PID=1"))
         assert "Started cairn.service" in journal and KILLED not in journal, journal
-    finally:
-        system.kill()
-        until("its end", lambda: "populated 0" in Path(group, "cgroup.events").read_text())
-        sh(f"find {group} -type d -delete")

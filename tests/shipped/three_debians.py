@@ -12,7 +12,8 @@ import sys
 import time
 from collections.abc import Callable
 
-from support import says, sh, start, until
+from apiserver import ApiServer
+from support import says, sh
 from systems import booted
 
 DEBIAN, PACKAGE, ETCDCTL, *APISERVER = sys.argv[1:]
@@ -34,17 +35,7 @@ def install(stack: contextlib.ExitStack, number: int, address: str) -> Callable[
 
 
 def run_kubernetes(program: str) -> None:
-    sh("openssl genrsa -out sa.key; echo test,admin,1,system:masters >tokens")
-    start(
-        f"{program} --etcd-servers={ENDPOINTS} --etcd-cafile={CERTS}/ca.pem --etcd-certfile={CERTS}/client.pem"
-        f" --etcd-keyfile={CERTS}/client.key --service-account-key-file=sa.key --service-account-issuer=test"
-        " --service-account-signing-key-file=sa.key --token-auth-file=tokens --cert-dir=. --bind-address=127.0.0.1"
-        " --advertise-address=198.18.0.254",
-        "apiserver",
-    )
-    curl = "curl -sk -H 'Authorization: Bearer test' https://127.0.0.1:6443"
-    until("kube-apiserver", lambda: sh(f"{curl}/readyz", None) == "ok")
-    sh(f"{curl}/api/v1/namespaces -f --json " + """'{"metadata": {"name": "joined"}}'""")
+    ApiServer(program, ENDPOINTS, CERTS).create("joined")
     says(machines[0]("cairnctl get /registry/namespaces/joined --keys-only"), "joined")
     print("kube-apiserver has stored a namespace")
 

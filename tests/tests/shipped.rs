@@ -6,6 +6,7 @@
 //! Holds     each program runs in namespaces of its own. So it uses the default ports, and leaves no process or mount.
 //! Never     builds in the profile `dist`: it packs the programs under test.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
@@ -17,10 +18,11 @@ use tempfile::tempdir;
 const APART: [&str; 6] = ["--net", "--pid", "--mount", "--fork", "--kill-child", "--mount-proc"];
 const LIMIT_S: &str = "1200";
 
-fn must(command: &mut Command) {
+fn must(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{command:?}:\n{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Counts the calling test as skipped unless a shell in new namespaces may run `line`.
@@ -57,10 +59,14 @@ fn runs_in_full() -> bool {
 }
 
 fn check(program: &str, arguments: &[&Path]) {
+    output_of(program, arguments);
+}
+
+fn output_of(program: &str, arguments: &[&Path]) -> String {
     let (dir, program) = (tempdir().expect("a directory"), xtask::root().join("tests/shipped").join(program));
     let mut command = Command::new("timeout");
     command.args(["--signal=KILL", LIMIT_S, "unshare"]).args(APART).args(["/usr/bin/python3", "-uB"]);
-    must(command.arg(program).args(arguments).current_dir(&dir));
+    must(command.arg(program).args(arguments).current_dir(&dir))
 }
 
 /// Returns the directory of programs that `variable` names, or else `bin` in a directory that `install` fills.
@@ -150,6 +156,100 @@ fn certificates_renew_themselves_under_load_without_the_first_machine() {
             &[&tools::cairn(), &tools::cairnctl(), scale::count(8, 60).to_string().as_ref()],
         );
     }
+}
+
+#[test]
+fn settings_addresses_and_clocks_of_a_cluster_can_change() {
+    if runs() && has_packages("type faketime", "faketime") {
+        check("changing.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
+#[test]
+fn certificates_and_tokens_can_be_listed_and_revoked() {
+    if runs() && has_packages("type openssl", "openssl") {
+        check("revoking.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
+#[test]
+fn clients_keep_working_through_a_new_authority_and_the_loss_of_all_machines() {
+    let Some(etcd) = runs().then(tools::etcd).flatten() else { return };
+    let dir = tempdir().expect("a directory");
+    let key = dir.path().join("age.key");
+    let mut arguments =
+        vec![tools::cairn(), tools::cairnctl(), etcd.etcdctl, tools::new_age_key(&key).into(), key];
+    if scale::is_full() {
+        arguments.push(kubernetes().join("kube-apiserver"));
+        arguments.push(must(Command::new("sh").args(["-c", "command -v weed"])).trim().into());
+    }
+    check("outliving.py", &Vec::from_iter(arguments.iter().map(PathBuf::as_path)));
+}
+
+#[test]
+fn an_etcd_with_users_moves_into_a_cluster_of_init() {
+    if let Some(etcd) = runs().then(tools::etcd).flatten() {
+        check("arriving.py", &[&tools::cairn(), &tools::cairnctl(), &etcd.etcd]);
+    }
+}
+
+#[test]
+fn a_cluster_of_the_first_init_gains_settings_and_revocation_by_an_upgrade() {
+    if let Some(old) = runs_in_full().then(tools::first_init_release).flatten() {
+        check("upgrading.py", &[&tools::cairn(), &tools::cairnctl(), &old]);
+    }
+}
+
+/// Each this many consecutive lives of 20 steps have every pair of procedures.
+const LIVES_WITH_ALL_PAIRS: usize = 8;
+
+#[test]
+fn a_cluster_lives_through_a_sequence_of_procedures() {
+    let Some((debian, etcd)) = debian().zip(tools::etcd()) else { return };
+    if !has_packages("type xfs_io faketime tc", "xfsprogs, faketime and iproute2")
+        || Volume::format(FileSystem::Ext4, 32).is_none()
+    {
+        return;
+    }
+    let dir = tempdir().expect("a directory");
+    let package = tools::release(dir.path()).debian(1).expect("the package is made");
+    let key = dir.path().join("age.key");
+    let recipient = tools::new_age_key(&key);
+    let lives =
+        std::env::var("CAIRN_LIVES").map_or(scale::count(1, 50), |text| text.parse().expect("a number"));
+    let first_seed = scale::seed();
+    let live = async |number: usize| {
+        let seed = (first_seed + number as u64).to_string();
+        let length = if scale::is_full() { "20" } else { "each" };
+        output_of(
+            "life.py",
+            &[&debian, &package, &etcd.etcd, recipient.as_ref(), &key, seed.as_ref(), length.as_ref()],
+        )
+    };
+    let transcripts = scale::in_lanes(3, lives, live);
+    let missing = print_pairs(&transcripts);
+    assert!(
+        missing == 0 || lives < LIVES_WITH_ALL_PAIRS || !scale::is_full(),
+        "{missing} pairs did not occur"
+    );
+}
+
+/// Prints how often the procedure of each column has followed that of each row. Returns how many pairs are missing.
+fn print_pairs(transcripts: &[String]) -> usize {
+    let mut pairs = BTreeMap::<&str, BTreeMap<&str, usize>>::new();
+    for transcript in transcripts {
+        let steps = transcript.lines().filter_map(|line| line.strip_prefix("step ")?.split(' ').nth(1));
+        let steps = Vec::from_iter(steps);
+        for pair in steps.windows(2) {
+            *pairs.entry(pair[0]).or_default().entry(pair[1]).or_default() += 1;
+        }
+    }
+    println!("{:10}{}", "", String::from_iter(pairs.keys().map(|name| format!(" {name:>4.4}"))));
+    for (name, followers) in &pairs {
+        let counts = pairs.keys().map(|follower| format!(" {:4}", followers.get(follower).unwrap_or(&0)));
+        println!("{name:10}{}", String::from_iter(counts));
+    }
+    pairs.values().map(|followers| pairs.len().saturating_sub(followers.len())).sum()
 }
 
 #[test]

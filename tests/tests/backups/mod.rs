@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::process::{ServerProcess, append_to, bounded_command};
 use cairn_tests::server::{Program, Server};
-use cairn_tests::tools;
+use cairn_tests::tools::{self, new_age_key};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -279,13 +279,4 @@ async fn fill(member: &Server, prefix: &str, count: usize, padding: usize) {
         let success = (first..count.min(first + 100)).map(put).collect();
         client.kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("written");
     }
-}
-
-/// Writes a new secret key of age to a file. Returns its public key.
-fn new_age_key(path: &Path) -> String {
-    use age::secrecy::ExposeSecret as _;
-    #[expect(deprecated, reason = "most keys of age are classic ones")]
-    let key = age::x25519::Identity::generate();
-    fs::write(path, format!("# a comment\n{}\n", key.to_string().expose_secret())).expect("the file is ours");
-    key.to_public().to_string()
 }

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One cluster lives through a seeded sequence of procedures, each with a trouble, under load.
+
+Owns      the sequence and the troubles. The arguments are Debian, the package, etcd, a public key of age, the file of
+          its secret key, the seed, and the number of steps, or `each` for each procedure once.
+Holds     any eight consecutive seeds with 20 steps have every pair of procedures.
+Never     judges a step: living.py does.
+"""
+
+import contextlib
+import os
+import random
+import sys
+import time
+import traceback
+from collections.abc import Iterator
+
+import hosts
+from hosts import Host
+from living import Cluster
+from procedures import PROCEDURES
+from support import sh
+
+DEBIAN, PACKAGE, ETCD, RECIPIENT, IDENTITY, SEED, LENGTH = sys.argv[1:]
+CLOCK_OFFSETS_S = [-25 * 86_400, -3600, 3600, 20 * 86_400]
+TROUBLES = ["none", "killed", "power-midway", "slow-link", "clock", "cut-link", "power", "blackout"]
+
+
+def sequence(seed: int) -> list[str]:
+    names = list(PROCEDURES)
+    if LENGTH == "each":
+        return random.Random(seed).sample(names, len(names))
+    # A cycle of de Bruijn has each pair once, and each life goes on where the one before it has ended.
+    cycle = []
+    for at, name in enumerate(names):
+        cycle.append(name)
+        for later in names[at + 1 :]:
+            cycle += [name, later]
+    steps = int(LENGTH)
+    return [cycle[(seed * (steps - 1) + step) % len(cycle)] for step in range(steps)]
+
+
+@contextlib.contextmanager
+def during(trouble: str) -> Iterator[None]:
+    host = cluster.any()
+    cluster.trouble = trouble
+    if trouble == "slow-link":
+        sh(f"tc qdisc add dev {host.name} root tbf rate 2mbit burst 16kb latency 400ms")
+    if trouble == "clock":
+        host.set_clock(rng.choice(CLOCK_OFFSETS_S))
+        cluster.expect("clock-off")
+    yield
+    if trouble == "slow-link" and host in cluster.hosts:
+        sh(f"tc qdisc delete dev {host.name} root")
+    host.set_clock(0)
+
+
+def afterwards(trouble: str) -> None:
+    one, other = rng.sample(cluster.hosts, 2)
+    if trouble == "cut-link":
+        cluster.expect()
+        one.ip(f"route add blackhole {other.address}")
+        cluster.expect("link-cut", also=("member-lags", "backup-behind"))
+        one.ip(f"route delete blackhole {other.address}")
+    if trouble == "power":
+        one.cut_power()
+        cluster.expect("member-down", also=("backup-behind",))
+        one.switch_on()
+    if trouble == "blackout":
+        for host in cluster.hosts:
+            host.cut_power()
+        for host in cluster.hosts:
+            host.switch_on()
+
+
+def print_logs() -> None:
+    for host in cluster.hosts:
+        if host.inside:
+            print(f"--- {host.name}\n{host.run('journalctl -ocat -u cairn -u cairn-backup -n12 | cut -c-260', None)}")
+
+
+def end(status: int) -> None:
+    """Frees the control groups, which outlive the namespaces. Does not wait for the writer."""
+    for host in Host.all:
+        host.power.close()
+    os._exit(status)
+
+
+print(f"life of seed {SEED}")
+rng = random.Random(int(SEED))
+hosts.prepare(DEBIAN, PACKAGE)
+sh(f"ln -s ../base/root/usr/bin/cairnctl bin; cp {IDENTITY} srv/age.key")
+cluster = Cluster(rng, RECIPIENT, ETCD)
+for number, name in enumerate(sequence(int(SEED)), 1):
+    trouble, began = rng.choice(TROUBLES), time.monotonic()
+    print(f"step {number} {name} with {trouble}")
+    try:
+        with during(trouble):
+            PROCEDURES[name](cluster)
+        afterwards(trouble)
+        cluster.check()
+    except (AssertionError, TimeoutError):
+        print_logs()
+        traceback.print_exc()
+        end(1)
+    print(f"    {time.monotonic() - began:.0f} s")
+print(f"seed {SEED}: {len(cluster.record.acknowledged)} writes are there, {cluster.record.failures} failed")
+end(0)
