@@ -10,6 +10,7 @@
 //!              request was still open.
 //! Never     tests a power loss: the page cache survives a kill. `power` does that.
 
+mod failed_disk;
 mod power;
 mod tools;
 mod volumes;

@@ -8,18 +8,20 @@
 //!              damage;
 //!           3. damage that it finds at the start waits for the connections to the peers, because the alarm would stop
 //!              the writes of the whole cluster;
-//!           4. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
+//!           4. a page that the disk refuses to read waits for the peers without a limit. It gives no client a wrong
+//!              value, so the failed disk of one member never stops the writes of a majority;
+//!           5. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
 //!              reaches the end of a store of any size, however often it restarts.
 //! Never     ends a member that is alone: its clients may never read the damaged part.
 
 use crate::member::{
-    config::{EndReason, MemberFailure},
+    config::EndReason,
     disk::scrub_position::ScrubPositionFile,
     shared::{ReplyTo, SharedState},
 };
-use cairn_core::{Command, repair};
+use cairn_core::Command;
 use cairn_engine::{
-    Damage, Scrub,
+    Damage, Error, Scrub,
     io::{Budget, Pacer},
 };
 use cairn_proto::etcdserverpb as pb;
@@ -50,8 +52,9 @@ pub(super) struct Scrubber {
     /// When the next step is due. `began_ms` is when the pass began.
     due_ms: u64,
     began_ms: u64,
-    /// Damage that a peer's store would repair, and the time until which it may wait for the peers.
-    repairable: Option<MemberFailure>,
+    /// Damage that a peer's store would repair.
+    repairable: Option<Error>,
+    /// Until this time, wrong bytes may wait for the peers.
     peers_due_ms: u64,
     alarm_wanted: bool,
     alarm_proposed_ms: Option<u64>,
@@ -60,26 +63,28 @@ pub(super) struct Scrubber {
 impl Scrubber {
     /// Returns `None` at a rate of 0.
     pub(super) fn new(shared: &SharedState) -> Option<Scrubber> {
-        let (bytes_s, now_ms) = (shared.config.scrub_bytes_s, shared.now_ms());
-        (bytes_s > 0).then(|| {
-            let position_file =
-                ScrubPositionFile::new(shared.config.options.vfs.clone(), &shared.disk.dir.member);
-            let resumed = position_file.load(&shared.disk.db);
-            let step = (bytes_s / STEPS_S).clamp(1, STEP_BYTES_MAX);
-            Scrubber {
-                pacer: Pacer::new(bytes_s, step * STEPS_OWED_MAX, now_ms),
-                step_bytes: step,
-                is_resumed: resumed.is_some(),
-                scrub: resumed.unwrap_or_default(),
-                position_file,
-                saved_ms: now_ms,
-                due_ms: now_ms,
-                began_ms: now_ms,
-                repairable: None,
-                peers_due_ms: now_ms + shared.config.peer_timeouts().silence().as_millis() as u64,
-                alarm_wanted: false,
-                alarm_proposed_ms: None,
-            }
+        let bytes_s = shared.config.scrub_bytes_s;
+        if bytes_s == 0 {
+            return None;
+        }
+        let now_ms = shared.now_ms();
+        let position_file =
+            ScrubPositionFile::new(shared.config.options.vfs.clone(), &shared.disk.dir.member);
+        let resumed = position_file.load(&shared.disk.db);
+        let step = (bytes_s / STEPS_S).clamp(1, STEP_BYTES_MAX);
+        Some(Scrubber {
+            pacer: Pacer::new(bytes_s, step * STEPS_OWED_MAX, now_ms),
+            step_bytes: step,
+            is_resumed: resumed.is_some(),
+            scrub: resumed.unwrap_or_default(),
+            position_file,
+            saved_ms: now_ms,
+            due_ms: now_ms,
+            began_ms: now_ms,
+            repairable: None,
+            peers_due_ms: now_ms + shared.config.peer_timeouts().silence().as_millis() as u64,
+            alarm_wanted: false,
+            alarm_proposed_ms: None,
         })
     }
 
@@ -99,7 +104,8 @@ impl Scrubber {
         let step = shared.disk.db.scrub(&mut self.scrub, budget);
         self.due_ms = now_ms + self.pacer.take(step.bytes, now_ms);
         if step.pass_ended {
-            let period_ms = if std::mem::take(&mut self.is_resumed) { 0 } else { PASS_EVERY_MS };
+            let period_ms = if self.is_resumed { 0 } else { PASS_EVERY_MS };
+            self.is_resumed = false;
             self.began_ms = self.due_ms.max(self.began_ms + period_ms);
             self.due_ms = self.began_ms;
         }
@@ -109,24 +115,31 @@ impl Scrubber {
         }
         for damage in &step.damage {
             log_damage(damage);
-            if repair::is_of_store(&damage.error) {
-                self.repairable.get_or_insert_with(|| damage.error.clone().into());
-            } else {
-                self.alarm_wanted = true;
-            }
+            self.record_damage(&damage.error);
         }
         shared.observer.scrubbed(&step);
     }
 
+    fn record_damage(&mut self, error: &Error) {
+        if error.is_corrupt() {
+            // Wrong bytes replace an unreadable page, because they may need the alarm.
+            self.repairable = Some(error.clone());
+        } else if matches!(error, Error::Io(_)) {
+            self.repairable.get_or_insert_with(|| error.clone());
+        }
+        // Any other error reports a write that has failed. The next checkpoint ends the member for it.
+    }
+
     /// Ends the member for a repair if the others can do without it, and otherwise wants the alarm.
     fn repair(&mut self, shared: &SharedState, now_ms: u64) {
-        let Some(failure) = self.repairable.take() else { return };
+        let Some(error) = self.repairable.take() else { return };
         if shared.cluster.has_quorum_without_self() {
-            shared.life.end(EndReason::Damaged(failure));
-        } else if now_ms < self.peers_due_ms
-            && shared.cluster.view().members.voters_and_learners().0.len() > 2
-        {
-            self.repairable = Some(failure);
+            shared.life.end(EndReason::Damaged(error.into()));
+            return;
+        }
+        let may_wait = !error.is_corrupt() || now_ms < self.peers_due_ms;
+        if may_wait && are_others_a_majority(shared) {
+            self.repairable = Some(error);
         } else {
             self.alarm_wanted = true;
         }
@@ -138,7 +151,8 @@ impl Scrubber {
             return;
         }
         if shared.cluster.view().alarms.is_on(shared.member_id.0, pb::AlarmType::Corrupt) {
-            (self.alarm_wanted, self.alarm_proposed_ms) = (false, None);
+            self.alarm_wanted = false;
+            self.alarm_proposed_ms = None;
         } else if self.alarm_proposed_ms.is_none_or(|proposed_ms| now_ms >= proposed_ms + ALARM_EVERY_MS) {
             self.alarm_proposed_ms = Some(now_ms);
             let alarm = pb::AlarmRequest {
@@ -149,6 +163,13 @@ impl Scrubber {
             shared.proposer.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
         }
     }
+}
+
+/// Returns whether the other voters are a majority of all voters, connected or not.
+fn are_others_a_majority(shared: &SharedState) -> bool {
+    let voters = shared.cluster.view().members.voters_and_learners().0;
+    let others = voters.iter().filter(|id| **id != shared.member_id.0);
+    others.count() > voters.len() / 2
 }
 
 fn log_damage(damage: &Damage) {
