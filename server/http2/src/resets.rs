@@ -6,36 +6,31 @@
 //! Never     ends a connection. Missed deadlines and the clients of a proxy cause the same frames as an attack.
 
 use crate::limits::{RESETS_MAX, RESETS_PER_SECOND};
-use std::time::{Duration, Instant};
-
-/// Each reset moves `clear_at` forward by this.
-const INTERVAL: Duration = Duration::from_nanos(1_000_000_000 / RESETS_PER_SECOND as u64);
-/// The time that a whole burst uses up.
-const BURST: Duration = INTERVAL.saturating_mul(RESETS_MAX);
+use cairn_bucket::TokenBucket;
+use std::time::Instant;
 
 pub(crate) struct ResetLimiter {
-    /// When all resets so far are forgotten.
-    clear_at: Instant,
+    /// Each reset takes a token.
+    bucket: TokenBucket<Instant>,
 }
 
 impl ResetLimiter {
     pub fn new(now: Instant) -> ResetLimiter {
-        ResetLimiter { clear_at: now }
+        ResetLimiter { bucket: TokenBucket::full(RESETS_PER_SECOND.into(), RESETS_MAX.into(), now) }
     }
 
     pub fn count(&mut self, now: Instant) {
-        self.clear_at = self.clear_at.max(now) + INTERVAL;
+        self.bucket.take(now, 1);
     }
 
     /// Records a DATA frame of a response, which makes up for one reset.
-    pub fn forgive_one(&mut self, now: Instant) {
-        if self.clear_at > now {
-            self.clear_at -= INTERVAL;
-        }
+    pub fn forgive_one(&mut self) {
+        self.bucket.give_back(1);
     }
 
     /// Returns until when the connection must not be read.
     pub fn pause(&self, now: Instant) -> Option<Instant> {
-        (self.clear_at > now + BURST).then(|| self.clear_at - BURST)
+        let debt = self.bucket.debt(now);
+        if debt.is_zero() { None } else { Some(now + debt) }
     }
 }

@@ -16,13 +16,12 @@
 //! Never     reads a clock: callers pass microseconds.
 
 mod fair;
-mod rate;
 mod window;
 
 pub use fair::{ClientId, FairQueue, Ticket};
 
-use rate::TokenBucket;
-use std::collections::BTreeMap;
+use cairn_bucket::TokenBucket;
+use std::{collections::BTreeMap, time::Duration};
 use window::{AdmissionSample, BacklogWindow};
 
 /// A write costs its bytes and this many more, for the work that every entry takes.
@@ -34,6 +33,8 @@ const EXPRESS_LANE_MAX: u64 = 512 << 10;
 /// While checkpoints are behind, the express lane takes this much in a second. The load of 10,000 nodes of
 /// Kubernetes costs three quarters of it.
 const EXPRESS_RATE: u64 = 4 << 20;
+/// A paced lane saves up this much, or the cost of the write that waits for it.
+const PACE_BURST_BYTES: u64 = 512 << 10;
 /// The main lane then has the rate that would fill the overlay's headroom in this time, and at least the least rate.
 const HEADROOM_LASTS_MS: u64 = 500;
 const MAIN_RATE_MIN: u64 = 1 << 20;
@@ -86,8 +87,8 @@ pub struct WriteScheduler<T> {
 }
 
 struct WritePace {
-    main: TokenBucket,
-    express: TokenBucket,
+    main: TokenBucket<Duration>,
+    express: TokenBucket<Duration>,
 }
 
 impl<T> Default for WriteScheduler<T> {
@@ -186,9 +187,10 @@ impl<T> WriteScheduler<T> {
             return;
         };
         let rate = (bytes * 1000 / HEADROOM_LASTS_MS).max(MAIN_RATE_MIN);
+        let now = Duration::from_micros(now_us);
         let new = || WritePace {
-            main: TokenBucket::new(now_us, rate),
-            express: TokenBucket::new(now_us, EXPRESS_RATE),
+            main: TokenBucket::full(rate, PACE_BURST_BYTES, now),
+            express: TokenBucket::full(EXPRESS_RATE, PACE_BURST_BYTES, now),
         };
         self.pace.get_or_insert_with(new).main.set_rate(rate);
     }
@@ -204,17 +206,25 @@ impl<T> WriteScheduler<T> {
     }
 
     fn enter_main(&mut self, now_us: u64, cost: u64) -> bool {
-        self.window.admits(self.main_bytes)
-            && self.pace.as_mut().is_none_or(|pace| pace.main.take(now_us, cost))
+        if !self.window.admits(self.main_bytes) {
+            return false;
+        }
+        let Some(pace) = &mut self.pace else { return true };
+        // A write pays before it passes, so a large one leaves no debt for the small ones after it.
+        pace.main.try_take(Duration::from_micros(now_us), cost).is_ok()
     }
 
     fn enter_express(&mut self, now_us: u64, client: ClientId, cost: u64) -> bool {
         let load = self.loads.get(&client).copied().unwrap_or_default();
-        cost <= EXPRESS_WRITE_MAX
+        let fits = cost <= EXPRESS_WRITE_MAX
             && load.queued == 0
             && load.admitted + cost <= EXPRESS_CLIENT_MAX
-            && self.express_bytes + cost <= EXPRESS_LANE_MAX
-            && self.pace.as_mut().is_none_or(|pace| pace.express.take(now_us, cost))
+            && self.express_bytes + cost <= EXPRESS_LANE_MAX;
+        if !fits {
+            return false;
+        }
+        let Some(pace) = &mut self.pace else { return true };
+        pace.express.try_take(Duration::from_micros(now_us), cost).is_ok()
     }
 
     fn admit(&mut self, now_us: u64, client: ClientId, cost: u64, is_express: bool) -> Permit {

@@ -8,6 +8,7 @@
 //! Never     waits or reads a clock: the caller does both.
 
 use super::{Limit, LimitStatus};
+use cairn_bucket::TokenBucket;
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -61,39 +62,50 @@ pub struct Throttle(Mutex<ThrottleState>);
 struct ThrottleState {
     /// The limit and the counts. Its usage is that of the second before `second`.
     status: LimitStatus,
-    requests: RateBucket,
-    bytes: RateBucket,
+    requests: UserRate,
+    bytes: UserRate,
     /// The current second, and its requests and bytes so far.
     second: u64,
     used: (u64, u64),
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct RateBucket {
+/// A bound on the requests or the bytes in a second.
+#[derive(Clone, Copy, Debug)]
+struct UserRate {
     /// 0 means no bound.
     per_second: u64,
-    full_at_ns: u64,
+    /// Its tokens are nanoseconds. Each request or byte costs its share of a second, rounded down.
+    time: TokenBucket<Duration>,
 }
 
-impl RateBucket {
-    fn without(self, now_ns: u64, tokens: u64) -> RateBucket {
+impl Default for UserRate {
+    fn default() -> UserRate {
+        UserRate::new(0)
+    }
+}
+
+impl UserRate {
+    fn new(per_second: u64) -> UserRate {
+        UserRate { per_second, time: TokenBucket::full(SECOND_NS, SECOND_NS, Duration::ZERO) }
+    }
+
+    fn take(&mut self, now_ns: u64, count: u64) {
         if self.per_second == 0 {
-            return self;
+            return;
         }
-        let cost_ns = u128::from(tokens) * u128::from(SECOND_NS) / u128::from(self.per_second);
-        let cost_ns = u64::try_from(cost_ns).unwrap_or(u64::MAX);
-        RateBucket { full_at_ns: self.full_at_ns.max(now_ns).saturating_add(cost_ns), ..self }
+        let cost_ns = u128::from(count) * u128::from(SECOND_NS) / u128::from(self.per_second);
+        self.time.take(Duration::from_nanos(now_ns), u64::try_from(cost_ns).unwrap_or(u64::MAX));
     }
 
     /// Returns the time until the bucket has no debt.
-    fn debt(self, now_ns: u64) -> Duration {
-        Duration::from_nanos(self.full_at_ns.saturating_sub(now_ns + SECOND_NS))
+    fn debt(&self, now_ns: u64) -> Duration {
+        self.time.debt(Duration::from_nanos(now_ns))
     }
 
     /// A new rate begins with a full bucket, so an operator can forgive a debt.
     fn set_rate(&mut self, per_second: u64) {
         if per_second != self.per_second {
-            *self = RateBucket { per_second, full_at_ns: 0 };
+            *self = UserRate::new(per_second);
         }
     }
 }
@@ -117,7 +129,9 @@ impl Throttle {
         timeout: Duration,
     ) -> Result<Option<Delay>, RateExceeded> {
         let mut inner = self.inner();
-        let requests = inner.requests.without(now_ns, 1);
+        // The request pays from a copy, so that a refusal takes no tokens.
+        let mut requests = inner.requests;
+        requests.take(now_ns, 1);
         let (request_wait, byte_wait) = (requests.debt(now_ns), inner.bytes.debt(now_ns));
         let wait = request_wait.max(byte_wait);
         if !wait.is_zero() && inner.status.limit.only_reports {
@@ -129,7 +143,8 @@ impl Throttle {
         if wait > timeout.min(WAIT_MAX) || !wait.is_zero() && inner.status.waiting >= WAITING_MAX {
             return Err(inner.refuse(request_wait >= byte_wait));
         }
-        (inner.requests, inner.bytes) = (requests, inner.bytes.without(now_ns, bytes));
+        inner.requests = requests;
+        inner.bytes.take(now_ns, bytes);
         inner.add_usage(now_ns, 1, bytes);
         Ok(self.delay(&mut inner, wait))
     }
@@ -138,7 +153,7 @@ impl Throttle {
     pub fn charge(&self, now_ns: u64, bytes: u64) {
         let mut inner = self.inner();
         if !inner.status.limit.only_reports || inner.bytes.debt(now_ns).is_zero() {
-            inner.bytes = inner.bytes.without(now_ns, bytes);
+            inner.bytes.take(now_ns, bytes);
         }
         inner.add_usage(now_ns, 0, bytes);
     }

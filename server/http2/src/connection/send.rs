@@ -105,7 +105,7 @@ impl Connection {
         self.send_window -= len as i64;
         self.unsent_bytes -= len;
         (self.response_bytes, self.has_answered) = (self.output_bytes(), true);
-        self.resets.forgive_one(self.now);
+        self.resets.forgive_one();
         if let Some(budget) = &mut self.budget {
             budget.pay(len);
         }

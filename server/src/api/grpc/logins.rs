@@ -10,13 +10,13 @@
 
 use super::auth::FAILURES_BURST;
 use crate::net::transport::buckets::address;
+use cairn_bucket::TokenBucket;
 use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
-    time::Duration,
 };
 use tokio::{
     sync::Notify,
@@ -39,45 +39,16 @@ pub struct LoginLimiter {
     by_address: Mutex<HashMap<Box<str>, Arc<AddressLogins>>>,
 }
 
-#[derive(Default)]
 struct AddressLogins {
     taken: AtomicUsize,
+    /// Each attempt that counts has taken a token.
     bucket: Mutex<AttemptBucket>,
     /// The login that waits for the bucket holds this lock. The others wait for the lock, in order.
     first: tokio::sync::Mutex<()>,
     refunded: Notify,
 }
 
-/// The attempts that count. Each drains after a while, or is given back.
-#[derive(Default)]
-struct AttemptBucket {
-    held: f64,
-    since: Option<Instant>,
-}
-
-impl AttemptBucket {
-    fn drain(&mut self, now: Instant, rate: u32) {
-        let passed = self.since.replace(now).map_or(0.0, |since| now.duration_since(since).as_secs_f64());
-        self.held = (self.held - passed * f64::from(rate)).max(0.0);
-    }
-
-    /// Counts an attempt and returns zero, if the bucket has room. Otherwise returns how long to wait before the next
-    /// try.
-    fn take(&mut self, now: Instant, rate: u32) -> Duration {
-        self.drain(now, rate);
-        let over = self.held + 1.0 - f64::from(FAILURES_BURST);
-        // A difference below one thousandth is a rounding error.
-        if over < 1e-3 {
-            self.held += 1.0;
-            return Duration::ZERO;
-        }
-        Duration::from_secs_f64(over / f64::from(rate))
-    }
-
-    fn refund(&mut self) {
-        self.held = (self.held - 1.0).max(0.0);
-    }
-}
+type AttemptBucket = TokenBucket<std::time::Instant>;
 
 /// An active login. Dropping it frees its permit, but its attempt still counts.
 pub struct LoginPermit<'a> {
@@ -102,9 +73,10 @@ impl LoginLimiter {
         let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
         let address = address(remote);
         if by_address.len() >= ADDRESSES_MAX && !by_address.contains_key(address) {
-            self.forget(&mut by_address);
+            Self::forget(&mut by_address);
         }
-        let address = by_address.entry(address.into()).or_default().clone();
+        let new = || Arc::new(AddressLogins::new(self.rate));
+        let address = by_address.entry(address.into()).or_insert_with(new).clone();
         // This lock keeps other logins from taking a permit meanwhile.
         let free = PERMITS.saturating_sub(self.taken.load(Relaxed));
         if address.taken.load(Relaxed) >= free {
@@ -117,13 +89,9 @@ impl LoginLimiter {
 
     /// Makes room for a new address: forgets those without counted attempts. If that is not enough, forgets all
     /// without an active login.
-    fn forget(&self, by_address: &mut HashMap<Box<str>, Arc<AddressLogins>>) {
-        let now = Instant::now();
-        by_address.retain(|_, address| {
-            let mut bucket = address.bucket();
-            bucket.drain(now, self.rate);
-            bucket.held > 0.0 || address.taken.load(Relaxed) > 0
-        });
+    fn forget(by_address: &mut HashMap<Box<str>, Arc<AddressLogins>>) {
+        let now = Instant::now().into_std();
+        by_address.retain(|_, address| !address.bucket().is_full(now) || address.taken.load(Relaxed) > 0);
         if by_address.len() >= ADDRESSES_MAX {
             by_address.retain(|_, address| address.taken.load(Relaxed) > 0);
         }
@@ -131,6 +99,16 @@ impl LoginLimiter {
 }
 
 impl AddressLogins {
+    fn new(rate: u32) -> AddressLogins {
+        let bucket = TokenBucket::full(rate.into(), FAILURES_BURST.into(), Instant::now().into_std());
+        AddressLogins {
+            taken: AtomicUsize::new(0),
+            bucket: Mutex::new(bucket),
+            first: tokio::sync::Mutex::new(()),
+            refunded: Notify::new(),
+        }
+    }
+
     fn bucket(&self) -> MutexGuard<'_, AttemptBucket> {
         self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -139,17 +117,14 @@ impl AddressLogins {
 impl LoginPermit<'_> {
     /// Waits until the password may be compared. From then on the attempt counts.
     pub async fn wait_for_attempt(&self) {
-        let rate = self.logins.rate;
-        if rate == 0 {
+        if self.logins.rate == 0 {
             return;
         }
         let _first = self.address.first.lock().await;
         loop {
             let refunded = self.address.refunded.notified();
-            let wait = self.address.bucket().take(Instant::now(), rate);
-            if wait.is_zero() {
-                return;
-            }
+            let attempt = self.address.bucket().try_take(Instant::now().into_std(), 1);
+            let Err(wait) = attempt else { return };
             tokio::select! {
                 () = sleep(wait) => {}
                 () = refunded => {}
@@ -159,7 +134,7 @@ impl LoginPermit<'_> {
 
     /// Takes the attempt back, because the password was right or was never compared.
     pub fn refund(&self) {
-        self.address.bucket().refund();
+        self.address.bucket().give_back(1);
         self.address.refunded.notify_one();
     }
 }
@@ -168,6 +143,7 @@ impl LoginPermit<'_> {
 mod tests {
     use super::*;
     use futures_util::future::join_all;
+    use std::time::Duration;
     use tokio::time::timeout;
 
     const RATE: u32 = 10;
@@ -225,7 +201,7 @@ mod tests {
         let held = logins.begin("held:1").expect("a place");
         for address in 0..2 * ADDRESSES_MAX {
             let login = logins.begin(&format!("h{address}:1")).expect("a place");
-            assert!(login.address.bucket().take(Instant::now(), RATE).is_zero());
+            assert!(login.address.bucket().try_take(Instant::now().into_std(), 1).is_ok());
         }
         assert!(logins.by_address.lock().expect("one thread").len() <= ADDRESSES_MAX);
         assert!(Arc::ptr_eq(&held.address, &logins.begin("held:2").expect("a place").address));

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counts abusive connections by address, so that new ones from the same address can be delayed.
 //!
-//! Owns      a bucket for each address. It allows a burst, and drains at a fixed rate.
+//! Owns      a bucket for each address. It allows a burst, and then a fixed rate.
 //! Holds     the number of addresses is bounded.
 //! Never     reads a clock, or waits.
 
+use cairn_bucket::TokenBucket;
 use std::{
     collections::HashMap,
     sync::{Mutex, PoisonError},
@@ -22,20 +23,9 @@ const ADDRESSES_MAX: usize = 4096;
 pub struct AbuseLimiter {
     /// This many events have no consequence.
     burst: u32,
-    /// How many events a bucket drains in a second; 0 sets no limit.
+    /// How many events are forgotten in a second; 0 sets no limit.
     rate: u32,
-    by_address: Mutex<HashMap<Box<str>, LeakyBucket>>,
-}
-
-struct LeakyBucket {
-    held: f64,
-    since: Instant,
-}
-
-impl LeakyBucket {
-    fn left(&self, now: Instant, rate: u32) -> f64 {
-        (self.held - now.saturating_duration_since(self.since).as_secs_f64() * f64::from(rate)).max(0.0)
-    }
+    by_address: Mutex<HashMap<Box<str>, TokenBucket<std::time::Instant>>>,
 }
 
 impl AbuseLimiter {
@@ -48,31 +38,27 @@ impl AbuseLimiter {
         if self.rate == 0 {
             return Duration::ZERO;
         }
+        let now = now.into_std();
         let address = address(remote);
         let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
         if by_address.len() >= ADDRESSES_MAX && !by_address.contains_key(address) {
-            by_address.retain(|_, bucket| bucket.left(now, self.rate) > 0.0);
+            by_address.retain(|_, bucket| !bucket.is_full(now));
             if by_address.len() >= ADDRESSES_MAX {
                 // Too many addresses are active. Keeping some of them would help little.
                 by_address.clear();
             }
         }
-        let bucket = by_address.entry(address.into()).or_insert(LeakyBucket { held: 0.0, since: now });
-        bucket.held = bucket.left(now, self.rate) + 1.0;
-        bucket.since = now;
-        self.until_burst(bucket.held)
+        let full = TokenBucket::full(self.rate.into(), self.burst.into(), now);
+        let bucket = by_address.entry(address.into()).or_insert(full);
+        bucket.take(now, 1);
+        bucket.debt(now)
     }
 
     /// Returns the same time without counting an event.
     pub fn owed(&self, remote: &str, now: Instant) -> Duration {
         let by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
         let bucket = by_address.get(address(remote));
-        bucket.map_or(Duration::ZERO, |bucket| self.until_burst(bucket.left(now, self.rate)))
-    }
-
-    fn until_burst(&self, held: f64) -> Duration {
-        let over = held - f64::from(self.burst);
-        if over > 0.0 { Duration::from_secs_f64(over / f64::from(self.rate)) } else { Duration::ZERO }
+        bucket.map_or(Duration::ZERO, |bucket| bucket.debt(now.into_std()))
     }
 }
 
