@@ -11,8 +11,9 @@
 //!              connections on the same thread regularly get their turn.
 //! Never     ends a connection, or knows what a frame means to a request.
 
+use parking_lot::Mutex;
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -84,7 +85,7 @@ struct DebtSum {
 impl ListenerDebt {
     /// Adds to the sum. Returns how far it is above `BURST_ALL`.
     fn add(&self, units: f64, now: Instant) -> f64 {
-        let mut sum = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sum = self.0.lock();
         let since = sum.since.unwrap_or(now);
         sum.debt = (sum.debt - now.duration_since(since).as_secs_f64() * FORGIVEN_ALL).max(0.0) + units;
         sum.since = Some(since.max(now));

@@ -9,7 +9,6 @@
 
 use crate::{
     codec::{decode, encode},
-    lock,
     memory::MemoryShare,
     responses::{self, MemoryPayer},
     upstream::{UPSTREAM_TIMEOUT, Upstream},
@@ -17,10 +16,11 @@ use crate::{
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{self as pb, WatchResponse, watch_request::RequestUnion};
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -87,7 +87,7 @@ impl SharedWatches {
     /// Returns how many watchers the members are spared now, and how many events so far.
     pub fn saved(&self) -> (usize, usize) {
         let watchers =
-            lock(&self.all).values().map(|feed| feed.watchers.receiver_count().saturating_sub(1)).sum();
+            self.all.lock().values().map(|feed| feed.watchers.receiver_count().saturating_sub(1)).sum();
         (watchers, self.events_saved.load(Relaxed))
     }
 
@@ -117,7 +117,7 @@ impl SharedWatches {
         if source.is_shared() {
             return;
         }
-        let mut all = lock(&self.all);
+        let mut all = self.all.lock();
         match all.get(spec) {
             Some(feed) if feed.next <= next => *source = feed.join(),
             None if is_current => {
@@ -150,7 +150,7 @@ impl SharedWatches {
                 response.inspect_err(|status| debug!(error = status.message(), "a shared watch ended"));
             let Some(response) = response.ok().filter(|response| !response.canceled) else { break };
             {
-                let mut all = lock(&self.all);
+                let mut all = self.all.lock();
                 let feed = all.get_mut(&spec).expect("only this task removes its feed");
                 feed.next = feed.next.max(last_event(&response).unwrap_or(0) + 1);
                 let events = response.events.len();
@@ -160,7 +160,7 @@ impl SharedWatches {
             // The watchers run now. Otherwise a burst would put all of them behind.
             tokio::task::yield_now().await;
         }
-        lock(&self.all).remove(&spec);
+        self.all.lock().remove(&spec);
     }
 }
 

@@ -25,11 +25,7 @@ pub use memory::{MemoryGuard, MemoryShare, STREAM_WINDOW_BYTES};
 pub use upstream::DialSettings;
 
 use futures_util::future::BoxFuture;
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{io, net::SocketAddr, sync::Arc};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 #[doc(hidden)]
@@ -78,7 +74,3 @@ macro_rules! log {
     }};
 }
 use log;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing fails under this lock")
-}

@@ -5,10 +5,11 @@
 //! Holds     a client is only turned away after every member was tried, also members that failed before.
 //! Never     looks at the bytes, so TLS goes from the client to the member.
 
-use crate::{ProxyHost, lock, log, upstream::UPSTREAM_TIMEOUT};
+use crate::{ProxyHost, log, upstream::UPSTREAM_TIMEOUT};
+use parking_lot::Mutex;
 use std::{
     io,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{io::copy_bidirectional, net::TcpStream, time::timeout};
@@ -62,7 +63,7 @@ impl TcpGateway {
             let member = timeout(UPSTREAM_TIMEOUT, self.host.connect(url, None, "")).await;
             let member = member.unwrap_or_else(|_| Err(io::Error::other("no answer in time")));
             let failed = member.is_err().then(Instant::now);
-            let had_failed = std::mem::replace(&mut lock(&self.states)[index].failed, failed).is_some();
+            let had_failed = std::mem::replace(&mut self.states.lock()[index].failed, failed).is_some();
             match member {
                 // After an error both connections close. TCP cannot pass on the reason.
                 Ok((mut member, _)) => {
@@ -81,7 +82,7 @@ impl TcpGateway {
 
     /// Returns the indices of all targets in the order in which the next connection tries them.
     fn order(&self) -> Vec<usize> {
-        let mut states = lock(&self.states);
+        let mut states = self.states.lock();
         let rests = |state: &TargetState| state.failed.is_some_and(|at| at.elapsed() < self.retry_delay);
         let ranks: Vec<_> =
             states.iter().zip(&self.targets).map(|(state, target)| (rests(state), target.priority)).collect();

@@ -8,8 +8,9 @@
 
 use super::{Auth, EndedTokens, tokens::Tokens};
 use crate::scanned;
+use parking_lot::RwLock;
 use std::sync::{
-    Arc, PoisonError, RwLock,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -29,24 +30,24 @@ impl AuthCell {
     }
 
     pub fn auth(&self) -> Arc<Auth> {
-        self.auth.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.auth.read().clone()
     }
 
     /// Replaces the published users and rights.
     pub fn publish(&self, auth: Auth) {
         scanned::add(auth.len());
         let enabled = auth.enabled();
-        *self.auth.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(auth);
+        *self.auth.write() = Arc::new(auth);
         self.enabled.store(enabled, Ordering::Relaxed);
     }
 
     /// Calls `read` with the tokens.
     pub fn with_tokens<T>(&self, read: impl FnOnce(&Tokens) -> T) -> T {
-        read(&self.tokens.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.tokens.read())
     }
 
     pub fn change_tokens<T>(&self, change: impl FnOnce(&mut Tokens) -> T) -> T {
-        change(&mut self.tokens.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.tokens.write())
     }
 
     pub fn end_tokens(&self, ended: &EndedTokens) {

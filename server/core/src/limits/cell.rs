@@ -7,10 +7,11 @@
 
 use super::{Limit, LimitStatus, Subject, rate::Throttle, records::LimitRecord};
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -32,22 +33,22 @@ impl LimitsCell {
     }
 
     pub fn is_empty(&self) -> bool {
-        !self.has_users() && self.prefixes().is_empty()
+        !self.has_users() && self.prefixes.lock().is_empty()
     }
 
     /// Returns whether the first count of some prefix has not ended.
     pub fn is_counting(&self) -> bool {
-        self.prefixes().values().any(|status| status.is_counting)
+        self.prefixes.lock().values().any(|status| status.is_counting)
     }
 
     pub fn throttle_of(&self, user: &str) -> Option<Arc<Throttle>> {
-        self.has_users().then(|| self.users().get(user.as_bytes()).cloned())?
+        self.has_users().then(|| self.users.read().get(user.as_bytes()).cloned())?
     }
 
     /// Returns all limits: first the prefixes, then the users. `now_ns` is the time of the throttles.
     pub fn list(&self, now_ns: u64) -> Vec<LimitStatus> {
-        let mut all: Vec<_> = self.prefixes().values().cloned().collect();
-        all.extend(self.users().values().map(|throttle| throttle.status(now_ns)));
+        let mut all: Vec<_> = self.prefixes.lock().values().cloned().collect();
+        all.extend(self.users.read().values().map(|throttle| throttle.status(now_ns)));
         all
     }
 
@@ -56,23 +57,23 @@ impl LimitsCell {
         if !limit.subject.is_prefix() {
             return self.publish_user(limit);
         }
-        let mut prefixes = self.prefixes();
+        let mut prefixes = self.prefixes.lock();
         let status = prefixes.entry(limit.subject.name.clone()).or_default();
         (status.limit, status.is_counting) = (limit.clone(), uncounted.is_some());
         (status.count, status.bytes) = (keys.cast_unsigned(), bytes.cast_unsigned());
     }
 
     fn publish_user(&self, limit: &Limit) {
-        let mut users = self.users.write().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.users.write();
         users.entry(limit.subject.name.clone()).or_default().set_limit(limit);
         self.has_users.store(true, Relaxed);
     }
 
     pub(crate) fn remove(&self, subject: &Subject) {
         if subject.is_prefix() {
-            self.prefixes().remove(&subject.name);
+            self.prefixes.lock().remove(&subject.name);
         } else {
-            let mut users = self.users.write().unwrap_or_else(PoisonError::into_inner);
+            let mut users = self.users.write();
             users.remove(&subject.name);
             self.has_users.store(!users.is_empty(), Relaxed);
         }
@@ -80,18 +81,10 @@ impl LimitsCell {
 
     /// Counts a write that exceeded the limit of a prefix.
     pub(crate) fn count_excess(&self, limit: &Limit) {
-        let mut prefixes = self.prefixes();
+        let mut prefixes = self.prefixes.lock();
         // The limit may be from the same batch, and not be published yet.
         let unpublished = || LimitStatus { limit: limit.clone(), ..LimitStatus::default() };
         let status = prefixes.entry(limit.subject.name.clone()).or_insert_with(unpublished);
         *if limit.only_reports { &mut status.reported } else { &mut status.refused } += 1;
-    }
-
-    fn users(&self) -> RwLockReadGuard<'_, Throttles> {
-        self.users.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn prefixes(&self) -> MutexGuard<'_, BTreeMap<Bytes, LimitStatus>> {
-        self.prefixes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

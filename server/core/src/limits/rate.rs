@@ -9,10 +9,8 @@
 
 use super::{Limit, LimitStatus};
 use cairn_bucket::TokenBucket;
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{sync::Arc, time::Duration};
 
 /// The longest wait of a request. A request that would wait longer is refused at once.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -185,7 +183,7 @@ impl Throttle {
     }
 
     fn inner(&self) -> MutexGuard<'_, ThrottleState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,10 +6,8 @@
 //! Never     frees a text.
 
 use super::LIMITS_MAX;
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 
 /// Each prefix has two texts, so this is enough for four complete sets of limits.
 const TEXTS_MAX: usize = 8 * LIMITS_MAX;
@@ -17,7 +15,7 @@ const TEXTS_MAX: usize = 8 * LIMITS_MAX;
 /// Returns the kept copy of a text, or `None` if there is no room for another.
 pub(crate) fn keep(text: String) -> Option<&'static str> {
     static TEXTS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-    let mut texts = TEXTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut texts = TEXTS.lock();
     if let Some(interned) = texts.get(text.as_str()) {
         return Some(interned);
     }

@@ -21,11 +21,12 @@ pub use super::{
     load::BUSY_RESPONSES,
     out::{Events, OutboxItem},
 };
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
@@ -91,7 +92,7 @@ impl OutboxTotals {
 
     /// Returns the streams that were full and have had room since the last call.
     pub fn take_drained(&self) -> Vec<StreamId> {
-        std::mem::take(&mut *self.drained.lock().expect("nothing fails under this lock"))
+        std::mem::take(&mut *self.drained.lock())
     }
 
     fn add(&self, out: &OutboxItem) {
@@ -172,7 +173,7 @@ impl Outbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, OutboxState> {
-        self.inner.lock().expect("no one panics while holding an outbox")
+        self.inner.lock()
     }
 
     /// Takes the oldest response. Returns `Ready(None)` once the outbox is closed and empty.
@@ -226,7 +227,7 @@ impl Outbox {
             writer.wake();
         }
         if drained {
-            self.all.drained.lock().expect("nothing fails under this lock").push(self.id);
+            self.all.drained.lock().push(self.id);
             (self.on_drained)();
         }
         (out, closed)

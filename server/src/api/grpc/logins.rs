@@ -11,10 +11,11 @@
 use super::auth::FAILURES_BURST;
 use crate::net::transport::buckets::address;
 use cairn_bucket::TokenBucket;
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -42,13 +43,11 @@ pub struct LoginLimiter {
 struct AddressLogins {
     taken: AtomicUsize,
     /// Each attempt that counts has taken a token.
-    bucket: Mutex<AttemptBucket>,
+    bucket: Mutex<TokenBucket<std::time::Instant>>,
     /// The login that waits for the bucket holds this lock. The others wait for the lock, in order.
     first: tokio::sync::Mutex<()>,
     refunded: Notify,
 }
-
-type AttemptBucket = TokenBucket<std::time::Instant>;
 
 /// An active login. Dropping it frees its permit, but its attempt still counts.
 pub struct LoginPermit<'a> {
@@ -70,7 +69,7 @@ impl LoginLimiter {
 
     /// Gives a login a permit. Returns `None` if its address has its share, or if no permit is free.
     pub fn begin(&self, remote: &str) -> Option<LoginPermit<'_>> {
-        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_address = self.by_address.lock();
         let address = address(remote);
         if by_address.len() >= ADDRESSES_MAX && !by_address.contains_key(address) {
             Self::forget(&mut by_address);
@@ -91,7 +90,8 @@ impl LoginLimiter {
     /// without an active login.
     fn forget(by_address: &mut HashMap<Box<str>, Arc<AddressLogins>>) {
         let now = Instant::now().into_std();
-        by_address.retain(|_, address| !address.bucket().is_full(now) || address.taken.load(Relaxed) > 0);
+        by_address
+            .retain(|_, address| !address.bucket.lock().is_full(now) || address.taken.load(Relaxed) > 0);
         if by_address.len() >= ADDRESSES_MAX {
             by_address.retain(|_, address| address.taken.load(Relaxed) > 0);
         }
@@ -108,10 +108,6 @@ impl AddressLogins {
             refunded: Notify::new(),
         }
     }
-
-    fn bucket(&self) -> MutexGuard<'_, AttemptBucket> {
-        self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl LoginPermit<'_> {
@@ -123,7 +119,7 @@ impl LoginPermit<'_> {
         let _first = self.address.first.lock().await;
         loop {
             let refunded = self.address.refunded.notified();
-            let attempt = self.address.bucket().try_take(Instant::now().into_std(), 1);
+            let attempt = self.address.bucket.lock().try_take(Instant::now().into_std(), 1);
             let Err(wait) = attempt else { return };
             tokio::select! {
                 () = sleep(wait) => {}
@@ -134,7 +130,7 @@ impl LoginPermit<'_> {
 
     /// Takes the attempt back, because the password was right or was never compared.
     pub fn refund(&self) {
-        self.address.bucket().give_back(1);
+        self.address.bucket.lock().give_back(1);
         self.address.refunded.notify_one();
     }
 }
@@ -201,9 +197,9 @@ mod tests {
         let held = logins.begin("held:1").expect("a place");
         for address in 0..2 * ADDRESSES_MAX {
             let login = logins.begin(&format!("h{address}:1")).expect("a place");
-            assert!(login.address.bucket().try_take(Instant::now().into_std(), 1).is_ok());
+            assert!(login.address.bucket.lock().try_take(Instant::now().into_std(), 1).is_ok());
         }
-        assert!(logins.by_address.lock().expect("one thread").len() <= ADDRESSES_MAX);
+        assert!(logins.by_address.lock().len() <= ADDRESSES_MAX);
         assert!(Arc::ptr_eq(&held.address, &logins.begin("held:2").expect("a place").address));
     }
 }

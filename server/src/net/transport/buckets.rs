@@ -6,11 +6,8 @@
 //! Never     reads a clock, or waits.
 
 use cairn_bucket::TokenBucket;
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
 #[doc(hidden)]
@@ -40,7 +37,7 @@ impl AbuseLimiter {
         }
         let now = now.into_std();
         let address = address(remote);
-        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_address = self.by_address.lock();
         if by_address.len() >= ADDRESSES_MAX && !by_address.contains_key(address) {
             by_address.retain(|_, bucket| !bucket.is_full(now));
             if by_address.len() >= ADDRESSES_MAX {
@@ -56,7 +53,7 @@ impl AbuseLimiter {
 
     /// Returns the same time without counting an event.
     pub fn owed(&self, remote: &str, now: Instant) -> Duration {
-        let by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_address = self.by_address.lock();
         let bucket = by_address.get(address(remote));
         bucket.map_or(Duration::ZERO, |bucket| bucket.debt(now.into_std()))
     }
@@ -94,6 +91,6 @@ mod tests {
         for address in 0..2 * ADDRESSES_MAX {
             failures.count(&format!("h{address}:1"), now);
         }
-        assert!(failures.by_address.lock().expect("one thread").len() <= ADDRESSES_MAX);
+        assert!(failures.by_address.lock().len() <= ADDRESSES_MAX);
     }
 }

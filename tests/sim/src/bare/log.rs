@@ -7,10 +7,8 @@
 
 use cairn_core::replica::log::{LogEntry, LogError, Promise, RaftLog};
 use cairn_engine::sim::SplitMix;
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard},
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::VecDeque;
 
 #[derive(Clone, Default)]
 struct LogContent {
@@ -72,7 +70,7 @@ impl MemLog {
     }
 
     fn inner(&self) -> MutexGuard<'_, MemLogState> {
-        self.0.lock().expect("one thread")
+        self.0.lock()
     }
 
     /// Makes everything durable, and returns the number of the newest batch.
