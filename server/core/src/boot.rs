@@ -170,37 +170,8 @@ struct MemberFiles {
 /// # Errors
 /// See [`BootError`].
 pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
-    let vfs = config.options.vfs.clone();
-    let configured = match &config.start {
-        StartMode::New { .. } => MemberId::at_bootstrap(&config.peer_urls, &config.cluster_token),
-        StartMode::Join { member_id, .. } => *member_id,
-    };
-    let owner = Wal::owner(&*vfs, &config.wal_dir)
-        .map_err(|error| if error.is_corrupt() { BootError::LogDamaged(error) } else { error.into() })?;
-    let member_id = owner.map_or(configured, MemberId);
-    if member_id.0 == 0 {
-        return Err(BootError::IdZero);
-    }
-    let mut wal_options = config.wal_options.clone();
-    wal_options.member_id = member_id.0;
-    wal_options.salt_seed = draw(config.seed, 1);
-    let store = repair::store_file(&config.dir);
-    let has_store = vfs.exists(&store).map_err(|e| EngineError::io("look for", &store, None, e))?;
-    let has_log = Wal::exists(&*vfs, &config.wal_dir)?;
-    let MemberFiles { db, wal, applied } = match (has_store, has_log) {
-        (true, true) => open_both(&config, wal_options)?,
-        (false, true) if repair::is_quarantined(&*vfs, &config.dir)? => {
-            let quarantined = repair::quarantine_file(&config.dir);
-            return Err(BootError::StoreAside { dir: config.dir, aside: quarantined });
-        }
-        (false, false) if repair::is_quarantined(&*vfs, &config.dir)? => {
-            return Err(BootError::LogMissing { dir: config.dir, wal_dir: config.wal_dir });
-        }
-        (true, false) => {
-            return Err(BootError::LogMissing { dir: config.dir, wal_dir: config.wal_dir });
-        }
-        (false, _) => make(&config, wal_options, has_log)?,
-    };
+    let member_id = own_id(&config)?;
+    let MemberFiles { db, wal, applied } = open_or_make(&config, member_id)?;
     let wal = Arc::new(wal);
     let lessor = Lessor::new(min_ttl_s(config.heartbeat_ms, config.election_ms), config.lease_checkpoints);
     let lessor = Arc::new(Mutex::new(lessor));
@@ -241,6 +212,46 @@ pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
     Ok(BootedMember { member_id, cluster_id, forced, db, wal, state, lessor, replica })
 }
 
+/// Returns the id in the log, or else the one that follows from the configuration (invariant 3).
+fn own_id(config: &BootConfig) -> Result<MemberId, BootError> {
+    let configured = match &config.start {
+        StartMode::New { .. } => MemberId::at_bootstrap(&config.peer_urls, &config.cluster_token),
+        StartMode::Join { member_id, .. } => *member_id,
+    };
+    let owner = Wal::owner(&*config.options.vfs, &config.wal_dir)
+        .map_err(|error| if error.is_corrupt() { BootError::LogDamaged(error) } else { error.into() })?;
+    let member_id = owner.map_or(configured, MemberId);
+    if member_id.0 == 0 {
+        return Err(BootError::IdZero);
+    }
+    Ok(member_id)
+}
+
+fn open_or_make(config: &BootConfig, member_id: MemberId) -> Result<MemberFiles, BootError> {
+    let vfs = &*config.options.vfs;
+    let mut wal_options = config.wal_options.clone();
+    wal_options.member_id = member_id.0;
+    wal_options.salt_seed = draw(config.seed, 1);
+
+    let store = repair::store_file(&config.dir);
+    let has_store = vfs.exists(&store).map_err(|e| EngineError::io("look for", &store, None, e))?;
+    let has_log = Wal::exists(vfs, &config.wal_dir)?;
+    let is_quarantined = !has_store && repair::is_quarantined(vfs, &config.dir)?;
+    if !has_store && !is_quarantined {
+        return make(config, wal_options, has_log);
+    }
+    if !has_log {
+        return Err(BootError::LogMissing { dir: config.dir.clone(), wal_dir: config.wal_dir.clone() });
+    }
+    if is_quarantined {
+        return Err(BootError::StoreAside {
+            dir: config.dir.clone(),
+            aside: repair::quarantine_file(&config.dir),
+        });
+    }
+    open_both(config, wal_options)
+}
+
 /// Returns this member's promise. A store from a peer may end in a later term than the promise. This member never
 /// voted in such a term.
 fn promise_of(wal: &Wal) -> Promise {
@@ -274,7 +285,8 @@ fn force(
 
 fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles, BootError> {
     let (db, recovered) = Db::open(&config.dir, SCHEMA, config.options.clone())?;
-    let (applied_index, applied_term) = (recovered.meta.applied_index, recovered.meta.applied_term);
+    let applied_index = recovered.meta.applied_index;
+    let applied_term = recovered.meta.applied_term;
     let evidence = Evidence { applied_index, applied_term, install: recovered.install_id };
     let (wal, _) = Wal::open(&config.wal_dir, wal_options, evidence).map_err(|error| {
         if error.is_corrupt() { classify_damage(config, applied_index, error) } else { error.into() }
@@ -312,8 +324,7 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<M
         StartMode::Join { .. } => (Vec::new(), Promise::default()),
     };
     if wal.last_index() > entries.len() as u64 {
-        let (dir, wal_dir) = (config.dir.clone(), config.wal_dir.clone());
-        return Err(BootError::StoreMissing { dir, wal_dir });
+        return Err(BootError::StoreMissing { dir: config.dir.clone(), wal_dir: config.wal_dir.clone() });
     }
     if wal.last_index() == 0 && !entries.is_empty() {
         // With these entries the member would be missing from its own cluster, and wait for a leader for ever.

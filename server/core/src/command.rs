@@ -107,7 +107,7 @@ struct AlarmEntry {
     #[prost(enumeration = "pb::AlarmType", tag = "3")]
     alarm: i32,
     #[prost(bool, tag = "15")]
-    until_room: bool,
+    ends_with_space: bool,
 }
 
 /// The fields of `InternalRaftRequest` for which Cairn has extra fields.
@@ -219,9 +219,13 @@ impl Command {
             Command::LeaseCheckpoint(r) => write(field::LEASE_CHECKPOINT, r, &header),
             Command::Alarm(r) => write(field::ALARM, r, &header),
             Command::NoRoom { member_id } => {
-                let (action, alarm) = (pb::alarm_request::AlarmAction::Activate, pb::AlarmType::Nospace);
-                let (action, alarm, member_id) = (action as i32, alarm as i32, *member_id);
-                write(field::ALARM, &AlarmEntry { action, member_id, alarm, until_room: true }, &header)
+                let alarm = AlarmEntry {
+                    action: pb::alarm_request::AlarmAction::Activate as i32,
+                    member_id: *member_id,
+                    alarm: pb::AlarmType::Nospace as i32,
+                    ends_with_space: true,
+                };
+                write(field::ALARM, &alarm, &header)
             }
             Command::ClusterVersion(r) => write(field::CLUSTER_VERSION_SET, r, &header),
             Command::MemberAttributes(r) => write(field::CLUSTER_MEMBER_ATTR_SET, r, &header),
@@ -282,9 +286,9 @@ impl Command {
                 return Ok((Command::Skip { by: skip }, by));
             }
         } else if alarm.is_some() {
-            let AlarmEntry { until_room, member_id, .. } =
+            let AlarmEntry { ends_with_space, member_id, .. } =
                 ExtendedRequest::decode(bytes.clone())?.alarm.unwrap_or_default();
-            if until_room {
+            if ends_with_space {
                 return Ok((Command::NoRoom { member_id }, by));
             }
         }

@@ -102,7 +102,8 @@ impl CommandKind {
 /// Writes the field `tag` and the header, in the order of their numbers.
 pub(crate) fn write<M: Message>(tag: u32, message: &M, header: &pb::RequestHeader) -> Bytes {
     let len = |tag, len: usize| encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len;
-    let (message_len, header_len) = (message.encoded_len(), header.encoded_len());
+    let message_len = message.encoded_len();
+    let header_len = header.encoded_len();
     let mut out = BytesMut::with_capacity(len(tag, message_len) + len(HEADER_FIELD, header_len));
     let mut part = |tag: u32, len: usize, write: &dyn Fn(&mut BytesMut)| {
         encoding::encode_key(tag, encoding::WireType::LengthDelimited, &mut out);

@@ -190,7 +190,8 @@ pub fn is_abandoned(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
 /// # Errors
 /// If the disk fails. The next attempt continues from there.
 pub fn abandon(vfs: &dyn Vfs, dir: &Path, wal_dir: &Path) -> Result<()> {
-    let (store, abandoned) = (store_file(dir), abandoned_file(dir));
+    let store = store_file(dir);
+    let abandoned = abandoned_file(dir);
     let failed = |what: &'static str, path: &Path| {
         let path = path.to_path_buf();
         move |error| Error::io(what, &path, None, error)

@@ -121,7 +121,8 @@ fn catch_up(
     committed: u64,
 ) -> Result<UncommittedChanges, ForceError> {
     let mut tail = UncommittedChanges::default();
-    let (mut next, end) = (applied + 1, log.last_index() + 1);
+    let mut next = applied + 1;
+    let end = log.last_index() + 1;
     while next < end {
         let entries = log.entries(next, end, READ_BYTES)?;
         next += entries.len() as u64;
@@ -133,7 +134,8 @@ fn catch_up(
             if members.check(&change).is_err() {
                 continue;
             }
-            if is_pending && (change.kind, change.member_id) == (ChangeKind::Remove, own.0) {
+            let removes_own = change.kind == ChangeKind::Remove && change.member_id == own.0;
+            if is_pending && removes_own {
                 tail.own_removals.push(entry.index);
             } else {
                 members.apply(&change);
@@ -147,13 +149,15 @@ fn catch_up(
 fn without(log: &dyn RaftLog, voided: &[u64]) -> Result<Vec<LogEntry>, ForceError> {
     let mut entries = Vec::new();
     let Some(first) = voided.first() else { return Ok(entries) };
-    let (mut next, end) = (*first, log.last_index() + 1);
+    let mut next = *first;
+    let end = log.last_index() + 1;
     while next < end {
         entries.append(&mut log.entries(next, end, READ_BYTES)?);
         next = entries.last().map_or(end, |entry| entry.index + 1);
     }
     for entry in entries.iter_mut().filter(|entry| voided.contains(&entry.index)) {
-        (entry.kind, entry.data) = (EntryKind::Normal, Default::default());
+        entry.kind = EntryKind::Normal;
+        entry.data = Default::default();
     }
     Ok(entries)
 }

@@ -62,10 +62,10 @@ impl LeaderTracker {
     /// Records the current leader, and returns the events to report, in order.
     pub fn follow(&mut self, now_ms: u64, now: Leadership) -> Vec<LeaderEvent> {
         let before = std::mem::replace(&mut self.known, now);
-        let (led, leads) = ((before.leader, before.term), (now.leader, now.term));
-        let mut events = Vec::new();
         // If the same member leads in a later term, it was elected again.
-        let lost = before.leader != 0 && if now.leader == 0 { true } else { led != leads };
+        let has_changed = before.leader != now.leader || before.term != now.term;
+        let mut events = Vec::new();
+        let lost = before.leader != 0 && has_changed;
         if lost {
             events.push(LeaderEvent::Lost { leader: before.leader, term: now.term });
             self.since_ms = now_ms;
@@ -74,7 +74,7 @@ impl LeaderTracker {
         if before.leads && (lost || !now.leads) {
             events.push(LeaderEvent::Follows { term: now.term });
         }
-        let elected = now.leader != 0 && (before.leader == 0 || led != leads);
+        let elected = now.leader != 0 && has_changed;
         if elected {
             events.push(LeaderEvent::Elected { leader: now.leader, term: now.term });
         }

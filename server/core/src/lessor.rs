@@ -75,6 +75,13 @@ struct Lease {
     revoking_until_ms: u64,
 }
 
+impl Lease {
+    /// Returns the time that a new leader owes the lease: what its last checkpoint left, or else its whole TTL.
+    fn promised_ms(&self) -> u64 {
+        ms(if self.remaining_s > 0 { self.remaining_s } else { self.ttl_s })
+    }
+}
+
 /// The leases, and on the leader their deadlines.
 #[derive(Debug)]
 pub struct Lessor {
@@ -173,7 +180,11 @@ impl Lessor {
     /// Removes a lease. Returns false if it does not exist (LEASE-16).
     pub fn revoke(&mut self, id: i64) -> bool {
         self.clear_times(id);
-        self.leases.remove(&id).inspect(|_| self.note_change(id, None)).is_some()
+        let existed = self.leases.remove(&id).is_some();
+        if existed {
+            self.note_change(id, None);
+        }
+        existed
     }
 
     fn note_change(&mut self, id: i64, ttl_s: Option<i64>) {
@@ -193,7 +204,8 @@ impl Lessor {
     /// `None` if they are too many.
     pub fn changes_since(&self, count: u64) -> Option<Vec<(i64, Option<i64>)>> {
         let newer = usize::try_from(self.change_count.checked_sub(count)?).ok()?;
-        Some(self.recent_changes.range(self.recent_changes.len().checked_sub(newer)?..).copied().collect())
+        let first = self.recent_changes.len().checked_sub(newer)?;
+        Some(self.recent_changes.range(first..).copied().collect())
     }
 
     /// Sets the remaining time from a checkpoint entry. Returns the lease to store (LEASE-27).
@@ -259,17 +271,12 @@ impl Lessor {
     /// (LEASE-8). At most a few hundred leases expire within one second (LEASE-9).
     pub fn promote(&mut self, now_ms: u64, extend_ms: u64) {
         self.primary = true;
-        let mut ends: Vec<(u64, u64, i64)> = self
-            .leases
-            .iter()
-            .map(|(&id, lease)| {
-                if planted("lease-not-extended-by-a-new-leader") {
-                    return (now_ms.saturating_add(extend_ms), lease.order, id);
-                }
-                let left_s = if lease.remaining_s > 0 { lease.remaining_s } else { lease.ttl_s };
-                (now_ms.saturating_add(extend_ms).saturating_add(ms(left_s)), lease.order, id)
-            })
-            .collect();
+        let start_ms = now_ms.saturating_add(extend_ms);
+        let mut ends = Vec::with_capacity(self.leases.len());
+        for (&id, lease) in &self.leases {
+            let left_ms = if planted("lease-not-extended-by-a-new-leader") { 0 } else { lease.promised_ms() };
+            ends.push((start_ms.saturating_add(left_ms), lease.order, id));
+        }
         ends.sort_unstable();
         for i in EXPIRIES_PER_SECOND..ends.len() {
             ends[i].0 = ends[i].0.max(ends[i - EXPIRIES_PER_SECOND].0.saturating_add(1000));
@@ -383,9 +390,10 @@ impl Lessor {
     fn set_deadline(&mut self, id: i64, deadline_ms: u64) {
         let order = self.next_order();
         let lease = self.leases.get_mut(&id).expect("the caller found it");
-        if let Some(old) = lease.deadline_ms.replace(deadline_ms) {
+        if let Some(old) = lease.deadline_ms {
             self.by_deadline.remove(&(old, lease.order, id));
         }
+        lease.deadline_ms = Some(deadline_ms);
         lease.order = order;
         self.by_deadline.insert((deadline_ms, order, id));
     }

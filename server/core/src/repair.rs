@@ -61,7 +61,8 @@ pub fn is_quarantined(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
 /// # Errors
 /// If the rename or the sync fails. The next start finds the store under either name.
 pub fn quarantine(vfs: &dyn Vfs, dir: &Path) -> Result<PathBuf> {
-    let (store, quarantined) = (store_file(dir), quarantine_file(dir));
+    let store = store_file(dir);
+    let quarantined = quarantine_file(dir);
     vfs.rename(&store, &quarantined).map_err(|e| Error::io("rename", &store, None, e))?;
     vfs.sync_dir(dir).map_err(|e| Error::io("sync", dir, None, e))?;
     Ok(quarantined)
@@ -149,8 +150,11 @@ impl KnownLog {
     }
 
     fn term(&self, index: u64) -> Option<Term> {
+        if index > self.last {
+            return None;
+        }
         let run = self.terms.iter().rev().find(|(from, _)| *from <= LogIndex(index));
-        run.filter(|_| index <= self.last).map(|(_, term)| *term)
+        run.map(|(_, term)| *term)
     }
 
     /// As [`KnownLog::fit_store`], with bare numbers.

@@ -14,7 +14,10 @@ use crate::{
 };
 use cairn_engine::{Db, Error, wal::Entry};
 use cairn_mvcc::Store;
-use std::sync::{Arc, Mutex};
+use std::{
+    iter::Peekable,
+    sync::{Arc, Mutex},
+};
 
 /// The most bytes of entries in one transaction. It has at least one entry.
 const BATCH_BYTES: usize = 4 << 20;
@@ -41,18 +44,27 @@ pub fn replay(
     state.issue_tokens_after(entries.last().map_or(index, |entry| entry.index));
     let mut rest = entries.into_iter().peekable();
     while rest.peek().is_some() {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(entry) = rest.next_if(|entry| {
-            batch.is_empty() || bytes + entry.data.len() <= BATCH_BYTES && batch.len() < BATCH_ENTRIES
-        }) {
-            bytes += entry.data.len();
-            batch.push(committed(entry)?);
-        }
+        let batch = next_batch(&mut rest)?;
         let count = batch.len() as u64;
         state.apply(0, batch, &mut BatchOutcome::default(), |_, _| {})?;
         applied(count)?;
     }
     Ok(state)
+}
+
+/// Takes the entries for one transaction.
+fn next_batch(
+    rest: &mut Peekable<impl Iterator<Item = Entry>>,
+) -> Result<Vec<CommittedEntry<ProposalContext<()>>>, FatalError> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    while batch.len() < BATCH_ENTRIES {
+        let fits = |entry: &Entry| batch.is_empty() || bytes + entry.data.len() <= BATCH_BYTES;
+        let Some(entry) = rest.next_if(fits) else { break };
+        bytes += entry.data.len();
+        batch.push(committed(entry)?);
+    }
+    Ok(batch)
 }
 
 fn committed(entry: Entry) -> Result<CommittedEntry<ProposalContext<()>>, FatalError> {

@@ -102,11 +102,14 @@ impl Timeline {
             if timeline.marks.is_empty() {
                 timeline.first_record = u64::from_be_bytes(*number);
             }
-            let (record, mut second, mut revision) = (MarksRecord::decode(&value[..])?, 0_i64, 0_i64);
+            let record = MarksRecord::decode(&value[..])?;
+            let mut second = 0_i64;
+            let mut revision = 0_i64;
             for ((seconds, revisions), is_exact) in
                 record.seconds.iter().zip(record.revisions).zip(record.are_exact)
             {
-                (second, revision) = (second.wrapping_add(*seconds), revision.wrapping_add(revisions));
+                second = second.wrapping_add(*seconds);
+                revision = revision.wrapping_add(revisions);
                 timeline.marks.push_back(TimeMark { second, revision, is_exact });
             }
             timeline.term = record.term;
@@ -176,9 +179,9 @@ impl Timeline {
         if has_new_step {
             self.steps.store(batch)?;
         }
-        for number in
-            unchanged / MARKS_PER_RECORD..records_before.max(self.marks.len().div_ceil(MARKS_PER_RECORD))
-        {
+        // There may be fewer marks than before. `store` then removes the records that have none left.
+        let records_end = records_before.max(self.marks.len().div_ceil(MARKS_PER_RECORD));
+        for number in unchanged / MARKS_PER_RECORD..records_end {
             self.store(number, batch)?;
         }
         if self.marks.len() > MARKS_MAX {
@@ -257,12 +260,14 @@ impl Timeline {
     fn store(&self, number: usize, batch: &mut Batch<'_>) -> Result<(), OpError> {
         let mut record =
             MarksRecord { term: self.term, applied_term: self.applied_term, ..MarksRecord::default() };
-        let (mut second, mut revision) = (0, 0);
+        let mut second = 0;
+        let mut revision = 0;
         for mark in self.marks.iter().skip(number * MARKS_PER_RECORD).take(MARKS_PER_RECORD) {
             record.seconds.push(mark.second.wrapping_sub(second));
             record.revisions.push(mark.revision - revision);
             record.are_exact.push(mark.is_exact);
-            (second, revision) = (mark.second, mark.revision);
+            second = mark.second;
+            revision = mark.revision;
         }
         if record.seconds.is_empty() {
             batch.small_delete(SmallTree::Meta, &self.key_of(number))?;

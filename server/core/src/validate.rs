@@ -40,10 +40,9 @@ pub fn check_range(r: &pb::RangeRequest) -> Result<(), RpcError> {
 pub fn check_range_stream(r: &pb::RangeRequest) -> Result<(), RpcError> {
     use pb::range_request::{SortOrder, SortTarget};
     check_range(r)?;
-    let by_key = r.sort_target == SortTarget::Key as i32;
+    let ascends_by_key = r.sort_target == SortTarget::Key as i32 && r.sort_order == SortOrder::Ascend as i32;
     // The order NONE goes with any target.
-    let is_default =
-        r.sort_order == SortOrder::None as i32 || by_key && r.sort_order == SortOrder::Ascend as i32;
+    let is_default = r.sort_order == SortOrder::None as i32 || ascends_by_key;
     if !is_default {
         return Err(errors::RANGE_STREAM_SORT);
     }

@@ -40,7 +40,7 @@ impl Version {
         let number = |part: &&str| {
             let canonical =
                 part.bytes().all(|b| b.is_ascii_digit()) && (part.len() == 1 || !part.starts_with('0'));
-            part.parse::<u32>().ok().filter(|_| canonical)
+            if canonical { part.parse::<u32>().ok() } else { None }
         };
         let numbers: Vec<u32> = parts.iter().map(number).collect::<Option<_>>()?;
         Some(Version::new(numbers[0], numbers[1]))

@@ -67,7 +67,8 @@ impl FrameHeader {
     }
 
     pub fn encode(self) -> [u8; HEADER_BYTES] {
-        let ([.., a, b, c], [d, e, f, g]) = (self.len.to_be_bytes(), self.stream.to_be_bytes());
+        let [.., a, b, c] = self.len.to_be_bytes();
+        let [d, e, f, g] = self.stream.to_be_bytes();
         [a, b, c, self.kind, self.flags, d, e, f, g]
     }
 

@@ -84,14 +84,16 @@ impl FloodGuard {
 
     fn counts(&mut self, now: Instant) -> &mut FrameCounts {
         if now.duration_since(self.period_began) >= COUNT_PERIOD {
-            (self.period_began, self.counts) = (now, FrameCounts::default());
+            self.period_began = now;
+            self.counts = FrameCounts::default();
         }
         &mut self.counts
     }
 
     fn ping(&mut self, min: Duration, now: Instant) -> Result<(), ConnectionError> {
         let last = self.last_ping.replace(now);
-        if std::mem::take(&mut self.forgiven) {
+        if self.forgiven {
+            self.forgiven = false;
             self.strikes = 0;
         } else if last.is_some_and(|last| now.duration_since(last) < min) {
             return one_more(&mut self.strikes, STRIKES_MAX, TOO_MANY_PINGS);

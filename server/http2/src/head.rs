@@ -27,7 +27,9 @@ pub struct RequestHead {
 impl RequestHead {
     /// Returns `None` if the request is malformed.
     pub(crate) fn new(fields: HeaderFields) -> Option<RequestHead> {
-        let (mut seen, mut pseudo, mut is_post) = ([false; 4], 0, false);
+        let mut seen = [false; 4];
+        let mut pseudo = 0;
+        let mut is_post = false;
         for (name, value) in fields.iter().take_while(|(name, _)| name.starts_with(b":")) {
             let index = match name {
                 AUTHORITY => 3,
@@ -37,9 +39,10 @@ impl RequestHead {
                 SCHEME => 2,
                 _ => return None,
             };
-            if std::mem::replace(&mut seen[index], true) {
+            if seen[index] {
                 return None;
             }
+            seen[index] = true;
             is_post |= name == METHOD && value == b"POST";
             pseudo += 1;
         }
@@ -53,8 +56,11 @@ impl RequestHead {
             }
         }
         let [has_method, has_path, has_scheme, _] = seen;
-        (has_method && has_path && (has_scheme || is_grpc_call) && are_regular(&fields, pseudo, is_grpc_call))
-            .then_some(RequestHead { fields, pseudo, is_grpc_call, content_length })
+        let is_complete = has_method && has_path && (has_scheme || is_grpc_call);
+        if !is_complete || !are_regular(&fields, pseudo, is_grpc_call) {
+            return None;
+        }
+        Some(RequestHead { fields, pseudo, is_grpc_call, content_length })
     }
 
     /// Returns true for a POST with a content type of gRPC.

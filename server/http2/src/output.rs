@@ -58,7 +58,9 @@ impl OutputBuffer {
         if self.has_payloads() {
             let mut bytes = Vec::with_capacity(self.unwritten_bytes());
             self.slices().for_each(|slice| bytes.extend_from_slice(slice));
-            (self.bytes, self.written, self.payload_bytes) = (bytes, 0, 0);
+            self.bytes = bytes;
+            self.written = 0;
+            self.payload_bytes = 0;
             self.payloads.clear();
         }
     }
@@ -67,10 +69,12 @@ impl OutputBuffer {
         while let Some((at, payload)) = self.payloads.front_mut()
             && len > *at - self.written
         {
-            len -= *at - std::mem::replace(&mut self.written, *at);
+            len -= *at - self.written;
+            self.written = *at;
             let part = len.min(payload.len());
             payload.advance(part);
-            (len, self.payload_bytes) = (len - part, self.payload_bytes - part);
+            len -= part;
+            self.payload_bytes -= part;
             if payload.is_empty() {
                 self.payloads.pop_front();
             }
@@ -79,7 +83,8 @@ impl OutputBuffer {
         // The rest is moved only when that costs less than the bytes that were written.
         if self.written >= self.bytes.len() - self.written {
             self.payloads.iter_mut().for_each(|(at, _)| *at -= self.written);
-            self.bytes.drain(..std::mem::take(&mut self.written));
+            self.bytes.drain(..self.written);
+            self.written = 0;
         }
     }
 
@@ -109,7 +114,7 @@ impl OutputBuffer {
         }
     }
 
-    pub fn headers(&mut self, stream: StreamId, block: &HeaderBlock, flags: u8) {
+    pub fn headers(&mut self, stream: StreamId, block: &HeaderBlock, mut flags: u8) {
         let joined;
         let mut rest = match self.encoder.encode(block) {
             [[], bytes] => bytes,
@@ -118,11 +123,12 @@ impl OutputBuffer {
                 &joined
             }
         };
-        let (mut kind, mut flags) = (HEADERS, flags);
+        let mut kind = HEADERS;
         // Every client takes frames of this size.
         while let Some(part) = rest.split_off(..FRAME_BYTES_MAX) {
             self.frame(kind, flags, stream, part);
-            (kind, flags) = (CONTINUATION, 0);
+            kind = CONTINUATION;
+            flags = 0;
         }
         self.frame(kind, flags | END_HEADERS, stream, rest);
     }

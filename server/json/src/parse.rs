@@ -52,7 +52,9 @@ fn is_too_deep(json: &[u8]) -> bool {
     if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() < DEPTH_REFUSED {
         return false;
     }
-    let (mut depth, mut in_string, mut bytes) = (0, false, json.iter());
+    let mut depth = 0;
+    let mut in_string = false;
+    let mut bytes = json.iter();
     while let Some(byte) = bytes.next() {
         match (in_string, byte) {
             (true, b'\\') => _ = bytes.next(),
@@ -85,7 +87,8 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let (mut seen, mut oneofs) = (Vec::new(), Vec::new());
+        let mut seen = Vec::new();
+        let mut oneofs = Vec::new();
         while let Some(name) = map.next_key::<String>()? {
             let Some(field) =
                 self.message_type.fields().iter().find(|f| f.name == name || f.camel_name == name)
@@ -99,7 +102,8 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
             seen.push(field.number);
             let before = self.out.len();
             map.next_value_seed(FieldVisitor { field, is_list: field.repeated, out: self.out })?;
-            if let Some(oneof) = field.oneof.filter(|_| self.out.len() > before) {
+            let has_value = self.out.len() > before;
+            if has_value && let Some(oneof) = field.oneof {
                 if let Some((_, other)) = oneofs.iter().find(|(taken, _)| *taken == oneof) {
                     return Err(de::Error::custom(format!("fields {other} and {name} exclude each other")));
                 }
@@ -257,6 +261,9 @@ fn base64(text: &str) -> Option<Vec<u8>> {
     let has = |byte| text.as_bytes().contains(&byte);
     let bare = if has(b'\n') || has(b'\r') { &text.replace(['\r', '\n'], "") } else { text };
     let fits = if text.len().is_multiple_of(4) { bare.len().is_multiple_of(4) } else { !bare.ends_with('=') };
+    if !fits {
+        return None;
+    }
     let engine = if has(b'-') || has(b'_') { &URL_SAFE } else { &STANDARD };
-    engine.decode(bare).ok().filter(|_| fits)
+    engine.decode(bare).ok()
 }

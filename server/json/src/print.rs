@@ -56,7 +56,8 @@ impl JsonPrinter {
     pub fn push(&mut self, bytes: &[u8]) -> Result<String, JsonError> {
         let mut input = std::mem::take(&mut self.pending);
         input.extend_from_slice(bytes);
-        let (mut out, mut at) = (String::new(), 0);
+        let mut out = String::new();
+        let mut at = 0;
         while let Some(used) = self.step(&input[at..], &mut out)? {
             at += used;
             self.close(&mut out);

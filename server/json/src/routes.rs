@@ -91,8 +91,8 @@ pub static ALL: LazyLock<Vec<GatewayRoute>> = LazyLock::new(|| {
     let route = |&(path, method): &(&'static str, &str)| {
         let method = methods::find(method)?;
         let (package, _) = method.service().rsplit_once('.')?;
-        let (request, response) =
-            (MessageType::find(package, method.request)?, MessageType::find(package, method.response)?);
+        let request = MessageType::find(package, method.request)?;
+        let response = MessageType::find(package, method.response)?;
         Some(GatewayRoute { path, method, request, response })
     };
     PATHS.iter().map(|row| route(row).expect("each row names a method")).collect()

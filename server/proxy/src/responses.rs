@@ -65,8 +65,15 @@ impl ResponseReader {
         if head.status != StatusCode::OK {
             return Err(Status::unavailable(format!("the proxy's endpoint answered with {}", head.status)));
         }
-        let (body, unread, frame) = ((!has_ended).then_some(body), Bytes::new(), Vec::new());
-        Ok(ResponseReader { body, bytes_max, unread, frame, reserved: None, passing: 0 })
+        let body = if has_ended { None } else { Some(body) };
+        Ok(ResponseReader {
+            body,
+            bytes_max,
+            unread: Bytes::new(),
+            frame: Vec::new(),
+            reserved: None,
+            passing: 0,
+        })
     }
 
     /// Returns the next message without its header, or `None` after a good end.

@@ -55,7 +55,8 @@ pub struct Upstream {
 impl Upstream {
     pub fn new(host: Arc<dyn ProxyHost>, dialling: DialSettings, urls: &[String]) -> Upstream {
         let mut options = ConnectionOptions::default();
-        (options.dial_timeout, options.handshake_timeout) = (UPSTREAM_TIMEOUT, UPSTREAM_TIMEOUT);
+        options.dial_timeout = UPSTREAM_TIMEOUT;
+        options.handshake_timeout = UPSTREAM_TIMEOUT;
         options.keep_alive_interval = dialling.ping_every;
         options.keep_alive_timeout = dialling.ping_timeout;
         options.keep_alive_while_idle = dialling.pings_while_idle;
@@ -63,7 +64,8 @@ impl Upstream {
         options.prefetch_bytes = PREFETCH_BYTES;
         options.connection_window_bytes = CONNECTION_WINDOW_BYTES;
         let open = || Channel::new(endpoints(urls), Arc::new(HostDialer(host.clone())), options);
-        let (channel, backlog_channel) = (open(), open());
+        let channel = open();
+        let backlog_channel = open();
         Upstream { host, channel, backlog_channel, response_bytes_max: dialling.response_bytes_max }
     }
 

@@ -154,8 +154,8 @@ impl WatchStream {
     }
 
     async fn create(&mut self, mut create: pb::WatchCreateRequest) -> Result<(), Status> {
-        let (requested_id, fragments) =
-            (std::mem::take(&mut create.watch_id), std::mem::take(&mut create.fragment));
+        let requested_id = std::mem::take(&mut create.watch_id);
+        let fragments = std::mem::take(&mut create.fragment);
         let memory = match self.admit(requested_id, &create) {
             Ok(memory) => memory,
             Err(error) => {
@@ -278,7 +278,8 @@ impl WatchStream {
         if lowest < self.sent_revision || self.watchers.is_empty() {
             return self.request_progress(round + 1);
         }
-        (self.header.revision, self.sent_revision) = (lowest, lowest);
+        self.header.revision = lowest;
+        self.sent_revision = lowest;
         self.ready.push_back(self.response(NO_ID));
     }
 }

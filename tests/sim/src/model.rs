@@ -510,7 +510,7 @@ impl Model {
                     lease: if r.ignore_lease { old.lease } else { r.lease },
                 };
                 changes.push(KeyChange { key: r.key.clone(), kv: Some(kv) });
-                ModelOutcome::Put { revision: main, prev: prev.filter(|_| r.prev_kv) }
+                ModelOutcome::Put { revision: main, prev: if r.prev_kv { prev } else { None } }
             }
             Request::RequestDeleteRange(r) => {
                 let found = self.overlaid(&r.key, &r.range_end, before, changes);
@@ -579,7 +579,8 @@ fn cut(r: &pb::RangeRequest, mut kvs: Vec<KeyValue>, revision: i64) -> ModelOutc
     if r.count_only {
         return ModelOutcome::Range { revision, kvs: Vec::new(), count, more: false };
     }
-    let (order, target) = (r.sort_order(), r.sort_target());
+    let order = r.sort_order();
+    let target = r.sort_target();
     let limit = if r.limit > 0 { r.limit as usize } else { usize::MAX };
     let filters =
         [r.min_mod_revision, r.max_mod_revision, r.min_create_revision, r.max_create_revision] != [0; 4];

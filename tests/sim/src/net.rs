@@ -36,7 +36,7 @@ impl Network {
     /// Sends a message, which may be lost. Returns the message if it cannot leave and the sender learns of that.
     pub fn send(&mut self, rng: &mut SplitMix, flight: InFlight) -> Option<PeerMessage> {
         if self.is_cut(flight.from, flight.to) {
-            return Some(flight.message).filter(|_| self.options.tells);
+            return if self.options.tells { Some(flight.message) } else { None };
         }
         if self.options.lost > 0 && rng.one_in(self.options.lost) {
             return None;

@@ -289,7 +289,8 @@ impl Node {
 
     /// Runs one turn of the replica's thread, with everything in its queue.
     pub fn step_replica(&mut self, now_ms: u64, tick: bool) -> Result<(), NodeError> {
-        let (replica, effects) = (&mut self.replica, &mut self.effects);
+        let replica = &mut self.replica;
+        let effects = &mut self.effects;
         let mut step = |input| replica.take_in(now_ms, input, effects);
         if let Some(batch) = self.durable.take() {
             step(Input::Durable { batch });
@@ -360,7 +361,9 @@ impl Node {
             Ok(point) => {
                 self.db.log_durable(point.last_index);
                 self.durable = self.durable.max(Some(point.batch_no.0));
-                if std::mem::replace(&mut self.synced, point.batch_no.0) < point.batch_no.0 {
+                let has_synced_more = self.synced < point.batch_no.0;
+                self.synced = point.batch_no.0;
+                if has_synced_more {
                     return Ok(true);
                 }
                 match self.wal.seal() {

@@ -113,8 +113,10 @@ impl Traffic {
             false => (0, 0),
         };
         let mut bound = || if sorted && rng.one_in(6) { now - rng.below(30) as i64 } else { 0 };
-        let (min_mod_revision, max_mod_revision) = (bound(), bound());
-        let (min_create_revision, max_create_revision) = (bound(), bound());
+        let min_mod_revision = bound();
+        let max_mod_revision = bound();
+        let min_create_revision = bound();
+        let max_create_revision = bound();
         pb::RangeRequest {
             sort_order,
             sort_target,
@@ -146,7 +148,8 @@ impl Traffic {
             });
             ops.collect::<Vec<_>>()
         };
-        let (success, failure) = (list(rng), list(rng));
+        let success = list(rng);
+        let failure = list(rng);
         pb::TxnRequest { compare, success, failure }
     }
 

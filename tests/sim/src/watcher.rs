@@ -28,7 +28,8 @@ pub struct WatcherModel {
 }
 
 fn wants(request: &WatchCreateRequest, change: &KeyChange) -> bool {
-    let (key, end) = (&request.key[..], &request.range_end[..]);
+    let key = &request.key[..];
+    let end = &request.range_end[..];
     let inside = match end {
         [] => change.key == key,
         [0] => &change.key[..] >= key,
@@ -140,7 +141,7 @@ impl WatcherModel {
             };
             let before = self.request.prev_kv.then(|| model.at(&change.key, main - 1)).flatten();
             let creates = change.kv.as_ref().is_some_and(|kv| kv.create_revision == main);
-            let prev = before.filter(|_| !creates);
+            let prev = if creates { None } else { before };
             // If the old pair is compacted, the event may lack it (WATCH-29).
             let left_out = event.prev_kv.is_none() && main - 1 < compacted;
             if event.prev_kv.as_ref() != prev && !left_out {

@@ -130,7 +130,8 @@ impl<T> FairQueue<T> {
 
     pub fn push(&mut self, client: ClientId, cost: u64, item: T) -> Ticket {
         let number = self.pushed;
-        (self.pushed, self.len) = (number + 1, self.len + 1);
+        self.pushed += 1;
+        self.len += 1;
         self.change(client, |items| items.insert(number, (cost, item)));
         Ticket { client, number }
     }

@@ -162,8 +162,10 @@ impl<T> WriteScheduler<T> {
         self.window.count_applied(bytes + entries as u64 * ENTRY_COST);
         let mut of_last_client = 0;
         for permit in permits {
-            of_last_client +=
-                usize::from(std::mem::replace(&mut self.last_client, permit.client) == permit.client);
+            if permit.client == self.last_client {
+                of_last_client += 1;
+            }
+            self.last_client = permit.client;
             self.window.measure(now_us, permit.sample, permit.cost);
             self.release(permit);
         }

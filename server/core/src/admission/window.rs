@@ -125,9 +125,9 @@ impl BacklogWindow {
             self.probe_rounds.get_or_insert(PROBE_ROUNDS_MAX);
             return;
         }
-        let ended =
-            std::mem::replace(&mut self.period, SamplePeriod { start_us: now_us, ..SamplePeriod::default() });
-        (self.earlier_base_us, self.probe_rounds) = (ended.base_us.or(self.earlier_base_us), None);
+        self.earlier_base_us = self.period.base_us.or(self.earlier_base_us);
+        self.period = SamplePeriod { start_us: now_us, ..SamplePeriod::default() };
+        self.probe_rounds = None;
     }
 
     /// `took_us` is the time of the round's last write.

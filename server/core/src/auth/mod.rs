@@ -127,7 +127,8 @@ impl Auth {
         };
         if key == STATE_KEY {
             let AuthRecord { enabled, revision } = AuthRecord::decode(value.clone()).map_err(bad)?;
-            (self.enabled, self.revision) = (enabled, revision);
+            self.enabled = enabled;
+            self.revision = revision;
         } else if let Some(user) = key.strip_prefix(USER_PREFIX) {
             let record = User::decode(value.clone()).map_err(bad)?;
             self.users.insert(name(user)?, Account::new(record));

@@ -105,7 +105,8 @@ pub struct Rights {
 impl Rights {
     /// Returns the union of the granted permissions.
     pub fn from_permissions<'a>(root: bool, permissions: impl Iterator<Item = &'a Permission>) -> Rights {
-        let (mut read, mut write) = (Vec::new(), Vec::new());
+        let mut read = Vec::new();
+        let mut write = Vec::new();
         for permission in permissions {
             let interval = Interval::granted(&permission.key, &permission.range_end);
             // A permission type that this version does not know grants nothing.

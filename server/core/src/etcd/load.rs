@@ -103,11 +103,13 @@ impl<R: ReadAt> EtcdDatabase<R> {
             let (revision, _) = revision_of(&value).ok_or_else(|| bad(META, name, "it is no revision"))?;
             Ok(revision.main)
         };
-        let (finished, scheduled) = (compaction(FINISHED_COMPACTION)?, compaction(SCHEDULED_COMPACTION)?);
+        let finished = compaction(FINISHED_COMPACTION)?;
+        let scheduled = compaction(SCHEDULED_COMPACTION)?;
         let storage_version = meta.get(STORAGE_VERSION)?;
         let storage_version =
             storage_version.and_then(|text| Version::parse(&String::from_utf8_lossy(&text)));
-        let (compact, interrupted) = (finished.max(scheduled), scheduled > finished);
+        let compact = finished.max(scheduled);
+        let interrupted = scheduled > finished;
         Ok(EtcdDatabase { database, compact, interrupted, storage_version })
     }
 
@@ -203,14 +205,16 @@ impl<R: ReadAt> EtcdDatabase<R> {
 
     /// Loads the bucket `key`, and returns the revision of the database.
     fn history(&self, load: &mut DatabaseLoader<'_>) -> Result<i64> {
-        let (mut waiting, mut waiting_bytes) = (Vec::new(), 0);
+        let mut waiting = Vec::new();
+        let mut waiting_bytes = 0;
         let last = self.changes::<LoadError>(|change| {
             let change = mirror::MirrorChange::of(change);
             waiting_bytes += change.encoded_len();
             waiting.push(change);
             if waiting_bytes >= TXN_BYTES {
-                load.changes(&waiting, std::mem::take(&mut waiting_bytes))?;
+                load.changes(&waiting, waiting_bytes)?;
                 waiting.clear();
+                waiting_bytes = 0;
             }
             Ok(())
         })?;
@@ -253,7 +257,8 @@ impl<R: ReadAt> EtcdDatabase<R> {
 
     fn load_users(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
         let users = self.users()?;
-        (load.loaded.users, load.loaded.roles) = (users.users.len() as u64, users.roles.len() as u64);
+        load.loaded.users = users.users.len() as u64;
+        load.loaded.roles = users.roles.len() as u64;
         Ok(rebuild::load_users(&mut load.loader, &users)?)
     }
 

@@ -155,7 +155,10 @@ impl LogReader {
                     Err(damaged("it is blank, and more records follow"))
                 };
             }
-            let (len, padding) = (word & (u64::MAX >> 8), if word >> 63 == 1 { word >> 56 & 7 } else { 0 });
+            // The low seven bytes are the length. The highest bit says that the top byte holds the padding.
+            let len = word & (u64::MAX >> 8);
+            let has_padding = word >> 63 == 1;
+            let padding = if has_padding { (word >> 56) & 7 } else { 0 };
             if len > RECORD_BYTES_MAX || !(len + padding).is_multiple_of(WORD_BYTES) {
                 return Err(damaged("its length is impossible"));
             }
@@ -215,7 +218,8 @@ impl LogReader {
                 // A leader's snapshot replaces the entries of a deposed leader.
                 self.void(|old| old.index >= index && old.term < term);
                 if index > self.snapshot_index {
-                    (self.snapshot_index, self.snapshot_term) = (index, term);
+                    self.snapshot_index = index;
+                    self.snapshot_term = term;
                 }
             }
             CHECKSUM if data.is_empty() => {}

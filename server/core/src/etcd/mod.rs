@@ -74,7 +74,8 @@ fn revision_of(key: &[u8]) -> Option<(Revision, bool)> {
         _ => return None,
     };
     let number = |from: usize| i64::from_be_bytes(revision[from..from + 8].try_into().expect("eight bytes"));
-    let (main, sub) = (number(0), number(9));
+    let main = number(0);
+    let sub = number(9);
     (revision[8] == b'_' && main > 0 && sub >= 0).then(|| (Revision::new(main, sub), tombstone))
 }
 

@@ -171,7 +171,8 @@ impl LogReplayer {
         }
         self.accepted_by_release += u64::from(exception.is_some());
         self.replayed.requests += 1;
-        let (kind, data) = (EntryKind::Normal, entry.data.clone());
+        let kind = EntryKind::Normal;
+        let data = entry.data.clone();
         let committed = CommittedEntry {
             entry: LogEntry { index: self.replayed.requests, term: TERM, kind, data },
             carried: Some(ProposalContext { command: Some(command), by, answer: () }),
@@ -231,7 +232,8 @@ impl LogReplayer {
         if self.state.cluster().alarms.admit(grows).is_err() {
             return Ok(false);
         }
-        let (grants, reader) = (self.state.auth().grants(by), self.state.reader());
+        let grants = self.state.auth().grants(by);
+        let reader = self.state.reader();
         let mut next_key =
             |lease, from: &[u8]| reader.next_key_of_lease(lease, from).map_err(CheckError::Store);
         match AccessChecker::new(&grants, &mut next_key).txn(&checked_part(release, txn)) {
@@ -260,8 +262,10 @@ impl LogReplayer {
     fn confirm_rejection(&mut self, index: u64, error: RpcError) -> Result<(), ReplayError> {
         let is_denied =
             matches!(error, errors::PERMISSION_DENIED | errors::AUTH_OLD_REVISION | errors::USER_EMPTY);
-        let replaced_check = is_denied && !self.state.cluster().alarms.is_empty()
-            || self.had_both_alarms && matches!(error, errors::NO_SPACE | errors::CORRUPT);
+        let is_denied_during_alarm = is_denied && !self.state.cluster().alarms.is_empty();
+        let is_one_of_two_alarms =
+            self.had_both_alarms && matches!(error, errors::NO_SPACE | errors::CORRUPT);
+        let replaced_check = is_denied_during_alarm || is_one_of_two_alarms;
         let why = if replaced_check && !self.release.has(ApplyRule::AlarmsKeepChecks) {
             "during an alarm, etcd 3.4 and 3.5 skip its checks unless they have restarted"
         } else if error == errors::AUTH_OLD_REVISION
@@ -273,7 +277,9 @@ impl LogReplayer {
             }
             "before 3.4.8, etcd does not record which changes of users its database has"
         } else {
-            self.replayed.denied.extend(is_denied.then_some(index));
+            if is_denied {
+                self.replayed.denied.push(index);
+            }
             return Ok(());
         };
         Err(ReplayError::Undecidable { index, why })

@@ -202,7 +202,8 @@ impl ImageContent {
     fn history(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         pairs.packed_bucket(KEY)?;
         let mut key = Vec::new();
-        let (mut last, mut unasked) = (0, 0);
+        let mut last = 0;
+        let mut slice_bytes = 0;
         let compact = self.stored.compact_revision();
         self.stored.kept_changes(|change| {
             let StoredChange { revision, delete, mut kv } = change;
@@ -214,9 +215,9 @@ impl ImageContent {
             }
             last = revision.main;
             let message_bytes = kv.encoded_len();
-            unasked += key.len() + message_bytes;
-            if unasked >= SLICE_BYTES {
-                unasked = 0;
+            slice_bytes += key.len() + message_bytes;
+            if slice_bytes >= SLICE_BYTES {
+                slice_bytes = 0;
                 if !(self.wanted)() {
                     return Err(SaveError::Unwanted);
                 }

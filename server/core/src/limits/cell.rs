@@ -42,7 +42,10 @@ impl LimitsCell {
     }
 
     pub fn throttle_of(&self, user: &str) -> Option<Arc<Throttle>> {
-        self.has_users().then(|| self.users.read().get(user.as_bytes()).cloned())?
+        if !self.has_users() {
+            return None;
+        }
+        self.users.read().get(user.as_bytes()).cloned()
     }
 
     /// Returns all limits: first the prefixes, then the users. `now_ns` is the time of the throttles.
@@ -59,8 +62,10 @@ impl LimitsCell {
         }
         let mut prefixes = self.prefixes.lock();
         let status = prefixes.entry(limit.subject.name.clone()).or_default();
-        (status.limit, status.is_counting) = (limit.clone(), uncounted.is_some());
-        (status.count, status.bytes) = (keys.cast_unsigned(), bytes.cast_unsigned());
+        status.limit = limit.clone();
+        status.is_counting = uncounted.is_some();
+        status.count = keys.cast_unsigned();
+        status.bytes = bytes.cast_unsigned();
     }
 
     fn publish_user(&self, limit: &Limit) {
@@ -85,6 +90,10 @@ impl LimitsCell {
         // The limit may be from the same batch, and not be published yet.
         let unpublished = || LimitStatus { limit: limit.clone(), ..LimitStatus::default() };
         let status = prefixes.entry(limit.subject.name.clone()).or_insert_with(unpublished);
-        *if limit.only_reports { &mut status.reported } else { &mut status.refused } += 1;
+        if limit.only_reports {
+            status.reported += 1;
+        } else {
+            status.refused += 1;
+        }
     }
 }

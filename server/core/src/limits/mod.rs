@@ -233,7 +233,8 @@ pub fn unsupported_by(member_id: u64) -> RpcError {
 
 /// Returns the refusal of a write that would grow a prefix beyond its limit.
 pub(crate) fn prefix_full(prefix: &[u8], is_of_keys: bool) -> RpcError {
-    let (prefix, bound) = (prefix.escape_ascii(), if is_of_keys { "keys" } else { "bytes" });
+    let prefix = prefix.escape_ascii();
+    let bound = if is_of_keys { "keys" } else { "bytes" };
     let text = format!(
         "cairn: the write would exceed the limit on {bound} under prefix \"{prefix}\": delete keys there, or raise \
          the limit with `cairnctl limit set`"

@@ -64,7 +64,13 @@ struct ThrottleState {
     bytes: UserRate,
     /// The current second, and its requests and bytes so far.
     second: u64,
-    used: (u64, u64),
+    used: RateUsage,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct RateUsage {
+    requests: u64,
+    bytes: u64,
 }
 
 /// A bound on the requests or the bytes in a second.
@@ -130,7 +136,8 @@ impl Throttle {
         // The request pays from a copy, so that a refusal takes no tokens.
         let mut requests = inner.requests;
         requests.take(now_ns, 1);
-        let (request_wait, byte_wait) = (requests.debt(now_ns), inner.bytes.debt(now_ns));
+        let request_wait = requests.debt(now_ns);
+        let byte_wait = inner.bytes.debt(now_ns);
         let wait = request_wait.max(byte_wait);
         if !wait.is_zero() && inner.status.limit.only_reports {
             // Such a request takes no tokens. Otherwise the debt would grow without end.
@@ -138,7 +145,9 @@ impl Throttle {
             inner.add_usage(now_ns, 1, bytes);
             return Ok(None);
         }
-        if wait > timeout.min(WAIT_MAX) || !wait.is_zero() && inner.status.waiting >= WAITING_MAX {
+        let is_too_long = wait > timeout.min(WAIT_MAX);
+        let is_crowded = !wait.is_zero() && inner.status.waiting >= WAITING_MAX;
+        if is_too_long || is_crowded {
             return Err(inner.refuse(request_wait >= byte_wait));
         }
         inner.requests = requests;
@@ -174,12 +183,13 @@ impl Throttle {
     }
 
     fn delay(self: &Arc<Self>, inner: &mut ThrottleState, duration: Duration) -> Option<Delay> {
-        (!duration.is_zero()).then(|| {
-            inner.status.delayed += 1;
-            inner.status.waiting += 1;
-            inner.status.waited_ns = inner.status.waited_ns.saturating_add(duration.as_nanos() as u64);
-            Delay { throttle: self.clone(), duration }
-        })
+        if duration.is_zero() {
+            return None;
+        }
+        inner.status.delayed += 1;
+        inner.status.waiting += 1;
+        inner.status.waited_ns = inner.status.waited_ns.saturating_add(duration.as_nanos() as u64);
+        Some(Delay { throttle: self.clone(), duration })
     }
 
     fn inner(&self) -> MutexGuard<'_, ThrottleState> {
@@ -191,11 +201,14 @@ impl ThrottleState {
     fn add_usage(&mut self, now_ns: u64, requests: u64, bytes: u64) {
         let second = now_ns / SECOND_NS;
         if second > self.second {
-            let ended = std::mem::take(&mut self.used);
-            (self.status.count, self.status.bytes) = if second == self.second + 1 { ended } else { (0, 0) };
+            let last_second = if second == self.second + 1 { self.used } else { RateUsage::default() };
+            self.status.count = last_second.requests;
+            self.status.bytes = last_second.bytes;
+            self.used = RateUsage::default();
             self.second = second;
         }
-        self.used = (self.used.0 + requests, self.used.1 + bytes);
+        self.used.requests += requests;
+        self.used.bytes += bytes;
     }
 
     fn refuse(&mut self, is_of_requests: bool) -> RateExceeded {

@@ -19,9 +19,10 @@ pub(crate) fn keep(text: String) -> Option<&'static str> {
     if let Some(interned) = texts.get(text.as_str()) {
         return Some(interned);
     }
-    (texts.len() < TEXTS_MAX).then(|| {
-        let interned: &'static str = text.leak();
-        texts.insert(interned);
-        interned
-    })
+    if texts.len() >= TEXTS_MAX {
+        return None;
+    }
+    let interned: &'static str = text.leak();
+    texts.insert(interned);
+    Some(interned)
 }

@@ -125,7 +125,7 @@ impl Registry {
         next.is_signing |= member_ids.iter().all(|id| next.holders.contains(id));
     }
 
-    pub(crate) fn ask_to_reconnect(&mut self) -> Result<(), RpcError> {
+    pub(crate) fn request_reconnect(&mut self) -> Result<(), RpcError> {
         self.authority.as_mut().ok_or(NO_AUTHORITY)?.reconnects += 1;
         Ok(())
     }

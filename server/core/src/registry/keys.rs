@@ -80,7 +80,7 @@ impl Registry {
             }
             self.record_key(id, record.clone())?;
         }
-        self.make_room(change.now_s)
+        self.ensure_capacity(change.now_s)
     }
 
     fn record_key(&mut self, id: &str, mut record: KeyRecord) -> Result<(), RpcError> {
@@ -101,7 +101,7 @@ impl Registry {
     }
 
     /// Forgets keys that can open nothing even without their records, once there are too many.
-    fn make_room(&mut self, now_s: i64) -> Result<(), RpcError> {
+    fn ensure_capacity(&mut self, now_s: i64) -> Result<(), RpcError> {
         if self.keys.len() > KEYS_MAX {
             let authority = self.authority.clone().unwrap_or_default();
             self.keys.retain(|_, record| {

@@ -26,29 +26,33 @@ const KEY_PREFIX: &[u8] = b"registry/key/";
 /// The setting that `cairn init` and `cairn join` fit to the disks.
 pub const QUOTA_SETTING: &str = "quota-backend-bytes";
 
-const fn refusal(symbol: &'static str, text: &'static str) -> RpcError {
+const fn registry_error(symbol: &'static str, text: &'static str) -> RpcError {
     const FAILED_PRECONDITION: u32 = 9;
     RpcError { symbol, code: FAILED_PRECONDITION, text }
 }
 
-pub const MEMBER_TOO_OLD: RpcError = refusal(
+pub const MEMBER_TOO_OLD: RpcError = registry_error(
     "RegistryUnsupported",
     "cairn: a member is down or too old to record settings and certificates: start all with this version of Cairn",
 );
-pub const NO_AUTHORITY: RpcError = refusal(
+pub const NO_AUTHORITY: RpcError = registry_error(
     "NoAuthority",
     "cairn: this cluster records no authority: `cairn init` must have made it, and all members must run this version",
 );
-pub const KEY_REVOKED: RpcError = refusal("KeyRevoked", "cairn: this key was revoked: make a new one");
+pub const KEY_REVOKED: RpcError = registry_error("KeyRevoked", "cairn: this key was revoked: make a new one");
 pub const KEY_TAKEN: RpcError =
-    refusal("KeyTaken", "cairn: this key has a certificate for another name: make a new one");
-pub const TOO_MANY_KEYS: RpcError =
-    refusal("TooManyKeys", "cairn: the cluster records 10,000 certificates: revoke some that are not in use");
+    registry_error("KeyTaken", "cairn: this key has a certificate for another name: make a new one");
+pub const TOO_MANY_KEYS: RpcError = registry_error(
+    "TooManyKeys",
+    "cairn: the cluster records 10,000 certificates: revoke some that are not in use",
+);
 pub const NO_SUCH_KEY: RpcError =
-    refusal("NoSuchKey", "cairn: no certificate has this id: see `cairnctl certificate list`");
-pub const KEY_OF_MEMBER: RpcError =
-    refusal("KeyOfMember", "cairn: a member needs this certificate: `cairnctl member remove` revokes it");
-pub const ROTATION_NOT_READY: RpcError = refusal(
+    registry_error("NoSuchKey", "cairn: no certificate has this id: see `cairnctl certificate list`");
+pub const KEY_OF_MEMBER: RpcError = registry_error(
+    "KeyOfMember",
+    "cairn: a member needs this certificate: `cairnctl member remove` revokes it",
+);
+pub const ROTATION_NOT_READY: RpcError = registry_error(
     "RotationNotReady",
     "cairn: not every member has the new authority yet: run `cairnctl certificate rotate` again",
 );

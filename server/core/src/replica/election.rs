@@ -41,7 +41,8 @@ impl<W, R> Replica<W, R> {
 
     /// Returns this voter's place among the voters that remain without `leader`.
     fn election_order(&self, leader: u64) -> Option<ElectionOrder> {
-        let (voters, id) = (self.node.raft.prs().conf().voters().ids(), self.node.raft.id);
+        let voters = self.node.raft.prs().conf().voters().ids();
+        let id = self.node.raft.id;
         let others = || voters.iter().filter(|voter| *voter != leader);
         let before = |voter: &u64| voter.wrapping_sub(leader) < id.wrapping_sub(leader);
         others().any(|voter| voter == id).then(|| ElectionOrder {

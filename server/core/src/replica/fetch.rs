@@ -84,8 +84,12 @@ impl EntryFetcher {
             let Some(oldest) = self.runs.iter().position(|run| run.waiting.is_none()) else { return };
             self.runs.remove(oldest);
         }
-        let (log, entries) = (log.clone(), Arc::new(OnceLock::new()));
+        let log = log.clone();
+        let entries = Arc::new(OnceLock::new());
         self.runs.push(EntryRun { first, entries: entries.clone(), waiting: Some(context) });
-        (self.spawn)(Box::new(move || _ = entries.get_or_init(|| log.entries_from(first, RUN_BYTES))));
+        let read = move || {
+            entries.get_or_init(|| log.entries_from(first, RUN_BYTES));
+        };
+        (self.spawn)(Box::new(read));
     }
 }

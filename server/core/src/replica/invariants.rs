@@ -46,11 +46,10 @@ impl<W, R> Replica<W, R> {
             "invariant 2: {kind:?} leaves before term {} is durable",
             message.term
         );
-        let tells_commit = matches!(kind, Some(MessageKind::Append | MessageKind::Heartbeat));
+        let carries_commit = matches!(kind, Some(MessageKind::Append | MessageKind::Heartbeat));
+        let commits_change = carries_commit && message.commit >= self.change_committed;
         assert!(
-            !(tells_commit
-                && message.commit >= self.change_committed
-                && self.owes_commit(self.durable_commit)),
+            !(commits_change && self.owes_commit(self.durable_commit)),
             "invariant 5: {kind:?} tells of commit {} before that is recorded here",
             message.commit
         );

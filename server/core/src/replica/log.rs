@@ -152,8 +152,8 @@ impl RaftLog for Wal {
 }
 
 fn record_of(entry: &LogEntry) -> Record {
-    let (index, term, kind, data) = (entry.index, entry.term, entry.kind as u8, entry.data.clone());
-    Record::Entry(wal::Entry { index, term, kind, data })
+    let LogEntry { index, term, kind, .. } = *entry;
+    Record::Entry(wal::Entry { index, term, kind: kind as u8, data: entry.data.clone() })
 }
 
 fn promised(Promise { term, vote, commit }: Promise) -> Record {

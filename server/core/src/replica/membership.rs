@@ -62,7 +62,7 @@ impl<W, R> Replica<W, R> {
                 return;
             }
             let informs_raft = change.kind != ChangeKind::Promote || !planted("promotion-not-told-to-raft");
-            if let Some(for_raft) = change.to_raft().filter(|_| informs_raft) {
+            if informs_raft && let Some(for_raft) = change.to_raft() {
                 // The state checked the change against its members, so Raft accepts it.
                 self.node
                     .apply_conf_change(&for_raft)

@@ -178,7 +178,8 @@ impl<W, R> Replica<W, R> {
         if !planted("commit-behind-applied-at-open") {
             promise.commit = promise.commit.max(config.applied);
         }
-        let (first, last) = (log.first_index(), log.last_index());
+        let first = log.first_index();
+        let last = log.last_index();
         if promise.commit > last {
             return Err(ReplicaStartError::EntriesLost { last, known: promise.commit });
         }
@@ -283,13 +284,14 @@ impl<W, R> Replica<W, R> {
 
     /// Returns the latest time for the next call of [`Replica::settle`], or `None` if nothing is due.
     pub fn due_ms(&self) -> Option<u64> {
-        self.gathered.due_ms().filter(|_| self.leads() && !self.hands_over())
+        let accepts_proposals = self.leads() && !self.hands_over();
+        if accepts_proposals { self.gathered.due_ms() } else { None }
     }
 
     /// On the leader, returns each voter and learner with the last entry that it is known to have.
     pub fn progress(&self) -> impl Iterator<Item = (u64, u64)> {
-        let leads = self.node.raft.state == StateRole::Leader;
-        self.node.raft.prs().iter().filter(move |_| leads).map(|(id, progress)| (*id, progress.matched))
+        let peers = if self.leads() { Some(self.node.raft.prs().iter()) } else { None };
+        peers.into_iter().flatten().map(|(id, progress)| (*id, progress.matched))
     }
 
     /// Refuses everything that waits, because the member stops.
@@ -363,7 +365,8 @@ impl<W, R> Replica<W, R> {
             self.note_behind(effects);
             let has_proposed = self.note_leadership(now_ms, effects);
             let has_requested = self.continue_reads(now_ms);
-            if !(has_proposed || has_requested) || effects.failed.is_some() {
+            let has_more_work = has_proposed || has_requested;
+            if !has_more_work || effects.failed.is_some() {
                 break;
             }
         }
@@ -399,18 +402,7 @@ impl<W, R> Replica<W, R> {
         effects.refused_reads.extend(late.into_iter().map(|read| (read, errors::TIMEOUT)));
         let has_leader = self.reachable_leader().is_some();
         self.proposals.tick(now_ms, self.timeout_ms, has_leader, &mut effects.refused);
-        let (first, progress) = (self.log.first_index(), self.node.raft.prs());
-        self.sending.retain(|peer, ticks| {
-            let caught_up = progress.get(*peer).is_none_or(|progress| progress.matched + 1 >= first);
-            match ticks {
-                None => true,
-                Some(_) if caught_up => false,
-                Some(ticks) => {
-                    *ticks -= 1;
-                    *ticks > 0
-                }
-            }
-        });
+        self.expire_installed_snapshots();
         self.request_read_index(now_ms);
     }
 
@@ -433,7 +425,9 @@ impl<W, R> Replica<W, R> {
     /// leader drops all requests (RT-3). Returns whether it made a request.
     fn continue_reads(&mut self, now_ms: u64) -> bool {
         let raft = &self.node.raft;
-        if self.readable_term < raft.term && raft.leader_id != 0 && raft.commit_to_current_term() {
+        let has_become_readable =
+            self.readable_term < raft.term && raft.leader_id != 0 && raft.commit_to_current_term();
+        if has_become_readable {
             self.readable_term = raft.term;
             self.reads.repeat();
         }
@@ -449,11 +443,7 @@ impl<W, R> Replica<W, R> {
 
     fn on_durable(&mut self, batch: u64, effects: &mut Effects<W, R>) {
         let mut ready = None;
-        while let Some(front) = self.in_sync.front() {
-            if front.batch > batch {
-                break;
-            }
-            let done = self.in_sync.pop_front().expect("it is the front");
+        while let Some(done) = self.in_sync.pop_front_if(|front| front.batch <= batch) {
             self.durable_term = self.durable_term.max(done.term);
             self.durable_commit = self.durable_commit.max(done.commit);
             effects.messages.extend(done.held);
@@ -507,7 +497,8 @@ impl<W, R> Replica<W, R> {
             }
             let committed = ready.take_committed_entries();
             self.hand_out(committed, effects);
-            if !self.persist(ready, effects) {
+            let is_recorded = self.persist(ready, effects);
+            if !is_recorded {
                 return;
             }
         }
@@ -559,7 +550,8 @@ impl<W, R> Replica<W, R> {
         if ready.must_sync() || self.owes_commit(self.recorded_commit) {
             // A new commit index alone causes no write. It is recorded here together with other data, as evidence for
             // recovery.
-            if !self.record(&entries, number, held, effects) {
+            let is_recorded = self.record(&entries, number, held, effects);
+            if !is_recorded {
                 return false;
             }
         } else if let Some(last) = self.in_sync.back_mut() {
@@ -577,9 +569,9 @@ impl<W, R> Replica<W, R> {
 
     /// Returns whether all messages must wait for the next sync (invariants 2 and 5).
     fn must_hold_messages(&self) -> bool {
-        let new_term = self.node.raft.term > self.durable_term;
-        (new_term && !planted("messages-before-their-term-is-durable"))
-            || self.owes_commit(self.durable_commit)
+        let has_new_term =
+            self.node.raft.term > self.durable_term && !planted("messages-before-their-term-is-durable");
+        has_new_term || self.owes_commit(self.durable_commit)
     }
 
     fn hand_out(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Effects<W, R>) {
@@ -593,56 +585,81 @@ impl<W, R> Replica<W, R> {
 
     /// Handles a change of leadership. Returns true if it proposed something that the caller must process.
     fn note_leadership(&mut self, now_ms: u64, effects: &mut Effects<W, R>) -> bool {
-        let alone = self.alone() && self.node.raft.prs().conf().learners().is_empty();
-        let raft = &self.node.raft;
-        if alone && !self.was_alone {
-            self.alone_after = raft.raft_log.last_index();
-        }
-        self.was_alone = alone;
-        let leads = raft.state == StateRole::Leader;
-        let alone = alone && self.applied >= self.alone_after;
-        let now = Leadership { term: raft.term, leader: raft.leader_id, leads, alone };
-        if now == self.leadership {
+        let now = self.observe_leadership();
+        let before = self.leadership;
+        if now == before {
             return false;
         }
-        let before = std::mem::replace(&mut self.leadership, now);
+        self.leadership = now;
         effects.leadership = Some(now);
         self.leader_unreachable = false;
-        if planted("proposed-again-to-the-next-leader") && now.leader != 0 && !leads {
+
+        let has_leader = now.leader != 0;
+        let follows = has_leader && !now.leads;
+        if planted("proposed-again-to-the-next-leader") && follows {
             let entry = |data: &Bytes| PeerEntry { data: data.clone(), ..Default::default() };
             let entries: Vec<PeerEntry> = self.proposals.forwarded().map(entry).collect();
             if !entries.is_empty() {
                 self.hand_on(now.leader, entries, 0, effects);
             }
         }
-        if now.leader != 0 {
-            let led = Some((MemberId(now.leader), Term(now.term)));
-            // Without a leader, reads wait for one as long as their timeout allows (KV-25).
-            if std::mem::replace(&mut self.led_by, led).is_some_and(|before| led != Some(before)) {
-                let aborted = self.reads.abort();
-                effects.refused_reads.extend(aborted.map(|read| (read, errors::LEADER_CHANGED)));
-            }
+        // Without a leader, reads wait for one as long as their timeout allows (KV-25).
+        if has_leader {
+            self.abort_reads_of_earlier_leader(now, effects);
         }
+
         let mut retries = Vec::new();
-        if before.leads && !leads {
+        if before.leads && !now.leads {
             retries.append(&mut self.proposals.deposed(now_ms));
             retries.append(&mut self.gathered.own);
         }
-        if leads {
+        if now.leads {
             let last = self.node.raft.raft_log.last_index();
             self.proposals.elected(last, &mut effects.refused);
         }
-        if now.leader != 0 && !leads {
+        if follows {
             self.hand_on_gathered(effects);
-            let entry = |data| PeerEntry { kind: EntryKind::ConfChangeV2 as i32, data, ..Default::default() };
-            let orphans: Vec<PeerEntry> = self.proposals.take_changes_of_others().map(entry).collect();
-            if !orphans.is_empty() {
-                self.hand_on(now.leader, orphans, 1, effects);
-            }
+            self.hand_on_changes(now.leader, effects);
         }
-        let proposes = !retries.is_empty() || now.leader != 0 && self.proposals.wait();
+        let can_propose_waiting = has_leader && self.proposals.has_leaderless();
+        let proposes = !retries.is_empty() || can_propose_waiting;
         self.on_propose(now_ms, retries, effects);
         proposes
+    }
+
+    /// Returns the leadership as Raft has it now. Notes where the log ends if this member has just become the only one.
+    fn observe_leadership(&mut self) -> Leadership {
+        let raft = &self.node.raft;
+        let is_only_member = self.alone() && raft.prs().conf().learners().is_empty();
+        if is_only_member && !self.was_alone {
+            self.alone_after = raft.raft_log.last_index();
+        }
+        self.was_alone = is_only_member;
+        Leadership {
+            term: raft.term,
+            leader: raft.leader_id,
+            leads: self.leads(),
+            alone: is_only_member && self.applied >= self.alone_after,
+        }
+    }
+
+    fn abort_reads_of_earlier_leader(&mut self, now: Leadership, effects: &mut Effects<W, R>) {
+        let leader = (MemberId(now.leader), Term(now.term));
+        let has_changed = self.led_by.is_some_and(|before| before != leader);
+        self.led_by = Some(leader);
+        if has_changed {
+            let aborted = self.reads.abort();
+            effects.refused_reads.extend(aborted.map(|read| (read, errors::LEADER_CHANGED)));
+        }
+    }
+
+    /// Forwards the changes of the membership that other members sent here while this one led.
+    fn hand_on_changes(&mut self, leader: u64, effects: &mut Effects<W, R>) {
+        let entry = |data| PeerEntry { kind: EntryKind::ConfChangeV2 as i32, data, ..Default::default() };
+        let orphans: Vec<PeerEntry> = self.proposals.take_changes_of_others().map(entry).collect();
+        if !orphans.is_empty() {
+            self.hand_on(leader, orphans, 1, effects);
+        }
     }
 }
 

@@ -60,7 +60,7 @@ impl<W> ProposalBuffer<W> {
     pub fn take_due(&mut self, now_ms: u64, on_their_way: bool) -> Option<ProposalBuffer<W>> {
         let due = self.due_ms?;
         let waits = on_their_way && now_ms < due && self.bytes < HELD_BYTES;
-        (!waits).then(|| std::mem::take(self))
+        if waits { None } else { Some(std::mem::take(self)) }
     }
 
     /// Drops old proposals from other members. Their senders no longer wait for them.

@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// This member's proposals that are not known to be committed.
 pub(super) struct PendingProposals<W> {
-    /// Entries that this member appended as leader: the index, the term, and what the host kept.
-    proposed: VecDeque<(u64, u64, W)>,
+    /// Entries that this member appended as leader, by rising index.
+    proposed: VecDeque<AppendedProposal<W>>,
     /// When this member lost the leadership, while it still has entries of its own.
     deposed_ms: Option<u64>,
     /// Proposals that were sent to another leader, by request id.
@@ -42,6 +42,12 @@ pub(super) struct PendingProposals<W> {
     decided_term: u64,
     /// The ticks in which a proposal that may be lost can still appear in the log.
     doubted_ticks_max: usize,
+}
+
+struct AppendedProposal<W> {
+    index: u64,
+    term: u64,
+    context: W,
 }
 
 struct ForwardedProposal<W> {
@@ -64,11 +70,14 @@ impl<W> ForwardedProposal<W> {
     /// Counts a tick, and returns whether the proposal must be lost. It may be lost if an entry of a later term is
     /// committed, or if the connection broke. It counts as lost if it then does not appear in time. Ticks without a
     /// leader do not count, because no entry can appear then.
-    fn is_lost(&mut self, decided_term: u64, has_leader: bool, ticks_max: usize) -> bool {
+    fn tick(&mut self, decided_term: u64, has_leader: bool, ticks_max: usize) -> bool {
         if self.term < decided_term {
             self.doubted.get_or_insert(0);
         }
-        let Some(ticks) = self.doubted.as_mut().filter(|_| has_leader) else { return false };
+        if !has_leader {
+            return false;
+        }
+        let Some(ticks) = &mut self.doubted else { return false };
         *ticks += 1;
         *ticks > ticks_max
     }
@@ -109,11 +118,12 @@ impl<W> PendingProposals<W> {
         context: impl IntoIterator<Item = W>,
         refused: &mut Vec<(W, RpcError)>,
     ) {
-        while self.proposed.back().is_some_and(|(index, ..)| *index >= first) {
-            let (_, _, waiting) = self.proposed.pop_back().expect("it is the back");
-            refused.push((waiting, errors::TIMEOUT_DUE_TO_LEADER_FAIL));
+        while let Some(replaced) = self.proposed.pop_back_if(|proposal| proposal.index >= first) {
+            refused.push((replaced.context, errors::TIMEOUT_DUE_TO_LEADER_FAIL));
         }
-        self.proposed.extend((first..).zip(context).map(|(index, context)| (index, term, context)));
+        for (index, context) in (first..).zip(context) {
+            self.proposed.push_back(AppendedProposal { index, term, context });
+        }
     }
 
     /// Records that a proposal is sent to the leader of `term`.
@@ -148,7 +158,7 @@ impl<W> PendingProposals<W> {
     }
 
     /// Returns whether a proposal waits for a leader.
-    pub fn wait(&self) -> bool {
+    pub fn has_leaderless(&self) -> bool {
         !self.leaderless.is_empty()
     }
 
@@ -214,9 +224,8 @@ impl<W> PendingProposals<W> {
     /// lost.
     pub fn elected(&mut self, last: u64, refused: &mut Vec<(W, RpcError)>) {
         self.deposed_ms = None;
-        while self.proposed.back().is_some_and(|(index, ..)| *index > last) {
-            let (.., waiting) = self.proposed.pop_back().expect("it is the back");
-            refused.push((waiting, errors::TIMEOUT_DUE_TO_LEADER_FAIL));
+        while let Some(lost) = self.proposed.pop_back_if(|proposal| proposal.index > last) {
+            refused.push((lost.context, errors::TIMEOUT_DUE_TO_LEADER_FAIL));
         }
     }
 
@@ -224,37 +233,36 @@ impl<W> PendingProposals<W> {
     /// proposals that are still not committed. They never will be, because terms never decrease along the log.
     pub fn committed(&mut self, entry: &LogEntry, refused: &mut Vec<(W, RpcError)>) -> Option<W> {
         self.decided_term = self.decided_term.max(entry.term);
-        while let Some((index, term, _)) = self.proposed.front() {
-            if *index > entry.index && *term >= entry.term {
-                break;
-            }
-            let by_index = planted("kept-request-found-by-index-alone") && *index == entry.index;
-            let ours = (*index, *term) == (entry.index, entry.term) || by_index;
-            let (_, _, waiting) = self.proposed.pop_front().expect("it is the front");
-            if ours {
-                return Some(waiting);
+        let is_decided =
+            |proposal: &mut AppendedProposal<W>| proposal.index <= entry.index || proposal.term < entry.term;
+        while let Some(proposal) = self.proposed.pop_front_if(is_decided) {
+            let has_same_term = proposal.term == entry.term || planted("kept-request-found-by-index-alone");
+            if proposal.index == entry.index && has_same_term {
+                return Some(proposal.context);
             }
             // The entry of another leader took this place, or an earlier one.
-            refused.push((waiting, errors::LEADER_CHANGED));
+            refused.push((proposal.context, errors::LEADER_CHANGED));
         }
         if self.forwarded.is_empty() {
             return None;
         }
         let id = id_of(entry.kind == EntryKind::Normal, &entry.data)?;
-        self.forwarded.get(&id).filter(|forwarded| forwarded.data == entry.data)?;
+        if self.forwarded.get(&id)?.data != entry.data {
+            return None;
+        }
         self.forwarded.remove(&id).map(|forwarded| forwarded.context)
     }
 
     /// Counts a tick. Refuses lost proposals, and proposals that have waited longer than `timeout_ms`.
     pub fn tick(&mut self, now_ms: u64, timeout_ms: u64, has_leader: bool, refused: &mut Vec<(W, RpcError)>) {
         let late = |since_ms: u64| now_ms >= since_ms.saturating_add(timeout_ms);
-        while self.leaderless.front().is_some_and(|(since_ms, _)| late(*since_ms)) {
-            let (_, proposal) = self.leaderless.pop_front().expect("it is the front");
+        while let Some((_, proposal)) = self.leaderless.pop_front_if(|(since_ms, _)| late(*since_ms)) {
             refused.push((proposal.carried, errors::CONTEXT_DEADLINE_EXCEEDED));
         }
         let decided_term = self.decided_term;
         let expired = self.forwarded.extract_if(.., |_, forwarded| {
-            forwarded.is_lost(decided_term, has_leader, self.doubted_ticks_max) || late(forwarded.since_ms)
+            let is_lost = forwarded.tick(decided_term, has_leader, self.doubted_ticks_max);
+            is_lost || late(forwarded.since_ms)
         });
         refused.extend(expired.map(|(_, forwarded)| {
             let error = if late(forwarded.since_ms) {
@@ -269,14 +277,14 @@ impl<W> PendingProposals<W> {
         if self.deposed_ms.is_some_and(late) {
             self.deposed_ms = None;
             let orphans = self.proposed.drain(..);
-            refused.extend(orphans.map(|(.., waiting)| (waiting, errors::TIMEOUT_DUE_TO_LEADER_FAIL)));
+            refused.extend(orphans.map(|orphan| (orphan.context, errors::TIMEOUT_DUE_TO_LEADER_FAIL)));
         }
     }
 
     /// Refuses everything, because the member stops. Clients may repeat only what reached no log and no leader.
     pub fn drain(&mut self, refused: &mut Vec<(W, RpcError)>) {
         refused.extend(self.leaderless.drain(..).map(|(_, proposal)| (proposal.carried, RETRY_ELSEWHERE)));
-        refused.extend(self.proposed.drain(..).map(|(.., context)| (context, errors::STOPPED)));
+        refused.extend(self.proposed.drain(..).map(|proposal| (proposal.context, errors::STOPPED)));
         let forwarded = std::mem::take(&mut self.forwarded).into_values();
         refused.extend(forwarded.map(|forwarded| (forwarded.context, errors::STOPPED)));
         let changes = self.changes.drain(..).filter_map(|(_, ours)| ours);

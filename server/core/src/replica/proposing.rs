@@ -44,8 +44,8 @@ impl<W, R> Replica<W, R> {
             return;
         }
         let refuse = |(_, p): &(u64, Proposal<W>)| p.leader_only && !planted("deposed-leader-ends-leases");
-        let (alone, others): (Vec<_>, Vec<_>) = proposals.into_iter().partition(refuse);
-        effects.refused.extend(alone.into_iter().map(|(_, p)| (p.carried, errors::NOT_LEADER)));
+        let (refused, others): (Vec<_>, Vec<_>) = proposals.into_iter().partition(refuse);
+        effects.refused.extend(refused.into_iter().map(|(_, p)| (p.carried, errors::NOT_LEADER)));
         match self.reachable_leader() {
             None => self.proposals.wait_for_leader(others),
             Some(leader) => self.forward(leader, others, effects),
@@ -57,7 +57,7 @@ impl<W, R> Replica<W, R> {
         if self.reachable_leader().is_none() {
             return;
         }
-        if self.proposals.wait() {
+        if self.proposals.has_leaderless() {
             let waiting = self.proposals.take_leaderless();
             self.route(now_ms, waiting, effects);
         }
@@ -87,7 +87,8 @@ impl<W, R> Replica<W, R> {
     pub(super) fn reachable_leader(&self) -> Option<u64> {
         let raft = &self.node.raft;
         let silent = self.leader_unreachable || 2 * raft.election_elapsed > self.election_ticks;
-        Some(raft.leader_id).filter(|leader| *leader != 0 && (self.leads() || !silent))
+        let is_reachable = raft.leader_id != 0 && (self.leads() || !silent);
+        is_reachable.then_some(raft.leader_id)
     }
 
     /// Gives everything that waits to Raft, for one append and one sync. While entries are on their way to followers,
@@ -105,7 +106,9 @@ impl<W, R> Replica<W, R> {
         let own = due.own.into_iter().map(|proposal| (proposal.data, Some(proposal.carried)));
         let others = due.others.into_iter().map(|entry| (entry.data, None));
         // Raft sends one append for each proposal message, so none may exceed the size of an append.
-        let (mut entries, mut context, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut context = Vec::new();
+        let mut bytes = 0;
         for (data, own_context) in own.chain(others) {
             if bytes + data.len() > BYTES_PER_APPEND && !entries.is_empty() {
                 self.append(std::mem::take(&mut entries), std::mem::take(&mut context), effects);
@@ -121,16 +124,19 @@ impl<W, R> Replica<W, R> {
     /// Puts the time into the log, once in each second: into the `first` of this member's own proposals, or else into
     /// an entry of its own. Another member would not recognise its proposal with a stamp in it.
     fn stamp(&mut self, first: Option<&mut Bytes>, effects: &mut Effects<W, R>) {
-        let now = self.second.map(|second| (second, Term(self.node.raft.term)));
-        let Some((second, _)) = now.filter(|_| std::mem::replace(&mut self.stamped, now) != now) else {
+        let Some(second) = self.second else { return };
+        let stamp = Some((second, Term(self.node.raft.term)));
+        if self.stamped == stamp {
             return;
-        };
-        match first.and_then(|data| Some((timeline::stamped(second, data)?, data))) {
-            Some((stamped, data)) => *data = stamped,
-            None => {
-                let entry = eraftpb::Entry { data: timeline::bare_stamp(second), ..Default::default() };
-                self.append(vec![entry], Vec::new(), effects);
-            }
+        }
+        self.stamped = stamp;
+        if let Some(data) = first
+            && let Some(stamped) = timeline::stamped(second, data)
+        {
+            *data = stamped;
+        } else {
+            let entry = eraftpb::Entry { data: timeline::bare_stamp(second), ..Default::default() };
+            self.append(vec![entry], Vec::new(), effects);
         }
     }
 
@@ -179,7 +185,8 @@ impl<W, R> Replica<W, R> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for (since_ms, proposal) in proposals {
-            let (kind, data) = (proposal.kind as i32, proposal.data.clone());
+            let kind = proposal.kind as i32;
+            let data = proposal.data.clone();
             if bytes + data.len() > BYTES_PER_MESSAGE && !entries.is_empty() {
                 self.hand_on(leader, std::mem::take(&mut entries), 0, effects);
                 bytes = 0;

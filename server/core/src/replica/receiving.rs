@@ -49,7 +49,7 @@ impl<W, R> Replica<W, R> {
             last: raft.raft_log.last_index(),
             persisted: raft.raft_log.persisted,
         };
-        let (from, term, commit) = (message.from, message.term, message.commit);
+        let PeerMessage { from, term, commit, .. } = message;
         let kind = match validate(&message, &known) {
             MessageDecision::Step(kind) => kind,
             MessageDecision::Drop => return,
@@ -78,7 +78,9 @@ impl<W, R> Replica<W, R> {
         }
         let from_follower = term == self.node.raft.term && self.leads();
         let followed = term == self.node.raft.term && from == self.node.raft.leader_id;
-        self.leader_unreachable &= !followed;
+        if followed {
+            self.leader_unreachable = false;
+        }
         if followed && matches!(kind, MessageKind::Append | MessageKind::Heartbeat) {
             self.announced_commit = self.announced_commit.max(commit);
         }
@@ -100,7 +102,9 @@ impl<W, R> Replica<W, R> {
         let is_acknowledgement = |m: &&Message| m.msg_type == MessageType::MsgAppendResponse && !m.reject;
         let Some(answer) = raft.msgs.last().filter(is_acknowledgement) else { return };
         let entry = EntryId::from((answer.index, answer.term));
-        if self.acknowledged.replace(entry) == Some(entry) && raft.raft_log.committed > committed {
+        let is_repeated = self.acknowledged == Some(entry);
+        self.acknowledged = Some(entry);
+        if is_repeated && raft.raft_log.committed > committed {
             raft.msgs.pop();
         }
     }
@@ -159,6 +163,21 @@ impl<W, R> Replica<W, R> {
         } else {
             self.sending.remove(&peer);
         }
+    }
+
+    /// Counts a tick for each peer that has installed a snapshot. Forgets it once it has caught up or its time is over.
+    pub(super) fn expire_installed_snapshots(&mut self) {
+        let first = self.log.first_index();
+        let progress = self.node.raft.prs();
+        self.sending.retain(|peer, ticks| {
+            let Some(ticks) = ticks else { return true };
+            let has_caught_up = progress.get(*peer).is_none_or(|progress| progress.matched + 1 >= first);
+            if has_caught_up {
+                return false;
+            }
+            *ticks -= 1;
+            *ticks > 0
+        });
     }
 
     pub(super) fn note_behind(&mut self, effects: &mut Effects<W, R>) {

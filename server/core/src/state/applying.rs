@@ -154,7 +154,8 @@ impl BatchApplier<'_, '_> {
     fn put(&mut self, r: pb::PutRequest) -> Result<ApplyResult, ApplyError> {
         let grants = self.auth.grants(self.by.as_ref());
         AccessChecker::new(&grants, &mut next_attached(self.batch)).put(&r)?;
-        let (op, leases) = (convert::put_op(r), |id| self.lessor.contains(id));
+        let op = convert::put_op(r);
+        let leases = |id| self.lessor.contains(id);
         let done = self.limits.enforce(|admit| self.batch.put_metered(&op, &leases, admit))?;
         Ok(ApplyResult::Put { revision: done.revision, prev_kv: done.prev_kv })
     }
@@ -172,7 +173,8 @@ impl BatchApplier<'_, '_> {
     fn txn(&mut self, r: pb::TxnRequest) -> Result<ApplyResult, ApplyError> {
         let grants = self.auth.grants(self.by.as_ref());
         AccessChecker::new(&grants, &mut next_attached(self.batch)).txn(&r)?;
-        let (op, leases) = (convert::txn_op(r), |id| self.lessor.contains(id));
+        let op = convert::txn_op(r);
+        let leases = |id| self.lessor.contains(id);
         let done = self.limits.enforce(|admit| self.batch.txn_metered(&op, &leases, admit))?;
         Ok(ApplyResult::Txn(done))
     }
@@ -220,7 +222,8 @@ impl BatchApplier<'_, '_> {
     }
 
     fn lease_revoke(&mut self, id: i64, has_expired: bool) -> Result<ApplyResult, ApplyError> {
-        if !self.lessor.revoke(id) {
+        let existed = self.lessor.revoke(id);
+        if !existed {
             return Err(errors::LEASE_NOT_FOUND.into());
         }
         let mut keys = self.batch.keys_of_lease(id)?;
@@ -232,7 +235,8 @@ impl BatchApplier<'_, '_> {
         self.batch.small_delete(SmallTree::Lease, &id.to_be_bytes())?;
         self.outcome_flags.leases.revoked += 1;
         if !keys.is_empty() {
-            let (revision, user) = (self.batch.revision(), self.by.as_ref().map(|by| by.user.clone()));
+            let revision = self.batch.revision();
+            let user = self.by.as_ref().map(|by| by.user.clone());
             let ended = super::EndedLease { id, revision, user, has_expired, term: self.term };
             self.outcome_flags.ended_leases.push(ended);
         }
@@ -257,37 +261,43 @@ impl BatchApplier<'_, '_> {
 
     fn alarm(&mut self, r: &pb::AlarmRequest) -> Result<ApplyResult, ApplyError> {
         use pb::alarm_request::AlarmAction;
-        let one = || vec![pb::AlarmMember { member_id: r.member_id, alarm: r.alarm }];
-        let key = Alarms::key(r.member_id, r.alarm);
         let alarms = match AlarmAction::try_from(r.action) {
             Ok(AlarmAction::Get) => self.cluster.alarms.list(r.alarm),
             Ok(AlarmAction::Activate) if r.alarm == pb::AlarmType::None as i32 => Vec::new(),
-            Ok(AlarmAction::Activate) => {
-                if self.cluster.alarms.set(r.member_id, r.alarm) {
-                    self.note_alarm(r, true);
-                }
-                if !planted("alarm-not-stored") {
-                    self.batch.small_put(SmallTree::Alarm, &key, Bytes::new())?;
-                }
-                self.outcome_flags.cluster_changed = true;
-                one()
-            }
-            Ok(AlarmAction::Deactivate) => {
-                if self.cluster.alarms.clear(r.member_id, r.alarm) {
-                    self.batch.small_delete(SmallTree::Alarm, &key)?;
-                    self.outcome_flags.cluster_changed = true;
-                    self.note_alarm(r, false);
-                    if !self.cluster.alarms.has(pb::AlarmType::Corrupt) {
-                        self.lessor.retry_ends();
-                    }
-                    one()
-                } else {
-                    Vec::new()
-                }
-            }
+            Ok(AlarmAction::Activate) => self.raise_alarm(r)?,
+            Ok(AlarmAction::Deactivate) => self.clear_alarm(r)?,
             Err(_) => return Err(errors::UNKNOWN_METHOD.into()),
         };
         Ok(ApplyResult::Alarm { revision: self.batch.revision(), alarms })
+    }
+
+    /// Returns the alarms for the response.
+    fn raise_alarm(&mut self, r: &pb::AlarmRequest) -> Result<Vec<pb::AlarmMember>, ApplyError> {
+        let is_new = self.cluster.alarms.set(r.member_id, r.alarm);
+        if is_new {
+            self.note_alarm(r, true);
+        }
+        let key = Alarms::key(r.member_id, r.alarm);
+        if !planted("alarm-not-stored") {
+            self.batch.small_put(SmallTree::Alarm, &key, Bytes::new())?;
+        }
+        self.outcome_flags.cluster_changed = true;
+        Ok(vec![pb::AlarmMember { member_id: r.member_id, alarm: r.alarm }])
+    }
+
+    /// Returns the alarms for the response: none if this one was not on.
+    fn clear_alarm(&mut self, r: &pb::AlarmRequest) -> Result<Vec<pb::AlarmMember>, ApplyError> {
+        let was_on = self.cluster.alarms.clear(r.member_id, r.alarm);
+        if !was_on {
+            return Ok(Vec::new());
+        }
+        self.batch.small_delete(SmallTree::Alarm, &Alarms::key(r.member_id, r.alarm))?;
+        self.outcome_flags.cluster_changed = true;
+        self.note_alarm(r, false);
+        if !self.cluster.alarms.has(pb::AlarmType::Corrupt) {
+            self.lessor.retry_ends();
+        }
+        Ok(vec![pb::AlarmMember { member_id: r.member_id, alarm: r.alarm }])
     }
 
     fn note_alarm(&mut self, r: &pb::AlarmRequest, raised: bool) {

@@ -123,14 +123,16 @@ impl AppliedLimits {
         for excess in all {
             let limit = &self.by_subject[&Subject::prefix(excess.prefix.clone())];
             self.cell.count_excess(limit);
-            refusing = if limit.only_reports { refusing } else { Some(excess) };
+            if !limit.only_reports {
+                refusing = Some(excess);
+            }
         }
         refusing.map(|excess| prefix_full(&excess.prefix, excess.is_of_keys))
     }
 }
 
 fn meter_of<'m>(meters: &'m Meters, limit: &Limit) -> Option<&'m Meter> {
-    meters.get(&limit.subject.name).filter(|_| limit.subject.is_prefix())
+    if limit.subject.is_prefix() { meters.get(&limit.subject.name) } else { None }
 }
 
 /// Returns a limit with the usage that is known for its subject.

@@ -132,7 +132,8 @@ impl BatchApplier<'_, '_> {
     fn mirror_leases(&mut self, LeasesStep { granted, ended }: LeasesStep) -> Result<(), ApplyError> {
         fits(granted.iter().all(|(id, ttl_s)| *id != 0 && (1..=MAX_TTL_S).contains(ttl_s)))?;
         for id in ended.iter().chain(granted.keys()) {
-            if self.lessor.revoke(*id) {
+            let existed = self.lessor.revoke(*id);
+            if existed {
                 self.batch.small_delete(SmallTree::Lease, &id.to_be_bytes())?;
             }
         }

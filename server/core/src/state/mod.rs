@@ -12,6 +12,7 @@
 
 pub mod alarms;
 mod applying;
+mod entries;
 mod limiting;
 pub mod members;
 mod merged_users;
@@ -27,18 +28,14 @@ use crate::{
     Command, RpcError,
     auth::{Auth, Identity, cell::AuthCell},
     command::CommandKind,
-    history::{History, HistoryEntry},
+    history::History,
     ids::{ClusterId, EntryId, Term},
     lessor::{Lessor, StoredLease},
-    limits::{cell::LimitsCell, entry::LimitEntry, records::MARK},
+    limits::{cell::LimitsCell, records::MARK},
     mirror::Mirror,
-    registry::{Registry, RegistryChange},
-    replica::{
-        CommittedEntry,
-        conf::ConfChange,
-        log::{EntryKind, LogEntry},
-    },
-    timeline::{Timeline, stamp_of},
+    registry::Registry,
+    replica::{CommittedEntry, conf::ConfChange, log::LogEntry},
+    timeline::Timeline,
     version::Version,
 };
 use alarms::Alarms;
@@ -217,6 +214,26 @@ impl<A> Default for BatchOutcome<A> {
             alarms: Vec::new(),
             skipped: None,
             auth_changed: false,
+        }
+    }
+}
+
+impl<A> BatchOutcome<A> {
+    fn add(&mut self, effects: BatchEffects) {
+        self.auth_changed |= effects.auth_changed;
+        self.cluster_changed |= effects.cluster_changed;
+        self.alarms.extend(effects.alarms);
+        self.leases.granted_ttls_s.extend(effects.leases.granted_ttls_s);
+        self.leases.revoked += effects.leases.revoked;
+        self.leases.expired += effects.leases.expired;
+        self.compacted = effects.compacted.or(self.compacted);
+        self.skipped = effects.skipped.or(self.skipped);
+    }
+
+    /// Adds the answer to an entry, if this member proposed it.
+    fn add_answer(&mut self, context: Option<ProposalContext<A>>, result: Result<ApplyResult, RpcError>) {
+        if let Some(context) = context {
+            self.answers.push((context.answer, result));
         }
     }
 }
@@ -471,7 +488,7 @@ impl State {
         mut done: impl FnMut(CommandKind, bool),
     ) -> Result<(), FatalError> {
         let Some(last) = entries.last() else { return Ok(()) };
-        let (index, term) = (last.entry.index, last.entry.term);
+        let LogEntry { index, term, .. } = last.entry;
         let mut batch = self.store.batch()?;
         self.limits.begin(&mut batch);
         let mut applying = BatchApplier {
@@ -493,88 +510,20 @@ impl State {
         for CommittedEntry { entry, carried: context } in entries {
             self.applied.index.0 += 1;
             assert_eq!(entry.index, self.applied.index.0, "entries are applied in order, each once");
-            applying.index = entry.index;
-            applying.term = entry.term;
-            let before = applying.versions();
-            match entry.kind {
-                EntryKind::Normal if entry.data.is_empty() => {
-                    timeline.begin_term(entry.term, applying.batch)?
-                }
-                EntryKind::Normal if LimitEntry::is_in(&entry.data) => {
-                    let result = applying.apply_limit_entry(&entry)?;
-                    done(CommandKind::Unknown, result.is_ok());
-                    outcome.answers.extend(context.map(|context| (context.answer, result)));
-                }
-                EntryKind::Normal => {
-                    failpoint("beforeApplyOneEntryNormal");
-                    let stamp = stamp_of(&entry.data);
-                    timeline.record(stamp, entry.term, applying.batch)?;
-                    History::lock(&self.history).note_stamp(stamp, entry.term);
-                    if let Some(change) = HistoryEntry::decode(&entry.data) {
-                        History::lock(&self.history).apply(change, entry.index, applying.batch)?;
-                        outcome
-                            .answers
-                            .extend(context.map(|context| (context.answer, Ok(ApplyResult::Done))));
-                        continue;
-                    }
-                    if let Some(change) = RegistryChange::of_entry(&entry.data) {
-                        let result = applying.apply_registry_change(change)?;
-                        outcome.answers.extend(context.map(|context| (context.answer, result)));
-                        applying.track(before, &self.history, &timeline)?;
-                        continue;
-                    }
-                    let (command, by, answer) = match context {
-                        Some(ProposalContext { command: Some(command), by, answer }) => {
-                            (command, by, Some(answer))
-                        }
-                        other => {
-                            let (command, by) = decode_command(&entry)?;
-                            (command, by, other.map(|context| context.answer))
-                        }
-                    };
-                    applying.by = by;
-                    let (kind, compacted) = (command.kind(), applying.outcome_flags.compacted);
-                    let result = applying.command(command)?;
-                    done(kind, result.is_ok());
-                    if applying.outcome_flags.compacted != compacted {
-                        outcome.compactions.extend(applying.last_compaction(&entry));
-                    }
-                    outcome.answers.extend(answer.map(|answer| (answer, result)));
-                }
-                EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
-                    failpoint("beforeApplyOneConfChange");
-                    let change = applying.conf_change(&entry)?;
-                    // No client has asked for a change without a request: `--force-new-cluster` has made it.
-                    if change.as_ref().is_ok_and(|change| change.request_id == 0) {
-                        History::lock(&self.history).fork(entry.index, applying.batch)?;
-                    }
-                    if let Some(ProposalContext { answer, .. }) = context {
-                        let members = || applying.cluster.members.iter().cloned().collect();
-                        let result = change.as_ref().map(|_| ApplyResult::Members(members()));
-                        outcome.answers.push((answer, result.map_err(|error| *error)));
-                    }
-                    outcome.conf.push((entry.index, change.ok()));
-                }
-            }
-            applying.track(before, &self.history, &timeline)?;
+            applying.apply_entry(&entry, context, &mut timeline, &self.history, outcome, &mut done)?;
         }
-        let BatchEffects { cluster_changed, leases, compacted, skipped, auth_changed, alarms, ended_leases } =
-            applying.outcome_flags;
-        if auth_changed {
-            outcome.auth_changed = true;
+
+        let mut effects = applying.outcome_flags;
+        if effects.auth_changed {
             self.auth_cell.publish(self.auth.clone());
         }
-        outcome.cluster_changed |= cluster_changed;
-        outcome.alarms.extend(alarms);
-        self.ended_leases = ended_leases;
-        outcome.leases.granted_ttls_s.extend(leases.granted_ttls_s);
-        outcome.leases.revoked += leases.revoked;
-        outcome.leases.expired += leases.expired;
-        outcome.compacted = compacted.or(outcome.compacted);
-        outcome.skipped = skipped.or(outcome.skipped);
+        let has_compacted = effects.compacted.is_some();
+        self.ended_leases = std::mem::take(&mut effects.ended_leases);
+        outcome.add(effects);
+
         self.limits.end(&mut batch)?;
         outcome.events.append(&mut batch.commit(index, term)?);
-        if compacted.is_some() {
+        if has_compacted {
             failpoint("compactAfterCommitScheduledCompact");
         }
         self.applied.term = Term(term);
@@ -584,9 +533,4 @@ impl State {
 
 fn decode<M: Message + Default>(what: &'static str, bytes: &Bytes) -> Result<M, FatalError> {
     M::decode(bytes.clone()).map_err(|e| FatalError::Stored { what, why: e.to_string() })
-}
-
-fn decode_command(entry: &LogEntry) -> Result<(Command, Option<Identity>), FatalError> {
-    Command::decode_by(entry.data.clone())
-        .map_err(|why| FatalError::Entry { index: entry.index, why: why.to_string() })
 }

@@ -59,7 +59,8 @@ impl ClusterHealth<'_> {
 
     /// Checks SR-1. A single member may always get a second one, which can then be restored from it.
     fn enough_started_with_one_more(&self) -> Result<(), RpcError> {
-        let (all, started) = (self.voters().count() + 1, self.started(None));
+        let all = self.voters().count() + 1;
+        let started = self.started(None);
         if (started, all) == (1, 2) { Ok(()) } else { enough(all, started) }
     }
 

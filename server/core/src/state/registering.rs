@@ -53,7 +53,7 @@ fn apply(registry: &mut Registry, change: RegistryChange, member_ids: &[u64]) ->
         RegistryChange::AdoptAuthority(authority) => registry.adopt_authority(authority, member_ids),
         RegistryChange::BeginRotation(next) => registry.begin_rotation(next)?,
         RegistryChange::Progress(progress) => registry.note_progress(&progress),
-        RegistryChange::Reconnect(()) => registry.ask_to_reconnect()?,
+        RegistryChange::Reconnect(()) => registry.request_reconnect()?,
         RegistryChange::FinishRotation(id) => registry.finish_rotation(&id, member_ids)?,
         RegistryChange::BeginMirror(_) => unreachable!("it changes more than the registry"),
     }

@@ -26,9 +26,11 @@ impl State {
         txn: CommittedEntry<ProposalContext<A>>,
         outcome: &mut BatchOutcome<A>,
     ) -> Result<(), FatalError> {
-        let checks = (mem::take(&mut self.auth), mem::take(&mut self.cluster.alarms));
+        let auth = mem::take(&mut self.auth);
+        let alarms = mem::take(&mut self.cluster.alarms);
         let applied = self.apply(0, vec![txn], outcome, |_, _| {});
-        (self.auth, self.cluster.alarms) = checks;
+        self.auth = auth;
+        self.cluster.alarms = alarms;
         applied
     }
 

@@ -162,7 +162,9 @@ impl CatchUpPlan {
         for (at, group) in groups.iter().enumerate() {
             ranges.insert(group.filter.interest.clone(), at);
         }
-        let (mut covered, mut served, mut listed) = (end, groups.len(), 0);
+        let mut covered = end;
+        let mut served = groups.len();
+        let mut listed = 0;
         for revision in &revisions {
             let large = revision.events().len() > SHARED_EVENTS_MAX && groups.len() > 1;
             if large && listed > 0 {
@@ -224,17 +226,17 @@ impl CatchUpPlan {
                 if main < group.from || !group.filter.wants(event) {
                     continue;
                 }
-                let with_before = group.filter.prev_kv && main > self.compacted;
-                let encoded = match with_before.then(|| revision.with_before(at)) {
-                    None => revision.plain(at),
-                    Some(Some(encoded)) => encoded,
-                    Some(None) => {
-                        let before = match before_among(revisions, main, event) {
-                            Some(before) => Some(before),
-                            None => history.pair_before(main, event)?,
-                        };
-                        revision.set_before(at, before.as_ref())
-                    }
+                let wants_before = group.filter.prev_kv && main > self.compacted;
+                let encoded = if !wants_before {
+                    revision.plain(at)
+                } else if let Some(encoded) = revision.with_before(at) {
+                    encoded
+                } else {
+                    let before = match before_among(revisions, main, event) {
+                        Some(before) => Some(before),
+                        None => history.pair_before(main, event)?,
+                    };
+                    revision.set_before(at, before.as_ref())
                 };
                 group.events.push((main, encoded));
                 listed += 1;
@@ -270,26 +272,46 @@ fn grouped(
 /// Cuts events into responses of whole revisions.
 fn cut(events: &[(i64, Bytes)], bytes_max: usize) -> Vec<PendingResponse> {
     let mut responses = Vec::new();
-    let (mut list, mut revisions, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let mut end = |list: &mut Vec<Bytes>, revisions: &mut Vec<(i64, usize)>| {
-        let revisions: Arc<[_]> = std::mem::take(revisions).into();
-        let events = Events::from(std::mem::take(list)).with_revisions(revisions.clone());
-        responses.push(PendingResponse { events, revisions });
-    };
+    let mut response = ResponseBuilder::default();
     for revision in events.chunk_by(|a, b| a.0 == b.0) {
-        let more = revision.iter().map(|(_, event)| event.len()).sum::<usize>();
-        if !list.is_empty() && (revisions.len() == REVISIONS_PER_RESPONSE || bytes + more > bytes_max) {
-            end(&mut list, &mut revisions);
-            bytes = 0;
+        let bytes = revision.iter().map(|(_, event)| event.len()).sum::<usize>();
+        let is_full =
+            response.revisions.len() == REVISIONS_PER_RESPONSE || response.bytes + bytes > bytes_max;
+        if is_full && !response.events.is_empty() {
+            responses.push(response.finish());
+            response = ResponseBuilder::default();
         }
-        bytes += more;
-        revisions.push((revision[0].0, list.len()));
-        list.extend(revision.iter().map(|(_, event)| event.clone()));
+        response.push(revision, bytes);
     }
-    if !list.is_empty() {
-        end(&mut list, &mut revisions);
+    if !response.events.is_empty() {
+        responses.push(response.finish());
     }
     responses
+}
+
+/// A response while [`cut`] adds revisions to it.
+#[derive(Default)]
+struct ResponseBuilder {
+    events: Vec<Bytes>,
+    /// Each revision, with the index of its first event.
+    revisions: Vec<(i64, usize)>,
+    bytes: usize,
+}
+
+impl ResponseBuilder {
+    /// Adds the events of one revision, which have `bytes` together.
+    fn push(&mut self, revision: &[(i64, Bytes)], bytes: usize) {
+        let (main, _) = revision[0];
+        self.revisions.push((main, self.events.len()));
+        self.events.extend(revision.iter().map(|(_, event)| event.clone()));
+        self.bytes += bytes;
+    }
+
+    fn finish(self) -> PendingResponse {
+        let revisions: Arc<[_]> = self.revisions.into();
+        let events = Events::from(self.events).with_revisions(revisions.clone());
+        PendingResponse { events, revisions }
+    }
 }
 
 impl Hub {
@@ -310,19 +332,16 @@ impl Hub {
         let ring_from = self.ring.first().unwrap_or(i64::MAX);
         let is_owed =
             |from, to| self.ready.range((from, StreamId::FIRST)..(to, StreamId::FIRST)).next().is_some();
-        let (far, near) = (is_owed(i64::MIN, ring_from), is_owed(ring_from, i64::MAX));
-        self.read_history = far && !(near && self.read_history);
+        let needs_history = is_owed(i64::MIN, ring_from);
+        let needs_ring = is_owed(ring_from, i64::MAX);
+        let is_turn_of_ring = needs_ring && self.read_history;
+        self.read_history = needs_history && !is_turn_of_ring;
         let (from, to) = if self.read_history { (i64::MIN, ring_from) } else { (ring_from, i64::MAX) };
         let watchers = self.take_lagging(from, to, compacted);
         let Some(from) = watchers.iter().map(|(_, next, _)| *next).min() else {
             return Ok(if self.wants_plan() { CatchUpStep::Again } else { CatchUpStep::Idle });
         };
-        let recent = (!self.read_history).then(|| {
-            let revisions = self.ring.from(from, RING_REVISIONS_PER_PLAN);
-            let all = revisions.len() < RING_REVISIONS_PER_PLAN;
-            let last = revisions.back().map(|last| last.main()).filter(|_| !all);
-            (revisions, last.unwrap_or(self.revision))
-        });
+        let recent = if self.read_history { None } else { Some(self.recent_revisions(from)) };
         // A client that waits gets a response even if there is no room, so the size of responses must fit all of them.
         let bytes_each = self.outboxes.bytes_for_large() / watchers.len();
         Ok(CatchUpStep::Read(CatchUpPlan {
@@ -335,6 +354,16 @@ impl Hub {
         }))
     }
 
+    /// Returns the ring's revisions for one plan, and the last revision that they cover.
+    fn recent_revisions(&self, from: i64) -> (VecDeque<Arc<EncodedRevision>>, i64) {
+        let revisions = self.ring.from(from, RING_REVISIONS_PER_PLAN);
+        let covered = match revisions.back() {
+            Some(last) if revisions.len() == RING_REVISIONS_PER_PLAN => last.main(),
+            _ => self.revision,
+        };
+        (revisions, covered)
+    }
+
     /// Returns whether [`Hub::plan`] has work.
     pub fn wants_plan(&self) -> bool {
         !self.ready.is_empty() || self.has_closed()
@@ -344,8 +373,11 @@ impl Hub {
     fn take_lagging(&mut self, from: i64, to: i64, compacted: i64) -> Vec<(WatcherKey, i64, WatchFilter)> {
         let mut taken = Vec::new();
         for _ in 0..WATCHERS_PER_STEP {
-            let next = self.ready.range((from, StreamId::FIRST)..(to, StreamId::FIRST)).next().copied();
-            let Some((next, id)) = next.filter(|_| taken.len() < WATCHERS_PER_PLAN) else { break };
+            if taken.len() == WATCHERS_PER_PLAN {
+                break;
+            }
+            let furthest = self.ready.range((from, StreamId::FIRST)..(to, StreamId::FIRST)).next();
+            let Some(&(next, id)) = furthest else { break };
             let stream = self.stream_mut(id).expect("a stream that is ready is open");
             if !stream.outbox.has_capacity(stream.watchers.len()) {
                 stream.full = true;
@@ -377,32 +409,38 @@ impl Hub {
     /// If the store cannot be read.
     pub fn deliver(&mut self, caught: CatchUpResult, history: &dyn History) -> Result<(), HistoryError> {
         let compacted = history.compact_revision()?;
-        let rest = self.rest(caught.covered + 1).filter(|_| caught.covered >= compacted);
+        let rest_from = caught.covered + 1;
+        let rest = if caught.covered >= compacted { self.rest(rest_from) } else { None };
         // For each group: the events that arrived since the plan.
         let mut rests: Vec<Option<Option<Events>>> = vec![None; caught.groups.len()];
-        for (key, owed, group) in &caught.watchers {
-            let (key, owed, filter) = (*key, *owed, &caught.groups[*group].filter);
+        for &(key, owed, group_index) in &caught.watchers {
             // The watcher may have ended in the meantime.
-            let living = self.watchers.get(key).map(|watcher| (watcher.state, watcher.next));
-            if living != Some((WatcherState::Reading, owed)) {
+            let is_waiting =
+                |watcher: &Watcher| watcher.state == WatcherState::Reading && watcher.next == owed;
+            if !self.watchers.get(key).is_some_and(is_waiting) {
                 continue;
             }
-            let (mut next, all) =
-                self.give_responses(key, owed, &caught.groups[*group].responses, caught.now);
-            if !all || *group >= caught.served {
+            let group = &caught.groups[group_index];
+            let (next, took_all) = self.give_responses(key, owed, &group.responses, caught.now);
+            let is_served = group_index < caught.served;
+            if !took_all || !is_served {
                 self.set_state(key, WatcherState::Lagging, next);
                 continue;
             }
-            next = next.max(caught.covered + 1);
-            let found = rests[*group].get_or_insert_with(|| rest_for(rest.as_ref()?, filter, compacted));
-            let synced = match found {
-                Some(events) if next <= caught.covered + 1 => {
-                    events.is_empty() || self.offer(key, self.revision, events.clone())
-                }
+
+            let next = next.max(rest_from);
+            let group_rest =
+                rests[group_index].get_or_insert_with(|| rest_for(rest.as_ref()?, &group.filter, compacted));
+            let has_everything = match group_rest {
+                Some(events) if next == rest_from && events.is_empty() => true,
+                Some(events) if next == rest_from => self.offer(key, self.revision, events.clone()),
                 _ => next > self.revision,
             };
-            let state = if synced { WatcherState::Synced } else { WatcherState::Lagging };
-            self.set_state(key, state, if synced { self.revision } else { next });
+            if has_everything {
+                self.set_state(key, WatcherState::Synced, self.revision);
+            } else {
+                self.set_state(key, WatcherState::Lagging, next);
+            }
         }
         Ok(())
     }
@@ -419,7 +457,8 @@ impl Hub {
         let mut next = from;
         for response in responses {
             let Some(events) = response.from(next) else { continue };
-            if !self.offer(key, now, events) {
+            let is_taken = self.offer(key, now, events);
+            if !is_taken {
                 return (next, false);
             }
             next = response.last() + 1;
@@ -434,13 +473,15 @@ impl Hub {
         }
         let rest = self.ring.from(next, REST_EVENTS_MAX + 1);
         let events = rest.iter().map(|revision| revision.events().len()).sum::<usize>();
-        (events <= REST_EVENTS_MAX && self.ring.first().is_some_and(|first| first <= next)).then_some(rest)
+        let is_complete = self.ring.first().is_some_and(|first| first <= next);
+        (is_complete && events <= REST_EVENTS_MAX).then_some(rest)
     }
 }
 
 /// Returns the events of a few revisions that a group wants. Returns `None` if an old value is missing.
 fn rest_for(rest: &VecDeque<Arc<EncodedRevision>>, filter: &WatchFilter, compacted: i64) -> Option<Events> {
-    let (mut events, mut revisions) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut revisions = Vec::new();
     for revision in rest {
         let first = events.len();
         for (at, event) in revision.events().iter().enumerate() {
@@ -450,7 +491,9 @@ fn rest_for(rest: &VecDeque<Arc<EncodedRevision>>, filter: &WatchFilter, compact
             let with_before = filter.prev_kv && revision.main() > compacted;
             events.push(if with_before { revision.with_before(at)? } else { revision.plain(at) });
         }
-        revisions.extend((events.len() > first).then_some((revision.main(), first)));
+        if events.len() > first {
+            revisions.push((revision.main(), first));
+        }
     }
     Some(Events::from(events).with_revisions(revisions))
 }

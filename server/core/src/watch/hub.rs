@@ -100,6 +100,12 @@ pub(super) enum WatcherState {
     Ended,
 }
 
+impl WatcherState {
+    fn is_slow(self) -> bool {
+        matches!(self, WatcherState::Lagging | WatcherState::Reading)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub stream: StreamId,
@@ -126,16 +132,18 @@ pub(super) struct Watcher {
 impl Watcher {
     /// Returns whether the watcher wants this event of revision `main`. The caller has checked the key.
     pub fn wants(&self, main: i64, event: &Event) -> bool {
-        (main >= self.next || planted("watch-future-start-ignored"))
-            && match event.kind {
-                EventKind::Put => !self.no_put,
-                EventKind::Delete => !self.no_delete,
-            }
+        let has_started = main >= self.next || planted("watch-future-start-ignored");
+        let is_filtered = match event.kind {
+            EventKind::Put => self.no_put,
+            EventKind::Delete => self.no_delete,
+        };
+        has_started && !is_filtered
     }
 
     /// Returns whether the watcher has everything up to `revision`, and its start is not above it (WATCH-37).
     pub fn has_all(&self, revision: i64) -> bool {
-        self.state == WatcherState::Synced && !(self.has_start_revision && self.next > revision)
+        let starts_later = self.has_start_revision && self.next > revision;
+        self.state == WatcherState::Synced && !starts_later
     }
 }
 
@@ -347,11 +355,8 @@ impl Hub {
         });
         stream.watchers.insert(watch_id, key);
         stream.unsynced += 1;
-        self.set_state(
-            key,
-            if next > self.revision { WatcherState::Synced } else { WatcherState::Lagging },
-            next,
-        );
+        let state = if next > self.revision { WatcherState::Synced } else { WatcherState::Lagging };
+        self.set_state(key, state, next);
         self.push(id, OutboxItem::Created { watch_id, revision: now });
     }
 
@@ -375,9 +380,11 @@ impl Hub {
         for place in from..to {
             let Some((key, watcher)) = self.watchers.at(place) else { continue };
             let (start, end) = watcher.interest.on_wire();
-            let refused = may(watcher.owner.as_deref(), start, end).err();
-            let Some(reason) = refused.filter(|_| watcher.state != WatcherState::Ended) else { continue };
-            let (id, watch_id) = (watcher.stream, watcher.watch_id);
+            let Err(reason) = may(watcher.owner.as_deref(), start, end) else { continue };
+            if watcher.state == WatcherState::Ended {
+                continue;
+            }
+            let Watcher { stream: id, watch_id, .. } = *watcher;
             // The watchers of a closed stream are removed with it.
             let Some(stream) = self.streams.get_mut(id.0) else { continue };
             stream.watchers.remove(&watch_id);
@@ -441,23 +448,28 @@ impl Hub {
     /// still needs.
     pub(super) fn set_state(&mut self, key: WatcherKey, state: WatcherState, next: i64) {
         let watcher = self.watchers.get_mut(key).expect("the caller checked that it lives");
-        let was = (std::mem::replace(&mut watcher.state, state), std::mem::replace(&mut watcher.next, next));
-        watcher.postponed &= state != WatcherState::Synced;
+        let old_state = watcher.state;
+        let old_next = watcher.next;
+        watcher.state = state;
+        watcher.next = next;
+        self.slow += usize::from(state.is_slow());
+        self.slow -= usize::from(old_state.is_slow());
+
         let ranges = &mut self.ranges[usize::from(watcher.prev_kv)];
-        let slow = |state| matches!(state, WatcherState::Lagging | WatcherState::Reading);
-        self.slow = self.slow + usize::from(slow(state)) - usize::from(slow(was.0));
-        if was.0 == WatcherState::Synced {
+        if old_state == WatcherState::Synced {
             ranges.remove(watcher.interest.clone(), key);
         }
         if state == WatcherState::Synced {
+            watcher.postponed = false;
             ranges.insert(watcher.interest.clone(), key);
         }
+
         let id = watcher.stream;
         let Some(stream) = self.streams.get_mut(id.0) else { return };
-        stream.unsynced = stream.unsynced + usize::from(state != WatcherState::Synced)
-            - usize::from(was.0 != WatcherState::Synced);
-        if was.0 == WatcherState::Lagging {
-            stream.lagging.remove(&(was.1, key));
+        stream.unsynced += usize::from(state != WatcherState::Synced);
+        stream.unsynced -= usize::from(old_state != WatcherState::Synced);
+        if old_state == WatcherState::Lagging {
+            stream.lagging.remove(&(old_next, key));
         }
         if state == WatcherState::Lagging {
             stream.lagging.insert((next, key));
@@ -468,12 +480,17 @@ impl Hub {
     /// Updates the stream's entry in `ready`.
     pub(super) fn list(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(id.0) else { return };
-        let first = stream.lagging.first().map(|(next, _)| *next).filter(|_| !stream.full);
-        let was = std::mem::replace(&mut stream.ready, first);
-        if was != first {
-            was.map(|next| self.ready.remove(&(next, id)));
-            first.map(|next| self.ready.insert((next, id)));
+        let first = if stream.full { None } else { stream.lagging.first().map(|(next, _)| *next) };
+        if first == stream.ready {
+            return;
         }
+        if let Some(next) = stream.ready {
+            self.ready.remove(&(next, id));
+        }
+        if let Some(next) = first {
+            self.ready.insert((next, id));
+        }
+        stream.ready = first;
     }
 
     /// Returns whether watchers of closed streams remain.

@@ -30,8 +30,10 @@ impl Hub {
 
     /// Returns up to `count` watchers, first those whose clients do not read. Looks at each stream if any watcher lags.
     pub fn lags(&self, count: usize) -> Vec<WatcherLag> {
-        let slots = 0..if self.stats().slow == 0 { 0 } else { self.streams.slot_count() };
-        let streams = slots.filter_map(|slot| self.streams.at(slot));
+        if self.stats().slow == 0 {
+            return Vec::new();
+        }
+        let streams = (0..self.streams.slot_count()).filter_map(|slot| self.streams.at(slot));
         let mut lagging: Vec<_> =
             streams.filter_map(|(_, stream)| Some((stream, *stream.lagging.first()?))).collect();
         lagging.sort_unstable_by_key(|(stream, (next, _))| (Reverse(stream.full), *next));

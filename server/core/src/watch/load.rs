@@ -28,9 +28,11 @@ impl StreamLoad {
     }
 
     pub fn is_busy(&mut self, now_ms: u64) -> bool {
-        let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.at_ms, now_ms));
+        let passed_ms = now_ms.saturating_sub(self.at_ms);
+        self.at_ms = now_ms;
         let allowed = usize::try_from(passed_ms * RESPONSES_PER_MS.cast_unsigned()).unwrap_or(usize::MAX);
-        self.ahead = (self.ahead.saturating_sub(allowed) + std::mem::take(&mut self.counted)).min(AHEAD_MAX);
+        self.ahead = (self.ahead.saturating_sub(allowed) + self.counted).min(AHEAD_MAX);
+        self.counted = 0;
         self.ahead > BUSY_RESPONSES
     }
 }

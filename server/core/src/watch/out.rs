@@ -152,19 +152,24 @@ impl OutboxItem {
 pub(super) fn join(mut queue: VecDeque<OutboxItem>) -> VecDeque<OutboxItem> {
     let queue = queue.make_contiguous();
     queue.split_mut(|out| out.events().is_none()).for_each(|events| events.sort_by_key(OutboxItem::receiver));
-    let (mut rest, mut joined) = (&*queue, VecDeque::new());
+    let mut joined = VecDeque::new();
+    let mut rest = &*queue;
     let mut before: &[OutboxItem] = &[];
     while !rest.is_empty() {
-        let parts;
-        (parts, rest) = rest.split_at(joinable(rest));
+        let (parts, after) = rest.split_at(joinable(rest));
+        rest = after;
         // The last part has the newest revision for the header.
         let mut out = parts[parts.len() - 1].clone();
-        if let (OutboxItem::Events { events, .. }, 2..) = (&mut out, parts.len()) {
+        if parts.len() > 1
+            && let OutboxItem::Events { events, .. } = &mut out
+        {
             // Watchers of the same keys go on sharing one list.
-            let shared =
-                joined.back().and_then(OutboxItem::events).filter(|_| lists(parts).eq(lists(before)));
-            let all = parts.iter().filter_map(OutboxItem::events).flatten().cloned();
-            *events = shared.cloned().unwrap_or_else(|| all.collect::<Vec<_>>().into());
+            *events = match joined.back().and_then(OutboxItem::events) {
+                Some(shared) if lists(parts).eq(lists(before)) => shared.clone(),
+                _ => {
+                    parts.iter().filter_map(OutboxItem::events).flatten().cloned().collect::<Vec<_>>().into()
+                }
+            };
         }
         joined.push_back(out);
         before = parts;
@@ -175,12 +180,18 @@ pub(super) fn join(mut queue: VecDeque<OutboxItem>) -> VecDeque<OutboxItem> {
 /// Returns how many of the first responses become one.
 fn joinable(responses: &[OutboxItem]) -> usize {
     let same = responses.iter().take_while(|out| out.receiver() == responses[0].receiver());
-    let (mut count, mut bytes) = (0, 0);
-    let fitting = same.map_while(OutboxItem::events).take_while(|events| {
-        (count, bytes) = (count + events.len(), bytes + events.bytes);
-        count <= JOINED_EVENTS_MAX && bytes <= JOINED_BYTES_MAX
-    });
-    fitting.count().max(1)
+    let mut fitting = 0;
+    let mut count = 0;
+    let mut bytes = 0;
+    for events in same.map_while(OutboxItem::events) {
+        count += events.len();
+        bytes += events.bytes;
+        if count > JOINED_EVENTS_MAX || bytes > JOINED_BYTES_MAX {
+            break;
+        }
+        fitting += 1;
+    }
+    fitting.max(1)
 }
 
 /// Returns the addresses of the responses' lists.

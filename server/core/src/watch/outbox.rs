@@ -219,7 +219,9 @@ impl Outbox {
             }
         }
         let drained = inner.refused && inner.has_drained(self.all.share());
-        inner.refused &= !drained;
+        if drained {
+            inner.refused = false;
+        }
         let writer = if inner.replies < ANSWERS_MAX { inner.writer.take() } else { None };
         let closed = inner.closed;
         drop(inner);
@@ -236,7 +238,11 @@ impl Outbox {
     /// Calls `send` with each revision of a response that was just taken, or with the whole response if the stream is
     /// busy. `now_ms` is called only for a response that can be split.
     pub fn split(&self, out: OutboxItem, now_ms: impl FnOnce() -> u64, mut send: impl FnMut(OutboxItem)) {
-        if out.can_split() && !self.gathers(&mut self.lock(), now_ms()) { out.split(send) } else { send(out) }
+        if !out.can_split() {
+            return send(out);
+        }
+        let gathers = self.gathers(&mut self.lock(), now_ms());
+        if gathers { send(out) } else { out.split(send) }
     }
 
     fn gathers(&self, inner: &mut OutboxState, now_ms: u64) -> bool {
@@ -249,7 +255,12 @@ impl Outbox {
         let mut inner = self.lock();
         let gathers = self.gathers(&mut inner, now_ms);
         if inner.pause_ends_ms.is_none() && inner.queue.is_empty() && !inner.is_urgent() {
-            (inner.pause_ends_ms, inner.hungry) = (inner.pace.pause(now_ms).filter(|_| gathers), true);
+            // The pace counts the responses of every stream, but only a busy one pauses.
+            let pause_ends_ms = inner.pace.pause(now_ms);
+            if gathers {
+                inner.pause_ends_ms = pause_ends_ms;
+            }
+            inner.hungry = true;
         }
         inner.pause_ends_ms
     }
@@ -332,11 +343,11 @@ impl Outbox {
 
     /// Ends the stream. The client still gets the queued responses.
     pub fn close(&self) {
-        let (reader, writer) = {
-            let mut inner = self.lock();
-            inner.closed = true;
-            (inner.reader.take(), inner.writer.take())
-        };
+        let mut inner = self.lock();
+        inner.closed = true;
+        let reader = inner.reader.take();
+        let writer = inner.writer.take();
+        drop(inner);
         [reader, writer].into_iter().flatten().for_each(Waker::wake);
     }
 

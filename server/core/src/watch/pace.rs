@@ -33,10 +33,12 @@ impl StreamPace {
 
     /// Returns the end of the pause that a stream makes now that it has sent everything, if it makes one.
     pub fn pause(&mut self, now_ms: u64) -> Option<u64> {
-        let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.at_ms, now_ms)).cast_signed();
+        let passed_ms = now_ms.saturating_sub(self.at_ms).cast_signed();
+        self.at_ms = now_ms;
+        // Time uses up a lead, but earns no credit. Only `joined` gives one.
         let left = (self.ahead - passed_ms * RESPONSES_PER_MS).max(self.ahead.min(0));
-        self.ahead =
-            (left + std::mem::take(&mut self.sent)).min(BURST_RESPONSES + PAUSE_MAX_MS * RESPONSES_PER_MS);
+        self.ahead = (left + self.sent).min(BURST_RESPONSES + PAUSE_MAX_MS * RESPONSES_PER_MS);
+        self.sent = 0;
         let pause_ms = (self.ahead - BURST_RESPONSES) / RESPONSES_PER_MS;
         (pause_ms > 0).then(|| now_ms + pause_ms.cast_unsigned())
     }
@@ -48,7 +50,8 @@ impl StreamPace {
         }
         self.vain_pauses = if 4 * after > 3 * before { self.vain_pauses + 1 } else { 0 };
         if self.vain_pauses == VAIN_PAUSES_MAX {
-            (self.vain_pauses, self.ahead) = (0, -FREE_RESPONSES);
+            self.vain_pauses = 0;
+            self.ahead = -FREE_RESPONSES;
         }
     }
 }

@@ -62,7 +62,11 @@ impl Hub {
     fn notify(&mut self, id: StreamId, watch_id: i64, key: WatcherKey) {
         let revision = self.revision;
         let watcher = self.watchers.get(key).expect("a stream lists living watchers");
-        if !watcher.progress_notify || watcher.had_events.swap(false, Relaxed) || !watcher.has_all(revision) {
+        if !watcher.progress_notify {
+            return;
+        }
+        let had_events = watcher.had_events.swap(false, Relaxed);
+        if had_events || !watcher.has_all(revision) {
             return;
         }
         let stream = self.stream(id).expect("its watcher lives");

@@ -155,27 +155,15 @@ impl Hub {
 
     /// Announces revisions from the index `begin` on. Returns the index for the next call.
     fn announce_some(&mut self, pending: &PendingEvents, begin: usize) -> usize {
-        let mut hits: Vec<EventMatch<'_>> = Vec::new();
+        let mut hits = Vec::new();
         let mut end = begin;
         let mut too_many = false;
-        while end < pending.revisions.len() && hits.len() <= HITS_MAX && !too_many {
-            let before = hits.len();
-            for (at, event) in pending.revisions[end].events().iter().enumerate() {
-                for ranges in &self.ranges {
-                    ranges.sets(&event.key, &mut |watchers| {
-                        hits.push(EventMatch { watchers, first: watchers.first(), at: (end, at) });
-                        true
-                    });
-                }
-                // A single event goes to every watcher that wants it: that work grows only with the number of
-                // watchers.
-                too_many = at > 0 && hits.len() - before > HITS_MAX;
-                if too_many {
-                    hits.truncate(before);
-                    break;
-                }
+        while end < pending.revisions.len() && hits.len() <= HITS_MAX {
+            too_many = !self.match_revision(pending, end, &mut hits);
+            if too_many {
+                break;
             }
-            end += usize::from(!too_many);
+            end += 1;
         }
         if hits.first().map(|hit| hit.at) != hits.last().map(|hit| hit.at) {
             hits.sort_unstable_by_key(|hit| (hit.first, hit.at));
@@ -201,6 +189,30 @@ impl Hub {
         end
     }
 
+    /// Adds the matches of the revision at `position` to `hits`. If they are too many, adds none and returns false.
+    fn match_revision<'a>(
+        &'a self,
+        pending: &PendingEvents,
+        position: usize,
+        hits: &mut Vec<EventMatch<'a>>,
+    ) -> bool {
+        let before = hits.len();
+        for (at, event) in pending.revisions[position].events().iter().enumerate() {
+            for ranges in &self.ranges {
+                ranges.sets(&event.key, &mut |watchers| {
+                    hits.push(EventMatch { watchers, first: watchers.first(), at: (position, at) });
+                    true
+                });
+            }
+            // A single event goes to every watcher that wants it: that work grows only with the number of watchers.
+            if at > 0 && hits.len() - before > HITS_MAX {
+                hits.truncate(before);
+                return false;
+            }
+        }
+        true
+    }
+
     /// Marks a revision as given to the synced watchers, and adds it to the ring.
     fn pass(&mut self, revision: &Arc<EncodedRevision>) {
         let main = revision.main();
@@ -221,7 +233,8 @@ impl Hub {
             for key in watchers.drain(..) {
                 let watcher = self.watchers.get_mut(key).expect("the ranges have living watchers");
                 watcher.postponed = true;
-                let (id, next) = (watcher.stream, watcher.next.max(main));
+                let id = watcher.stream;
+                let next = watcher.next.max(main);
                 let state =
                     if self.stream(id).is_some() { WatcherState::Lagging } else { WatcherState::Ended };
                 self.set_state(key, state, next);
@@ -239,7 +252,8 @@ impl Hub {
             let mut lists: [Option<EventList>; 4] = Default::default();
             let mut late: BTreeMap<(i64, usize), EventList> = BTreeMap::new();
             let main_of = |hit: &EventMatch<'_>| pending.revisions[hit.at.0].main();
-            let (first, last) = (main_of(&hits[0]), main_of(&hits[hits.len() - 1]));
+            let first = main_of(&hits[0]);
+            let last = main_of(&hits[hits.len() - 1]);
             for key in hits[0].watchers.iter() {
                 let watcher = self.watchers.get(key).expect("the ranges have living watchers");
                 let filters = usize::from(watcher.no_put) * 2 + usize::from(watcher.no_delete);
@@ -259,12 +273,12 @@ impl Hub {
     fn give_one(&self, key: WatcherKey, watcher: &Watcher, list: &EventList, fan_out: &mut FanOut) {
         let id = watcher.stream;
         let Some(stream) = self.stream(id) else { return };
-        let (events, revision) = match list {
+        let (events, first, revision) = match list {
             EventList::Nothing => return,
             EventList::Unread { first } => return fan_out.behind.push((key, *first, None)),
-            EventList::Events { events, last, .. } => (events, *last),
+            EventList::Events { events, first, last } => (events, *first, *last),
         };
-        let (watch_id, fragment) = (watcher.watch_id, watcher.fragment);
+        let Watcher { watch_id, fragment, .. } = *watcher;
         let out = |events| OutboxItem::Events { watch_id, revision, fragment, events };
         if planted("watch-revision-in-two-responses") && events.len() > 1 {
             for event in events {
@@ -272,12 +286,12 @@ impl Hub {
             }
             return;
         }
-        if stream.outbox.offer(out(events.clone()), stream.watchers.len(), &mut fan_out.wakers) {
+        let is_taken = stream.outbox.offer(out(events.clone()), stream.watchers.len(), &mut fan_out.wakers);
+        if is_taken {
             watcher.had_events.store(true, Relaxed);
             fan_out.events += events.len() as u64;
         } else if !planted("watch-lagging-dropped") {
-            let EventList::Events { first, .. } = list else { unreachable!("it was just seen") };
-            fan_out.behind.push((key, *first, Some(id)));
+            fan_out.behind.push((key, first, Some(id)));
         }
     }
 }
@@ -308,11 +322,14 @@ fn list(hits: &[EventMatch<'_>], pending: &PendingEvents, watcher: &Watcher) -> 
         let main = revision.main();
         let (first, last) = ends.unwrap_or((main, main));
         if main != last {
-            revisions.extend((last == first).then_some((first, 0)));
+            if revisions.is_empty() {
+                revisions.push((first, 0));
+            }
             revisions.push((main, events.len()));
         }
         ends = Some((first, main));
-        match if watcher.prev_kv { revision.with_before(at) } else { Some(revision.plain(at)) } {
+        let encoded = if watcher.prev_kv { revision.with_before(at) } else { Some(revision.plain(at)) };
+        match encoded {
             Some(event) => events.push(event),
             None => missing = true,
         }

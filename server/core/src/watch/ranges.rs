@@ -277,7 +277,13 @@ fn stab<'a, W>(
     if node.range.start() > key {
         return true;
     }
-    (!node.range.end().is_after(key) || found(&node.watchers)) && stab(&node.right, key, found, scanned)
+    if node.range.end().is_after(key) {
+        let wants_more = found(&node.watchers);
+        if !wants_more {
+            return false;
+        }
+    }
+    stab(&node.right, key, found, scanned)
 }
 
 #[cfg(test)]

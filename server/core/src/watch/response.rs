@@ -77,7 +77,8 @@ fn fragments(whole: WatchResponse, fragment_bytes: usize) -> Vec<WatchResponse> 
     let empty = WatchResponse { header, watch_id, fragment: true, ..Default::default() };
     let overhead = empty.encoded_len();
     let mut out = Vec::new();
-    let (mut current, mut len) = (empty.clone(), overhead);
+    let mut current = empty.clone();
+    let mut len = overhead;
     for event in events {
         let more = 1 + prost::encoding::encoded_len_varint(event.len() as u64) + event.len();
         if !current.events.is_empty() && len + more >= fragment_bytes {

@@ -93,7 +93,7 @@ impl<T> Slab<T> {
     pub fn get(&self, key: SlabKey) -> Option<&T> {
         self.scanned.add(1);
         let slot = self.chunks.get(key.slot as usize / CHUNK)?.get(key.slot as usize % CHUNK)?;
-        slot.tenant.as_ref().filter(|_| slot.generation == key.generation)
+        if slot.generation == key.generation { slot.tenant.as_ref() } else { None }
     }
 
     pub fn get_mut(&mut self, key: SlabKey) -> Option<&mut T> {

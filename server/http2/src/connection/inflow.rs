@@ -149,7 +149,9 @@ impl Connection {
         self.send_setting(frame::INITIAL_WINDOW_SIZE, bytes as u32);
         let next =
             if is_throttled { ThrottleState::Announced(self.inflow.unconfirmed) } else { ThrottleState::Off };
-        if std::mem::replace(&mut self.inflow.throttle, next) == ThrottleState::On {
+        let was_on = self.inflow.throttle == ThrottleState::On;
+        self.inflow.throttle = next;
+        if was_on {
             self.shift_stream_windows(THROTTLE_STEP);
         }
     }

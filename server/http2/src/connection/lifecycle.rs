@@ -57,7 +57,8 @@ impl Lifecycle {
     }
 
     pub fn record_activity(&mut self, now: Instant) {
-        (self.silent_since, self.has_pinged) = (now, false);
+        self.silent_since = now;
+        self.has_pinged = false;
     }
 
     pub fn record_confirmation(&mut self, now: Instant) {
@@ -76,7 +77,8 @@ impl Lifecycle {
 impl Connection {
     /// Begins a turn at this time.
     pub fn tick(&mut self, now: Instant) {
-        (self.now, self.spent) = (now, 0.0);
+        self.now = now;
+        self.spent = 0.0;
     }
 
     /// Returns the round trip to the client, or zero before it is measured. A wait for the client's reaction adds it.
@@ -130,7 +132,8 @@ impl Connection {
             if self.lifecycle.has_pinged {
                 return Err(self.fail(ErrorCode::NoError.because("the client did not answer a ping in time")));
             }
-            (self.lifecycle.silent_since, self.lifecycle.has_pinged) = (now, true);
+            self.lifecycle.silent_since = now;
+            self.lifecycle.has_pinged = true;
             self.output.frame(PING, 0, 0, &ALIVE_PING);
         }
         Ok(())

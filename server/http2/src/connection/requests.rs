@@ -49,8 +49,9 @@ impl Connection {
         frame: Frame<'_>,
         events: Events<'_>,
     ) -> Result<(), ConnectionError> {
-        let (Frame::Continuation(fragment), true) = (frame, header.stream == block.first.stream) else {
-            return Err(ErrorCode::Protocol.because("another frame interrupts a header block"));
+        let fragment = match frame {
+            Frame::Continuation(fragment) if header.stream == block.first.stream => fragment,
+            _ => return Err(ErrorCode::Protocol.because("another frame interrupts a header block")),
         };
         self.charge(FrameCost::Other);
         block.frames += 1;
@@ -71,7 +72,8 @@ impl Connection {
         block: &[u8],
         events: Events<'_>,
     ) -> Result<(), ConnectionError> {
-        let (id, fields) = (header.stream, self.decoder.decode(block)?);
+        let id = header.stream;
+        let fields = self.decoder.decode(block)?;
         // A large list costs its size, however well it is compressed.
         self.charge(FrameCost::Headers(block.len().max(fields.size().saturating_sub(HEAD_BYTES_FREE))));
         if id > self.last_stream {

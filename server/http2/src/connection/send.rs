@@ -44,8 +44,10 @@ impl Connection {
             return self.follow(id, then);
         }
         self.unsent_bytes += data.len();
-        (stream.unsent, stream.then, stream.stall_policy, stream.waits_since) =
-            (data, then, stall_policy, self.now);
+        stream.unsent = data;
+        stream.then = then;
+        stream.stall_policy = stall_policy;
+        stream.waits_since = self.now;
         stream.join(id, &mut self.queue);
         let mut takes_more = false;
         if self.queue == [id] {
@@ -104,7 +106,8 @@ impl Connection {
         stream.join(id, &mut self.queue);
         self.send_window -= len as i64;
         self.unsent_bytes -= len;
-        (self.response_bytes, self.has_answered) = (self.output_bytes(), true);
+        self.response_bytes = self.output_bytes();
+        self.has_answered = true;
         self.resets.forgive_one();
         if let Some(budget) = &mut self.budget {
             budget.pay(len);

@@ -87,7 +87,8 @@ impl HpackDecoder {
         let mut fields =
             HeaderFields { text: Vec::with_capacity(USUAL_BYTES), offsets: Vec::with_capacity(USUAL_FIELDS) };
         while let [first, ..] = *block {
-            let (name, text) = (fields.text.len(), &mut fields.text);
+            let name = fields.text.len();
+            let text = &mut fields.text;
             let value = match first {
                 0x80.. => self.indexed(&mut block, text)?,
                 0x40..0x80 => {

@@ -30,26 +30,32 @@ struct HuffmanTable {
 
 static CODES: HuffmanTable = {
     let mut codes = HuffmanTable { bytes: [0; 256], ends: [(0, 0); LONGEST + 1] };
-    let (mut len, mut code, mut index) = (SHORTEST, 0, 0);
+    let mut len = SHORTEST;
+    let mut code = 0;
+    let mut index = 0;
     while len <= LONGEST {
         let mut byte = 0;
         while byte < LENGTHS.len() {
             if LENGTHS[byte] as usize == len {
                 codes.bytes[index] = byte as u8;
-                (code, index) = (code + 1, index + 1);
+                code += 1;
+                index += 1;
             }
             byte += 1;
         }
         codes.ends[len] = (code, index);
-        (len, code) = (len + 1, code << 1);
+        len += 1;
+        code <<= 1;
     }
     codes
 };
 
 /// Appends the decoded bytes to `out`. Returns false if `coded` is not valid.
 pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
+    let mut coded = coded.iter();
     // The unread bits are the highest `count` of `bits`.
-    let (mut coded, mut bits, mut count) = (coded.iter(), 0u64, 0);
+    let mut bits = 0u64;
+    let mut count = 0;
     loop {
         while count < LONGEST
             && let Some(&byte) = coded.next()
@@ -64,7 +70,8 @@ pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
         };
         let (end, index) = CODES.ends[len];
         out.push(CODES.bytes[index - (end - first(len)) as usize]);
-        (bits, count) = (bits << len, count - len);
+        bits <<= len;
+        count -= len;
     }
 }
 

@@ -356,7 +356,8 @@ impl BareCluster {
     }
 
     fn boot(&mut self, at: usize) -> Result<(), RuleError> {
-        let (seed, boot_nonce) = (self.rng.next_u64(), self.rng.next_u64());
+        let seed = self.rng.next_u64();
+        let boot_nonce = self.rng.next_u64();
         let peer = &mut self.peers[at];
         let (mut voters, learners) = peer.saved.members.voters_and_learners();
         if peer.saved.members.is_removed(peer.id) {
@@ -413,7 +414,8 @@ impl BareCluster {
     fn step(&mut self, at: usize, input: Input<u64, u64>) -> Result<(), RuleError> {
         let now_ms = self.now_ms;
         let peer = &mut self.peers[at];
-        let (last, term) = (peer.log.last_index(), peer.log.term(peer.log.last_index()));
+        let last = peer.log.last_index();
+        let term = peer.log.term(peer.log.last_index());
         peer.replica.as_mut().expect("it runs").step(now_ms, input, &mut peer.effects);
         self.stats.truncations += u64::from(peer.log.term(last) != term);
         self.perform(at)
@@ -517,12 +519,14 @@ impl BareCluster {
         let max = [1, 5, 1000][self.rng.index(3)];
         for _ in 0..max {
             let Some(CommittedEntry { entry, carried }) = self.peers[at].committed.pop_front() else { break };
-            let (index, term) = (entry.index, entry.term);
+            let index = entry.index;
+            let term = entry.term;
             let applied = &mut self.peers[at].applied;
             if index != applied.index + 1 {
                 return broken!("entry {index} is applied after {}", applied.index);
             }
-            (applied.index, applied.term) = (index, term);
+            applied.index = index;
+            applied.term = term;
             self.take_entry(&entry)?;
             if carried.is_some() {
                 self.answered = self.answered.max(index);
@@ -567,11 +571,11 @@ impl BareCluster {
         let runs = |id: &&u64| self.index_of(**id).is_some();
         // Like the check of a real member: enough voters must remain.
         let enough = self.lone || voters.iter().filter(runs).count() > voters.len().div_ceil(2);
-        let room = self.peers.len() < MEMBERS_MAX && enough;
+        let may_grow = self.peers.len() < MEMBERS_MAX && enough;
         let fresh = self.peers.len() as u64 + 1;
         let (kind, member) = match self.rng.below(6) {
-            0 if room && !self.lone => (ChangeKind::AddVoter, fresh),
-            0..=2 if room => (ChangeKind::AddLearner, fresh),
+            0 if may_grow && !self.lone => (ChangeKind::AddVoter, fresh),
+            0..=2 if may_grow => (ChangeKind::AddLearner, fresh),
             3 if self.lone => return Ok(()),
             3 if !learners.is_empty() && enough => {
                 (ChangeKind::Promote, learners[self.rng.index(learners.len())])
@@ -600,9 +604,11 @@ impl BareCluster {
 
     fn send_snapshot(&mut self, from: usize, peer: u64) -> Result<(), RuleError> {
         let AppliedState { index, term, members } = self.peers[from].saved.clone();
-        let reached = self.index_of(peer).filter(|to| !self.network.is_cut(from, *to) && !self.rng.one_in(4));
-        let Some(to) = reached.filter(|_| index > 0) else {
-            return self.step(from, Input::SnapshotEnded { peer, installed: false });
+        let connected = self.index_of(peer).filter(|to| !self.network.is_cut(from, *to));
+        let is_lost = connected.is_some() && self.rng.one_in(4);
+        let to = match connected {
+            Some(to) if !is_lost && index > 0 => to,
+            _ => return self.step(from, Input::SnapshotEnded { peer, installed: false }),
         };
         self.step(to, Input::SnapshotReceived { index, term })?;
         if std::mem::take(&mut self.peers[to].effects.install) {

@@ -70,7 +70,8 @@ impl World {
     }
 
     pub(super) fn draw_change(&mut self) -> Option<(ChangeKind, u64, Vec<String>)> {
-        let (voters, learners) = (self.model.voters(), self.model.learners());
+        let voters = self.model.voters();
+        let learners = self.model.learners();
         let any = |rng: &mut cairn_engine::sim::SplitMix, ids: &[u64]| {
             if ids.is_empty() { None } else { Some(ids[rng.index(ids.len())]) }
         };
@@ -89,7 +90,8 @@ impl World {
             7..9 => Some((ChangeKind::Remove, lost.or_else(|| any(&mut self.rng, &voters))?, Vec::new())),
             9 if lost.is_none() => Some((ChangeKind::Remove, any(&mut self.rng, &learners)?, Vec::new())),
             10 => {
-                let (id, to) = (any(&mut self.rng, &voters)?, self.rng.index(host_index + 1));
+                let id = any(&mut self.rng, &voters)?;
+                let to = self.rng.index(host_index + 1);
                 Some((ChangeKind::Update, id, urls(100 + to)))
             }
             // Invalid changes: an id that exists or was removed, URLs of another member, the promotion of a voter.

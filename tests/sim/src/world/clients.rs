@@ -136,7 +136,8 @@ impl World {
         let member = MemberId(at as u64 + 1);
         let cluster = node.state.cluster();
         if alarms_over(cluster, member, false, !usage.is_full()).contains(&member.0) {
-            let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate, pb::AlarmType::Nospace);
+            let action = pb::alarm_request::AlarmAction::Deactivate;
+            let alarm = pb::AlarmType::Nospace;
             return Some(alarm_command(action, member.0, alarm as i32));
         }
         let raised = cluster.alarms.is_on(member.0, pb::AlarmType::Nospace);

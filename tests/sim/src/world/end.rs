@@ -93,7 +93,10 @@ impl World {
         if !alarms.is_empty() {
             self.quiet_since_ms = self.now_ms;
         }
-        let Some(&(member_id, alarm)) = alarms.first().filter(|_| self.ops.is_empty()) else { return };
+        if !self.ops.is_empty() {
+            return;
+        }
+        let Some(&(member_id, alarm)) = alarms.first() else { return };
         let voter = |host: &Host| host.node.as_ref().is_some_and(Node::is_voter);
         let Some(at) = self.hosts.iter().position(voter) else { return };
         let op = self.begin(at, ExpectedReply::Write);
@@ -183,7 +186,8 @@ impl World {
         if !node.is_quiet() || !self.ops.is_empty() {
             return broken(format!("{} operations are never answered", self.ops.len()));
         }
-        let (applied, known) = (node.state.last_applied().index.0, self.log.len() as u64);
+        let applied = node.state.last_applied().index.0;
+        let known = self.log.len() as u64;
         if applied != known {
             return broken(format!("{applied} entries are applied of {known}"));
         }

@@ -64,7 +64,10 @@ impl World {
             }
             let host = &mut self.hosts[other];
             host.log_rot.clear();
-            (host.gone, host.lost, host.gave_up, host.rotten) = (true, false, false, false);
+            host.gone = true;
+            host.lost = false;
+            host.gave_up = false;
+            host.rotten = false;
         }
         self.note(format_args!("all are lost but member {left}"));
         for _ in 0..1 + self.rng.below(CHANGES_MAX) {
@@ -79,11 +82,13 @@ impl World {
             return Ok(false);
         }
         self.crash(left);
-        (self.hosts[left].is_forced, self.hosts[left].is_left) = (true, true);
+        self.hosts[left].is_forced = true;
+        self.hosts[left].is_left = true;
         self.stats.forced += 1;
         // A new member will take the place of a lost one.
         if let Some(host) = self.hosts.iter_mut().find(|host| host.gone) {
-            (host.gave_up, host.replaced_by) = (true, None);
+            host.gave_up = true;
+            host.replaced_by = None;
         }
         Ok(true)
     }
@@ -120,7 +125,10 @@ impl World {
         let leads = |at: &&usize| self.hosts[**at].node.as_ref().is_some_and(|node| node.leadership.leads);
         let leader = all.iter().find(leads).copied();
         let any = *all.get(self.rng.index(all.len().max(1)))?;
-        Some(leader.filter(|_| !self.rng.one_in(4)).unwrap_or(any))
+        match leader {
+            Some(leader) if !self.rng.one_in(4) => Some(leader),
+            _ => Some(any),
+        }
     }
 
     /// Begins a change at this member, like an operator who ignores the safety checks.
@@ -140,7 +148,8 @@ impl World {
         if !std::mem::take(&mut self.hosts[at].is_left) {
             return Ok(());
         }
-        let (first, last) = (node.wal.first_index(), node.wal.last_index());
+        let first = node.wal.first_index();
+        let last = node.wal.last_index();
         let entries = RaftLog::entries(&*node.wal, first, last + 1, usize::MAX);
         let entries = if first > last { Vec::new() } else { entries.map_err(|e| e.to_string())? };
         let differs =
@@ -174,7 +183,9 @@ impl World {
     fn go_back_to(&mut self, index: u64) {
         self.raft = raft::RaftHistory::default();
         self.transfers.clear();
-        (self.late, self.lead, self.changing) = (None, None, None);
+        self.late = None;
+        self.lead = None;
+        self.changing = None;
         self.removals.clear();
         if index < self.log.len() as u64 {
             self.stats.forced_behind += 1;

@@ -70,7 +70,8 @@ impl World {
         let Some(DamageSite { path, blocks }) = self.damage_site(&inspector) else { return };
         let block = blocks.start + self.rng.below(blocks.end - blocks.start);
         for _ in 0..[1, 4, 16][self.rng.index(3)] {
-            let (offset, bit) = (block * BLOCK_BYTES + self.rng.below(BLOCK_BYTES), self.rng.below(8));
+            let offset = block * BLOCK_BYTES + self.rng.below(BLOCK_BYTES);
+            let bit = self.rng.below(8);
             self.hosts[at].vfs.flip(&path, offset, 1 << bit);
         }
         self.note(format_args!("block {block} of {} of member {at} rots", path.display()));
@@ -103,7 +104,9 @@ impl World {
         let blocks_of =
             |offset: u64, bytes: u64| offset / BLOCK_BYTES..(offset + bytes).div_ceil(BLOCK_BYTES);
         let last = proven.map(|(_, _, offset, bytes)| blocks_of(*offset, *bytes));
-        if let Some(last) = last.clone().filter(|_| what == 3) {
+        if what == 3
+            && let Some(last) = last.clone()
+        {
             self.stats.logs_rotted_last += 1;
             return Some(DamageSite { path: newest.path.clone(), blocks: last });
         }
@@ -142,7 +145,9 @@ impl World {
     pub(super) fn give_up(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         host.log_rot.clear();
-        (host.gone, host.lost, host.gave_up) = (true, true, true);
+        host.gone = true;
+        host.lost = true;
+        host.gave_up = true;
         self.stats.logs_lost += 1;
         self.note(format_args!("member {at} is to be added anew"));
     }

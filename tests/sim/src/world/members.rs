@@ -169,11 +169,13 @@ impl World {
         })?;
         self.check_held(at, &node)?;
         self.check_forced(at, &node, known)?;
-        let (last, known) = (node.wal.last_index(), self.log.len() as u64);
+        let last = node.wal.last_index();
+        let known = self.log.len() as u64;
         if self.founders == InitialSize::Of(1) && last < known {
             return broken(format!("the log ends at {last}, but {known} entries were applied"));
         }
-        let (size, saved) = (node.db.size(), self.hosts[at].size_saved);
+        let size = node.db.size();
+        let saved = self.hosts[at].size_saved;
         // After damage, the store may have started from an older checkpoint.
         if size < saved && !self.hosts[at].rotten {
             return broken(format!("the size is {size} after a start, and was {saved}"));
@@ -182,7 +184,8 @@ impl World {
         self.hosts[at].applied = self.hosts[at].applied.max(node.state.last_applied().index.0);
         let EntryId { index: LogIndex(index), term: Term(term) } = node.state.last_applied();
         self.note(format_args!("member {at} started: applied ({index}, {term}), log to {last}"));
-        let (id, removed) = (node.id, node.has_applied_its_removal());
+        let id = node.id;
+        let removed = node.has_applied_its_removal();
         self.hosts[at].node = Some(node);
         if id != self.hosts[at].id {
             return broken(format!("it started as {id:x}, and is {:x}", self.hosts[at].id));
@@ -348,8 +351,8 @@ impl World {
     }
 
     pub(super) fn sync(&mut self, at: usize) -> Result<(), StepError> {
-        let room = self.node(at).sync()?;
-        if !room {
+        let has_space = self.node(at).sync()?;
+        if !has_space {
             self.note(format_args!("member {at}: no room for the log"));
         }
         let node = self.node(at);
@@ -362,7 +365,8 @@ impl World {
     pub(super) fn step_state(&mut self, at: usize) -> Result<(), StepError> {
         let max = [1, 3, 1000][self.rng.index(3)];
         let now_ms = self.clock(at);
-        let (led, applied) = (self.node(at).leads, self.node(at).state.last_applied().index.0);
+        let led = self.node(at).leads;
+        let applied = self.node(at).state.last_applied().index.0;
         let was_removed = self.node(at).has_applied_its_removal();
         let turn = self.node(at).step_state(now_ms, max)?;
         let ApplyRound { entries, outcome, reads, ops } = turn;
@@ -393,8 +397,9 @@ impl World {
             }
         }
         if self.crashes_at_removal && self.faults && !was_removed && self.node(at).has_applied_its_removal() {
-            let (kept, hold) = (self.swarm.log_kept, self.held_by_transfers(at));
-            self.node(at).checkpoint(Budget::bytes(u64::MAX), true, kept, hold)?;
+            let retained = self.swarm.log_kept;
+            let hold = self.held_by_transfers(at);
+            self.node(at).checkpoint(Budget::bytes(u64::MAX), true, retained, hold)?;
             self.crash(at);
         }
         Ok(())
@@ -403,8 +408,9 @@ impl World {
     pub(super) fn checkpoint(&mut self, at: usize) -> Result<(), StepError> {
         let bytes = [1, 4 << 10, u64::MAX][self.rng.index(3)];
         let confirm = self.rng.one_in(3);
-        let (kept, hold) = (self.swarm.log_kept, self.held_by_transfers(at));
-        let done = self.node(at).checkpoint(Budget::bytes(bytes), confirm, kept, hold)?;
+        let retained = self.swarm.log_kept;
+        let hold = self.held_by_transfers(at);
+        let done = self.node(at).checkpoint(Budget::bytes(bytes), confirm, retained, hold)?;
         self.stats.checkpoints += u64::from(done);
         self.note(format_args!("member {at}: checkpoint step of {bytes} bytes: done {done}"));
         self.check_size(at)?;
@@ -428,8 +434,9 @@ impl World {
     }
 
     pub(super) fn defragment(&mut self, at: usize) -> Result<(), StepError> {
-        let (kept, hold) = (self.swarm.log_kept, self.held_by_transfers(at));
-        self.node(at).defragment(kept, hold)?;
+        let retained = self.swarm.log_kept;
+        let hold = self.held_by_transfers(at);
+        self.node(at).defragment(retained, hold)?;
         let size = self.node(at).db.size();
         self.hosts[at].size = size;
         // The next start may use an older slot, which has another size.

@@ -69,7 +69,8 @@ impl World {
             }
         };
         let most = |voters: &[u64]| 2 * voters.iter().filter(has).count() > voters.len();
-        let (now, before) = (self.model.voters(), &self.raft.voters_before);
+        let now = self.model.voters();
+        let before = &self.raft.voters_before;
         if index <= self.promised || most(&now) || most(before) {
             return Ok(());
         }
@@ -79,7 +80,8 @@ impl World {
     /// Compares the newest entries of a log with all earlier inspections.
     pub(super) fn inspect(&mut self, at: usize, entries_max: u64) -> Result<(), StepError> {
         let wal = self.node(at).wal.clone();
-        let (first, last) = (wal.first_index(), wal.last_index());
+        let first = wal.first_index();
+        let last = wal.last_index();
         let from = first.max((last + 1).saturating_sub(entries_max));
         let mut before = wal.term(from - 1);
         let mut next = from;
@@ -91,7 +93,8 @@ impl World {
                 if before.is_some() {
                     let known = *self.raft.entries.entry((entry.index, entry.term)).or_insert(found);
                     if known != found {
-                        let (index, term) = (entry.index, entry.term);
+                        let index = entry.index;
+                        let term = entry.term;
                         return broken(format!(
                             "entry {index} of term {term} is not the same on two members"
                         ));

@@ -76,7 +76,9 @@ impl World {
             }
             self.raft.voters_before = self.model.voters();
             let expected = self.model.change(&change);
-            let (index, kind, id) = (entry.index, change.kind, change.member_id);
+            let index = entry.index;
+            let kind = change.kind;
+            let id = change.member_id;
             self.note(format_args!("entry {index}: {kind:?} {id:x} -> {expected:?}"));
             self.follow_change(index, &change, &expected);
             outcome = Some(expected);
@@ -131,7 +133,8 @@ impl World {
         match (command, outcome) {
             (Command::LeaseGrant(r), ModelOutcome::Grant { .. }) => {
                 self.ended_leases.remove(&r.id);
-                let (renewed_ms, counted_ms) = (self.now_ms, self.now_ms);
+                let renewed_ms = self.now_ms;
+                let counted_ms = self.now_ms;
                 self.leases.insert(r.id, LeaseLife { ttl_s: r.ttl, renewed_ms, index, counted_ms });
             }
             (Command::LeaseRevoke(r), ModelOutcome::Revision(_)) => {
@@ -143,8 +146,8 @@ impl World {
                 self.ended_leases.insert(*id, index);
                 // The leaders' clocks measure its time.
                 let fastest = self.hosts.iter().map(|host| host.rate).max().expect("there are members");
-                let (lived_ms, ttl_ms) =
-                    ((self.now_ms - life.renewed_ms) * fastest / 100, life.ttl_s as u64 * 1000);
+                let lived_ms = (self.now_ms - life.renewed_ms) * fastest / 100;
+                let ttl_ms = life.ttl_s as u64 * 1000;
                 if lived_ms < ttl_ms {
                     return broken(format!("lease {id} ended {} ms early", ttl_ms - lived_ms));
                 }

@@ -45,7 +45,8 @@ impl World {
             .collect();
         for _ in 0..[1, 4, 16][self.rng.index(3)] {
             let page = used[self.rng.index(used.len())];
-            let (offset, bit) = (page * PAGE_BYTES + self.rng.below(PAGE_BYTES), self.rng.below(8));
+            let offset = page * PAGE_BYTES + self.rng.below(PAGE_BYTES);
+            let bit = self.rng.below(8);
             self.hosts[at].vfs.flip(&path, offset, 1 << bit);
             self.note(format_args!("byte {offset} of the store of member {at} rots"));
         }
@@ -95,7 +96,8 @@ impl World {
         let known = KnownLog::read(&vfs, Path::new(WAL_DIR))?;
         let Ok(mut receiver) = self.copy(from, at)? else { return Ok(false) };
         let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
-        let (index, term) = (received.meta().applied_index, received.meta().applied_term);
+        let index = received.meta().applied_index;
+        let term = received.meta().applied_term;
         match known.fit_store(LogIndex(index), Term(term), InstallId(self.rng.next_u64())) {
             StoreFit::Install(install) => {
                 let cut = self.faults && self.rng.one_in(4);
@@ -112,7 +114,8 @@ impl World {
             }
             StoreFit::TooOld { wanted } => {
                 self.note(format_args!("the store of {from} ends at {index}, before {wanted}"));
-                let (retained, hold) = (self.swarm.log_kept, self.held_by_transfers(from));
+                let retained = self.swarm.log_kept;
+                let hold = self.held_by_transfers(from);
                 // If the disk of the peer failed, that member notices this at its next own step.
                 drop(self.node(from).checkpoint(Budget::UNBOUNDED, false, retained, hold));
                 Ok(false)

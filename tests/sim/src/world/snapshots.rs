@@ -144,7 +144,8 @@ impl World {
         if !self.faults || self.late.is_some() || self.rng.one_in(2) {
             return;
         }
-        let (mut stream, mut pieces) = (transfer.snapshot.stream(), Vec::new());
+        let mut stream = transfer.snapshot.stream();
+        let mut pieces = Vec::new();
         let whole = loop {
             match stream.next() {
                 Ok(Some(bytes)) => pieces.push(bytes.to_vec()),
@@ -191,7 +192,8 @@ impl World {
             self.note(format_args!("member {to}: {fault:?} at call {nth} of the install"));
         }
         let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
-        let (index, term) = (received.meta().applied_index, received.meta().applied_term);
+        let index = received.meta().applied_index;
+        let term = received.meta().applied_term;
         let now_ms = self.clock(to);
         if !self.node(to).snapshot_received(now_ms, index, term)? {
             self.note(format_args!("member {to} has no need of the state of {index}"));

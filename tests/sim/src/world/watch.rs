@@ -54,7 +54,8 @@ impl World {
             }
             return Ok(());
         };
-        let (at, id) = (stream.at, stream.id);
+        let at = stream.at;
+        let id = stream.id;
         let now = self.node(at).reader.revision().map_err(|e| e.to_string())?;
         let watchers = &self.watch_clients[client].watchers;
         match self.rng.below(8) {
