@@ -193,6 +193,9 @@ pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
         // The member still votes until its peers confirm its removal, because they may not know of it yet.
         voters.push(member_id.0);
     }
+    let promise = promise_of(&wal);
+    let last_term = wal.term(wal.last_index()).unwrap_or(0);
+    assert!(promise.term >= last_term, "a member starts in no term before that of its last entry");
     let replica_config = ReplicaConfig {
         id: member_id.0,
         election_ticks: election_ticks(config.heartbeat_ms, config.election_ms) as usize,
@@ -205,7 +208,7 @@ pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
         applied: applied.index.0,
         voters,
         learners,
-        promise: promise_of(&wal),
+        promise,
     };
     let log: Arc<dyn RaftLog> = wal.clone();
     let replica = Replica::new(replica_config, log)?;
@@ -338,6 +341,7 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<M
         RaftLog::append(&wal, &entries, Some(promise))?;
         wal.sync()?;
     }
+    // The store comes last, because a store without a log cannot start (invariant 1).
     let db = Db::create(&config.dir, SCHEMA, install, config.options.clone())?;
     Ok(MemberFiles { db, wal, applied: EntryId::default() })
 }

@@ -229,6 +229,7 @@ impl Lessor {
         if !self.paused && lease.deadline_ms.is_some_and(|d| d <= now_ms) {
             return KeepAlive::Expiring;
         }
+        // The next leader would go on from the checkpoint, and so take this renewal back.
         if lease.remaining_s > 0 {
             return KeepAlive::ClearCheckpoint;
         }
@@ -278,13 +279,18 @@ impl Lessor {
             ends.push((start_ms.saturating_add(left_ms), lease.order, id));
         }
         ends.sort_unstable();
+        // Each lease ends at least a second after the one that is `EXPIRIES_PER_SECOND` places before it.
         for i in EXPIRIES_PER_SECOND..ends.len() {
             ends[i].0 = ends[i].0.max(ends[i - EXPIRIES_PER_SECOND].0.saturating_add(1000));
         }
         for (deadline_ms, _, id) in ends {
             self.set_deadline(id, deadline_ms);
             self.schedule_checkpoint(now_ms, id);
-            self.leases.get_mut(&id).expect("listed above").revoking_until_ms = 0;
+            let lease = self.leases.get_mut(&id).expect("listed above");
+            // The old leader may have renewed the lease just before it was deposed.
+            let earliest_ms = start_ms.saturating_add(lease.promised_ms());
+            assert!(deadline_ms >= earliest_ms, "a new leader shortens no lease");
+            lease.revoking_until_ms = 0;
         }
     }
 
@@ -388,6 +394,7 @@ impl Lessor {
     }
 
     fn set_deadline(&mut self, id: i64, deadline_ms: u64) {
+        assert!(self.primary, "only the leader has deadlines");
         let order = self.next_order();
         let lease = self.leases.get_mut(&id).expect("the caller found it");
         if let Some(old) = lease.deadline_ms {

@@ -52,14 +52,14 @@ const MISTAKES: &[(&str, In, bool)] = &[
     ("messages-sent-with-the-write-before-theirs", In::Raft, false),
     ("campaign-during-a-write-of-the-log", In::Raft, true),
     ("acknowledged-before-the-sync", In::Raft, true),
-    ("vote-forgotten", In::Raft, false),
+    ("vote-forgotten", In::Raft, true),
     ("commit-behind-applied-at-open", In::Cluster, true),
     ("kept-request-found-by-index-alone", In::Cluster, false),
     ("proposed-again-to-the-next-leader", In::Raft, true),
     ("read-answered-by-a-new-leader", In::Raft, true),
     ("read-context-reused", In::Raft, true),
     ("read-context-of-another-boot", In::Raft, true),
-    ("promotion-not-told-to-raft", In::Raft, false),
+    ("promotion-not-told-to-raft", In::Raft, true),
     ("learner-counted", In::Raft, true),
     ("removed-id-forgotten", In::Cluster, true),
     ("force-leaves-changes-pending", In::Forced, true),
@@ -98,6 +98,20 @@ const MISTAKES: &[(&str, In, bool)] = &[
     ("name-not-synced", In::Member, false),
 ];
 
+/// The mistakes that must stop at an assertion of the core, before they break a rule, and the text of that assertion.
+const ASSERTIONS: &[(&str, &str)] = &[
+    ("vote-forgotten", "the log has the member's vote"),
+    ("promotion-not-told-to-raft", "a new voter counts for Raft"),
+    ("learner-counted", "a learner does not count for Raft"),
+    ("removed-id-forgotten", "the store knows every id that a member had"),
+    ("lease-not-extended-by-a-new-leader", "a new leader shortens no lease"),
+    ("repair-keeps-an-old-term", "a member starts in no term before that of its last entry"),
+    ("revoke-leaves-a-key", "no key outlives its lease"),
+    ("alarm-not-stored", "a raised alarm survives a restart"),
+    ("watch-compaction-passed-over", "a lagging watcher skips no revision"),
+    ("watch-future-start-ignored", "a watcher gets no event from before its start"),
+];
+
 fn all() -> bool {
     let set = |name: &str, to: &str| std::env::var(name).is_ok_and(|v| v == to);
     set("CAIRN_MUTANTS", "all") || set("CAIRN_FULL", "1")
@@ -119,7 +133,7 @@ fn whole(world: World) -> Result<(), String> {
     run(world).map(drop).map_err(|violation| violation.to_string())
 }
 
-fn look(place: In) -> Result<(), String> {
+fn run_seeds(place: In) -> Result<(), String> {
     let quick = if place == In::Raft { SEEDS_QUICK_RAFT } else { SEEDS_QUICK };
     search(seeds(quick), |seed| match place {
         In::Member => whole(World::new(seed, InitialSize::Of(1), false)),
@@ -129,13 +143,23 @@ fn look(place: In) -> Result<(), String> {
     })
 }
 
+/// Returns whether seeds find a mistake, and do so by its assertion if it has one.
+fn is_found(name: &'static str, place: In) -> bool {
+    let Some(found) = search_for_planted(name, place.name(), || run_seeds(place)) else { return false };
+    let Some((_, assertion)) = ASSERTIONS.iter().find(|(known, _)| *known == name) else { return true };
+    let has_stopped_there = found.contains(assertion);
+    let result = if has_stopped_there { "stops at" } else { "DOES NOT STOP AT" };
+    println!("assertion: {name} {result} \"{assertion}\"");
+    // Some of the assertions exist only in debug builds.
+    has_stopped_there || !cfg!(debug_assertions)
+}
+
 /// Looks for the requested mistakes, and returns the names of those that were not found.
 fn missed<'a>(mistakes: impl Iterator<Item = &'a (&'static str, In, bool)>) -> Vec<&'static str> {
     // A panic also counts as finding the mistake, so its message is not printed.
     std::panic::set_hook(Box::new(|_| ()));
     let wanted = mistakes.filter(|(name, _, quick)| mutants::is_wanted(name) && (*quick || all()));
-    let missed =
-        wanted.filter(|(name, place, _)| search_for_planted(name, place.name(), || look(*place)).is_none());
+    let missed = wanted.filter(|(name, place, _)| !is_found(name, *place));
     missed.map(|(name, ..)| *name).collect()
 }
 
@@ -152,6 +176,9 @@ fn every_mistake_of_the_core_has_seeds_that_look_for_it() {
     let listed = cairn_core::mutants::ALL.iter().chain(cairn_mvcc::mutants::ALL);
     for (name, _) in listed {
         assert!(MISTAKES.iter().any(|(known, ..)| known == name), "nobody looks for {name}");
+    }
+    for (name, _) in ASSERTIONS {
+        assert!(MISTAKES.iter().any(|(known, ..)| known == name), "{name} is no mistake");
     }
     let quick = MISTAKES.iter().filter(|(.., quick)| *quick).count();
     assert!(quick >= 8, "{quick} are looked for in every run");

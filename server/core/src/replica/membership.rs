@@ -67,13 +67,33 @@ impl<W, R> Replica<W, R> {
                 self.node
                     .apply_conf_change(&for_raft)
                     .expect("the state checked this change of the membership");
+                // The order of campaigns depends on the voters.
                 self.drawn_for = None;
             }
+            self.assert_raft_has(&change);
             if change.kind == ChangeKind::Remove {
                 self.sending.remove(&change.member_id);
             }
         }
         self.on_applied(index);
+    }
+
+    /// Asserts that Raft has followed an applied change. Otherwise members would count different quorums.
+    fn assert_raft_has(&self, change: &ConfChange) {
+        let id = change.member_id;
+        if id == 0 {
+            // raft-rs ignores every change of this id.
+            return;
+        }
+        let conf = self.node.raft.prs().conf();
+        let is_voter = conf.voters().contains(id);
+        let is_learner = conf.learners().contains(&id);
+        match change.kind {
+            ChangeKind::AddVoter | ChangeKind::Promote => assert!(is_voter, "a new voter counts for Raft"),
+            ChangeKind::AddLearner => assert!(is_learner && !is_voter, "a learner does not count for Raft"),
+            ChangeKind::Remove => assert!(!is_learner && !is_voter, "Raft forgets a removed member"),
+            ChangeKind::Update => {}
+        }
     }
 
     /// Returns whether a transfer of leadership is running. Raft gives up a transfer after an election timeout.

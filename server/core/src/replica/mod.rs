@@ -125,8 +125,9 @@ pub struct Replica<W, R> {
     gathered: ProposalBuffer<W>,
     in_sync: VecDeque<InSync>,
     durable_term: u64,
-    /// The recorded commit index, and the commit index in the newest durable record.
-    recorded_commit: u64,
+    /// The newest promise in the log, which may not be durable yet.
+    recorded: Promise,
+    /// The commit index in the newest durable record.
     durable_commit: u64,
     /// The highest commit index that a leader reported since the start.
     announced_commit: u64,
@@ -175,6 +176,8 @@ impl<W, R> Replica<W, R> {
     /// If the log does not fit the state.
     pub fn new(config: ReplicaConfig, log: Arc<dyn RaftLog>) -> Result<Replica<W, R>, ReplicaStartError> {
         let mut promise = config.promise;
+        // A new commit index alone causes no write, so the store may be ahead of the recorded one. What it has applied
+        // was committed.
         if !planted("commit-behind-applied-at-open") {
             promise.commit = promise.commit.max(config.applied);
         }
@@ -216,7 +219,7 @@ impl<W, R> Replica<W, R> {
             gathered: ProposalBuffer::default(),
             in_sync: VecDeque::new(),
             durable_term: promise.term,
-            recorded_commit: promise.commit,
+            recorded: promise,
             durable_commit: promise.commit,
             announced_commit: 0,
             leaving: None,
@@ -354,6 +357,7 @@ impl<W, R> Replica<W, R> {
         {
             self.node.on_entries_fetched(append);
         }
+        // The last two steps can give Raft new work, which the steps before them must handle in this turn.
         loop {
             self.campaign_if_alone();
             self.leave(effects);
@@ -486,6 +490,7 @@ impl<W, R> Replica<W, R> {
                 break;
             }
             let mut ready = self.node.ready();
+            // After a failed read of the log, the Ready may lack entries. So nothing of it may be used.
             if let Some(error) = self.node.raft.store().take_failure() {
                 effects.failed = Some(error.into());
                 return;
@@ -502,7 +507,8 @@ impl<W, R> Replica<W, R> {
                 return;
             }
         }
-        if self.owes_commit(self.recorded_commit) {
+        // A follower learns of a committed change from its state, without a Ready (invariant 5).
+        if self.owes_commit(self.recorded.commit) {
             self.record(&[], 0, Vec::new(), effects);
         }
     }
@@ -526,7 +532,7 @@ impl<W, R> Replica<W, R> {
                 return false;
             }
         };
-        self.recorded_commit = hs.commit;
+        self.recorded = promise;
         self.in_sync.push_back(InSync { ready, batch, term: hs.term, commit: hs.commit, held });
         effects.sync = true;
         true
@@ -547,7 +553,7 @@ impl<W, R> Replica<W, R> {
         self.send_early_if_planted(&mut at_once, &mut held);
         effects.messages.append(&mut at_once);
         let number = ready.number();
-        if ready.must_sync() || self.owes_commit(self.recorded_commit) {
+        if ready.must_sync() || self.owes_commit(self.recorded.commit) {
             // A new commit index alone causes no write. It is recorded here together with other data, as evidence for
             // recovery.
             let is_recorded = self.record(&entries, number, held, effects);
@@ -555,11 +561,16 @@ impl<W, R> Replica<W, R> {
                 return false;
             }
         } else if let Some(last) = self.in_sync.back_mut() {
+            // This Ready has no records, but its messages may rely on earlier ones that are not durable yet.
             last.ready = number;
             last.held.append(&mut held);
         } else {
             effects.messages.append(&mut held);
         }
+        // Raft now takes its term and vote for recorded. A member that forgot them could vote twice in one term.
+        let raft = &self.node.raft;
+        assert_eq!(self.recorded.term, raft.term, "the log has the member's term");
+        assert_eq!(self.recorded.vote, raft.vote, "the log has the member's vote");
         self.node.advance_append_async(ready);
         if self.in_sync.is_empty() {
             self.node.on_persist_ready(number);
@@ -575,6 +586,10 @@ impl<W, R> Replica<W, R> {
     }
 
     fn hand_out(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Effects<W, R>) {
+        if let Some(last) = committed.last() {
+            let persisted = self.node.raft.raft_log.persisted;
+            assert!(last.index <= persisted, "entry {} is released before its sync", last.index);
+        }
         effects.committed.reserve(committed.len());
         for entry in committed {
             let entry = from_raft(entry);

@@ -247,6 +247,7 @@ impl<W> PendingProposals<W> {
             return None;
         }
         let id = id_of(entry.kind == EntryKind::Normal, &entry.data)?;
+        // An entry with the same id and other bytes is not this member's request (invariant 1).
         if self.forwarded.get(&id)?.data != entry.data {
             return None;
         }

@@ -103,6 +103,7 @@ impl<W, R> Replica<W, R> {
         let on_their_way = raft.raft_log.committed < raft.raft_log.last_index();
         let Some(mut due) = self.gathered.take_due(now_ms, has_followers && on_their_way) else { return };
         self.stamp(due.own.first_mut().map(|proposal| &mut proposal.data), effects);
+        // This member's own proposals go first, because `append` pairs the contexts with the first entries.
         let own = due.own.into_iter().map(|proposal| (proposal.data, Some(proposal.carried)));
         let others = due.others.into_iter().map(|entry| (entry.data, None));
         // Raft sends one append for each proposal message, so none may exceed the size of an append.
@@ -185,6 +186,7 @@ impl<W, R> Replica<W, R> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for (since_ms, proposal) in proposals {
+            assert!(!proposal.leader_only, "a request of a leader alone is never forwarded");
             let kind = proposal.kind as i32;
             let data = proposal.data.clone();
             if bytes + data.len() > BYTES_PER_MESSAGE && !entries.is_empty() {

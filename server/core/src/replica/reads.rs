@@ -70,6 +70,9 @@ impl<R> PendingReads<R> {
         }
         self.requested_ms = now_ms;
         if !self.waiting.is_empty() {
+            // With a shared context, the response to an earlier round would serve reads that began after its request.
+            let is_unused = self.rounds.back().is_none_or(|round| round.context < self.contexts);
+            assert!(is_unused, "each round of reads has its own context");
             let waiting = std::mem::take(&mut self.waiting);
             self.rounds.push_back(ReadRound { context: self.contexts, waiting });
         }

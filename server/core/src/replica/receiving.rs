@@ -113,19 +113,25 @@ impl<W, R> Replica<W, R> {
     /// this member needs entries from before the start of the leader's log, and would never send any.
     fn announce(&self, leader: u64, effects: &mut Effects<W, R>) {
         let raft = &self.node.raft;
+        // This message does not wait for a sync, so it may name only a durable term.
         if raft.term > self.durable_term {
             return;
         }
+        let log = &raft.raft_log;
+        // Entries beyond the commit index may differ from those of the leader.
+        let index = if planted("announced-what-is-not-durable") {
+            log.last_index()
+        } else {
+            log.committed.min(log.persisted)
+        };
+        // The leader counts this index towards its quorum.
+        assert!(index <= log.persisted, "a follower announces only what it has synced");
         effects.messages.push(PeerMessage {
             kind: MessageKind::AppendResponse as i32,
             to: leader,
             from: raft.id,
             term: raft.term,
-            index: if planted("announced-what-is-not-durable") {
-                raft.raft_log.last_index()
-            } else {
-                raft.raft_log.committed.min(raft.raft_log.persisted)
-            },
+            index,
             commit: raft.raft_log.committed,
             ..Default::default()
         });
@@ -151,6 +157,7 @@ impl<W, R> Replica<W, R> {
             self.announcing = true;
             return;
         }
+        assert!(index > self.applied, "a snapshot never takes the store back: {} to {index}", self.applied);
         self.installing = true;
         effects.install = true;
     }

@@ -128,6 +128,7 @@ impl BatchApplier<'_, '_> {
             Command::Skip { by } => self.skip(by),
             Command::LeaseGrant(r) => self.lease_grant(&r),
             Command::LeaseRevoke(r) => self.lease_revoke_request(r.id),
+            // A client may have revoked the lease and granted its id again since the leader proposed this end.
             Command::LeaseEnd { id, granted_index }
                 if self.lessor.is_granted_by(id, granted_index) || planted("end-of-any-lease-of-that-id") =>
             {
@@ -228,10 +229,12 @@ impl BatchApplier<'_, '_> {
         }
         let mut keys = self.batch.keys_of_lease(id)?;
         keys.sort_unstable();
+        let attached = keys.len() as i64;
         if planted("revoke-leaves-a-key") {
             keys.pop();
         }
-        self.batch.delete_keys(&keys)?;
+        let done = self.batch.delete_keys(&keys)?;
+        debug_assert_eq!(done.deleted, attached, "no key outlives its lease");
         self.batch.small_delete(SmallTree::Lease, &id.to_be_bytes())?;
         self.outcome_flags.leases.revoked += 1;
         if !keys.is_empty() {
@@ -277,10 +280,12 @@ impl BatchApplier<'_, '_> {
         if is_new {
             self.note_alarm(r, true);
         }
+        // An alarm that was already on is stored again, because from now on only an operator may end it.
         let key = Alarms::key(r.member_id, r.alarm);
         if !planted("alarm-not-stored") {
             self.batch.small_put(SmallTree::Alarm, &key, Bytes::new())?;
         }
+        debug_assert!(!self.store_lacks(SmallTree::Alarm, &key), "a raised alarm survives a restart");
         self.outcome_flags.cluster_changed = true;
         Ok(vec![pb::AlarmMember { member_id: r.member_id, alarm: r.alarm }])
     }
@@ -295,6 +300,7 @@ impl BatchApplier<'_, '_> {
         self.outcome_flags.cluster_changed = true;
         self.note_alarm(r, false);
         if !self.cluster.alarms.has(pb::AlarmType::Corrupt) {
+            // CORRUPT refuses the ends of leases, so some may be overdue.
             self.lessor.retry_ends();
         }
         Ok(vec![pb::AlarmMember { member_id: r.member_id, alarm: r.alarm }])
@@ -381,6 +387,7 @@ impl BatchApplier<'_, '_> {
             let id = Bytes::copy_from_slice(&change.cluster_id.to_be_bytes());
             self.batch.small_put(SmallTree::Meta, CLUSTER_ID, id)?;
         }
+        // A removal drops the record, and the registry needs its URLs.
         let peer_urls = self.cluster.members.get(change.member_id).map(peer_urls_of).unwrap_or_default();
         let record = self.cluster.members.apply(&change).map(Message::encode_to_vec);
         if change.kind == ChangeKind::Remove {
@@ -393,7 +400,17 @@ impl BatchApplier<'_, '_> {
         } else {
             self.batch.small_put(SmallTree::Member, &id, value)?;
         }
+        // A removed member keeps a record, so that its id never returns (ID-6).
+        debug_assert!(
+            !self.store_lacks(SmallTree::Member, &id),
+            "the store knows every id that a member had"
+        );
         self.outcome_flags.cluster_changed = true;
         Ok(Ok(change))
+    }
+
+    /// Returns whether a key is certainly missing. A failed read proves nothing.
+    fn store_lacks(&self, tree: SmallTree, key: &[u8]) -> bool {
+        matches!(self.batch.small_get(tree, key), Ok(None))
     }
 }

@@ -514,6 +514,7 @@ impl State {
         }
 
         let mut effects = applying.outcome_flags;
+        // New rights are published before the commit. Otherwise a request could read this batch under the old ones.
         if effects.auth_changed {
             self.auth_cell.publish(self.auth.clone());
         }
@@ -521,6 +522,7 @@ impl State {
         self.ended_leases = std::mem::take(&mut effects.ended_leases);
         outcome.add(effects);
 
+        // The meters go into the same transaction as the writes that moved them, so a restart counts nothing.
         self.limits.end(&mut batch)?;
         outcome.events.append(&mut batch.commit(index, term)?);
         if has_compacted {

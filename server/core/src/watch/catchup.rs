@@ -167,6 +167,7 @@ impl CatchUpPlan {
         let mut listed = 0;
         for revision in &revisions {
             let large = revision.events().len() > SHARED_EVENTS_MAX && groups.len() > 1;
+            // A large revision gets a plan of its own, for one group. Otherwise every group could list all its events.
             if large && listed > 0 {
                 covered = revision.main() - 1;
                 break;
@@ -196,6 +197,7 @@ impl CatchUpPlan {
         let ranges: Vec<_> = groups.iter().map(|group| group.filter.interest.key_range()).collect();
         let chunk = match history.events(&ranges, self.from, self.now, BYTES_PER_PLAN) {
             Ok(chunk) => chunk,
+            // The plan then covers nothing. The next one ends the watchers that the compaction has passed.
             Err(HistoryError::Compacted) => HistoryChunk { revisions: Vec::new(), covered: self.from - 1 },
             Err(failed) => return Err(failed),
         };
@@ -428,6 +430,7 @@ impl Hub {
                 continue;
             }
 
+            // Revisions that the plan covered without a response had no event for this watcher.
             let next = next.max(rest_from);
             let group_rest =
                 rests[group_index].get_or_insert_with(|| rest_for(rest.as_ref()?, &group.filter, compacted));

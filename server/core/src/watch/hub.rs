@@ -402,6 +402,7 @@ impl Hub {
         self.revision = self.revision.max(revision);
         for place in 0..self.watchers.slot_count() {
             let Some((key, watcher)) = self.watchers.at(place) else { continue };
+            // Publishing does not move the `next` of a synced watcher. It is higher only for a start in the future.
             let next = next.max(watcher.next);
             if watcher.state == WatcherState::Synced && next <= self.revision {
                 self.set_state(key, WatcherState::Lagging, next);
@@ -450,6 +451,10 @@ impl Hub {
         let watcher = self.watchers.get_mut(key).expect("the caller checked that it lives");
         let old_state = watcher.state;
         let old_next = watcher.next;
+        // Only a delivery moves `next`, and the watcher is `Reading` then.
+        if old_state == WatcherState::Lagging {
+            assert_eq!(next, old_next, "a lagging watcher skips no revision");
+        }
         watcher.state = state;
         watcher.next = next;
         self.slow += usize::from(state.is_slow());

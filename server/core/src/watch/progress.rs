@@ -23,6 +23,8 @@ impl Hub {
         }
         let all_synced = stream.unsynced == 0 && stream.future.is_empty();
         if !stream.watchers.is_empty() && (all_synced || planted("watch-progress-while-lagging")) {
+            // The client will resume all watchers of the stream after this revision.
+            assert!(stream.lagging.is_empty(), "a progress passes no event that a watcher still needs");
             self.push(id, OutboxItem::Progress { watch_id: -1, revision });
         }
     }

@@ -165,6 +165,7 @@ impl Hub {
             }
             end += 1;
         }
+        // The hits of a single event name each range once, so they need no sorting.
         if hits.first().map(|hit| hit.at) != hits.last().map(|hit| hit.at) {
             hits.sort_unstable_by_key(|hit| (hit.first, hit.at));
         }
@@ -278,6 +279,7 @@ impl Hub {
             EventList::Unread { first } => return fan_out.behind.push((key, *first, None)),
             EventList::Events { events, first, last } => (events, *first, *last),
         };
+        assert!(first >= watcher.next, "a watcher gets no event from before its start");
         let Watcher { watch_id, fragment, .. } = *watcher;
         let out = |events| OutboxItem::Events { watch_id, revision, fragment, events };
         if planted("watch-revision-in-two-responses") && events.len() > 1 {
