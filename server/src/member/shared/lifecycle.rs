@@ -5,15 +5,13 @@
 //! Holds     the first failure is the reason for the end, and no request is answered as done after it.
 //! Never     waits for a thread: `Member::join` does.
 
-use super::{
-    ClusterState, SharedState, ThreadQueues,
-    stage::{NextTurn, Runner, Stage},
-};
+use super::{ClusterState, SharedState, ThreadQueues};
 use crate::member::{
     compat,
     config::{EndReason, FailureKind, MemberFailure},
     requests::admission::AdmissionQueue,
 };
+use cairn_scheduler::stage::{NextTurn, Runner, Stage};
 use std::{
     sync::{
         Arc, OnceLock,

@@ -14,7 +14,6 @@ mod lifecycle;
 mod queues;
 mod raft;
 mod settings;
-pub(super) mod stage;
 
 pub(super) use cluster::ClusterState;
 pub(super) use disk::{MemberDisk, SNAPSHOT_FILE};

@@ -5,10 +5,7 @@
 //! Holds     the replica has a pool of its own, so its timers never depend on a thread that waits for the disk.
 //! Never     handles a message.
 
-use super::{
-    inbox::Inbox,
-    stage::{StagePool, StageQueue},
-};
+use super::inbox::Inbox;
 use crate::member::{stages::Stopwatch, threads::defragment::DefragmentError};
 use cairn_core::{
     EntryId, LogIndex, RpcError,
@@ -16,6 +13,7 @@ use cairn_core::{
     replica::{CommittedEntry, Input, Leadership, message::PeerMessage},
     state::{ApplyResult, ProposalContext},
 };
+use cairn_scheduler::stage::{StagePool, StageQueue};
 use std::sync::Arc;
 use tokio::{
     runtime::Handle,

@@ -5,12 +5,10 @@
 //! Holds     an entry is reported as durable only after a sync that covers it.
 //! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
 
-use crate::member::shared::{
-    CheckpointMessage, GuardedStage, IDLE, SharedState,
-    stage::{NextTurn, Runner, Stage},
-};
+use crate::member::shared::{CheckpointMessage, GuardedStage, IDLE, SharedState};
 use cairn_core::replica::Input;
 use cairn_engine::{Error, wal::Wal};
+use cairn_scheduler::stage::{NextTurn, Runner, Stage};
 use std::{
     sync::Arc,
     time::{Duration, Instant},

@@ -2,7 +2,7 @@
 //! The stages and the background threads of a member. Each drives a part of the core or of the engine, and decides
 //! nothing.
 //!
-//! The first three rows are stages (`shared/stage.rs`). `replica` has a thread of its own, and lets a thread that sends
+//! The first three rows are stages (`docs/threads.md`). `replica` has a thread of its own, and lets a thread that sends
 //! it a small message run the turn. `log` and `state` share the two threads `storage-0` and `storage-1`.
 //!
 //! | name | does | never |

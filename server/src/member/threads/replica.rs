@@ -15,10 +15,8 @@ use crate::{
         shared::{
             GuardedStage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, SharedState,
             StateMessage,
-            stage::{NextTurn, Runner, Stage},
         },
     },
-    net::inline::run_woken,
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
@@ -28,6 +26,10 @@ use cairn_core::{
     },
 };
 use cairn_engine::failpoints::{self, failpoint};
+use cairn_scheduler::{
+    inline::run_woken,
+    stage::{NextTurn, Runner, Stage},
+};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},

@@ -13,14 +13,9 @@ use super::{
 };
 use crate::member::{
     auth::cancel_reason,
-    shared::{
-        GuardedStage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage,
-        stage::{NextTurn, Runner, Stage},
-        wake_all,
-    },
+    shared::{GuardedStage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage, wake_all},
     stages::RequestStage,
 };
-use crate::net::inline::run_woken;
 use cairn_core::{
     AutoCompaction, Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
@@ -34,6 +29,10 @@ use cairn_core::{
 use cairn_insight::EventKind;
 use cairn_mvcc::{PurgeBudget, PurgeProgress, RevisionEvents};
 use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_scheduler::{
+    inline::run_woken,
+    stage::{NextTurn, Runner, Stage},
+};
 use cairn_syntax::format_duration;
 use std::{
     collections::{BTreeMap, VecDeque},

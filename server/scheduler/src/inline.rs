@@ -1,0 +1,220 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tasks that the thread which wakes them may poll itself.
+//!
+//! Waking a task on a sleeping thread costs more CPU time than writing a small message to a socket. So the tasks of
+//! connections are wrapped in [`InlineTask`], and a thread that has a few small messages for them wakes them within
+//! [`run_woken`].
+//!
+//! Owns      which thread polls such a task, and the bounds of one call of [`run_woken`].
+//! Holds     1. one thread at a time polls a task, and no thread waits for another one that does;
+//!           2. no wake-up is lost: a task that is not polled here is woken on its own runtime;
+//!           3. a task ends and panics on its own runtime, whichever thread polled it.
+//! Never     polls a task while the function that woke it still runs.
+
+use std::{
+    cell::RefCell,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard},
+    task::{Context, Poll, Wake, Waker},
+    thread,
+    time::{Duration, Instant},
+};
+use tokio::runtime::Handle;
+
+/// One call of [`run_woken`] takes over at most this many wake-ups. A message to a peer needs about five.
+const WAKE_UPS_MAX: usize = 24;
+/// It begins no further poll after this time.
+const TIME_MAX: Duration = Duration::from_micros(500);
+
+type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+thread_local! {
+    /// Set during a call of [`run_woken`].
+    static WOKEN: RefCell<Option<WokenTasks>> = const { RefCell::new(None) };
+}
+
+#[derive(Default)]
+struct WokenTasks {
+    waiting: Vec<Arc<SharedTask>>,
+    wake_ups: usize,
+}
+
+/// Tasks that nobody has polled go to their runtimes when this is dropped.
+impl Drop for WokenTasks {
+    fn drop(&mut self) {
+        self.waiting.drain(..).for_each(|task| task.wake_runtime());
+    }
+}
+
+/// A future that runs on the runtime which first polls it, and on threads that wake it within [`run_woken`].
+pub struct InlineTask {
+    unstarted: Option<BoxedTask>,
+    started: Option<Arc<SharedTask>>,
+}
+
+struct SharedTask {
+    runtime: Handle,
+    state: Mutex<TaskState>,
+}
+
+struct TaskState {
+    /// `None` while a thread polls it, and after its end.
+    future: Option<BoxedTask>,
+    /// Wakes the [`InlineTask`] on its runtime. `None` once that is dropped.
+    owner: Option<Waker>,
+    /// The runtime has a wake-up to serve, so no other thread needs to poll.
+    is_scheduled: bool,
+    /// The runtime came while another thread polled, and must come again.
+    was_busy: bool,
+    outcome: Option<thread::Result<()>>,
+}
+
+/// Calls `wake`, and then polls on this thread the [`InlineTask`]s that it woke, and those that they wake. The task
+/// that was woken last comes first. The caller holds no lock that such a task may take.
+pub fn run_woken<T>(wake: impl FnOnce() -> T) -> T {
+    let _outer = OuterScope(WOKEN.replace(Some(WokenTasks::default())));
+    let result = wake();
+    let mut started = None;
+    while started.is_none_or(|started: Instant| started.elapsed() < TIME_MAX)
+        && let Some(task) = WOKEN.with_borrow_mut(|woken| woken.as_mut()?.waiting.pop())
+    {
+        started.get_or_insert_with(Instant::now);
+        task.poll_as_guest();
+    }
+    result
+}
+
+/// Restores the list of an enclosing call of [`run_woken`], also after a panic.
+struct OuterScope(Option<WokenTasks>);
+
+impl Drop for OuterScope {
+    fn drop(&mut self) {
+        drop(WOKEN.replace(self.0.take()));
+    }
+}
+
+impl InlineTask {
+    pub fn new(future: impl Future<Output = ()> + Send + 'static) -> InlineTask {
+        InlineTask { unstarted: Some(Box::pin(future)), started: None }
+    }
+}
+
+impl Future for InlineTask {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let InlineTask { unstarted, started } = self.get_mut();
+        let task = started.get_or_insert_with(|| SharedTask::new(unstarted.take()));
+        let mut state = task.lock();
+        if !state.owner.as_ref().is_some_and(|owner| owner.will_wake(context.waker())) {
+            state.owner = Some(context.waker().clone());
+        }
+        state.is_scheduled = false;
+        if let Some(outcome) = state.outcome.take() {
+            drop(state);
+            outcome.unwrap_or_else(|panic| resume_unwind(panic));
+            return Poll::Ready(());
+        }
+        let Some(mut future) = state.future.take() else {
+            state.was_busy = true;
+            return Poll::Pending;
+        };
+        drop(state);
+        let polled = future.as_mut().poll(&mut Context::from_waker(&task.clone().into()));
+        if polled.is_pending() {
+            task.lock().future = Some(future);
+        }
+        polled
+    }
+}
+
+impl Drop for InlineTask {
+    fn drop(&mut self) {
+        let Some(task) = &self.started else { return };
+        let mut state = task.lock();
+        let owned = (state.future.take(), state.owner.take());
+        // Dropping a future may wake its own task, which takes the lock.
+        drop(state);
+        drop(owned);
+    }
+}
+
+impl SharedTask {
+    fn new(future: Option<BoxedTask>) -> Arc<SharedTask> {
+        let state = TaskState { future, owner: None, is_scheduled: false, was_busy: false, outcome: None };
+        Arc::new(SharedTask { runtime: Handle::current(), state: Mutex::new(state) })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, TaskState> {
+        self.state.lock().expect("nothing fails under this lock")
+    }
+
+    /// Polls the task on this thread, unless its runtime has it in hand.
+    fn poll_as_guest(self: Arc<SharedTask>) {
+        let mut state = self.lock();
+        if state.is_scheduled {
+            return;
+        }
+        let future = state.future.take();
+        drop(state);
+        let Some(mut future) = future else { return self.wake_runtime() };
+        let _runtime = self.runtime.enter();
+        let waker = self.clone().into();
+        let polled =
+            catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
+        let mut state = self.lock();
+        if matches!(polled, Ok(Poll::Pending)) && state.owner.is_some() {
+            state.future = Some(future);
+            if !std::mem::take(&mut state.was_busy) {
+                return;
+            }
+            drop(state);
+        } else {
+            drop(state);
+            drop(future);
+            self.lock().outcome = Some(polled.map(drop));
+        }
+        self.wake_runtime();
+    }
+
+    fn wake_runtime(&self) {
+        let mut state = self.lock();
+        let owner = if std::mem::replace(&mut state.is_scheduled, true) { None } else { state.owner.clone() };
+        drop(state);
+        if let Some(owner) = owner {
+            owner.wake();
+        }
+    }
+
+    /// Leaves the task to the current call of [`run_woken`]. Returns false if there is none, or if it has enough.
+    fn defer(self: &Arc<SharedTask>) -> bool {
+        let add = |woken: &mut WokenTasks| {
+            if woken.wake_ups == WAKE_UPS_MAX {
+                return false;
+            }
+            if !woken.waiting.iter().any(|task| Arc::ptr_eq(task, self)) {
+                woken.wake_ups += 1;
+                woken.waiting.push(self.clone());
+            }
+            true
+        };
+        // A thread that ends may wake tasks after its local variables are gone.
+        WOKEN.try_with(|woken| woken.borrow_mut().as_mut().is_some_and(add)).unwrap_or(false)
+    }
+}
+
+impl Wake for SharedTask {
+    fn wake(self: Arc<SharedTask>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<SharedTask>) {
+        if !self.defer() {
+            self.wake_runtime();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
