@@ -11,16 +11,17 @@
 //!           3. a task ends and panics on its own runtime, whichever thread polled it.
 //! Never     polls a task while the function that woke it still runs.
 
+use crate::sync::{Handle, Mutex, MutexGuard};
 use std::{
     cell::RefCell,
+    mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     task::{Context, Poll, Wake, Waker},
     thread,
     time::{Duration, Instant},
 };
-use tokio::runtime::Handle;
 
 /// One call of [`run_woken`] takes over at most this many wake-ups. A message to a peer needs about five.
 const WAKE_UPS_MAX: usize = 24;
@@ -59,7 +60,7 @@ struct SharedTask {
 }
 
 struct TaskState {
-    /// `None` while a thread polls it, and after its end.
+    /// `None` while a thread polls it, and after its end. That thread takes it out, so there can be no second one.
     future: Option<BoxedTask>,
     /// Wakes the [`InlineTask`] on its runtime. `None` once that is dropped.
     owner: Option<Waker>,
@@ -73,16 +74,20 @@ struct TaskState {
 /// Calls `wake`, and then polls on this thread the [`InlineTask`]s that it woke, and those that they wake. The task
 /// that was woken last comes first. The caller holds no lock that such a task may take.
 pub fn run_woken<T>(wake: impl FnOnce() -> T) -> T {
-    let _outer = OuterScope(WOKEN.replace(Some(WokenTasks::default())));
+    let outer = WOKEN.with(|woken| woken.replace(Some(WokenTasks::default())));
+    let _outer = OuterScope(outer);
     let result = wake();
-    let mut started = None;
-    while started.is_none_or(|started: Instant| started.elapsed() < TIME_MAX)
-        && let Some(task) = WOKEN.with_borrow_mut(|woken| woken.as_mut()?.waiting.pop())
-    {
-        started.get_or_insert_with(Instant::now);
+    let mut first_poll: Option<Instant> = None;
+    while first_poll.is_none_or(|since| since.elapsed() < TIME_MAX) {
+        let Some(task) = pop_woken() else { break };
+        first_poll.get_or_insert_with(Instant::now);
         task.poll_as_guest();
     }
     result
+}
+
+fn pop_woken() -> Option<Arc<SharedTask>> {
+    WOKEN.with(|woken| woken.borrow_mut().as_mut()?.waiting.pop())
 }
 
 /// Restores the list of an enclosing call of [`run_woken`], also after a panic.
@@ -90,7 +95,8 @@ struct OuterScope(Option<WokenTasks>);
 
 impl Drop for OuterScope {
     fn drop(&mut self) {
-        drop(WOKEN.replace(self.0.take()));
+        let unpolled = WOKEN.with(|woken| woken.replace(self.0.take()));
+        drop(unpolled);
     }
 }
 
@@ -107,9 +113,11 @@ impl Future for InlineTask {
         let InlineTask { unstarted, started } = self.get_mut();
         let task = started.get_or_insert_with(|| SharedTask::new(unstarted.take()));
         let mut state = task.lock();
-        if !state.owner.as_ref().is_some_and(|owner| owner.will_wake(context.waker())) {
+        let knows_waker = state.owner.as_ref().is_some_and(|owner| owner.will_wake(context.waker()));
+        if !knows_waker {
             state.owner = Some(context.waker().clone());
         }
+        // The flag falls before the poll, so a wake-up during the poll reaches the runtime again.
         state.is_scheduled = false;
         if let Some(outcome) = state.outcome.take() {
             drop(state);
@@ -117,13 +125,14 @@ impl Future for InlineTask {
             return Poll::Ready(());
         }
         let Some(mut future) = state.future.take() else {
+            // A guest polls the task, and may have missed what this wake-up was for.
             state.was_busy = true;
             return Poll::Pending;
         };
         drop(state);
         let polled = future.as_mut().poll(&mut Context::from_waker(&task.clone().into()));
         if polled.is_pending() {
-            task.lock().future = Some(future);
+            task.lock().put_back(future);
         }
         polled
     }
@@ -133,10 +142,19 @@ impl Drop for InlineTask {
     fn drop(&mut self) {
         let Some(task) = &self.started else { return };
         let mut state = task.lock();
-        let owned = (state.future.take(), state.owner.take());
+        let future = state.future.take();
+        let owner = state.owner.take();
         // Dropping a future may wake its own task, which takes the lock.
         drop(state);
-        drop(owned);
+        drop(future);
+        drop(owner);
+    }
+}
+
+impl TaskState {
+    fn put_back(&mut self, future: BoxedTask) {
+        assert!(self.future.is_none(), "a task has one future, and the thread that polls it holds it");
+        self.future = Some(future);
     }
 }
 
@@ -147,7 +165,7 @@ impl SharedTask {
     }
 
     fn lock(&self) -> MutexGuard<'_, TaskState> {
-        self.state.lock().expect("nothing fails under this lock")
+        self.state.lock()
     }
 
     /// Polls the task on this thread, unless its runtime has it in hand.
@@ -158,29 +176,43 @@ impl SharedTask {
         }
         let future = state.future.take();
         drop(state);
-        let Some(mut future) = future else { return self.wake_runtime() };
+        let Some(mut future) = future else {
+            // Another thread polls the task, and may have missed what this wake-up was for.
+            return self.wake_runtime();
+        };
         let _runtime = self.runtime.enter();
         let waker = self.clone().into();
         let polled =
             catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
+        self.end_guest_poll(future, polled);
+    }
+
+    /// Gives the future back after a guest's poll, or leaves its outcome for the runtime.
+    fn end_guest_poll(&self, future: BoxedTask, polled: thread::Result<Poll<()>>) {
         let mut state = self.lock();
-        if matches!(polled, Ok(Poll::Pending)) && state.owner.is_some() {
-            state.future = Some(future);
-            if !std::mem::take(&mut state.was_busy) {
-                return;
-            }
-            drop(state);
-        } else {
+        // Without an owner the task was aborted meanwhile.
+        let goes_on = matches!(polled, Ok(Poll::Pending)) && state.owner.is_some();
+        if !goes_on {
             drop(state);
             drop(future);
             self.lock().outcome = Some(polled.map(drop));
+            return self.wake_runtime();
         }
-        self.wake_runtime();
+        state.put_back(future);
+        let was_busy = mem::take(&mut state.was_busy);
+        drop(state);
+        if was_busy {
+            self.wake_runtime();
+        }
     }
 
     fn wake_runtime(&self) {
         let mut state = self.lock();
-        let owner = if std::mem::replace(&mut state.is_scheduled, true) { None } else { state.owner.clone() };
+        if state.is_scheduled {
+            return;
+        }
+        state.is_scheduled = true;
+        let owner = state.owner.clone();
         drop(state);
         if let Some(owner) = owner {
             owner.wake();

@@ -7,3 +7,4 @@
 
 pub mod inline;
 pub mod stage;
+mod sync;

@@ -12,10 +12,8 @@
 //! Never     limits the length of a queue: the senders are admitted before (see `admission`), or there is a fixed
 //!           number of them.
 
-use std::{
-    sync::{Arc, Condvar, Mutex, MutexGuard},
-    time::Instant,
-};
+use crate::sync::{Condvar, Mutex, MutexGuard};
+use std::{sync::Arc, time::Instant};
 
 /// A guest takes this many turns in a row. If there is still work then, it wakes a thread of the pool.
 const GUEST_TURNS_MAX: usize = 2;
@@ -54,15 +52,22 @@ pub struct StagePool {
 
 struct PoolState {
     slots: Vec<StageSlot>,
-    /// The threads that sleep, with the time when each wakes by itself. The last one has the warmest caches.
-    sleepers: Vec<(usize, Option<Instant>)>,
+    /// The threads that sleep. The last one has the warmest caches, so it is woken first.
+    sleepers: Vec<Sleeper>,
     /// Threads that are awake and run no stage. Each looks for work before it sleeps.
     seekers: usize,
 }
 
+struct Sleeper {
+    thread: usize,
+    /// When the thread wakes by itself.
+    wakes_at: Option<Instant>,
+}
+
 #[derive(Default)]
 struct StageSlot {
-    /// `None` before the start, during a turn, and after the end.
+    /// `None` before the start, during a turn, and after the end. A runner takes the stage out, so there can be no
+    /// second runner.
     stage: Option<Box<dyn Stage>>,
     has_work: bool,
     /// The work is too long for a guest.
@@ -78,17 +83,29 @@ impl StageSlot {
         self.stage.is_some() && (self.has_work || self.timer.is_some_and(|timer| timer <= now))
     }
 
+    fn admits_guest(&self) -> bool {
+        self.stage.is_some() && self.has_work && !self.needs_pool
+    }
+
     fn begin_turn(&mut self) -> Option<Box<dyn Stage>> {
         let stage = self.stage.take()?;
-        (self.has_work, self.needs_pool, self.timer) = (false, false, None);
+        // The flag falls before the turn looks into the queue. So a message that the turn misses raises it again.
+        self.has_work = false;
+        self.needs_pool = false;
+        self.timer = None;
         Some(stage)
     }
 
     fn end_turn(&mut self, stage: Option<Box<dyn Stage>>, next: NextTurn) {
-        (self.stage, self.ends_soon) = (stage, false);
+        assert!(self.stage.is_none(), "a slot has one stage, and its runner holds it");
+        self.stage = stage;
+        self.ends_soon = false;
         match next {
             NextTurn::At(time) => self.timer = Some(time),
-            NextTurn::Now => (self.has_work, self.needs_pool) = (true, true),
+            NextTurn::Now => {
+                self.has_work = true;
+                self.needs_pool = true;
+            }
             NextTurn::Never => self.has_ended = true,
         }
     }
@@ -99,18 +116,32 @@ impl PoolState {
         self.slots.iter().filter_map(|slot| slot.timer).min()
     }
 
+    /// Returns whether the next timer comes before any sleeper wakes by itself.
+    fn has_unwatched_timer(&self) -> bool {
+        let Some(timer) = self.next_timer() else { return false };
+        !self.sleepers.iter().any(|sleeper| sleeper.wakes_at.is_some_and(|time| time <= timer))
+    }
+
+    /// Returns a stage that needs a turn. The search begins at `first`.
+    fn find_ready(&self, first: usize, now: Instant) -> Option<usize> {
+        let stages = self.slots.len();
+        (first..first + stages).map(|at| at % stages).find(|at| self.slots[*at].is_ready(now))
+    }
+
     /// Returns a thread to wake, if a stage has work or a timer that no thread would see in time.
     fn take_sleeper(&mut self) -> Option<usize> {
-        let ready = self.slots.iter().filter(|slot| slot.stage.is_some() && slot.has_work).count();
-        let coming = self.seekers + self.slots.iter().filter(|slot| slot.ends_soon).count();
-        let is_unwatched =
-            |timer| !self.sleepers.iter().any(|(_, wakes)| wakes.is_some_and(|at| at <= timer));
-        if ready > coming || (coming == 0 && self.next_timer().is_some_and(is_unwatched)) {
-            let (thread, _) = self.sleepers.pop()?;
-            self.seekers += 1;
-            return Some(thread);
+        let stages_waiting = self.slots.iter().filter(|slot| slot.stage.is_some() && slot.has_work).count();
+        let threads_coming = self.seekers + self.slots.iter().filter(|slot| slot.ends_soon).count();
+        let lacks_runner = stages_waiting > threads_coming;
+        // A thread that is coming looks at the timers before it sleeps or begins a turn.
+        let lacks_timekeeper = threads_coming == 0 && self.has_unwatched_timer();
+        if !lacks_runner && !lacks_timekeeper {
+            return None;
         }
-        None
+        let sleeper = self.sleepers.pop()?;
+        // It counts from now on, so the next sender wakes no second thread for the same work.
+        self.seekers += 1;
+        Some(sleeper.thread)
     }
 }
 
@@ -132,45 +163,46 @@ impl StagePool {
 
     /// Runs the thread with this number, until all stages have ended.
     pub fn work(&self, thread: usize) {
-        let (mut state, mut last) = (self.lock(), thread);
+        let mut state = self.lock();
+        let mut last_stage = thread;
         while !state.slots.iter().all(|slot| slot.has_ended) {
+            let now = Instant::now();
             // Under load each thread so stays with its stage.
-            let (now, stages) = (Instant::now(), state.slots.len());
-            let ready = (last..last + stages).map(|at| at % stages).find(|at| state.slots[*at].is_ready(now));
-            let Some(number) = ready else {
-                state = self.sleep(state, thread, now);
+            let Some(number) = state.find_ready(last_stage, now) else {
+                self.sleep(&mut state, thread, now);
                 continue;
             };
             state.seekers -= 1;
-            (state, last) = (self.run_turn(state, number, Runner::Pool), number);
+            state = self.run_turn(state, number, Runner::Pool);
             state.seekers += 1;
+            last_stage = number;
         }
-        self.alarms.iter().for_each(Condvar::notify_one);
+        self.wake_all();
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock().expect("nothing fails under this lock")
+        self.state.lock()
     }
 
-    fn sleep<'a>(
-        &self,
-        mut state: MutexGuard<'a, PoolState>,
-        thread: usize,
-        now: Instant,
-    ) -> MutexGuard<'a, PoolState> {
-        let (wakes, alarm) = (state.next_timer(), &self.alarms[thread]);
+    fn sleep(&self, state: &mut MutexGuard<'_, PoolState>, thread: usize, now: Instant) {
+        debug_assert!(
+            !state.slots.iter().any(|slot| slot.is_ready(now)),
+            "a thread sleeps only without work"
+        );
+        let wakes_at = state.next_timer();
         state.seekers -= 1;
-        state.sleepers.push((thread, wakes));
-        let mut state = match wakes {
-            Some(time) => alarm.wait_timeout(state, time - now).expect("nothing fails under this lock").0,
-            None => alarm.wait(state).expect("nothing fails under this lock"),
-        };
+        state.sleepers.push(Sleeper { thread, wakes_at });
+        match wakes_at {
+            Some(time) => {
+                self.alarms[thread].wait_for(state, time - now);
+            }
+            None => self.alarms[thread].wait(state),
+        }
         // A thread that another one woke is counted already.
-        if let Some(at) = state.sleepers.iter().position(|(sleeper, _)| *sleeper == thread) {
+        if let Some(at) = state.sleepers.iter().position(|sleeper| sleeper.thread == thread) {
             state.sleepers.remove(at);
             state.seekers += 1;
         }
-        state
     }
 
     /// Runs one turn of an idle stage without the lock.
@@ -181,8 +213,10 @@ impl StagePool {
         runner: Runner,
     ) -> MutexGuard<'a, PoolState> {
         let mut stage = state.slots[number].begin_turn().expect("the caller saw that it is idle");
+        // The turn may be long, so another thread must take over the other stages and their timers.
         self.wake_if_needed(state);
         let next = stage.turn(runner);
+        // A stage that has ended is dropped here, without the lock.
         let stage = (next != NextTurn::Never).then_some(stage);
         let mut state = self.lock();
         state.slots[number].end_turn(stage, next);
@@ -197,19 +231,25 @@ impl StagePool {
         }
     }
 
+    /// Lets the sleepers see that stages have ended.
+    fn wake_all(&self) {
+        for alarm in &self.alarms {
+            alarm.notify_one();
+        }
+    }
+
     /// Notes that a stage has work. The caller runs it for at most `guest_turns` turns, while no other thread does.
     fn schedule(&self, number: usize, guest_turns: usize) {
         let mut state = self.lock();
         state.slots[number].has_work = true;
         for _ in 0..guest_turns {
-            let slot = &state.slots[number];
-            if slot.stage.is_none() || !slot.has_work || slot.needs_pool {
+            if !state.slots[number].admits_guest() {
                 break;
             }
             state = self.run_turn(state, number, Runner::Guest);
         }
         if state.slots[number].has_ended {
-            self.alarms.iter().for_each(Condvar::notify_one);
+            self.wake_all();
         }
         self.wake_if_needed(state);
     }
@@ -229,7 +269,7 @@ struct QueueState<T> {
 
 impl<T> StageQueue<T> {
     fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
-        self.state.lock().expect("nothing fails under this lock")
+        self.state.lock()
     }
 
     pub fn pool(&self) -> &Arc<StagePool> {
@@ -245,7 +285,9 @@ impl<T> StageQueue<T> {
 
     /// Adds a message for a thread of the pool. Returns it if the queue is closed.
     pub fn push(&self, message: T) -> Result<(), T> {
-        self.add(message).map(|()| self.pool.schedule(self.number, 0))
+        self.add(message)?;
+        self.pool.schedule(self.number, 0);
+        Ok(())
     }
 
     /// Adds several messages with at most one wake-up. A closed queue drops them: its stage ends, and with it all
@@ -261,7 +303,8 @@ impl<T> StageQueue<T> {
     /// Adds a message. When the guard is dropped, the calling thread runs the stage as a guest if it is idle. So one
     /// turn can serve many messages. The caller then holds no lock. Returns the message if the queue is closed.
     pub fn push_as_guest(&self, message: T) -> Result<GuestTurn<'_, T>, T> {
-        self.add(message).map(|()| GuestTurn(self))
+        self.add(message)?;
+        Ok(GuestTurn(self))
     }
 
     /// Takes all messages out. Returns false once the queue is closed and empty.

@@ -160,7 +160,7 @@ fn every_message_is_handled_once_and_in_order_whoever_runs_the_turns() {
                 for number in 0..EACH {
                     let handled = handled.clone();
                     let job: Job = Box::new(move |_| {
-                        handled.lock().expect("no panic")[sender].push(number);
+                        handled.lock()[sender].push(number);
                         None
                     });
                     assert!(if sender < 2 {
@@ -174,6 +174,6 @@ fn every_message_is_handled_once_and_in_order_whoever_runs_the_turns() {
     });
     let queue = pool.queues[0].clone();
     pool.stop();
-    assert!(handled.lock().expect("no panic").iter().all(|numbers| numbers.iter().copied().eq(0..EACH)));
+    assert!(handled.lock().iter().all(|numbers| numbers.iter().copied().eq(0..EACH)));
     assert!(queue.push(report().0).is_err(), "the queue is closed");
 }
