@@ -11,7 +11,7 @@
 //!           3. a task ends and panics on its own runtime, whichever thread polled it.
 //! Never     polls a task while the function that woke it still runs.
 
-use crate::sync::{Handle, Mutex, MutexGuard};
+use crate::sync::{Handle, Mistake, Mutex, MutexGuard, is_planted};
 use std::{
     cell::RefCell,
     mem,
@@ -25,14 +25,20 @@ use std::{
 
 /// One call of [`run_woken`] takes over at most this many wake-ups. A message to a peer needs about five.
 const WAKE_UPS_MAX: usize = 24;
-/// It begins no further poll after this time.
-const TIME_MAX: Duration = Duration::from_micros(500);
+/// It begins no further poll after this time. Loom repeats its runs, so none may depend on the clock.
+const TIME_MAX: Duration = if cfg!(loom) { Duration::MAX } else { Duration::from_micros(500) };
 
 type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+#[cfg(not(loom))]
 thread_local! {
     /// Set during a call of [`run_woken`].
     static WOKEN: RefCell<Option<WokenTasks>> = const { RefCell::new(None) };
+}
+
+#[cfg(loom)]
+loom::thread_local! {
+    static WOKEN: RefCell<Option<WokenTasks>> = RefCell::new(None);
 }
 
 #[derive(Default)]
@@ -201,7 +207,7 @@ impl SharedTask {
         state.put_back(future);
         let was_busy = mem::take(&mut state.was_busy);
         drop(state);
-        if was_busy {
+        if was_busy && !is_planted(Mistake::ForgetRuntime) {
             self.wake_runtime();
         }
     }
@@ -248,5 +254,7 @@ impl Wake for SharedTask {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, loom))]
+mod loom_tests;
+#[cfg(all(test, not(loom)))]
 mod tests;

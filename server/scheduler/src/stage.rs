@@ -12,7 +12,7 @@
 //! Never     limits the length of a queue: the senders are admitted before (see `admission`), or there is a fixed
 //!           number of them.
 
-use crate::sync::{Condvar, Mutex, MutexGuard};
+use crate::sync::{Condvar, Mistake, Mutex, MutexGuard, is_planted};
 use std::{sync::Arc, time::Instant};
 
 /// A guest takes this many turns in a row. If there is still work then, it wakes a thread of the pool.
@@ -100,6 +100,9 @@ impl StageSlot {
         assert!(self.stage.is_none(), "a slot has one stage, and its runner holds it");
         self.stage = stage;
         self.ends_soon = false;
+        if is_planted(Mistake::ForgetWork) {
+            self.has_work = false;
+        }
         match next {
             NextTurn::At(time) => self.timer = Some(time),
             NextTurn::Now => {
@@ -118,6 +121,9 @@ impl PoolState {
 
     /// Returns whether the next timer comes before any sleeper wakes by itself.
     fn has_unwatched_timer(&self) -> bool {
+        if is_planted(Mistake::IgnoreTimer) {
+            return false;
+        }
         let Some(timer) = self.next_timer() else { return false };
         !self.sleepers.iter().any(|sleeper| sleeper.wakes_at.is_some_and(|time| time <= timer))
     }
@@ -360,5 +366,7 @@ impl<T> Drop for GuestTurn<'_, T> {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, loom))]
+mod loom_tests;
+#[cfg(all(test, not(loom)))]
 mod tests;

@@ -292,10 +292,11 @@ fn with_clippy(root: &Path, profile: Profile, args: &[&str]) -> Command {
     command
 }
 
-/// Tests the lock-free parts of the engine in every order of events. This needs a build of its own, because its
-/// configuration differs. Optimising that build would take longer than its tests.
+/// Tests the lock-free parts of the engine, and the daemon's two schedulers, in many orders of events. This needs a
+/// build of its own, because its configuration differs. Optimising that build would take longer than its tests.
 fn loom(root: &Path, _: Profile) -> Outcome<(CheckResult, StepTime)> {
-    let mut command = cargo(root, &["test", "--quiet", "--package=cairn-engine", "--lib"]);
+    let mut command = cargo(root, &["test", "--quiet", "--lib"]);
+    command.args(["--package=cairn-engine", "--package=cairn-scheduler"]);
     command
         .args(["opt-level=0", "package.loom.opt-level=1"].map(|key| format!("--config=profile.dev.{key}")));
     command.args(["--target-dir=target/loom", "loom_tests"]).env("RUSTFLAGS", "--cfg loom");
