@@ -9,12 +9,13 @@
 
 use super::Observer;
 use crate::log::{Field, LINE_HOOK, Log, LogConfig, LogLevel};
+use parking_lot::Mutex;
 use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
     panic::Location,
     pin::pin,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
 };
 use tokio::runtime::{Handle, Id};
 use tracing::{Metadata, dispatcher, subscriber::NoSubscriber};
@@ -55,7 +56,7 @@ impl super::Member {
 /// Sends the lines of members to `observer` as long as it lives, if it takes lines.
 pub(super) fn forward_lines(observer: &Arc<dyn Observer>) {
     if hook_if_wanted(&**observer) {
-        let mut observers = OBSERVERS.lock().expect("nothing fails under this lock");
+        let mut observers = OBSERVERS.lock();
         observers.retain(|(_, observer)| observer.strong_count() > 0);
         observers.push((current_runtime(), Arc::downgrade(observer)));
     }
@@ -113,8 +114,7 @@ fn take_line(site: &Metadata<'_>, level: LogLevel, message: &str, fields: &[Fiel
     if COLLECTED.with_borrow_mut(collect) {
         return true;
     }
-    let (mut observers, runtime) =
-        (OBSERVERS.lock().expect("nothing fails under this lock").clone(), current_runtime());
+    let (mut observers, runtime) = (OBSERVERS.lock().clone(), current_runtime());
     if observers.iter().any(|(own, _)| *own == runtime) {
         observers.retain(|(own, _)| *own == runtime);
     }

@@ -180,8 +180,7 @@ impl Member {
     /// If the snapshot was not installed. The old store is still there.
     pub async fn install(self) -> Result<(), MemberFailure> {
         self.join().await;
-        let received =
-            self.shared().disk.received_store.lock().expect("nothing fails under this lock").take();
+        let received = self.shared().disk.received_store.lock().take();
         let Some(mut receiver) = received else {
             return Err(MemberFailure::other("there is no snapshot to install"));
         };
@@ -249,7 +248,7 @@ impl Member {
     }
 
     async fn join(&self) {
-        let threads = std::mem::take(&mut *self.parts.threads.lock().expect("nothing fails under this lock"));
+        let threads = std::mem::take(&mut *self.parts.threads.lock());
         let join = move || threads.into_iter().for_each(|t| t.join().expect("a thread catches its panics"));
         tokio::task::spawn_blocking(join).await.expect("joining does not panic");
     }

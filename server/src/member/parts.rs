@@ -69,7 +69,7 @@ pub(super) struct MemberParts {
     pub versions: Arc<VersionHandler>,
     pub checker: Arc<CorruptionChecker>,
     pub full_disk: Arc<FullDiskMonitor>,
-    pub threads: Mutex<Vec<JoinHandle<()>>>,
+    pub threads: parking_lot::Mutex<Vec<JoinHandle<()>>>,
     /// The last field, because it keeps the directory locked.
     pub shared: Arc<SharedState>,
 }
@@ -146,7 +146,7 @@ impl MemberParts {
             full_disk: part!(FullDiskMonitor: config, cluster, life, proposer, membership, disk),
             linearizer: linearizer.clone(),
             auth: auth.clone(),
-            threads: Mutex::new(threads),
+            threads: parking_lot::Mutex::new(threads),
             limiter, membership, shared,
         }
     }

@@ -5,10 +5,12 @@
 //! Holds     each moment of a request belongs to exactly one stage, so the stages add up to its time.
 //! Never     reports a time: metrics, the log and traces do.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard},
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -68,6 +70,10 @@ impl StageTimes {
 #[derive(Clone)]
 pub struct Stopwatch(Arc<Mutex<StopwatchState>>);
 
+// The released type had both from the standard library's lock.
+impl UnwindSafe for Stopwatch {}
+impl RefUnwindSafe for Stopwatch {}
+
 struct StopwatchState {
     stage: RequestStage,
     since: Instant,
@@ -117,7 +123,7 @@ impl Stopwatch {
     }
 
     fn running(&self) -> MutexGuard<'_, StopwatchState> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock()
     }
 }
 

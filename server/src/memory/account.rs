@@ -13,10 +13,11 @@
 
 use super::budget::{MemoryBudget, MemoryPool, PoolUsage};
 use cairn_core::admission::ClientId;
+use parking_lot::Mutex;
 use std::{
     fmt,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{
             AtomicU64, AtomicUsize,
             Ordering::{Relaxed, SeqCst},
@@ -91,7 +92,7 @@ impl Account {
 
     /// Returns the account of a call that `user` makes on this connection.
     pub fn for_user(&self, user: Arc<str>) -> Account {
-        let mut last = self.connection.last_user.lock().expect("nothing fails under this lock");
+        let mut last = self.connection.last_user.lock();
         last.take_if(|(name, _)| *name != user);
         let (_, usage) = last.get_or_insert_with(|| (user.clone(), self.budget().users.usage_of(&user)));
         Account { connection: self.connection.clone(), user: Some(usage.clone()) }

@@ -5,10 +5,11 @@
 //! Holds     an address or a user takes memory here only while it has a connection or a reservation.
 //! Never     decides who gets a reservation: `account` does.
 
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -152,7 +153,7 @@ struct UsageByName {
 
 impl UsageRegistry {
     pub fn usage_of(&self, name: &str) -> Arc<PoolUsage> {
-        let mut names = self.0.lock().expect("nothing fails under this lock");
+        let mut names = self.0.lock();
         if let Some(usage) = names.usages.get(name).and_then(Weak::upgrade) {
             return usage;
         }
@@ -182,7 +183,7 @@ mod tests {
         let registry = UsageRegistry::default();
         let held = registry.usage_of("held");
         (0..10_000).for_each(|n| drop(registry.usage_of(&n.to_string())));
-        assert!(registry.0.lock().expect("one thread").usages.len() <= SWEEP_LEN_MIN);
+        assert!(registry.0.lock().usages.len() <= SWEEP_LEN_MIN);
         assert!(Arc::ptr_eq(&held, &registry.usage_of("held")));
     }
 }

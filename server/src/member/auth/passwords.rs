@@ -14,11 +14,12 @@ use crate::member::RpcError;
 use bytes::Bytes;
 use cairn_core::auth::Auth;
 use cairn_proto::errors;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::{
     collections::HashSet,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
@@ -174,12 +175,12 @@ impl PasswordHasher {
     }
 
     fn remembers(&self, revision: u64, digest: &[u8; 32]) -> bool {
-        let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let remembered = self.remembered.lock();
         remembered.revision == revision && remembered.digests.contains(digest)
     }
 
     fn remember(&self, revision: u64, digest: [u8; 32]) {
-        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = self.remembered.lock();
         if remembered.revision != revision || remembered.digests.len() >= REMEMBERED_MAX {
             *remembered = CredentialCache { revision, digests: HashSet::new() };
         }

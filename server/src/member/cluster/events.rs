@@ -17,11 +17,8 @@ use cairn_core::{
 use cairn_insight::EventKind;
 use cairn_proto::{etcdserverpb::AlarmType, membershippb::Member as Record};
 use cairn_syntax::format_duration;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, panic::RefUnwindSafe, sync::Arc, time::Duration};
 use tracing::{info, warn};
 
 /// A wait without a leader is reported after ten election timeouts, but no later than after this time.
@@ -32,6 +29,9 @@ const LEADERLESS_ELECTIONS: u64 = 10;
 #[derive(Default)]
 pub(in crate::member) struct CompactionClients(Mutex<BTreeMap<i64, Arc<str>>>);
 
+// The released `CompactionGuard` had this from the standard library's lock.
+impl RefUnwindSafe for CompactionClients {}
+
 impl CompactionClients {
     /// Remembers which client requests a compaction, until the guard is dropped.
     pub fn track(&self, revision: i64, address: &Arc<str>) -> CompactionGuard<'_> {
@@ -40,7 +40,7 @@ impl CompactionClients {
     }
 
     fn by_revision(&self) -> MutexGuard<'_, BTreeMap<i64, Arc<str>>> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock()
     }
 }
 

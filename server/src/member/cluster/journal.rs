@@ -10,10 +10,11 @@ use cairn_core::state::EndedLease;
 use cairn_insight::{ClusterEvent, EventKind, message};
 use cairn_mvcc::{Event, RevisionEvents};
 use cairn_syntax::escape_bytes;
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -50,7 +51,7 @@ impl EventJournal {
         if kind != EventKind::Election && !self.has_caught_up.load(Ordering::Relaxed) {
             return;
         }
-        let (time_ms, mut events) = (jiff::Timestamp::now().as_millisecond(), self.lock());
+        let (time_ms, mut events) = (jiff::Timestamp::now().as_millisecond(), self.events.lock());
         let mut of_kind =
             events.iter().enumerate().filter(|(_, event)| event.kind() == kind).map(|(at, _)| at);
         if let Some(oldest) = of_kind.nth_back(EVENTS_PER_KIND - 1) {
@@ -64,7 +65,7 @@ impl EventJournal {
     }
 
     pub fn events(&self) -> Vec<ClusterEvent> {
-        self.lock().iter().cloned().collect()
+        self.events.lock().iter().cloned().collect()
     }
 
     /// Tells the listener about leases that have ended. `revisions` are those of the same batch.
@@ -75,10 +76,6 @@ impl EventJournal {
                 listener(lease, &revisions[at].events);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<ClusterEvent>> {
-        self.events.lock().expect("nothing fails under this lock")
     }
 }
 

@@ -165,7 +165,7 @@ impl MembershipHandler {
         match &done {
             Ok(_) => drop(raft.learners_promoted.fetch_add(1, Ordering::Relaxed)),
             Err(error) => {
-                let mut refused = raft.promotions_refused.lock().expect("nothing fails under this lock");
+                let mut refused = raft.promotions_refused.lock();
                 *refused.entry(error.text).or_default() += 1;
             }
         }

@@ -10,12 +10,10 @@
 
 use crate::member::shared::ClusterState;
 use cairn_core::{LogIndex, MemberId};
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 /// The removals of this run.
@@ -30,7 +28,7 @@ pub(in crate::member) struct RemovalLog {
 impl RemovalLog {
     /// Notes that the entry at `index` removed a member.
     pub fn applied(&self, member_id: MemberId, index: LogIndex) {
-        self.at.lock().expect("nothing fails under this lock").insert(member_id, index);
+        self.at.lock().insert(member_id, index);
     }
 
     /// Notes that a restart would know everything up to `commit` as committed. Returns the members whose removal has
@@ -40,13 +38,13 @@ impl RemovalLog {
         if before == commit {
             return Vec::new();
         }
-        let at = self.at.lock().expect("nothing fails under this lock");
+        let at = self.at.lock();
         at.iter().filter(|(_, index)| (before + 1..=commit).contains(&index.0)).map(|(id, _)| *id).collect()
     }
 
     /// Returns whether the removal of a member would survive a crash.
     pub fn is_durable(&self, member_id: MemberId) -> bool {
-        let at = self.at.lock().expect("nothing fails under this lock").get(&member_id).copied();
+        let at = self.at.lock().get(&member_id).copied();
         at.is_none_or(|index| index.0 <= self.durable_commit.load(Ordering::Acquire))
     }
 }

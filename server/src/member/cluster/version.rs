@@ -21,11 +21,9 @@ use crate::member::{
 };
 use cairn_core::{Command, MemberId, Version, admission::ClientId, state::ClusterView, version::decide};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
+use parking_lot::Mutex;
 use pb::downgrade_request::DowngradeAction;
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Notify, oneshot},
     time::{Interval, MissedTickBehavior, interval},
@@ -48,11 +46,11 @@ pub(in crate::member) struct StorageVersion {
 impl StorageVersion {
     /// Returns the version that the store is ready for.
     pub fn storage(&self) -> Option<Version> {
-        *self.storage.lock().expect("nothing fails under this lock")
+        *self.storage.lock()
     }
 
     fn set_storage(&self, version: Version) {
-        *self.storage.lock().expect("nothing fails under this lock") = Some(version);
+        *self.storage.lock() = Some(version);
     }
 }
 

@@ -5,10 +5,10 @@
 //! Holds     a write that waits longer than its limit is reported once, with its file, and so is its end.
 //! Never     ends the member: it still answers reads, and nothing is lost if the disk comes back.
 
+use parking_lot::Mutex;
 use std::{
     fmt,
     path::PathBuf,
-    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
@@ -36,17 +36,13 @@ pub(in crate::member) struct LogWrite {
 }
 
 impl LogWrite {
-    fn since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.since.lock().expect("nothing fails under this lock")
-    }
-
     pub fn begin(&self, now: Instant) {
-        *self.since() = Some(now);
+        *self.since.lock() = Some(now);
     }
 
     /// Ends the write. Returns it if it was reported as hanging.
     pub fn end(&self) -> Option<HungWrite> {
-        let mut since = self.since();
+        let mut since = self.since.lock();
         *since = None;
         if self.hung.borrow().is_none() { None } else { self.hung.send_replace(None) }
     }
@@ -58,7 +54,7 @@ impl LogWrite {
         limit: Duration,
         file: impl FnOnce() -> PathBuf,
     ) -> Option<HungWrite> {
-        let since = self.since();
+        let since = self.since.lock();
         let late = since.filter(|since| now.duration_since(*since) > limit);
         let since = late.filter(|_| self.hung.borrow().is_none())?;
         let hung = HungWrite { file: file(), since };

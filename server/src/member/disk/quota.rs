@@ -19,9 +19,10 @@ use cairn_core::{
 };
 use cairn_mvcc::Share;
 use cairn_proto::{errors, etcdserverpb as pb};
+use parking_lot::Mutex;
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -60,18 +61,14 @@ pub(in crate::member) struct QuotaState {
 }
 
 impl QuotaState {
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.reclaiming.lock().expect("nothing fails under this lock")
-    }
-
     fn reclaiming_since(&self) -> Option<Instant> {
-        *self.lock()
+        *self.reclaiming.lock()
     }
 
     /// Notes that a compaction was applied. The caller does this before it answers the compaction.
     pub fn compacted(&self) {
         self.purged.store(false, Ordering::Release);
-        *self.lock() = Some(Instant::now());
+        *self.reclaiming.lock() = Some(Instant::now());
     }
 
     /// Notes that nothing is left to purge. The next checkpoints then take the purged data out of the file.
@@ -131,7 +128,7 @@ impl QuotaEnforcer {
         usage: QuotaUsage,
     ) -> Result<(), RpcError> {
         if !usage.admits(cost) && self.disk.overlay_counts(usage) {
-            self.disk.quota.lock().get_or_insert_with(Instant::now);
+            self.disk.quota.reclaiming.lock().get_or_insert_with(Instant::now);
             self.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
         }
         self.wait_for_space(cost).await;
@@ -230,7 +227,7 @@ fn reclaim(shared: &SharedState, usage: Option<QuotaUsage>, has_space: bool) -> 
     let more = alarm_ends || folds || !quota.purged.load(Ordering::Acquire);
     let late = quota.reclaiming_since().is_some_and(|since| since.elapsed() > RECLAIM_TIMEOUT);
     if late || !more {
-        *quota.lock() = None;
+        *quota.reclaiming.lock() = None;
     }
     let wanted = alarmed || quota.checked.receiver_count() > 0;
     quota.checked.send_replace(());

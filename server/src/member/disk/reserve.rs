@@ -15,13 +15,14 @@ use cairn_engine::{
     Error,
     io::{FileSystemKind, OpenHow, StdVfs, VFile, Vfs},
 };
+use parking_lot::Mutex;
 use std::{
     fs,
     io::{self, ErrorKind},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -127,7 +128,7 @@ impl ReserveFiles {
     /// Brings the files to their sizes as far as the disk has room, the log's first. Returns an error other than a
     /// full disk, but only the first of a series.
     pub fn fit(&self, store: StoreReserve, surplus: SurplusPolicy) -> Option<Error> {
-        let mut sizing = self.sizing();
+        let mut sizing = self.sizing.lock();
         sizing.checkpoint_bytes = store.checkpoint_bytes;
         let (wanted, held) = (store.bytes.next_multiple_of(PAGE_BYTES), self.store.measure());
         if wanted >= held {
@@ -158,7 +159,7 @@ impl ReserveFiles {
     /// Lets the log's file take the room that the log has just freed, before another program does.
     pub fn refill_log(&self) {
         if self.log_missing_bytes() > 0 {
-            let _sizing = self.sizing();
+            let _sizing = self.sizing.lock();
             // The next call of `fit` meets the same error, and returns it.
             self.log.resize(self.log_bytes).ok();
         }
@@ -175,7 +176,7 @@ impl ReserveFiles {
         if !is_full(&result) {
             return result;
         }
-        let sizing = self.sizing();
+        let sizing = self.sizing.lock();
         let (mut from_log, mut from_store) = self.available_bytes(user, &sizing);
         let beside = self.beside(user);
         for _ in 0..TRIES_MAX {
@@ -200,7 +201,7 @@ impl ReserveFiles {
         if !is_full(&result) {
             return result;
         }
-        let sizing = self.sizing();
+        let sizing = self.sizing.lock();
         if self.available_bytes(user, &sizing) == (0, 0) {
             return result;
         }
@@ -234,10 +235,6 @@ impl ReserveFiles {
         };
         let from_log = upper_half.min(offer);
         (from_log, store.saturating_sub(sizing.checkpoint_bytes).min(offer - from_log))
-    }
-
-    fn sizing(&self) -> MutexGuard<'_, SizingState> {
-        self.sizing.lock().expect("nothing panics under this lock")
     }
 }
 

@@ -13,13 +13,14 @@ use super::{datadir::DataDir, reserve::ReserveFiles};
 use crate::member::{RpcError, shared::MemberDisk};
 use cairn_engine::{Options, io::Vfs, wal::WalOptions};
 use cairn_proto::errors;
+use parking_lot::Mutex;
 use std::{
     fmt,
     fs::metadata,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -398,7 +399,7 @@ impl MemberDisk {
     }
 
     fn log_shortage(&self, shortage: Option<DiskShortage>) {
-        let mut logged = self.space.logged.lock().expect("nothing fails under this lock");
+        let mut logged = self.space.logged.lock();
         let now = Instant::now();
         let Some(DiskShortage { file_system, free_bytes, wanted_bytes }) = shortage else {
             let Some(ShortageLog { over, .. }) = &mut *logged else { return };

@@ -14,11 +14,12 @@ use super::compat;
 use crate::process::protections::{self, Protection};
 use controller::{LatencyTotals, PaceController, SOURCES};
 use histogram::{BUCKETS, LatencyHistogram, bucket_of};
+use parking_lot::Mutex;
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use std::{
     array, io,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -52,7 +53,7 @@ impl BackgroundPacer {
     pub fn record(&self, source: LatencySource, latency: Duration) {
         let before = self.counts[source as usize][bucket_of(latency)].fetch_add(1, Relaxed);
         if before.is_multiple_of(OBSERVE_EVERY)
-            && let Ok(mut controller) = self.controller.try_lock()
+            && let Some(mut controller) = self.controller.try_lock()
         {
             self.observe(&mut controller);
         }
@@ -60,7 +61,7 @@ impl BackgroundPacer {
 
     /// Returns the pace for one thread of a job. The job counts as running until it is dropped.
     pub fn pace(self: &Arc<Self>) -> ThreadPace {
-        self.controller().begin(self.started.elapsed(), &self.totals());
+        self.controller.lock().begin(self.started.elapsed(), &self.totals());
         ThreadPace { pacer: self.clone(), since: Instant::now(), waited: Duration::ZERO }
     }
 
@@ -77,10 +78,6 @@ impl BackgroundPacer {
         self.counts
             .each_ref()
             .map(|counts| LatencyHistogram(counts.each_ref().map(|count| count.load(Relaxed))))
-    }
-
-    fn controller(&self) -> MutexGuard<'_, PaceController> {
-        self.controller.lock().expect("nothing fails under this lock")
     }
 }
 
@@ -99,7 +96,7 @@ impl ThreadPace {
         if worked < SLICE {
             return;
         }
-        let mut controller = self.pacer.controller();
+        let mut controller = self.pacer.controller.lock();
         let now = self.pacer.observe(&mut controller);
         let rest = controller.rest(now, worked, self.waited);
         drop(controller);
@@ -118,7 +115,7 @@ impl ThreadPace {
 
 impl Drop for ThreadPace {
     fn drop(&mut self) {
-        self.pacer.controller().end(&self.pacer.totals());
+        self.pacer.controller.lock().end(&self.pacer.totals());
     }
 }
 

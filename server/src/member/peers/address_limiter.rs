@@ -5,10 +5,8 @@
 //! Holds     an address with many callers takes no permit from other addresses.
 //! Never     bounds how long a caller waits: the caller does that.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A semaphore with a lower limit for each address.
@@ -33,7 +31,7 @@ impl AddressLimiter {
     /// Waits for a permit for a caller from this address.
     pub async fn acquire(&self, address: &str) -> AddressPermit {
         let own = {
-            let mut by_address = self.by_address.lock().expect("nothing fails under this lock");
+            let mut by_address = self.by_address.lock();
             // Each permit and each waiting caller holds a reference. Without any the address can be forgotten.
             by_address.retain(|_, limiter| Arc::strong_count(limiter) > 1);
             let own =
@@ -65,6 +63,6 @@ mod tests {
         assert_eq!(taken.len(), 2, "then the next ones have theirs");
         drop((flood, taken, other));
         let _permit = limiter.acquire("10.0.0.3").await;
-        assert_eq!(limiter.by_address.lock().expect("no panic").len(), 1, "what is over is forgotten");
+        assert_eq!(limiter.by_address.lock().len(), 1, "what is over is forgotten");
     }
 }

@@ -14,10 +14,8 @@ use super::{
 use crate::member::{cluster::removed::NodeStatus, shared::SharedState};
 use ::http::{HeaderMap, StatusCode};
 use cairn_core::{ClusterId, MemberId, state::members::Members};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
-};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The headers with the cluster, the member that asks and the member that is asked, in hex.
 const CLUSTER: &str = "x-etcd-cluster-id";
@@ -72,7 +70,7 @@ pub(super) struct PeerFeatures {
 impl PeerFeatures {
     /// Remembers whether a member's handshake said that it names itself.
     pub fn set_names_itself(&self, from: u64, names_itself: bool) {
-        let mut named = self.named.lock().expect("nothing fails under this lock");
+        let mut named = self.named.lock();
         if names_itself {
             named.insert(from)
         } else {
@@ -81,44 +79,44 @@ impl PeerFeatures {
     }
 
     pub fn names_itself(&self, id: u64) -> bool {
-        self.named.lock().expect("nothing fails under this lock").contains(&id)
+        self.named.lock().contains(&id)
     }
 
     /// Remembers whether a member's handshake said that it knows limits.
     pub fn set_knows_limits(&self, from: u64, knows_limits: bool) {
-        self.knows_limits.lock().expect("nothing fails under this lock").insert(from, knows_limits);
+        self.knows_limits.lock().insert(from, knows_limits);
     }
 
     /// Returns `None` for a member that has not called since this one started.
     pub fn knows_limits(&self, id: u64) -> Option<bool> {
-        self.knows_limits.lock().expect("nothing fails under this lock").get(&id).copied()
+        self.knows_limits.lock().get(&id).copied()
     }
 
     pub fn set_knows_history(&self, from: u64, knows_history: bool) {
-        self.knows_history.lock().expect("nothing fails under this lock").insert(from, knows_history);
+        self.knows_history.lock().insert(from, knows_history);
     }
 
     /// Returns false also for a member that has not called since this one started.
     pub fn knows_history(&self, id: u64) -> bool {
-        self.knows_history.lock().expect("nothing fails under this lock").get(&id) == Some(&true)
+        self.knows_history.lock().get(&id) == Some(&true)
     }
 
     pub fn set_knows_registry(&self, from: u64, knows_registry: bool) {
-        self.knows_registry.lock().expect("nothing fails under this lock").insert(from, knows_registry);
+        self.knows_registry.lock().insert(from, knows_registry);
     }
 
     /// Returns `None` for a member that has not called since this one started.
     pub fn knows_registry(&self, id: u64) -> Option<bool> {
-        self.knows_registry.lock().expect("nothing fails under this lock").get(&id).copied()
+        self.knows_registry.lock().get(&id).copied()
     }
 
     pub fn set_leader_priority(&self, from: u64, priority: i64) {
-        self.leader_priorities.lock().expect("nothing fails under this lock").insert(from, priority);
+        self.leader_priorities.lock().insert(from, priority);
     }
 
     /// Returns `None` for a member that has not called since this one started.
     pub fn leader_priority(&self, id: u64) -> Option<i64> {
-        self.leader_priorities.lock().expect("nothing fails under this lock").get(&id).copied()
+        self.leader_priorities.lock().get(&id).copied()
     }
 
     /// Returns whether all other members are known to name themselves.

@@ -308,7 +308,7 @@ async fn probe(shared: &SharedState, peer: &Peer, connection: &PeerConnection) -
         let since = std::time::Instant::now();
         if connection.call("/raft/probing", identity, Bytes::new()).await.is_ok() {
             let round_trip = since.elapsed();
-            *peer.round_trip.lock().expect("nothing fails under this lock") = round_trip;
+            *peer.round_trip.lock() = round_trip;
             shared.observer.peer_timed(peer.id.0, PeerTime::RoundTrip, round_trip.as_secs_f64());
         }
         tokio::time::sleep(PROBE_EVERY).await;

@@ -7,9 +7,10 @@
 //! Never     reads from a connection.
 
 use cairn_core::MemberId;
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 use tokio::sync::Notify;
 
@@ -31,14 +32,10 @@ pub struct InboundConnection<'a> {
 }
 
 impl InboundConnections {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<MemberId, VecDeque<Arc<Notify>>>> {
-        self.open.lock().expect("nothing fails under this lock")
-    }
-
     /// Adds a connection of a caller. Ends the caller's oldest connection if there are too many.
     pub fn open(&self, from: MemberId) -> InboundConnection<'_> {
         let end = Arc::new(Notify::new());
-        let mut all = self.all();
+        let mut all = self.open.lock();
         let of_caller = all.entry(from).or_default();
         of_caller.push_back(end.clone());
         if of_caller.len() > CONNECTIONS_MAX
@@ -51,7 +48,7 @@ impl InboundConnections {
 
     /// Ends all connections of a caller.
     pub fn cut(&self, from: MemberId) {
-        for end in self.all().remove(&from).into_iter().flatten() {
+        for end in self.open.lock().remove(&from).into_iter().flatten() {
             end.notify_one();
         }
     }
@@ -66,7 +63,7 @@ impl InboundConnection<'_> {
 
 impl Drop for InboundConnection<'_> {
     fn drop(&mut self) {
-        let mut all = self.connections.all();
+        let mut all = self.connections.open.lock();
         if let Some(of_caller) = all.get_mut(&self.from) {
             of_caller.retain(|end| !Arc::ptr_eq(end, &self.end));
             if of_caller.is_empty() {
@@ -93,6 +90,6 @@ mod tests {
         assert!(of_one[2..].iter().all(ended), "also of those that nobody waited for yet");
         assert!(!ended(&other));
         drop((of_one, other));
-        assert!(connections.all().is_empty(), "what has ended is forgotten");
+        assert!(connections.open.lock().is_empty(), "what has ended is forgotten");
     }
 }

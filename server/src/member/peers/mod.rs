@@ -53,6 +53,7 @@ pub(crate) use callers::CallerKind;
 use callers::PeerFeatures;
 pub use callers::PeerIdentity;
 use inbound::InboundConnections;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use pending::{PeerUrls, PendingPeers};
 use prost::Message as _;
 pub(super) use snapshot::{held_log_floor, lagging_log_floor, snapshot_limits};
@@ -60,7 +61,7 @@ pub use stats::PeerStats;
 use stats::{PeerCounters, RejectionCounter};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, RwLock, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 pub(crate) use timeouts::{PeerTimeouts, REQUEST_ROUND_TRIPS};
@@ -149,7 +150,7 @@ struct OutboxQueue {
 
 impl PeerOutbox {
     fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
-        self.queue.lock().expect("nothing fails under this lock")
+        self.queue.lock()
     }
 
     /// Queues a message. Returns it if it cannot be sent now.
@@ -225,16 +226,16 @@ struct Peer {
 
 impl Peer {
     fn set_urls(&self, urls: Vec<String>) {
-        let mut own = self.urls.lock().expect("nothing fails under this lock");
+        let mut own = self.urls.lock();
         if *own != urls {
             *own = urls;
-            self.moved_to.lock().expect("nothing fails under this lock").clear();
+            self.moved_to.lock().clear();
         }
     }
 
     fn urls_to_dial(&self) -> Vec<String> {
         let mut urls = self.urls();
-        urls.extend_from_slice(&self.moved_to.lock().expect("nothing fails under this lock"));
+        urls.extend_from_slice(&self.moved_to.lock());
         urls
     }
 
@@ -246,11 +247,11 @@ impl Peer {
     }
 
     fn urls(&self) -> Vec<String> {
-        self.urls.lock().expect("nothing fails under this lock").clone()
+        self.urls.lock().clone()
     }
 
     fn hang_up(&self) {
-        let tasks = std::mem::take(&mut *self.tasks.lock().expect("nothing fails under this lock"));
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.into_iter().for_each(|task| task.abort());
     }
 }
@@ -306,7 +307,7 @@ impl Peers {
     /// new peers, and stops calling peers that left.
     pub(super) fn follow(&self, shared: &Arc<SharedState>) {
         // Lock before reading the members: then the last caller has the newest ones.
-        let mut table = self.table.write().expect("nothing fails under this lock");
+        let mut table = self.table.write();
         let cluster = shared.cluster.view();
         let members = &cluster.members;
         let urls = |m: &cairn_proto::membershippb::Member| {
@@ -339,12 +340,11 @@ impl Peers {
         let known = peer.urls();
         let mut moved_to = self.pending.named_among(&hello.peer_urls);
         moved_to.retain(|url| !known.contains(url));
-        *peer.moved_to.lock().expect("nothing fails under this lock") = moved_to;
+        *peer.moved_to.lock() = moved_to;
     }
 
     fn start(&self, shared: &Arc<SharedState>, id: u64, urls: Vec<String>) -> Arc<Peer> {
-        let counters =
-            self.counters.lock().expect("nothing fails under this lock").entry(id).or_default().clone();
+        let counters = self.counters.lock().entry(id).or_default().clone();
         let peer = Arc::new(Peer {
             id: MemberId(id),
             urls: Mutex::new(urls),
@@ -357,12 +357,12 @@ impl Peers {
         });
         let tasks = [Lane::Data, Lane::Urgent]
             .map(|lane| self.runtime.spawn(InlineTask::new(dial::run(shared.clone(), peer.clone(), lane))));
-        peer.tasks.lock().expect("nothing fails under this lock").extend(tasks);
+        peer.tasks.lock().extend(tasks);
         peer
     }
 
     fn get(&self, id: u64) -> Option<Arc<Peer>> {
-        self.table.read().expect("nothing fails under this lock").get(&id).cloned()
+        self.table.read().get(&id).cloned()
     }
 
     /// Sends each message or drops it. Returns the peers that did not get their entries.
@@ -379,7 +379,7 @@ impl Peers {
     /// Sends each message or drops it. Returns what the replica has to know: proposals that were not sent, and peers
     /// that did not get their entries.
     pub(super) fn dispatch(&self, messages: impl Iterator<Item = PeerMessage>) -> Vec<ReplicaMessage> {
-        let table = self.table.read().expect("nothing fails under this lock");
+        let table = self.table.read();
         let (mut unreachable, mut feedback) = (Vec::new(), Vec::new());
         for message in messages {
             let lane = if message.is_urgent() { Lane::Urgent } else { Lane::Data };
@@ -442,22 +442,21 @@ impl Peers {
 
     /// Returns the longest round trip to a peer that is connected, as last measured.
     pub(super) fn longest_round_trip(&self) -> Duration {
-        let table = self.table.read().expect("nothing fails under this lock");
+        let table = self.table.read();
         let connected = table.values().filter(|peer| peer.urgent.queue().open.is_some());
-        let round_trips =
-            connected.map(|peer| *peer.round_trip.lock().expect("nothing fails under this lock"));
+        let round_trips = connected.map(|peer| *peer.round_trip.lock());
         round_trips.max().unwrap_or_default()
     }
 
     /// Returns the number of peers, and how many of them are connected.
     pub fn counts(&self) -> (usize, usize) {
-        let table = self.table.read().expect("nothing fails under this lock");
+        let table = self.table.read();
         (table.len(), table.values().filter(|peer| peer.urgent.queue().open.is_some()).count())
     }
 
     /// Returns the counts of each peer, and of former peers.
     pub fn stats(&self) -> Vec<PeerStats> {
-        let all = self.counters.lock().expect("nothing fails under this lock").clone();
+        let all = self.counters.lock().clone();
         let now = |(id, counters): (u64, Arc<PeerCounters>)| {
             let peer = self.get(id);
             let active = peer.as_ref().is_some_and(|peer| peer.urgent.queue().open.is_some());
@@ -488,13 +487,13 @@ impl Peers {
     }
 
     fn counters_of(&self, id: MemberId) -> Arc<PeerCounters> {
-        let known = self.counters.lock().expect("nothing fails under this lock").get(&id.0).cloned();
+        let known = self.counters.lock().get(&id.0).cloned();
         known.unwrap_or_default()
     }
 
     /// Empties the table and ends all tasks that send.
     pub fn hang_up(&self) {
-        let table = std::mem::take(&mut *self.table.write().expect("nothing fails under this lock"));
+        let table = std::mem::take(&mut *self.table.write());
         table.into_values().for_each(|peer| peer.hang_up());
     }
 

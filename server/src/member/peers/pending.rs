@@ -15,9 +15,10 @@ use crate::{member::shared::SharedState, net::transport::buckets};
 use ::http::StatusCode;
 use cairn_core::{MemberId, state::members::Members};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
@@ -70,10 +71,6 @@ impl PendingPeers {
         PendingPeers { known, named, callers: Mutex::default(), lookups }
     }
 
-    fn callers(&self) -> MutexGuard<'_, PendingCallers> {
-        self.callers.lock().expect("nothing fails under this lock")
-    }
-
     /// Returns those of these URLs that the operator has named.
     pub(super) fn named_among(&self, urls: &[String]) -> Vec<String> {
         self.named.iter().filter(|url| urls.contains(url)).cloned().collect()
@@ -81,7 +78,7 @@ impl PendingPeers {
 
     /// Returns the members to call that are not applied here.
     pub fn others(&self, members: &Members, own: u64) -> PeerUrls {
-        let callers = self.callers();
+        let callers = self.callers.lock();
         let is_new = |id: u64| members.get(id).is_none() && !members.is_removed(id);
         let mut others = self.trusted(&callers, members, own);
         if members.get(own).is_none() {
@@ -106,12 +103,12 @@ impl PendingPeers {
         let others = members.iter().filter(|member| member.id != own);
         let urls =
             others.filter_map(|member| member.raft_attributes.as_ref()).flat_map(|r| r.peer_urls.clone());
-        let pending = self.trusted(&self.callers(), members, own).into_values().flatten();
+        let pending = self.trusted(&self.callers.lock(), members, own).into_values().flatten();
         urls.chain(pending).chain(self.named.iter().cloned()).collect()
     }
 
     fn admit_guest(&self, hello: &Hello) {
-        let guests = &mut self.callers().guests;
+        let guests = &mut self.callers.lock().guests;
         if guests.len() < CALLERS_MAX && !hello.peer_urls.is_empty() {
             guests.insert(hello.from, hello.peer_urls.clone());
         }
@@ -119,7 +116,7 @@ impl PendingPeers {
 
     /// Remembers a caller that a member has confirmed. Returns false if there are too many.
     fn confirm(&self, id: u64, urls: Vec<String>) -> bool {
-        let confirmed = &mut self.callers().confirmed;
+        let confirmed = &mut self.callers.lock().confirmed;
         let fits = confirmed.len() < CALLERS_MAX || confirmed.contains_key(&id);
         if fits {
             confirmed.insert(id, urls);
@@ -129,7 +126,7 @@ impl PendingPeers {
 
     /// Refuses a caller for a short time. Calling again meanwhile does not prolong it.
     fn deny(&self, id: u64, now: Instant) {
-        let denied = &mut self.callers().denied;
+        let denied = &mut self.callers.lock().denied;
         denied.retain(|_, until| *until > now);
         if denied.len() < CALLERS_MAX {
             denied.entry(id).or_insert(now + DENIAL_TIME);
@@ -137,7 +134,7 @@ impl PendingPeers {
     }
 
     fn is_denied(&self, id: u64, now: Instant) -> bool {
-        self.callers().denied.get(&id).is_some_and(|until| *until > now)
+        self.callers.lock().denied.get(&id).is_some_and(|until| *until > now)
     }
 }
 
@@ -301,7 +298,7 @@ mod tests {
             assert_eq!(pending.confirm(id, Vec::new()), id < CALLERS_MAX as u64);
         }
         assert!(pending.confirm(0, Vec::new()), "one that is there may move");
-        let callers = pending.callers();
+        let callers = pending.callers.lock();
         assert_eq!((callers.guests.len(), callers.denied.len()), (CALLERS_MAX, CALLERS_MAX));
         drop(callers);
         pending.deny(0, now + DENIAL_TIME / 2);
@@ -310,6 +307,6 @@ mod tests {
             "also if it calls all the time"
         );
         pending.deny(7777, now + DENIAL_TIME);
-        assert_eq!(pending.callers().denied.len(), 1);
+        assert_eq!(pending.callers.lock().denied.len(), 1);
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn is_confirmed(shared: &SharedState, peer: MemberId, url: &str
     let now = Instant::now();
     let silence_max = SILENT_REQUESTS_MAX * shared.config.peer_timeouts().request();
     let claim = {
-        let mut claim = shared.peers.removal_claim.lock().expect("nothing fails under this lock");
+        let mut claim = shared.peers.removal_claim.lock();
         let next = RemovalClaim::next(*claim, is_known, now, silence_max);
         *claim = Some(next);
         next

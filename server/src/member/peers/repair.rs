@@ -37,6 +37,7 @@ use cairn_core::{
 };
 use cairn_engine::{InstallId, Options, snapshot::SnapshotReceiver};
 use cairn_proto::etcdserverpb as pb;
+use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
     path::PathBuf,
@@ -95,14 +96,14 @@ struct TransferGuard {
 impl TransferGuard {
     /// Returns `None` if the peer is already being sent a store.
     fn begin(shared: &Arc<SharedState>, peer: MemberId) -> Option<TransferGuard> {
-        let begins = shared.peers.repairing.lock().expect("nothing fails under this lock").insert(peer);
+        let begins = shared.peers.repairing.lock().insert(peer);
         begins.then(|| TransferGuard { shared: shared.clone(), peer })
     }
 }
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        self.shared.peers.repairing.lock().expect("nothing fails under this lock").remove(&self.peer);
+        self.shared.peers.repairing.lock().remove(&self.peer);
     }
 }
 
@@ -136,7 +137,7 @@ pub struct StoreReceiver {
     slot: SnapshotSlot,
     taken: mpsc::Sender<SnapshotReceiver>,
     /// The peers that were asked. A store from any other peer is refused.
-    requested: std::sync::Mutex<BTreeSet<MemberId>>,
+    requested: Mutex<BTreeSet<MemberId>>,
 }
 
 impl StoreReceiver {
@@ -173,7 +174,7 @@ impl StoreReceiver {
     ) -> Result<(SnapshotIntake, u32), PeerRejection> {
         let hello = read_hello(frames, self.timeouts).await?;
         check_addressed(&hello, self.cluster_id, self.member_id)?;
-        if !self.requested.lock().expect("nothing fails under this lock").contains(&MemberId(hello.from)) {
+        if !self.requested.lock().contains(&MemberId(hello.from)) {
             let text = format!("{} was not asked for a store", MemberId(hello.from));
             return Err(PeerRejection(StatusCode::FORBIDDEN, text));
         }
@@ -352,7 +353,7 @@ impl StoreRepair<'_> {
         let endpoint = &self.endpoint;
         let hello =
             Hello { wanted: self.wanted, ..Hello::new(endpoint.cluster_id.0, endpoint.member_id.0, peer.0) };
-        self.endpoint.requested.lock().expect("nothing fails under this lock").insert(peer);
+        self.endpoint.requested.lock().insert(peer);
         let (frames, body) = mpsc::channel(1);
         let mut connection = PeerConnection::open(&self.config.reach, url, endpoint.timeouts).await?;
         // The channel has room for the first frame.

@@ -4,11 +4,9 @@
 //! Owns      the counts, which outlive a peer's connections and its membership, and how often a refusal is logged.
 //! Never     knows the name of a metric.
 
+use parking_lot::Mutex;
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -87,7 +85,7 @@ impl RejectionCounter {
     /// one.
     pub fn add(&self, now: Instant) -> Option<u64> {
         let count = self.count.fetch_add(1, Relaxed) + 1;
-        let mut logged = self.logged.lock().expect("nothing fails under this lock");
+        let mut logged = self.logged.lock();
         let (last, before) = logged.unzip();
         if last.is_some_and(|last| now.duration_since(last) < LINE_EVERY) {
             return None;

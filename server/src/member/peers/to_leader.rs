@@ -103,7 +103,7 @@ mod tests {
     struct Leader {
         url: String,
         taken: Arc<AtomicUsize>,
-        connections: Arc<std::sync::Mutex<JoinSet<()>>>,
+        connections: Arc<parking_lot::Mutex<JoinSet<()>>>,
     }
 
     const UNANSWERED: &str = "unanswered";
@@ -120,15 +120,15 @@ mod tests {
         async fn start() -> Leader {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let url = format!("http://{}", listener.local_addr().expect("it is bound"));
-            let (taken, connections) = (Arc::new(AtomicUsize::new(0)), Arc::new(std::sync::Mutex::default()));
+            let (taken, connections) =
+                (Arc::new(AtomicUsize::new(0)), Arc::new(parking_lot::Mutex::default()));
             let leader = Leader { url, taken: taken.clone(), connections: Arc::clone(&connections) };
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     taken.fetch_add(1, Relaxed);
                     let serve = http2::Builder::new(TokioExecutor::new())
                         .serve_connection(TokioIo::new(stream), service_fn(echo));
-                    let mut connections: std::sync::MutexGuard<'_, JoinSet<()>> =
-                        connections.lock().expect("no panic");
+                    let mut connections: parking_lot::MutexGuard<'_, JoinSet<()>> = connections.lock();
                     connections.spawn(async move { drop(serve.await) });
                 }
             });
@@ -136,7 +136,7 @@ mod tests {
         }
 
         async fn hang_up(&self) {
-            let mut connections = std::mem::take(&mut *self.connections.lock().expect("no panic"));
+            let mut connections = std::mem::take(&mut *self.connections.lock());
             connections.shutdown().await;
         }
     }

@@ -13,10 +13,8 @@ use cairn_core::{
     admission::{AdmissionStats, ClientId, Permit, Ticket, WriteScheduler},
 };
 use cairn_proto::errors;
-use std::{
-    sync::{Mutex, MutexGuard},
-    time::Instant,
-};
+use parking_lot::Mutex;
+use std::time::Instant;
 use tokio::sync::oneshot;
 
 /// Most entries that may be committed and not applied (LIMIT-4).
@@ -64,7 +62,7 @@ impl AdmissionQueue {
             return Err(errors::REQUEST_TOO_MANY_REQUESTS);
         }
         let mut waiter = {
-            let (now_us, mut state) = (self.now_us(), self.lock());
+            let (now_us, mut state) = (self.now_us(), self.state.lock());
             if state.is_closed {
                 return Err(RETRY_ELSEWHERE);
             }
@@ -100,12 +98,12 @@ impl AdmissionQueue {
 
     /// Returns the cost of the writes that are on their way or wait.
     pub fn bytes(&self) -> u64 {
-        let stats = self.lock().scheduler.stats();
+        let stats = self.state.lock().scheduler.stats();
         stats.admitted_bytes + stats.queued_bytes
     }
 
     pub fn metrics(&self) -> AdmissionMetrics {
-        let state = self.lock();
+        let state = self.state.lock();
         AdmissionMetrics {
             stats: state.scheduler.stats(),
             waits: state.waits,
@@ -115,23 +113,19 @@ impl AdmissionQueue {
 
     /// Refuses all callers that wait, and all later ones.
     pub fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed = true;
         state.scheduler.cancel_all();
     }
 
     fn change(&self, change: impl FnOnce(&mut WriteScheduler<oneshot::Sender<Permit>>, u64)) {
-        let (now_us, mut state) = (self.now_us(), self.lock());
+        let (now_us, mut state) = (self.now_us(), self.state.lock());
         change(&mut state.scheduler, now_us);
         state.admit_waiting(now_us);
     }
 
     fn now_us(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
-    }
-
-    fn lock(&self) -> MutexGuard<'_, AdmissionState> {
-        self.state.lock().expect("nothing fails under this lock")
     }
 }
 
@@ -147,7 +141,7 @@ impl AdmissionState {
 
 impl Drop for QueuedWrite<'_> {
     fn drop(&mut self) {
-        let (now_us, mut state) = (self.admission.now_us(), self.admission.lock());
+        let (now_us, mut state) = (self.admission.now_us(), self.admission.state.lock());
         state.waits += 1;
         state.waited_seconds += self.since.elapsed().as_secs_f64();
         if let Some(ticket) = self.ticket {

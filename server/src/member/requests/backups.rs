@@ -15,9 +15,10 @@ use cairn_core::{
 };
 use cairn_insight::{BackupFacts, message};
 use cairn_mvcc::RevisionHold;
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 use tracing::{debug, info};
@@ -41,7 +42,7 @@ pub(in crate::member) struct BackupTracker {
     started_ms: i64,
     cluster: Arc<ClusterState>,
     proposer: Arc<Proposer>,
-    history: Arc<Mutex<History>>,
+    history: Arc<std::sync::Mutex<History>>,
     holds: Mutex<BTreeMap<u32, (Instant, RevisionHold)>>,
     report: Mutex<Option<BackupReport>>,
     /// When a proposal began that has failed, or has not ended yet.
@@ -54,10 +55,6 @@ struct BackupReport {
     backups_forgotten: u64,
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("a failure under this lock ends the member")
-}
-
 pub(super) fn unix_ms() -> i64 {
     jiff::Timestamp::now().as_millisecond()
 }
@@ -66,7 +63,7 @@ impl BackupTracker {
     pub fn new(
         cluster: Arc<ClusterState>,
         proposer: Arc<Proposer>,
-        history: Arc<Mutex<History>>,
+        history: Arc<std::sync::Mutex<History>>,
     ) -> BackupTracker {
         BackupTracker {
             process: fastrand::u64(1..),
@@ -86,7 +83,7 @@ impl BackupTracker {
 
     pub fn facts(&self) -> Option<BackupFacts> {
         let record = self.history_record();
-        let report = lock(&self.report);
+        let report = self.report.lock();
         let mut facts = match report.as_ref() {
             Some(report) if report.backups_forgotten == record.backups_forgotten => report.facts.clone(),
             _ if record.has_backup => {
@@ -104,7 +101,7 @@ impl BackupTracker {
         facts.error = printable(&facts.error);
         facts.is_unheard = false;
         let backups_forgotten = self.history_record().backups_forgotten;
-        let mut known = lock(&self.report);
+        let mut known = self.report.lock();
         let is_better = |known: &BackupReport| {
             let is_fresh = facts.reported_ms - known.facts.reported_ms < HOLD_TIME.as_millis() as i64;
             is_fresh && known.facts.point_ms > facts.point_ms && known.backups_forgotten == backups_forgotten
@@ -134,7 +131,7 @@ impl BackupTracker {
                 return debug!(error = error.text, "failed to note a backup in the log");
             }
         }
-        *lock(&self.proposed_at) = None;
+        *self.proposed_at.lock() = None;
     }
 
     /// Ends the warnings about a backup that has stopped, on all members.
@@ -149,7 +146,7 @@ impl BackupTracker {
 
     /// Returns false during the pause after a failure. A member that cannot write then still serves its changes.
     fn begin_proposal(&self) -> bool {
-        let mut proposed_at = lock(&self.proposed_at);
+        let mut proposed_at = self.proposed_at.lock();
         if proposed_at.is_some_and(|at| at.elapsed() < PROPOSAL_PAUSE) {
             return false;
         }
@@ -169,7 +166,7 @@ impl BackupTracker {
 
     /// Replaces the hold of a backup, and ends it after [`HOLD_TIME`].
     pub fn keep(self: &Arc<Self>, caller: u32, hold: RevisionHold) {
-        let mut holds = lock(&self.holds);
+        let mut holds = self.holds.lock();
         let is_new = !holds.contains_key(&caller);
         if is_new && holds.len() == HOLDS_MAX {
             return;
@@ -187,7 +184,7 @@ impl BackupTracker {
 
     /// Drops a hold whose time is over. Otherwise returns when that will be.
     fn expire(&self, caller: u32) -> Option<Instant> {
-        let mut holds = lock(&self.holds);
+        let mut holds = self.holds.lock();
         let end = holds.get(&caller).map(|(end, _)| *end).filter(|end| *end > Instant::now());
         if end.is_none() {
             holds.remove(&caller);

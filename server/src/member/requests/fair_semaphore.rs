@@ -6,10 +6,8 @@
 //! Never     knows what a permit is for.
 
 use cairn_core::admission::{ClientId, FairQueue, Ticket};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::oneshot;
 
 /// Clones share the permits.
@@ -64,7 +62,7 @@ impl FairSemaphore {
     }
 
     fn lock(&self) -> MutexGuard<'_, SemaphoreState> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock()
     }
 }
 

@@ -14,10 +14,11 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Shared, WeakShared},
 };
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -84,7 +85,7 @@ impl HashScheduler {
     where
         F: Future<Output = HashResult> + Send + 'static,
     {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         if let Some(known) = waiting.get(&request).and_then(WeakShared::upgrade) {
             return known;
         }
@@ -93,16 +94,12 @@ impl HashScheduler {
         let future = async move {
             let permit = hashing.permit.clone().acquire_owned().await.expect("it is never closed");
             hashing.begun.fetch_add(1, Ordering::Relaxed);
-            hashing.waiting().remove(&request);
+            hashing.waiting.lock().remove(&request);
             make(permit).await
         };
         let pending = future.boxed().shared();
         waiting.extend(pending.downgrade().map(|weak| (request, weak)));
         pending
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, HashMap<HashRequest, WeakShared<HashFuture>>> {
-        self.waiting.lock().expect("nothing fails under this lock")
     }
 }
 
@@ -174,6 +171,6 @@ mod tests {
         drop(held);
         let response = hashing.request(request, |_| async { Ok(done(5)) }).await;
         assert_eq!(response, Ok(done(5)));
-        assert!(hashing.waiting().is_empty());
+        assert!(hashing.waiting.lock().is_empty());
     }
 }

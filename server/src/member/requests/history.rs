@@ -8,7 +8,7 @@
 //! Never     knows where a backup goes, or waits for it.
 
 use super::{
-    backups::{BackupTracker, lock},
+    backups::BackupTracker,
     leader_clock::{FRESH, LeaderClock, RECENT},
     linearizer::Linearizer,
     reads::StoreReader,
@@ -33,7 +33,7 @@ use cairn_proto::errors;
 use prost::Message as _;
 use std::{
     ops::ControlFlow,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 const MARKS_PER_RESPONSE_MAX: u32 = 16_384;
@@ -87,7 +87,7 @@ impl HistoryHandler {
         let read = move |reader: &Reader| {
             let history_id = Some(backups.history_record().id);
             let revision = reader.revision()?;
-            let timeline = lock(&timeline);
+            let timeline = lock_timeline(&timeline);
             let limit = request.limit.min(MARKS_PER_RESPONSE_MAX) as usize;
             let marks = match request.from_second {
                 Some(second) => timeline.from_second(second).take(limit).map(mark).collect(),
@@ -144,7 +144,7 @@ impl HistoryHandler {
         let after = hold.as_ref().map_or(request.after_revision, RevisionHold::main);
         let CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor } =
             self.capture(request.cursor)?;
-        let clock_steps = clock_steps(&lock(&self.timeline), state.time_ms, state.revision);
+        let clock_steps = clock_steps(&lock_timeline(&self.timeline), state.time_ms, state.revision);
         let mut response = message!(ChangesResponse {
             cluster_id: self.shared.cluster_id.0,
             history_id: Some(history_id),
@@ -164,7 +164,7 @@ impl HistoryHandler {
         else {
             return Ok((response, None));
         };
-        let marks = lock(&self.timeline)
+        let marks = lock_timeline(&self.timeline)
             .from_revision(after + 1)
             .take_while(|mark| mark.revision < next.main - i64::from(next.sub == 0))
             .map(mark)
@@ -231,7 +231,7 @@ impl HistoryHandler {
     }
 
     pub fn second_of(&self, revision: i64) -> Option<i64> {
-        let marks = Vec::from_iter(lock(&self.timeline).from_revision(revision).take(1).map(mark));
+        let marks = Vec::from_iter(lock_timeline(&self.timeline).from_revision(revision).take(1).map(mark));
         second_of(&marks, revision)
     }
 
@@ -248,6 +248,11 @@ impl HistoryHandler {
         })?;
         Ok(message!(RevisionFingerprint { second, checksum }))
     }
+}
+
+/// The core owns this lock, and so its type.
+fn lock_timeline(timeline: &Mutex<Timeline>) -> MutexGuard<'_, Timeline> {
+    timeline.lock().expect("a failure under this lock ends the member")
 }
 
 fn mark(mark: cairn_core::timeline::TimeMark) -> TimeMark {

@@ -26,10 +26,11 @@ use cairn_core::{
 use cairn_engine::io::uncached;
 use cairn_insight::EventKind;
 use cairn_proto::{errors, etcdserverpb::SnapshotResponse};
+use parking_lot::Mutex;
 use std::{
     io,
     sync::{
-        Arc, LazyLock, Mutex, MutexGuard,
+        Arc, LazyLock,
         mpsc::{Receiver, SyncSender, sync_channel},
     },
     thread,
@@ -113,7 +114,7 @@ fn send(
     let wanted = {
         let (caller, pace) = (sender.clone(), pace.clone());
         move || {
-            lock(&pace).rest();
+            pace.lock().rest();
             !caller.is_closed()
         }
     };
@@ -148,10 +149,6 @@ fn send(
     Ok(())
 }
 
-fn lock(pace: &Mutex<ThreadPace>) -> MutexGuard<'_, ThreadPace> {
-    pace.lock().expect("only one thread takes this lock")
-}
-
 /// Captures the state between two batches: the stage `state` holds the lessor while it applies one.
 /// Returns `None` for a half-copied mirror.
 fn moment(shared: &SharedState) -> Result<Option<StateCapture>, SaveError> {
@@ -183,7 +180,7 @@ impl BlockWriter<'_> {
 
     fn pass_on(&mut self) -> io::Result<()> {
         let block = std::mem::take(&mut self.block).into();
-        lock(self.pace).wait(|| self.blocks.send(block)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.pace.lock().wait(|| self.blocks.send(block)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 

@@ -74,6 +74,7 @@ impl Default for KeyListPermits {
 
 /// The leases, as the state's stage and the requests share them.
 pub(in crate::member) struct LeaseTable {
+    /// The core owns this lock. Its poison keeps readers from the leases of a half-applied batch.
     pub lessor: Arc<Mutex<Lessor>>,
     /// Notified each time a revoke is applied.
     pub revoked: Notify,

@@ -14,9 +14,10 @@ use super::fair_semaphore::{FairPermit, FairSemaphore};
 use cairn_core::admission::{ClientId, FairQueue};
 use cairn_engine::io::DiskWaiter;
 use cairn_mvcc::ReadScheduler;
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
@@ -179,7 +180,7 @@ impl FairLock {
     }
 
     fn lock(&self) -> MutexGuard<'_, FairLockState> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock()
     }
 }
 
@@ -203,7 +204,7 @@ mod tests {
             let client = ClientId::new(1, name.into());
             fair_lock.begin(client);
             for _ in 0..4 {
-                turns.lock().expect("nobody panics").push(name);
+                turns.lock().push(name);
                 fair_lock.pass(client);
             }
             fair_lock.end();
@@ -216,10 +217,10 @@ mod tests {
             while fair_lock.lock().waiting.len() < 6 {
                 std::thread::yield_now();
             }
-            assert!(turns.lock().expect("nobody panics").is_empty(), "the lock is taken");
+            assert!(turns.lock().is_empty(), "the lock is taken");
             fair_lock.end();
         });
-        let turns = turns.into_inner().expect("nobody panics");
+        let turns = turns.into_inner();
         assert_eq!((turns.len(), &turns[..8]), (24, "gmgmgmgm"));
     }
 

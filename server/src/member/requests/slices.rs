@@ -14,10 +14,11 @@ use crate::member::{
 };
 use cairn_core::{admission::ClientId, repair};
 use cairn_mvcc::{OpError, Reader, Revision, SliceHash};
+use parking_lot::Mutex;
 use std::{
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -93,7 +94,7 @@ impl SliceHasher {
     }
 
     pub fn progress(&self) -> ComparisonProgress {
-        *self.lock()
+        *self.progress.lock()
     }
 
     /// Changes the progress, as the leader.
@@ -106,15 +107,11 @@ impl SliceHasher {
 
     /// Takes over a progress, unless this member knows a newer one.
     pub fn adopt(&self, other: ComparisonProgress) {
-        let mut progress = self.lock();
+        let mut progress = self.progress.lock();
         if other.changes >= progress.changes {
             *progress = other;
             self.observer.comparison_advanced(other.percent, other.finished_s);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ComparisonProgress> {
-        self.progress.lock().expect("nothing fails under this lock")
     }
 
     /// Hashes a slice, or as much of it as `cost_max` allows. It takes turns with the long reads of clients.

@@ -24,7 +24,7 @@ pub(in crate::member) fn member_status(shared: &SharedState) -> MemberStatus {
     let db_size = shared.disk.db.size().max(STORE_BYTES_MIN);
     // This is what the quota counts. The two numbers change one after the other, so the second is capped.
     let db_size_in_use = shared.disk.db.held_bytes().clamp(STORE_BYTES_MIN, db_size);
-    let promotions = raft.promotions_refused.lock().expect("nothing fails under this lock").clone();
+    let promotions = raft.promotions_refused.lock().clone();
     MemberStatus {
         cluster_id: shared.cluster_id,
         member_id,

@@ -48,7 +48,7 @@ impl ClusterState {
         };
         let evidence = TimeoutEvidence {
             started,
-            elected: *self.raft.elected.lock().expect("nothing fails under this lock"),
+            elected: *self.raft.elected.lock(),
             leaderless: Duration::from_millis(2 * config.election_ticks() * config.heartbeat_ms),
             has_leader: leader != 0,
             connected: if leader == own { quorum() } else { connected(leader) },

@@ -17,11 +17,12 @@ use cairn_core::{
     watch::{Hub, Outbox, OutboxItem, StreamId},
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
+use parking_lot::Mutex;
 use pb::watch_request::RequestUnion;
 use std::{
     collections::VecDeque,
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, OnceLock},
 };
 use tokio::time::timeout_at;
 
@@ -104,7 +105,7 @@ impl WatchStream {
     /// Waits for the next response. Returns `None` once the member has stopped, or could not look up the caller's
     /// token. The caller may drop this future while it waits.
     pub async fn next(&self) -> Option<serve::WatchResponse> {
-        if let Some(message) = self.unsent().pop_front() {
+        if let Some(message) = self.unsent.lock().pop_front() {
             return Some(message);
         }
         if let Some(end_ms) = self.outbox.pause(self.shared().now_ms()) {
@@ -127,7 +128,7 @@ impl WatchStream {
 
     /// Returns the next response, if there is one already.
     pub fn ready(&self) -> Option<serve::WatchResponse> {
-        if let Some(message) = self.unsent().pop_front() {
+        if let Some(message) = self.unsent.lock().pop_front() {
             return Some(message);
         }
         self.outbox.pop_ready().and_then(|out| self.respond(out))
@@ -135,15 +136,12 @@ impl WatchStream {
 
     /// Returns the first message of a response, and keeps the others for later.
     fn respond(&self, out: OutboxItem) -> Option<serve::WatchResponse> {
-        let (shared, header, mut unsent) = (self.shared(), self.shared().cluster.header_at(0), self.unsent());
+        let (shared, header, mut unsent) =
+            (self.shared(), self.shared().cluster.header_at(0), self.unsent.lock());
         let send =
             |out: OutboxItem| out.respond(header, shared.cluster.settings.fragment_bytes(), &mut unsent);
         self.outbox.split(out, || shared.now_ms(), send);
         unsent.pop_front()
-    }
-
-    fn unsent(&self) -> MutexGuard<'_, VecDeque<serve::WatchResponse>> {
-        self.unsent.lock().expect("nothing fails under this lock")
     }
 
     fn shared(&self) -> &SharedState {

@@ -13,10 +13,11 @@ use crate::member::{
 };
 use cairn_core::{ClusterId, MemberId, registry::Registry, state::ClusterView};
 use cairn_proto::etcdserverpb as pb;
+use parking_lot::Mutex;
 use std::{
     mem,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -86,13 +87,13 @@ impl ClusterState {
 
     /// Returns the cluster as it is applied here.
     pub fn view(&self) -> Arc<ClusterView> {
-        self.view.lock().expect("nothing fails under this lock").clone()
+        self.view.lock().clone()
     }
 
     /// Publishes a new view, and returns the one before it.
     pub fn replace_view(&self, view: ClusterView) -> Arc<ClusterView> {
         let view = Arc::new(view);
-        mem::replace(&mut *self.view.lock().expect("nothing fails under this lock"), view)
+        mem::replace(&mut *self.view.lock(), view)
     }
 
     pub fn header_at(&self, revision: i64) -> pb::ResponseHeader {

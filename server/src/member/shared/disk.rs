@@ -19,9 +19,10 @@ use crate::member::{
     shared::LiveSettings,
 };
 use cairn_engine::{Db, Error, Options, snapshot::SnapshotReceiver, wal::Wal};
+use parking_lot::Mutex;
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 use tracing::warn;
@@ -129,7 +130,7 @@ impl MemberDisk {
 impl SharedState {
     /// Ends the member, so that a received snapshot can replace its store.
     pub fn replace_store(&self, received: SnapshotReceiver) {
-        *self.disk.received_store.lock().expect("nothing fails under this lock") = Some(received);
+        *self.disk.received_store.lock() = Some(received);
         self.life.end(EndReason::Replaced);
     }
 

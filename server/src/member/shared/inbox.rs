@@ -8,10 +8,8 @@
 //! Never     limits its length: the senders are admitted before (see `admission`), or there is a fixed number of
 //!           them.
 
-use std::{
-    sync::{Condvar, Mutex, MutexGuard},
-    time::Duration,
-};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// One queue.
 pub struct Inbox<T> {
@@ -35,13 +33,9 @@ impl<T> Default for Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    fn lock(&self) -> MutexGuard<'_, InboxState<T>> {
-        self.inner.lock().expect("no one panics while holding a queue")
-    }
-
     /// Adds an item. Returns it if the queue is closed.
     pub fn push(&self, item: T) -> Result<(), T> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return Err(item);
         }
@@ -53,7 +47,7 @@ impl<T> Inbox<T> {
     /// Adds several items with at most one wake-up. A closed queue drops them: its consumer has ended, and with it
     /// all callers that could use an answer.
     pub fn extend(&self, items: impl IntoIterator<Item = T>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if !inner.closed {
             inner.items.extend(items);
             self.wake(inner);
@@ -84,15 +78,11 @@ impl<T> Inbox<T> {
     }
 
     fn filled(&self, timeout: Duration) -> MutexGuard<'_, InboxState<T>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.items.is_empty() && !inner.closed && !timeout.is_zero() {
             inner.waiting = true;
             let idle = |inner: &mut InboxState<T>| inner.items.is_empty() && !inner.closed;
-            inner = self
-                .filled
-                .wait_timeout_while(inner, timeout, idle)
-                .expect("no one panics while holding a queue")
-                .0;
+            self.filled.wait_while_for(&mut inner, idle, timeout);
             inner.waiting = false;
         }
         inner
@@ -101,12 +91,12 @@ impl<T> Inbox<T> {
     /// Closes the queue for a consumer that ends, and drops the items, so that no caller waits for their answers.
     pub fn abandon(&self) {
         self.close();
-        drop(std::mem::take(&mut self.lock().items));
+        drop(std::mem::take(&mut self.inner.lock().items));
     }
 
     /// Closes the queue. Items that are in it still come out.
     pub fn close(&self) {
-        self.lock().closed = true;
+        self.inner.lock().closed = true;
         self.filled.notify_all();
     }
 }
@@ -171,7 +161,7 @@ mod tests {
                 (open, batch)
             }
         });
-        while !inbox.lock().waiting {
+        while !inbox.inner.lock().waiting {
             thread::yield_now();
         }
         inbox.push(7).expect("it is open");
@@ -192,11 +182,11 @@ mod tests {
                 (open, batch)
             }
         });
-        while !inbox.lock().waiting {
+        while !inbox.inner.lock().waiting {
             thread::yield_now();
         }
         inbox.extend([]);
-        assert!(inbox.lock().waiting, "nobody would wake it");
+        assert!(inbox.inner.lock().waiting, "nobody would wake it");
         inbox.push(7).expect("it is open");
         assert_eq!(consumer.join().expect("no panic"), (true, vec![7]));
     }

@@ -51,6 +51,7 @@ pub(super) struct SharedState {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     pub clock: MemberClock,
+    /// This lock uses its poison: after a panic under it no watcher gets events from a half-changed hub.
     pub hub: Mutex<Hub>,
     pub raft: Arc<RaftStatus>,
     pub peers: Arc<Peers>,

@@ -10,8 +10,9 @@ use crate::member::{
     setting::{OwnSettings, SharedSetting, parse_retention, retention_text},
 };
 use cairn_core::{AutoCompaction, registry::Registry};
+use parking_lot::Mutex;
 use std::sync::{
-    Arc, Mutex, MutexGuard,
+    Arc,
     atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
 };
 use tracing::info;
@@ -59,7 +60,7 @@ impl LiveSettings {
 
         let mut has_changed = self.quota_bytes.swap(quota, Relaxed) != quota;
         has_changed |= self.request_bytes_max.swap(request, Relaxed) != request;
-        has_changed |= std::mem::replace(&mut *self.lock_compaction(), compaction) != compaction;
+        has_changed |= std::mem::replace(&mut *self.compaction.lock(), compaction) != compaction;
         if has_changed {
             info!(
                 "quota-backend-bytes" = quota,
@@ -84,10 +85,6 @@ impl LiveSettings {
     }
 
     pub fn compaction(&self) -> AutoCompaction {
-        *self.lock_compaction()
-    }
-
-    fn lock_compaction(&self) -> MutexGuard<'_, AutoCompaction> {
-        self.compaction.lock().expect("nothing fails under this lock")
+        *self.compaction.lock()
     }
 }

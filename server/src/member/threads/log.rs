@@ -71,12 +71,7 @@ fn sync(shared: &SharedState) -> Option<u64> {
                 shared.disk.space.set_log_waits(false);
                 shared.disk.space.reserves.log_failed(0);
                 shared.observer.wal_synced(started.elapsed().as_secs_f64());
-                shared
-                    .raft
-                    .syncs
-                    .lock()
-                    .expect("nothing fails under this lock")
-                    .record(point.last_index, started..Instant::now());
+                shared.raft.syncs.lock().record(point.last_index, started..Instant::now());
                 shared.disk.db.log_durable(point.last_index);
                 return Some(point.batch_no.0);
             }

@@ -275,7 +275,7 @@ fn time_batch(shared: &SharedState, replica: &MemberReplica, sorted: &InputBatch
 }
 
 fn time_commits(shared: &SharedState, effects: &MemberEffects) {
-    let (syncs, now) = (shared.raft.syncs.lock().expect("nothing fails under this lock"), Instant::now());
+    let (syncs, now) = (shared.raft.syncs.lock(), Instant::now());
     for committed in &effects.committed {
         if let Some(stopwatch) = committed.carried.as_ref().and_then(|context| context.answer.stopwatch()) {
             stopwatch.committed(committed.entry.index, &syncs, now);
@@ -340,7 +340,7 @@ fn send_to_state(shared: &SharedState, effects: &mut MemberEffects) {
         shared.raft.term.store(leadership.term, Ordering::Release);
         let before = shared.raft.leader.swap(leadership.leader, Ordering::AcqRel);
         if leadership.leader != 0 && leadership.leader != before {
-            *shared.raft.elected.lock().expect("nothing fails under this lock") = Some(Instant::now());
+            *shared.raft.elected.lock() = Some(Instant::now());
             shared.raft.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
         shared

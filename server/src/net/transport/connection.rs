@@ -9,8 +9,9 @@
 use crate::memory::Account;
 use cairn_proto::errors::WireError;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::sync::{
-    Arc, Mutex, OnceLock,
+    Arc, OnceLock,
     atomic::{
         AtomicBool, AtomicU64,
         Ordering::{Relaxed, SeqCst},
@@ -75,12 +76,12 @@ impl ConnectionState {
 
     /// Leaves work for the connection's task, for the time after HTTP has handed the connection over.
     pub fn continue_with(&self, upgrade_task: BoxFuture<'static, ()>) {
-        *self.upgrade_task.lock().expect("nothing fails under this lock") = Some(upgrade_task);
+        *self.upgrade_task.lock() = Some(upgrade_task);
     }
 
     /// Does that work, if there is any. It counts as an active request.
     pub async fn run_sequel(self: &Arc<Self>) {
-        let upgrade_task = self.upgrade_task.lock().expect("nothing fails under this lock").take();
+        let upgrade_task = self.upgrade_task.lock().take();
         if let Some(upgrade_task) = upgrade_task {
             let _active = self.begin();
             upgrade_task.await;

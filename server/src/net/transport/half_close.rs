@@ -9,12 +9,13 @@
 //! Never     ends a call. One without a time limit ends itself, through `ConnectionState::until_half_closed`.
 
 use super::{connection::ConnectionState, slow_reader::UNREAD_TIMEOUT};
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
     future::poll_fn,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -56,7 +57,7 @@ impl<S> SharedStream<S> {
     }
 
     fn state(&self) -> MutexGuard<'_, ReadAhead<S>> {
-        self.0.lock().expect("a panic under this lock ends the only task that takes it")
+        self.0.lock()
     }
 }
 

@@ -11,9 +11,10 @@
 use bytes::{Buf as _, Bytes};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     task::{Context, Poll, Waker, ready},
 };
 use tonic::Status;
@@ -63,10 +64,6 @@ enum PipeState {
 /// The connection's end of a pipe.
 pub(super) struct PipeWriter(Arc<Mutex<BodyPipe>>);
 
-fn lock(pipe: &Mutex<BodyPipe>) -> MutexGuard<'_, BodyPipe> {
-    pipe.lock().expect("nothing fails under this lock")
-}
-
 impl IncomingBody {
     /// Makes a body that begins with `buffer`. It wakes `connection` when bytes were taken or are wanted, from the
     /// first call of [`PipeWriter::progress`] on.
@@ -99,7 +96,7 @@ impl IncomingBody {
     /// Takes the buffer of a pipe, if all bytes have arrived and `reserve` finds the memory for them.
     pub(crate) fn take_arrived<R>(&mut self, reserve: impl FnOnce(&[u8]) -> Option<R>) -> Option<(Bytes, R)> {
         let BodySource::Arriving(pipe) = &self.0 else { return None };
-        let mut pipe = lock(pipe);
+        let mut pipe = pipe.lock();
         // A buffer that has grown in steps has spare memory, which no reservation would count.
         if pipe.state != PipeState::Complete || pipe.unread().len() != pipe.buffer.capacity() {
             return None;
@@ -120,7 +117,7 @@ impl IncomingBody {
     ) -> Poll<Result<bool, Status>> {
         while let missing @ 1.. = len.saturating_sub(buffer.len()) {
             let rest = match &mut self.0 {
-                BodySource::Arriving(pipe) => return lock(pipe).poll_fill(context, buffer, missing),
+                BodySource::Arriving(pipe) => return pipe.lock().poll_fill(context, buffer, missing),
                 BodySource::Whole(rest) if rest.is_empty() => return Poll::Ready(Ok(false)),
                 BodySource::Other(body, rest) if rest.is_empty() => {
                     let Some(frame) = ready!(Pin::new(body).poll_frame(context)) else {
@@ -180,14 +177,14 @@ impl PipeWriter {
     /// Returns how many bytes the reader has taken since the last call, and how many more it waits for. Returns
     /// `None` if nothing has changed. With `asks_again`, no change wakes the connection before its next call.
     pub fn progress(&self, asks_again: bool) -> Option<(usize, usize)> {
-        let mut pipe = lock(&self.0);
+        let mut pipe = self.0.lock();
         pipe.will_be_asked = asks_again;
         let is_reported = std::mem::replace(&mut pipe.is_reported, true);
         (!is_reported).then(|| (std::mem::take(&mut pipe.taken), pipe.wanted))
     }
 
     fn change(&self, change: impl FnOnce(&mut BodyPipe)) {
-        let mut pipe = lock(&self.0);
+        let mut pipe = self.0.lock();
         change(&mut pipe);
         if let Some(reader) = pipe.reader.take() {
             reader.wake();
@@ -287,7 +284,7 @@ impl http_body::Body for IncomingBody {
             BodySource::Whole(bytes) => {
                 Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
             }
-            BodySource::Arriving(pipe) => lock(pipe).poll_take(context).map_ok(Frame::data),
+            BodySource::Arriving(pipe) => pipe.lock().poll_take(context).map_ok(Frame::data),
             BodySource::Other(body, rest) if rest.is_empty() => Pin::new(body).poll_frame(context),
             BodySource::Other(_, rest) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(rest))))),
         }
@@ -297,7 +294,7 @@ impl http_body::Body for IncomingBody {
         match &self.0 {
             BodySource::Whole(bytes) => bytes.is_empty(),
             BodySource::Arriving(pipe) => {
-                let pipe = lock(pipe);
+                let pipe = pipe.lock();
                 pipe.state == PipeState::Complete && pipe.unread().is_empty()
             }
             BodySource::Other(body, rest) => rest.is_empty() && body.is_end_stream(),
@@ -308,7 +305,7 @@ impl http_body::Body for IncomingBody {
         match &self.0 {
             BodySource::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
             BodySource::Arriving(pipe) => {
-                let pipe = lock(pipe);
+                let pipe = pipe.lock();
                 let arrived = (pipe.state == PipeState::Complete).then(|| pipe.unread().len() as u64);
                 arrived.or(pipe.promised).map(SizeHint::with_exact).unwrap_or_default()
             }

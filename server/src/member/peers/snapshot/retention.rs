@@ -11,9 +11,10 @@ use crate::member::config::CATCH_UP_ENTRIES_DEFAULT;
 use crate::member::shared::{ReplicaMessage, SharedState};
 use cairn_core::MemberId;
 use cairn_engine::snapshot::SnapshotLimits;
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -97,7 +98,7 @@ impl LogHolds {
     }
 
     fn live(&self) -> MutexGuard<'_, Vec<Weak<LogHold>>> {
-        let mut holds = self.0.lock().expect("nothing fails under this lock");
+        let mut holds = self.0.lock();
         holds.retain(|hold| hold.strong_count() > 0);
         holds
     }

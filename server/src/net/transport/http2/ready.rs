@@ -6,10 +6,11 @@
 //! Never     polls a stream.
 
 use cairn_http2::StreamId;
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering::AcqRel},
     },
     task::{Wake, Waker},
@@ -52,7 +53,7 @@ impl ReadyQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, ReadyState> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock()
     }
 }
 
