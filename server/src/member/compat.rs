@@ -64,7 +64,8 @@ pub(super) fn forward_lines(observer: &Arc<dyn Observer>) {
 
 /// Runs `work`, and sends its lines to `observer` if that takes lines.
 pub(super) async fn with_lines<T>(observer: &dyn Observer, work: impl Future<Output = T>) -> T {
-    let (is_wanted, mut work) = (hook_if_wanted(observer), pin!(work));
+    let is_wanted = hook_if_wanted(observer);
+    let mut work = pin!(work);
     let polling = poll_fn(|context| {
         COLLECTED.set(is_wanted.then(Vec::new));
         let polled = work.as_mut().poll(context);
@@ -114,7 +115,8 @@ fn take_line(site: &Metadata<'_>, level: LogLevel, message: &str, fields: &[Fiel
     if COLLECTED.with_borrow_mut(collect) {
         return true;
     }
-    let (mut observers, runtime) = (OBSERVERS.lock().clone(), current_runtime());
+    let mut observers = OBSERVERS.lock().clone();
+    let runtime = current_runtime();
     if observers.iter().any(|(own, _)| *own == runtime) {
         observers.retain(|(own, _)| *own == runtime);
     }

@@ -109,16 +109,17 @@ impl Member {
         body: Bytes,
         timeout: Duration,
     ) -> Result<PeerResponse, ConnectError> {
-        let (cluster, dialer) = (&self.shared().cluster, &self.shared().config.reach);
-        let (peers, headers) =
-            (other_members(&cluster.view(), cluster.member_id.0), cluster.identity_for(id).headers());
+        let cluster = &self.shared().cluster;
+        let dialer = &self.shared().config.reach;
+        let peers = other_members(&cluster.view(), cluster.member_id.0);
+        let headers = cluster.identity_for(id).headers();
         let urls = peers.into_iter().find(|peer| peer.id == id.0).map(|peer| peer.urls).unwrap_or_default();
         let mut response = Err(ConnectError::Url("it has no peer URL".to_owned()));
         for url in &urls {
-            if response.is_err() {
-                let timeout = timeout / urls.len() as u32;
-                response =
-                    request_peer(dialer, url, Method::GET, path, &headers, body.clone(), timeout).await;
+            let timeout = timeout / urls.len() as u32;
+            response = request_peer(dialer, url, Method::GET, path, &headers, body.clone(), timeout).await;
+            if response.is_ok() {
+                break;
             }
         }
         response
@@ -130,6 +131,6 @@ impl Member {
         is_certified: bool,
         headers: &HeaderMap,
     ) -> Option<Response<ResponseBody>> {
-        peers::reject_stranger(self.shared(), is_certified, headers)
+        peers::reject_non_member(self.shared(), is_certified, headers)
     }
 }

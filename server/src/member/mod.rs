@@ -179,6 +179,7 @@ impl Member {
     /// # Errors
     /// If the snapshot was not installed. The old store is still there.
     pub async fn install(self) -> Result<(), MemberFailure> {
+        // No thread may write the old store while the new one takes its name.
         self.join().await;
         let received = self.shared().disk.received_store.lock().take();
         let Some(mut receiver) = received else {

@@ -162,14 +162,19 @@ fn build_shared(
 ) -> Result<(Arc<SharedState>, State, MemberReplica), StartError> {
     let OpenMember { config, roles, dir, overlay_bytes, space, booted, jwt } = opened;
     let BootedMember { member_id, cluster_id, db, wal, mut state, lessor, replica, .. } = booted;
-    let (config, jwt, clock) = (Arc::new(config), jwt.map(Arc::new), MemberClock(Instant::now()));
-    let (reader, users, limits) = (state.reader(), state.auth_cell(), state.limits_cell());
+    let config = Arc::new(config);
+    let jwt = jwt.map(Arc::new);
+    let clock = MemberClock(Instant::now());
+    let reader = state.reader();
+    let users = state.auth_cell();
+    let limits = state.limits_cell();
     let revision = reader.revision().map_err(|error| BootError::State(error.into()))?;
     let progress_interval_ms = config.progress_interval.as_millis() as u64;
     let hub_options = HubOptions { progress_interval_ms, seed: draw(config.seed, 4), ..HubOptions::default() };
     let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let ids = Arc::new(RequestIds::new(member_id, wall_ms));
-    let (admission, queues) = (Arc::<AdmissionQueue>::default(), Arc::<ThreadQueues>::default());
+    let admission = Arc::<AdmissionQueue>::default();
+    let queues = Arc::<ThreadQueues>::default();
 
     let raft = Arc::new(RaftStatus::default());
     raft.set_applied(state.last_applied());
@@ -208,7 +213,8 @@ fn start_threads(
     state: State,
     mut replica: MemberReplica,
 ) -> io::Result<Vec<JoinHandle<()>>> {
-    let (runtime, queues) = (Handle::current(), shared.queues.clone());
+    let runtime = Handle::current();
+    let queues = shared.queues.clone();
     replica.read_log_in_background(move |read| {
         let queues = queues.clone();
         runtime.spawn_blocking(move || {

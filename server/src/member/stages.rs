@@ -5,7 +5,7 @@
 //! Holds     each moment of a request belongs to exactly one stage, so the stages add up to its time.
 //! Never     reports a time: metrics, the log and traces do.
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
     ops::Range,
@@ -104,33 +104,30 @@ impl Stopwatch {
     }
 
     pub fn enter(&self, stage: RequestStage, now: Instant) {
-        self.running().enter(stage, now);
+        self.0.lock().enter(stage, now);
     }
 
     /// Ends the wait for the commit of entry `index`. The part that the member's disk took counts as its own stage.
     pub fn committed(&self, index: u64, syncs: &RecentSyncs, now: Instant) {
-        let mut running = self.running();
-        let synced = syncs.waited(index, running.since..now);
-        running.spent.0[RequestStage::Sync as usize] += synced;
-        running.since += synced;
-        running.enter(RequestStage::Apply, now);
+        let mut state = self.0.lock();
+        let synced = syncs.waited(index, state.since..now);
+        state.spent.0[RequestStage::Sync as usize] += synced;
+        state.since += synced;
+        state.enter(RequestStage::Apply, now);
     }
 
     pub fn stop(&self, now: Instant) -> StageTimes {
-        let mut running = self.running();
-        running.enter(RequestStage::Send, now);
-        running.spent
-    }
-
-    fn running(&self) -> MutexGuard<'_, StopwatchState> {
-        self.0.lock()
+        let mut state = self.0.lock();
+        state.enter(RequestStage::Send, now);
+        state.spent
     }
 }
 
 impl StopwatchState {
     fn enter(&mut self, stage: RequestStage, now: Instant) {
         self.spent.0[self.stage as usize] += now.saturating_duration_since(self.since);
-        (self.stage, self.since) = (stage, now.max(self.since));
+        self.stage = stage;
+        self.since = now.max(self.since);
     }
 }
 

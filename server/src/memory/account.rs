@@ -84,9 +84,15 @@ impl Account {
     }
 
     fn open(budget: &Arc<MemoryBudget>, address: Option<Arc<PoolUsage>>) -> Account {
-        let (usage, queues, last_user) = Default::default();
         let id = budget.connections.fetch_add(1, Relaxed) + 1;
-        let connection = ConnectionShare { budget: budget.clone(), id, address, usage, queues, last_user };
+        let connection = ConnectionShare {
+            budget: budget.clone(),
+            id,
+            address,
+            usage: PoolUsage::default(),
+            queues: Default::default(),
+            last_user: Mutex::default(),
+        };
         Account { connection: Arc::new(connection), user: None }
     }
 
@@ -195,7 +201,8 @@ impl Account {
 
     /// Waits until the share allows `needed` bytes, and takes `bytes`.
     async fn wait(&self, pool: MemoryPool, needed: usize, bytes: usize) -> Reservation {
-        let (state, queue) = (self.budget().state(pool), self.queue(pool));
+        let state = self.budget().state(pool);
+        let queue = self.queue(pool);
         state.waits.fetch_add(1, Relaxed);
         let _waiting = [CountGuard::new(&state.waiting), CountGuard::new(&queue.waiting)];
         let _first = queue.first.lock().await;
@@ -225,9 +232,11 @@ impl Account {
 
     fn release(&self, pool: MemoryPool, bytes: usize) {
         for counter in self.counters(pool) {
-            counter.fetch_sub(bytes, SeqCst);
+            let before = counter.fetch_sub(bytes, SeqCst);
+            debug_assert!(before >= bytes, "a reservation frees only what it has added");
         }
-        let (state, queue) = (self.budget().state(pool), self.queue(pool));
+        let state = self.budget().state(pool);
+        let queue = self.queue(pool);
         queue.releases.fetch_add(1, Relaxed);
         if state.waiting.load(SeqCst) > 0 {
             state.released.notify_one();

@@ -99,8 +99,14 @@ pub(crate) struct MemoryBudget {
 
 impl MemoryBudget {
     pub fn new(bytes: usize) -> Arc<MemoryBudget> {
-        let (usage, pools, addresses, users, connections) = Default::default();
-        Arc::new(MemoryBudget { bytes, usage, pools, addresses, users, connections })
+        Arc::new(MemoryBudget {
+            bytes,
+            usage: PoolUsage::default(),
+            pools: Default::default(),
+            addresses: UsageRegistry::default(),
+            users: UsageRegistry::default(),
+            connections: AtomicU64::new(0),
+        })
     }
 
     /// Returns a budget in which `pool` has this size.

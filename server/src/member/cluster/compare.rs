@@ -122,9 +122,12 @@ impl CorruptionChecker {
     /// comparison is done: that of a compaction where the members were found to be equal, or to differ (CO-4).
     async fn compare_compactions(&self, checked: i64) -> i64 {
         let peers = self.peers_to_compare();
+        if peers.is_empty() {
+            return checked;
+        }
         let hashes = self.reads.reader.compaction_hashes();
         let unchecked = hashes.into_iter().rev().filter(|own| own.hash_revision > checked);
-        for own in unchecked.take_while(|_| !peers.is_empty()) {
+        for own in unchecked {
             let peer_hashes = self
                 .fetch_hashes(
                     own.hash_revision,
@@ -138,11 +141,8 @@ impl CorruptionChecker {
                 continue;
             }
             self.log_decision("finished compaction hash check", &own, &decision);
-            return if self.raise_alarms(&decision, &own, &peer_hashes, None).await {
-                own.hash_revision
-            } else {
-                checked
-            };
+            let is_settled = self.raise_alarms(&decision, &own, &peer_hashes, None).await;
+            return if is_settled { own.hash_revision } else { checked };
         }
         checked
     }

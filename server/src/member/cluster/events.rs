@@ -115,7 +115,8 @@ impl SharedState {
                 return info!("local-member-id" = %own, term, "{own} became follower at term {term}");
             }
         };
-        let (id, name) = (MemberId(leader), self.name_of_id(&self.cluster.view(), leader));
+        let id = MemberId(leader);
+        let name = self.name_of_id(&self.cluster.view(), leader);
         if matches!(event, LeaderEvent::Elected { .. }) {
             self.journal.record_election(&self.label_of(leader), term);
         }
@@ -180,7 +181,7 @@ impl SharedState {
     pub fn compaction_source(&self, compacted: &AppliedCompaction, auto: Option<i64>) -> String {
         let AppliedCompaction { revision, user, request_id } = compacted;
         let own = is_drawn_by(*request_id, self.member_id);
-        let client = own.then(|| self.compaction_clients.by_revision().get(revision).cloned()).flatten();
+        let client = if own { self.compaction_clients.by_revision().get(revision).cloned() } else { None };
         let source = match client {
             Some(address) => format!("client {address}"),
             None if own && auto == Some(*revision) => "auto-compaction".to_owned(),

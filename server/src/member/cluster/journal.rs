@@ -42,7 +42,8 @@ impl EventJournal {
 
     /// A follower that finds its leader again has seen no election.
     pub fn record_election(&self, leader: &str, term: u64) {
-        if self.election_term.fetch_max(term, Ordering::Relaxed) < term {
+        let term_before = self.election_term.fetch_max(term, Ordering::Relaxed);
+        if term_before < term {
             self.record(EventKind::Election, &format!("{leader} became leader in term {term}"));
         }
     }
@@ -51,7 +52,8 @@ impl EventJournal {
         if kind != EventKind::Election && !self.has_caught_up.load(Ordering::Relaxed) {
             return;
         }
-        let (time_ms, mut events) = (jiff::Timestamp::now().as_millisecond(), self.events.lock());
+        let time_ms = jiff::Timestamp::now().as_millisecond();
+        let mut events = self.events.lock();
         let mut of_kind =
             events.iter().enumerate().filter(|(_, event)| event.kind() == kind).map(|(at, _)| at);
         if let Some(oldest) = of_kind.nth_back(EVENTS_PER_KIND - 1) {

@@ -135,8 +135,11 @@ impl MembershipHandler {
             loop {
                 let alone = !self.cluster.has_peers();
                 let promoted = if self.cluster.leads() || alone {
-                    Some(self.promote_here(client, MemberId(request.id)).await)
-                        .filter(|done| alone || *done != Err(errors::NOT_LEADER))
+                    match self.promote_here(client, MemberId(request.id)).await {
+                        // Another member may lead by now.
+                        Err(errors::NOT_LEADER) if !alone => None,
+                        done => Some(done),
+                    }
                 } else {
                     self.promote_at_leader(client, MemberId(request.id)).await
                 };
@@ -365,7 +368,8 @@ impl MembershipHandler {
 
     /// Returns whether the cluster has this member's present name and client URLs.
     pub fn is_published(&self) -> bool {
-        let (config, cluster) = (&self.config, self.cluster.view());
+        let config = &self.config;
+        let cluster = self.cluster.view();
         let known = cluster.members.get(self.cluster.member_id.0).and_then(|m| m.member_attributes.as_ref());
         known.is_some_and(|known| known.name == config.name && known.client_urls == config.advertise_client)
     }

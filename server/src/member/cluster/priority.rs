@@ -19,10 +19,12 @@ use tracing::warn;
 const CONNECTED_MIN: Duration = Duration::from_secs(5);
 /// The shortest and the longest pause after a transfer. The leader doubles the pause with each transfer.
 /// It returns to the shortest one after ten minutes without a transfer.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 pub(in crate::member) async fn run(membership: &MembershipHandler) {
-    let (mut pause, mut last_attempt) = (PAUSE.0, Instant::now());
+    let mut pause = PAUSE_MIN;
+    let mut last_attempt = Instant::now();
     loop {
         let committed = membership.cluster.raft.committed.load(Ordering::Acquire);
         // A voter that keeps up acknowledges these entries within this time, however far away it is.
@@ -31,7 +33,7 @@ pub(in crate::member) async fn run(membership: &MembershipHandler) {
         if let Err(error) = membership.move_leader(to).await {
             warn!("transferee-member-id" = %to, error = error.text, "a voter with a higher priority did not take the lead");
         }
-        pause = if last_attempt.elapsed() > 2 * PAUSE.1 { PAUSE.0 } else { (2 * pause).min(PAUSE.1) };
+        pause = if last_attempt.elapsed() > 2 * PAUSE_MAX { PAUSE_MIN } else { (2 * pause).min(PAUSE_MAX) };
         last_attempt = Instant::now();
         sleep(pause).await;
     }

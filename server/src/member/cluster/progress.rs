@@ -69,15 +69,18 @@ impl ComparisonProgress {
     /// Notes that the round has reached `next`. `by_all` says that every member took part in the last slice.
     pub fn advance(&mut self, next: Revision, percent: u8, by_all: bool) {
         if self.position.next == Revision::default() {
-            (self.periods, self.has_gaps) = (0, false);
+            self.periods = 0;
+            self.has_gaps = false;
         }
-        (self.position.next, self.percent) = (next, percent);
+        self.position.next = next;
+        self.percent = percent;
         self.has_gaps |= !by_all;
     }
 
     pub fn end_round(&mut self, now_s: i64) {
         let round = self.position.round.saturating_add(1);
-        (self.position, self.percent) = (RoundPosition { round, next: Revision::default() }, 100);
+        self.position = RoundPosition { round, next: Revision::default() };
+        self.percent = 100;
         if !self.has_gaps {
             self.finished_s = now_s;
         }

@@ -24,7 +24,6 @@ use cairn_mvcc::{HashDone, Revision, SliceHash};
 use cairn_proto::etcdserverpb::AlarmType;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem,
     ops::Range,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -47,7 +46,8 @@ pub(super) async fn run(checker: &CorruptionChecker, period: Duration) {
     let mut applied_index = 0;
     loop {
         due.tick().await;
-        let applied_before = mem::replace(&mut applied_index, checker.slices.status().applied_index);
+        let applied_before = applied_index;
+        applied_index = checker.slices.status().applied_index;
         if let Some(mut comparison) = PeriodComparison::begin(checker, period, applied_before).await {
             comparison.run().await;
         }
@@ -99,7 +99,9 @@ impl<'c> PeriodComparison<'c> {
             return None;
         }
         let own = checker.slices.status();
-        let (mut peers, mut revision, mut has_newcomer) = (BTreeSet::new(), own.revision, own.is_newcomer);
+        let mut peers = BTreeSet::new();
+        let mut revision = own.revision;
+        let mut has_newcomer = own.is_newcomer;
         for (id, status) in client(checker, Duration::ZERO).statuses(&checker.peers_to_compare()).await {
             let Ok(status) = status.inspect_err(|error| log_absence(id, error)) else { continue };
             checker.slices.adopt(status.progress);
@@ -126,7 +128,8 @@ impl<'c> PeriodComparison<'c> {
 
     /// Compares the changes since the last period, for at most half of this one. The round finds the rest.
     async fn compare_recent(&mut self) -> Option<()> {
-        let (slices, end) = (&self.checker.slices, self.end);
+        let slices = &self.checker.slices;
+        let end = self.end;
         let mut from = slices.progress().recent;
         while from < end {
             let reached = self.compare(from, RECENT_COST_PART).await?.own.end;
@@ -175,7 +178,8 @@ impl<'c> PeriodComparison<'c> {
     /// Compares the slice that begins at `from`, and rests for this part of its cost. Returns `None` if no peer was
     /// compared, or if members differ.
     async fn compare(&mut self, from: Revision, cost_part: u64) -> Option<HashedSlice> {
-        let (checker, began) = (self.checker, Instant::now());
+        let checker = self.checker;
+        let began = Instant::now();
         let own_id = checker.cluster.member_id;
         let mut hashed = self.hash_on_all(from..self.end).await?;
         if !hashed.compare(own_id).blamed().is_empty() {
@@ -195,7 +199,8 @@ impl<'c> PeriodComparison<'c> {
 
     /// Hashes a beginning of `revisions` here and on the peers. Returns `None` if no peer has a hash of it.
     async fn hash_on_all(&mut self, mut revisions: Range<Revision>) -> Option<HashedSlice> {
-        let (checker, mut cost) = (self.checker, 0);
+        let checker = self.checker;
+        let mut cost = 0;
         for attempt in 1..=ATTEMPTS_MAX {
             if !may_compare(checker) {
                 return None;
@@ -208,14 +213,15 @@ impl<'c> PeriodComparison<'c> {
                 Err(SliceError::Unreadable) => return None,
             };
             slice.revisions.end = own.end;
-            let answers = self.ask_peers(&slice).await;
-            cost = answers.values().map(|answer| answer.cost).fold(own.cost.max(cost), u64::max);
-            revisions.end = answers.values().map(|answer| answer.end).fold(own.end, Ord::min);
-            if attempt < ATTEMPTS_MAX && (revisions.end < own.end || answers.len() < self.peers.len()) {
+            let responses = self.fetch_peer_hashes(&slice).await;
+            cost = responses.values().map(|response| response.cost).fold(own.cost.max(cost), u64::max);
+            revisions.end = responses.values().map(|response| response.end).fold(own.end, Ord::min);
+            let is_incomplete = revisions.end < own.end || responses.len() < self.peers.len();
+            if is_incomplete && attempt < ATTEMPTS_MAX {
                 sleep(RETRY).await;
                 continue;
             }
-            let hash_of = |id: u64| answers.get(&id).and_then(|answer| slice.comparable(answer));
+            let hash_of = |id: u64| responses.get(&id).and_then(|response| slice.comparable(response));
             let peers: Vec<_> =
                 checker.peers_to_compare().iter().map(|peer| (peer.id, hash_of(peer.id))).collect();
             self.peers = peers.iter().filter_map(|(id, hash)| hash.map(|_| *id)).collect();
@@ -225,15 +231,15 @@ impl<'c> PeriodComparison<'c> {
     }
 
     /// Returns the hashes of the peers that take part. One that fails takes no further part in this period.
-    async fn ask_peers(&mut self, slice: &RevisionSlice) -> BTreeMap<u64, PeerSliceHash> {
+    async fn fetch_peer_hashes(&mut self, slice: &RevisionSlice) -> BTreeMap<u64, PeerSliceHash> {
         let mut peers = self.checker.peers_to_compare();
         peers.retain(|peer| self.peers.contains(&peer.id));
-        let answers = client(self.checker, SLICE_TIME).hashes(&peers, slice).await;
-        let stays = |answer: &Result<_, _>| answer.as_ref().err().is_none_or(is_out_of_step);
-        self.peers = answers.iter().filter(|(_, answer)| stays(answer)).map(|(id, _)| *id).collect();
-        let hashes = answers
-            .into_iter()
-            .filter_map(|(id, answer)| Some((id, answer.inspect_err(|error| log_absence(id, error)).ok()?)));
+        let responses = client(self.checker, SLICE_TIME).hashes(&peers, slice).await;
+        let stays = |response: &Result<_, _>| response.as_ref().err().is_none_or(is_out_of_step);
+        self.peers = responses.iter().filter(|(_, response)| stays(response)).map(|(id, _)| *id).collect();
+        let hashes = responses.into_iter().filter_map(|(id, response)| {
+            Some((id, response.inspect_err(|error| log_absence(id, error)).ok()?))
+        });
         hashes.collect()
     }
 }
@@ -253,8 +259,8 @@ impl RevisionSlice {
     }
 
     /// Does the same for a peer's hash, if it covers the whole slice.
-    pub(super) fn comparable(&self, answer: &PeerSliceHash) -> Option<HashDone> {
-        (answer.end == self.revisions.end).then(|| self.as_hash(answer.hash))
+    pub(super) fn comparable(&self, response: &PeerSliceHash) -> Option<HashDone> {
+        (response.end == self.revisions.end).then(|| self.as_hash(response.hash))
     }
 }
 

@@ -46,14 +46,16 @@ pub(in crate::member) struct StartupCheck {
 impl StartupCheck {
     /// Returns `None` if there is nothing to compare: the member is alone, or has applied nothing yet.
     pub(in crate::member) fn new(opened: &OpenMember) -> Option<StartupCheck> {
-        let (config, booted) = (&opened.config, &opened.booted);
+        let config = &opened.config;
+        let booted = &opened.booted;
         let at_start = config.compare.at_start;
         let timeout = match at_start {
             AtStart::Never => return None,
             AtStart::Majority => config.peer_timeouts().request(),
             AtStart::Anyone => config.request_timeout(),
         };
-        let (member_id, cluster_id) = (booted.member_id, booted.cluster_id);
+        let member_id = booted.member_id;
+        let cluster_id = booted.cluster_id;
         let cluster = booted.state.cluster();
         let peers = other_members(cluster, member_id.0);
         let is_member = cluster.members.get(member_id.0).is_some();
@@ -99,7 +101,8 @@ impl StartupCheck {
 
     /// Compares the whole store if it is small, or if the operator asks for it. Returns the compared revision too.
     async fn compare_whole(&self) -> Option<(i64, StartComparison)> {
-        let (strict, stored_bytes) = (self.at_start == AtStart::Anyone, self.stored_bytes);
+        let strict = self.at_start == AtStart::Anyone;
+        let stored_bytes = self.stored_bytes;
         let hash = move |reader: Reader| {
             let is_small = reader.live_bytes()? < HASHED_STORE_BYTES_MAX && stored_bytes < STORED_BYTES_MAX;
             (strict || is_small).then(|| reader.hash_kv_anew(0)).transpose()
@@ -139,9 +142,9 @@ impl StartupCheck {
             progress: None,
             timeout: self.timeout,
         };
-        let answers = client.hashes(&self.peers, &slice).await.into_iter();
-        let peer_hashes: Vec<_> = answers
-            .map(|(id, answer)| (id, answer.ok().and_then(|answer| slice.comparable(&answer))))
+        let responses = client.hashes(&self.peers, &slice).await.into_iter();
+        let peer_hashes: Vec<_> = responses
+            .map(|(id, response)| (id, response.ok().and_then(|response| slice.comparable(&response))))
             .collect();
         let strict = self.at_start == AtStart::Anyone;
         Some((slice.horizon, compare_at_start(&slice.as_hash(own), &peer_hashes, strict)))

@@ -65,7 +65,9 @@ impl ClusterState {
             return;
         }
         if let Some(version) = now.version.filter(|version| before.version != Some(*version)) {
-            let (cluster, own, to) = (self.cluster_id, self.member_id, version.short());
+            let cluster = self.cluster_id;
+            let own = self.member_id;
+            let to = version.short();
             if let Some(from) = before.version.map(Version::short) {
                 info!("cluster-id" = %cluster, "local-member-id" = %own, from, to, "updated cluster version");
             } else {
@@ -194,20 +196,17 @@ impl VersionHandler {
     /// Makes a durable checkpoint after the cluster went to a lower version. The store then has nothing that an older
     /// build does not know (VE-6).
     async fn follow_down(&self) {
-        let (Some(storage), Some(version)) = (self.cluster.versions.storage(), self.cluster.view().version)
-        else {
-            return;
-        };
+        let Some(storage) = self.cluster.versions.storage() else { return };
+        let Some(version) = self.cluster.view().version else { return };
         if version >= storage {
             return;
         }
         let (to, done) = oneshot::channel();
-        if self.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)).is_ok()
-            && done.await.is_ok()
-        {
-            self.cluster.versions.set_storage(version);
-            info!("cluster-version" = version.short(), "The server is ready to downgrade");
-        }
+        let Ok(()) = self.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)) else { return };
+        // Without space the checkpointer gives no answer, and the next round tries again.
+        let Ok(()) = done.await else { return };
+        self.cluster.versions.set_storage(version);
+        info!("cluster-version" = version.short(), "The server is ready to downgrade");
     }
 
     /// Proposes a new version for the cluster, if it needs one.
@@ -242,9 +241,10 @@ impl VersionHandler {
 
     /// Ends a downgrade once all members run the lower version (VE-8).
     async fn end_downgrades(&self) {
-        let Some(period) = Some(self.config.downgrade_check).filter(|period| !period.is_zero()) else {
+        let period = self.config.downgrade_check;
+        if period.is_zero() {
             return;
-        };
+        }
         let mut due = every(period);
         loop {
             due.tick().await;

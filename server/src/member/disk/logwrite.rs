@@ -37,7 +37,8 @@ pub(in crate::member) struct LogWrite {
 
 impl LogWrite {
     pub fn begin(&self, now: Instant) {
-        *self.since.lock() = Some(now);
+        let before = self.since.lock().replace(now);
+        assert!(before.is_none(), "the log's stage makes one write at a time");
     }
 
     /// Ends the write. Returns it if it was reported as hanging.
@@ -54,9 +55,13 @@ impl LogWrite {
         limit: Duration,
         file: impl FnOnce() -> PathBuf,
     ) -> Option<HungWrite> {
-        let since = self.since.lock();
-        let late = since.filter(|since| now.duration_since(*since) > limit);
-        let since = late.filter(|_| self.hung.borrow().is_none())?;
+        // The lock is held to the end, so `end` cannot come between the check and the report.
+        let current = self.since.lock();
+        let since = (*current)?;
+        let is_late = now.duration_since(since) > limit;
+        if !is_late || self.hung.borrow().is_some() {
+            return None;
+        }
         let hung = HungWrite { file: file(), since };
         self.hung.send_replace(Some(hung.clone()));
         Some(hung)

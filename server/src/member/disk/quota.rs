@@ -41,10 +41,10 @@ const OVERLAY_BYTES: u64 = 64 << 10;
 /// The pause before the end of an alarm is proposed again.
 const END_RETRY: Duration = Duration::from_secs(2);
 /// A store without room for a value of 1 KiB is full, even if that room is over a tenth of a tiny quota.
-const ROOM_BYTES_MIN: u64 = 1536;
+const FREE_BYTES_MIN: u64 = 1536;
 
-fn has_room(usage: QuotaUsage) -> bool {
-    !usage.is_full() && usage.admits(ROOM_BYTES_MIN)
+fn has_space_left(usage: QuotaUsage) -> bool {
+    !usage.is_full() && usage.admits(FREE_BYTES_MIN)
 }
 
 /// What a member knows about its quota.
@@ -139,7 +139,8 @@ impl QuotaEnforcer {
         // etcd raises the alarm again with each refusal. One entry in the log is enough.
         let raised = self.cluster.view().alarms.is_on(self.cluster.member_id.0, pb::AlarmType::Nospace);
         // A write that is too large for the room that is left does not stop smaller ones.
-        if raised || self.config.quota_auto_disarm && has_room(usage) {
+        let admits_smaller = self.config.quota_auto_disarm && has_space_left(usage);
+        if raised || admits_smaller {
             return Err(errors::NO_SPACE);
         }
         self.proposer.propose_as_member(client.id, self.nospace_alarm()).await?;
@@ -154,9 +155,10 @@ impl QuotaEnforcer {
             loop {
                 let fits = self.disk.usage().is_none_or(|usage| usage.admits(cost));
                 let free = fits && !alarmed.load(Ordering::Acquire);
-                if free || self.disk.quota.reclaiming_since().is_none() || checked.changed().await.is_err() {
+                if free || self.disk.quota.reclaiming_since().is_none() {
                     return;
                 }
+                let Ok(()) = checked.changed().await else { return };
             }
         };
         tokio::select! {
@@ -195,9 +197,12 @@ impl QuotaMonitor {
         {
             log_usage(shared, usage, percent);
         }
-        let has_space = usage.is_none_or(has_room) && !shared.disk.space.is_short();
+        let has_space = usage.is_none_or(has_space_left) && !shared.disk.space.is_short();
         self.end_alarms(shared, has_space);
-        shared.disk.quota.reclaiming_since().is_some() && reclaim(shared, usage, has_space)
+        if shared.disk.quota.reclaiming_since().is_none() {
+            return false;
+        }
+        reclaim(shared, usage, has_space)
     }
 
     fn end_alarms(&mut self, shared: &SharedState, has_space: bool) {
@@ -255,7 +260,7 @@ mod tests {
     // rule: ALARM-2
     #[test]
     fn a_tiny_quota_is_full_once_a_small_write_does_not_fit() {
-        let room = |held_bytes, quota_bytes| has_room(QuotaUsage { held_bytes, quota_bytes });
+        let room = |held_bytes, quota_bytes| has_space_left(QuotaUsage { held_bytes, quota_bytes });
         assert!(room(3000, 5120) && !room(4000, 5120));
         assert!(room(899_999, 1_000_000) && !room(900_000, 1_000_000));
     }

@@ -130,19 +130,26 @@ impl ReserveFiles {
     pub fn fit(&self, store: StoreReserve, surplus: SurplusPolicy) -> Option<Error> {
         let mut sizing = self.sizing.lock();
         sizing.checkpoint_bytes = store.checkpoint_bytes;
-        let (wanted, held) = (store.bytes.next_multiple_of(PAGE_BYTES), self.store.measure());
+        let wanted = store.bytes.next_multiple_of(PAGE_BYTES);
+        let held = self.store.measure();
         if wanted >= held {
             sizing.needed = Instant::now();
         }
         let stays = surplus == SurplusPolicy::Keep && sizing.needed.elapsed() < SHRINK_AFTER;
         let store = if stays { wanted.max(held) } else { wanted };
+        let fitted = self.resize_both(store, held, &sizing);
+        let failed_before = sizing.failed;
+        sizing.failed = fitted.is_err();
+        if failed_before { None } else { fitted.err() }
+    }
+
+    /// Gives the store's file `store_bytes`, of which it has `held_bytes`, and the log's file its size.
+    fn resize_both(&self, store_bytes: u64, held_bytes: u64, sizing: &SizingState) -> Result<(), Error> {
         // The log's file may need the room that the store's file frees.
-        let fitted = (self.store.resize(store.min(held)))
-            .and_then(|()| self.log.resize(self.log_bytes))
-            .and_then(|()| self.store.resize(store))
-            .and_then(|()| self.restore_start_space(&sizing));
-        let failed_before = std::mem::replace(&mut sizing.failed, fitted.is_err());
-        fitted.err().filter(|_| !failed_before)
+        self.store.resize(store_bytes.min(held_bytes))?;
+        self.log.resize(self.log_bytes)?;
+        self.store.resize(store_bytes)?;
+        self.restore_start_space(sizing)
     }
 
     /// Fills the lower half of the log's file from the store's, as far as the next checkpoint can do without it.
@@ -186,9 +193,11 @@ impl ReserveFiles {
                 break;
             }
             let of_log = missing.min(from_log);
+            let of_store = missing - of_log;
             self.log.give_up(of_log)?;
-            self.store.give_up(missing - of_log)?;
-            (from_log, from_store) = (from_log - of_log, from_store - (missing - of_log));
+            self.store.give_up(of_store)?;
+            from_log -= of_log;
+            from_store -= of_store;
             result = call();
         }
         result
@@ -220,7 +229,8 @@ impl ReserveFiles {
 
     /// Returns how much `user` may take now: from the log's file, and from the store's.
     fn available_bytes(&self, user: SpaceUser, sizing: &SizingState) -> (u64, u64) {
-        let (log, store) = (self.log.measure(), self.store.measure());
+        let log = self.log.measure();
+        let store = self.store.measure();
         if user == SpaceUser::Store {
             return (0, store);
         }

@@ -285,8 +285,9 @@ impl SpaceNeeds {
     pub fn admits_spare(&self) -> bool {
         let for_checkpoint = if self.one_disk { self.tree.lacks_bytes } else { 0 };
         let fits = self.log.free_bytes >= for_checkpoint.saturating_add(self.reserve_bytes);
+        let is_needed_and_fits = self.log.lacks_bytes > 0 && fits;
         // If the free space is not known, the log tries.
-        !self.reports_free || !self.is_tight() || self.log.lacks_bytes > 0 && fits
+        !self.reports_free || !self.is_tight() || is_needed_and_fits
     }
 
     /// Returns how many bytes a reserve file may take without making the disk nearly full.
@@ -306,12 +307,17 @@ impl MemberDisk {
     pub fn admit_growth(&self, cost: u64) -> Result<(), RpcError> {
         let cost = signed(cost * COPIES + BLOCKS_BYTES);
         let space = &self.space;
-        if space.left.fetch_sub(cost, Ordering::AcqRel) >= cost {
+        let left_before = space.left.fetch_sub(cost, Ordering::AcqRel);
+        if left_before >= cost {
             return Ok(());
         }
-        if !space.is_short() && self.measure_space(cost).left_bytes() >= cost && !space.is_short() {
-            space.left.fetch_sub(cost, Ordering::AcqRel);
-            return Ok(());
+        if !space.is_short() {
+            let needs = self.measure_space(cost);
+            // The measurement may have found a shortage.
+            if needs.left_bytes() >= cost && !space.is_short() {
+                space.left.fetch_sub(cost, Ordering::AcqRel);
+                return Ok(());
+            }
         }
         space.refused.fetch_add(1, Ordering::Relaxed);
         Err(errors::NO_SPACE)
@@ -320,11 +326,13 @@ impl MemberDisk {
     /// Measures the room, for a caller that wants to write `wanted` bytes. Logs a shortage that begins, lasts or
     /// ends.
     pub fn measure_space(&self, wanted: i64) -> SpaceNeeds {
-        let (space, needs) = (&self.space, self.needs());
+        let space = &self.space;
+        let needs = self.needs();
         let left = if space.waits() { -1 } else { needs.left_bytes() };
         let calm = signed(space.reserve_bytes / CALM_PART);
         // One very large write does not stop the others.
-        let short = left < if space.is_short() { calm } else { wanted.min(calm) };
+        let left_min = if space.is_short() { calm } else { wanted.min(calm) };
+        let short = left < left_min;
         let sure = needs.sure_bytes(self.settings.request_bytes_max() as u64);
         let until_measure = left.min(signed(sure * COPIES));
         space.left.store(if short { -1 } else { until_measure }, Ordering::Release);
@@ -340,13 +348,15 @@ impl MemberDisk {
 
     fn needs(&self) -> SpaceNeeds {
         let space = &self.space;
-        let (log, store) = (self.wal.stats(), self.db.stats());
+        let log = self.wal.stats();
+        let store = self.db.stats();
         let on_its_way = self.admission.bytes() * COPIES;
         let tree_has = store.free_bytes.saturating_sub(store.hole_bytes) + space.reserves.store_bytes();
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
         let free =
             |dir: &Path| self.config.options.vfs.room(dir).ok().flatten().map(|found| found.free_bytes);
-        let (log_free, tree_free) = (free(&self.dir.wal), free(&self.dir.member));
+        let log_free = free(&self.dir.wal);
+        let tree_free = free(&self.dir.member);
         // If the file system does not report its free space, a refused spare segment shows that it is full.
         let of_log = if space.spare_refused.load(Ordering::Acquire) { 0 } else { u64::MAX };
         let mut log_disk =
@@ -367,7 +377,9 @@ impl MemberDisk {
     /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that
     /// the store needs. Otherwise it follows the size of the store, so that a small store holds little.
     pub fn store_reserve(&self, tight: bool) -> StoreReserve {
-        let (space, needs, store) = (&self.space, self.needs(), self.db.stats());
+        let space = &self.space;
+        let needs = self.needs();
+        let store = self.db.stats();
         let held = space.reserves.store_bytes();
         let needed = (held + needs.tree.lacks_bytes).saturating_sub(needs.tree.spare_bytes);
         // The overlay may grow before the file does.
@@ -403,7 +415,8 @@ impl MemberDisk {
         let now = Instant::now();
         let Some(DiskShortage { file_system, free_bytes, wanted_bytes }) = shortage else {
             let Some(ShortageLog { over, .. }) = &mut *logged else { return };
-            if now.duration_since(*over.get_or_insert(now)) >= OVER_AFTER {
+            let over_since = *over.get_or_insert(now);
+            if now.duration_since(over_since) >= OVER_AFTER {
                 *logged = None;
                 info!("there is room on the disk again: writes go on");
             }

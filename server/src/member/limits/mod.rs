@@ -46,7 +46,8 @@ impl LimitHandler {
     ) -> Result<LimitList, RpcError> {
         self.linearizer.check_can_respond().await?;
         self.linearizer.catch_up().await.map_err(|error| self.linearizer.read_error(error))?;
-        let (subject, before) = (request.subject.clone(), self.limit_of(&request.subject));
+        let subject = request.subject.clone();
+        let before = self.limit_of(&request.subject);
         request.applied_to(before.as_ref().map(|status| &status.limit))?;
         if self.limits.is_empty() {
             self.check_first_limit(&subject)?;
@@ -92,8 +93,8 @@ impl LimitHandler {
             return Err(errors::USER_NOT_FOUND);
         }
         let is_ready = |id: u64| {
-            id == self.cluster.member_id.0
-                || self.cluster.peers.knows_limits(id) && self.cluster.peers.connected_since(id).is_some()
+            let peers = &self.cluster.peers;
+            id == self.cluster.member_id.0 || (peers.knows_limits(id) && peers.connected_since(id).is_some())
         };
         let unready = self.cluster.view().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
         unready.map_or(Ok(()), |id| Err(unsupported_by(id)))

@@ -58,7 +58,7 @@ const PAUSE_COUNT_MIN: u64 = 10;
 
 /// What one period showed. Later variants weigh more.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum PeriodVerdict {
+enum PeriodOutcome {
     Silent,
     Fine,
     /// The period was fine, but earlier ones had too many slow requests.
@@ -86,7 +86,9 @@ impl PaceController {
         if self.jobs == 0 {
             self.learn(now, totals);
             self.sources.iter_mut().for_each(|source| source.credit = 0);
-            (self.share, self.due, self.is_paused) = (SHARE_FULL, now + PERIOD, false);
+            self.share = SHARE_FULL;
+            self.due = now + PERIOD;
+            self.is_paused = false;
         }
         self.jobs += 1;
     }
@@ -107,18 +109,21 @@ impl PaceController {
     /// Ends a period.
     pub fn observe(&mut self, now: Duration, totals: &LatencyTotals) {
         self.due = now + PERIOD;
-        if std::mem::take(&mut self.is_paused) || self.jobs == 0 {
+        let was_paused = self.is_paused;
+        self.is_paused = false;
+        // No job has worked in this period, so its latencies count as usual.
+        if was_paused || self.jobs == 0 {
             return self.learn(now, totals);
         }
         let [reads, writes, syncs] = std::array::from_fn(|at| self.sources[at].end_period(&totals[at]));
-        match reads.max(if writes == PeriodVerdict::Silent { syncs } else { writes }) {
-            PeriodVerdict::Silent | PeriodVerdict::Fine => {
+        match reads.max(if writes == PeriodOutcome::Silent { syncs } else { writes }) {
+            PeriodOutcome::Silent | PeriodOutcome::Fine => {
                 self.share = (self.share + SHARE_STEP).min(SHARE_FULL)
             }
-            PeriodVerdict::InDebt => {}
-            PeriodVerdict::Slow if self.share > SHARE_MIN => self.share = (self.share * 2 / 3).max(SHARE_MIN),
+            PeriodOutcome::InDebt => {}
+            PeriodOutcome::Slow if self.share > SHARE_MIN => self.share = (self.share * 2 / 3).max(SHARE_MIN),
             // Clients that suffer even beside the least share may suffer from their own load.
-            PeriodVerdict::Slow | PeriodVerdict::Unknown => self.pause(now),
+            PeriodOutcome::Slow | PeriodOutcome::Unknown => self.pause(now),
         }
     }
 
@@ -136,7 +141,9 @@ impl PaceController {
 
     fn pause(&mut self, now: Duration) {
         if now >= self.next_pause {
-            (self.is_paused, self.due, self.next_pause) = (true, now + PAUSE, now + PAUSE_INTERVAL);
+            self.is_paused = true;
+            self.due = now + PAUSE;
+            self.next_pause = now + PAUSE_INTERVAL;
         }
     }
 }
@@ -156,34 +163,39 @@ struct SourceHistory {
 
 impl SourceHistory {
     fn take_period(&mut self, total: &LatencyHistogram) -> LatencyHistogram {
-        total.minus(&std::mem::replace(&mut self.seen, *total))
+        let period = total.minus(&self.seen);
+        self.seen = *total;
+        period
     }
 
     fn learn(&mut self, now: Duration, total: &LatencyHistogram) {
         self.newer = self.take_period(total).plus(&self.newer);
         if now >= self.newer_since + GENERATION_AGE && self.newer.count() >= GENERATION_COUNT {
-            (self.older, self.newer_since) = (std::mem::take(&mut self.newer), now);
+            self.older = std::mem::take(&mut self.newer);
+            self.newer_since = now;
         }
     }
 
-    fn end_period(&mut self, total: &LatencyHistogram) -> PeriodVerdict {
-        let (period, usual) = (self.take_period(total), self.older.plus(&self.newer));
+    fn end_period(&mut self, total: &LatencyHistogram) -> PeriodOutcome {
+        let period = self.take_period(total);
+        let usual = self.older.plus(&self.newer);
         if usual.count() < USUAL_COUNT_MIN {
             return if period.count() < PAUSE_COUNT_MIN {
-                PeriodVerdict::Silent
+                PeriodOutcome::Silent
             } else {
-                PeriodVerdict::Unknown
+                PeriodOutcome::Unknown
             };
         }
         let limit = (usual.p99_bucket() + SLOW_BUCKETS).max(bucket_of(SLOW_MIN));
-        let (count, cost) = (period.count() as i64, period.count_above(limit) as i64 * SLOW_COST);
+        let count = period.count() as i64;
+        let cost = period.count_above(limit) as i64 * SLOW_COST;
         let earned = count.max(CREDIT_MIN);
         self.credit = (self.credit + earned - cost).clamp(-earned * CREDIT_PERIODS, earned * CREDIT_PERIODS);
         match (self.credit < 0, cost > count) {
-            (true, true) => PeriodVerdict::Slow,
-            (true, false) => PeriodVerdict::InDebt,
-            (false, _) if count == 0 => PeriodVerdict::Silent,
-            (false, _) => PeriodVerdict::Fine,
+            (true, true) => PeriodOutcome::Slow,
+            (true, false) => PeriodOutcome::InDebt,
+            (false, _) if count == 0 => PeriodOutcome::Silent,
+            (false, _) => PeriodOutcome::Fine,
         }
     }
 }

@@ -37,7 +37,8 @@ impl LatencyHistogram {
 
     /// Returns the bucket of the 99th percentile.
     pub fn p99_bucket(&self) -> usize {
-        let (allowed, mut above) = (self.count() / 100, 0);
+        let allowed = self.count() / 100;
+        let mut above = 0;
         let is_reached = |count: &u64| {
             above += count;
             above > allowed

@@ -101,7 +101,8 @@ impl ThreadPace {
         let rest = controller.rest(now, worked, self.waited);
         drop(controller);
         thread::sleep(rest);
-        (self.since, self.waited) = (Instant::now(), Duration::ZERO);
+        self.since = Instant::now();
+        self.waited = Duration::ZERO;
     }
 
     /// Runs a call that waits for another stage of the job. Its time counts as rest.
@@ -125,7 +126,8 @@ pub(super) fn spawn_background<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<oneshot::Receiver<T>> {
-    let ((to, result), bind_thread) = (oneshot::channel(), compat::thread_binder());
+    let (to, result) = oneshot::channel();
+    let bind_thread = compat::thread_binder();
     thread::Builder::new().name(name.to_owned()).spawn(move || {
         bind_thread();
         // On Linux this changes only the calling thread. If a sandbox forbids it, the rests still protect clients.

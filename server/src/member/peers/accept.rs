@@ -151,7 +151,8 @@ pub(super) fn check_addressed(hello: &Hello, cluster: ClusterId, own: MemberId) 
 }
 
 pub(super) fn make_welcome(shared: &SharedState, hello: &Hello) -> Welcome {
-    let (cluster_id, member_id) = (shared.cluster_id.0, shared.member_id.0);
+    let cluster_id = shared.cluster_id.0;
+    let member_id = shared.member_id.0;
     Welcome { cluster_id, member_id, protocol: hello.protocol(), position: None }
 }
 

@@ -136,7 +136,7 @@ pub(super) fn admit(
         text.map(|text| u64::from_str_radix(text, 16).unwrap_or_default())
     };
     let cluster = shared.cluster.view();
-    let (Some(from), Some(to)) = (id(FROM), id(TO)) else {
+    let Some((from, to)) = id(FROM).zip(id(TO)) else {
         let own = shared.member_id.0;
         let is_open = is_certified || !shared.peers.features.all_name_themselves(&cluster.members, own);
         return if is_open {
@@ -145,7 +145,8 @@ pub(super) fn admit(
             Err(forbidden("it does not say which member it is"))
         };
     };
-    let (protocol_min, protocol_max) = (*PROTOCOLS.start(), *PROTOCOLS.end());
+    let protocol_min = *PROTOCOLS.start();
+    let protocol_max = *PROTOCOLS.end();
     // A request may leave the cluster out, as etcd's members do. Then only the members are checked.
     let cluster_id = id(CLUSTER).unwrap_or(shared.cluster_id.0);
     let hello = Hello { cluster_id, from, to, protocol_min, protocol_max, ..Hello::default() };

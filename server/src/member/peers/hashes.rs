@@ -93,7 +93,8 @@ impl HashQuery {
         let body = Bytes::from(body.to_string());
         let mut reason = HashError::NoAddress;
         for url in &peer.urls {
-            let (dialer, body) = (&self.reach, body.clone());
+            let dialer = &self.reach;
+            let body = body.clone();
             let request =
                 http::request_peer(dialer, url, Method::GET, HASH_KV, &headers, body, self.patience);
             match request

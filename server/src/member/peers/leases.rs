@@ -147,7 +147,8 @@ impl LeaseForwarder {
         let leader = self.cluster.raft.leader.load(Ordering::Acquire);
         let body = bytes::Bytes::from(body);
         for url in self.cluster.peers.urls_of(leader) {
-            let (dialer, connection) = (&self.config.reach, &self.cluster.peers.to_leader);
+            let dialer = &self.config.reach;
+            let connection = &self.cluster.peers.to_leader;
             let identity = self.cluster.identity_for(MemberId(leader));
             // The leader asks a quorum before it responds.
             let timeout = self.config.peer_timeouts().handshake();
@@ -169,8 +170,8 @@ impl LeaseForwarder {
     }
 
     /// Returns once another member leads. A lease must not wait for the timeout of a request to a dead leader.
-    async fn wait_for_other_leader(&self, asked: u64) {
-        while [0, asked].contains(&self.cluster.raft.leader.load(Ordering::Acquire)) {
+    async fn wait_for_other_leader(&self, old_leader: u64) {
+        while [0, old_leader].contains(&self.cluster.raft.leader.load(Ordering::Acquire)) {
             tokio::time::sleep(RETRY).await;
         }
     }

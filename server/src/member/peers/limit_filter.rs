@@ -39,8 +39,9 @@ impl LimitFilter {
             return;
         }
         let has_limits = !shared.limits.is_empty();
+        let has_cut = cut_entries(messages, has_limits);
         // A peer that has not called yet may know limits. Raft repeats the entries once it answers.
-        if cut_entries(messages, has_limits) && knows_limits == Some(false) && self.is_due() {
+        if has_cut && knows_limits == Some(false) && self.is_due() {
             self.acted_at = Some(Instant::now());
             if has_limits {
                 warn!(
@@ -77,10 +78,10 @@ fn cut_entries(messages: &mut [PeerMessage], cuts_all: bool) -> bool {
 async fn send_new_snapshot(shared: Arc<SharedState>, peer: MemberId) {
     let (to, done) = oneshot::channel();
     // Both fail only when the member ends.
-    if shared.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)).is_ok()
-        && done.await.is_ok()
-        && shared.limits.is_empty()
-    {
+    let Ok(()) = shared.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)) else { return };
+    let Ok(()) = done.await else { return };
+    // A new limit may have been set meanwhile, and the checkpoint may hold it.
+    if shared.limits.is_empty() {
         snapshot::send(shared, peer).await;
     }
 }

@@ -208,7 +208,7 @@ pub async fn fetch_members(
     let response = http::request_peer(dialer, url, Method::GET, MEMBERS, &[], Bytes::new(), timeout).await?;
     let cluster = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let cluster = cluster.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let members = parse(&response.body).filter(|_| response.status == StatusCode::OK);
+    let members = if response.status == StatusCode::OK { parse(&response.body) } else { None };
     members.zip(cluster).ok_or_else(|| {
         ConnectError::Io(io::Error::other(format!(
             "{} to {MEMBERS}: it is not a running member",

@@ -88,7 +88,8 @@ pub async fn serve_from(
     is_certified: bool,
     request: Request<IncomingBody>,
 ) -> Response<ResponseBody> {
-    let (shared, path) = (member.shared(), request.uri().path());
+    let shared = member.shared();
+    let path = request.uri().path();
     if accept::is_ours(path) {
         return accept::serve(member, address, request).await;
     }
@@ -104,7 +105,7 @@ pub async fn serve_from(
 }
 
 /// Returns the refusal for a plain request, unless it names a member as its sender.
-pub(super) fn reject_stranger(
+pub(super) fn reject_non_member(
     shared: &SharedState,
     is_certified: bool,
     headers: &::http::HeaderMap,
@@ -148,6 +149,27 @@ struct OutboxQueue {
     open: Option<Instant>,
 }
 
+impl OutboxQueue {
+    /// Takes the messages for one frame.
+    fn take_batch(&mut self) -> Vec<PeerMessage> {
+        let mut batch = Vec::new();
+        let mut bytes_left = BATCH_BYTES;
+        while batch.len() < wire::MESSAGES_MAX {
+            let Some(message) = self.messages.pop_front() else { break };
+            let bytes = message.encoded_len();
+            if bytes > bytes_left && !batch.is_empty() {
+                self.messages.push_front(message);
+                break;
+            }
+            self.bytes -= bytes;
+            bytes_left = bytes_left.saturating_sub(bytes);
+            batch.push(message);
+        }
+        debug_assert!(self.bytes == 0 || !self.messages.is_empty(), "an empty queue counts no bytes");
+        batch
+    }
+}
+
 impl PeerOutbox {
     fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
         self.queue.lock()
@@ -185,23 +207,7 @@ impl PeerOutbox {
     async fn next(&self) -> Vec<PeerMessage> {
         loop {
             let filled = self.filled.notified();
-            let mut batch = Vec::new();
-            {
-                let mut queue = self.queue();
-                let mut left = BATCH_BYTES;
-                while batch.len() < wire::MESSAGES_MAX
-                    && let Some(message) = queue.messages.pop_front()
-                {
-                    let bytes = message.encoded_len();
-                    if bytes > left && !batch.is_empty() {
-                        queue.messages.push_front(message);
-                        break;
-                    }
-                    queue.bytes -= bytes;
-                    left = left.saturating_sub(bytes);
-                    batch.push(message);
-                }
-            }
+            let batch = self.queue().take_batch();
             if !batch.is_empty() {
                 return batch;
             }
@@ -380,7 +386,8 @@ impl Peers {
     /// that did not get their entries.
     pub(super) fn dispatch(&self, messages: impl Iterator<Item = PeerMessage>) -> Vec<ReplicaMessage> {
         let table = self.table.read();
-        let (mut unreachable, mut feedback) = (Vec::new(), Vec::new());
+        let mut unreachable = Vec::new();
+        let mut feedback = Vec::new();
         for message in messages {
             let lane = if message.is_urgent() { Lane::Urgent } else { Lane::Data };
             let peer = table.get(&message.to);

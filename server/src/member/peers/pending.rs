@@ -92,8 +92,8 @@ impl PendingPeers {
     /// Returns the same, but without callers that were admitted on their own word.
     fn trusted(&self, callers: &PendingCallers, members: &Members, own: u64) -> PeerUrls {
         // Until this member has applied its own membership, it has not applied the others either.
-        let early = self.known.iter().filter(|_| members.get(own).is_none());
-        let all = early.chain(&callers.confirmed);
+        let from_start = if members.get(own).is_none() { Some(&self.known) } else { None };
+        let all = from_start.into_iter().flatten().chain(&callers.confirmed);
         let new = all.filter(|(id, _)| members.get(**id).is_none() && !members.is_removed(**id));
         new.map(|(id, urls)| (*id, urls.clone())).collect()
     }
@@ -140,7 +140,9 @@ impl PendingPeers {
 
 /// Admits or refuses a caller that is neither a member nor a removed member, as far as this member has applied.
 pub async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> Result<(), PeerRejection> {
-    let (peers, own, from) = (&shared.peers, shared.member_id.0, hello.from);
+    let peers = &shared.peers;
+    let own = shared.member_id.0;
+    let from = hello.from;
     if peers.get(from).is_some() {
         return Ok(());
     }
@@ -167,7 +169,8 @@ pub async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> R
     };
     match outcome {
         PeerLookup::Confirmed(urls) => {
-            if !peers.pending.confirm(from, urls.clone()) {
+            let is_remembered = peers.pending.confirm(from, urls.clone());
+            if !is_remembered {
                 let text =
                     format!("{} has heard of too many members that it has not applied", shared.member_id);
                 return Err(PeerRejection(StatusCode::SERVICE_UNAVAILABLE, text));

@@ -65,7 +65,8 @@ const CHECKPOINTS_AWAITED: u32 = 50;
 
 /// Answers a member of the cluster that has no store and asks for one.
 pub(super) async fn serve_request(shared: &Arc<SharedState>, hello: &Hello) -> Response<ResponseBody> {
-    let (peer, wanted) = (MemberId(hello.from), LogIndex(hello.wanted));
+    let peer = MemberId(hello.from);
+    let wanted = LogIndex(hello.wanted);
     if shared.cluster.view().members.get(peer.0).is_none() {
         let text = format!("{peer} is no member of this cluster");
         return PeerRejection(StatusCode::FORBIDDEN, text).into();
@@ -135,7 +136,7 @@ pub struct StoreReceiver {
     frame_bytes_max: usize,
     timeouts: PeerTimeouts,
     slot: SnapshotSlot,
-    taken: mpsc::Sender<SnapshotReceiver>,
+    received: mpsc::Sender<SnapshotReceiver>,
     /// The peers that were asked. A store from any other peer is refused.
     requested: Mutex<BTreeSet<MemberId>>,
 }
@@ -147,7 +148,8 @@ impl StoreReceiver {
     }
 
     fn welcome(&self, protocol: u32) -> Welcome {
-        let (cluster_id, member_id) = (self.cluster_id.0, self.member_id.0);
+        let cluster_id = self.cluster_id.0;
+        let member_id = self.member_id.0;
         Welcome { cluster_id, member_id, protocol, position: None }
     }
 
@@ -162,13 +164,13 @@ impl StoreReceiver {
             return PeerRejection(StatusCode::SERVICE_UNAVAILABLE, text).into();
         }
         let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
-        match self.take(&mut frames).await {
+        match self.admit(&mut frames).await {
             Ok((intake, protocol)) => self.receive(intake, frames, protocol).await,
             Err(rejection) => rejection.into(),
         }
     }
 
-    async fn take(
+    async fn admit(
         &self,
         frames: &mut FrameReader<IncomingBody>,
     ) -> Result<(SnapshotIntake, u32), PeerRejection> {
@@ -202,7 +204,7 @@ impl StoreReceiver {
             {
                 responses.send(frame(&endpoint.welcome(protocol))).await.ok();
                 // This fails only if the process ends, and then nothing needs the store.
-                endpoint.taken.send(receiver).await.ok();
+                endpoint.received.send(receiver).await.ok();
             }
         });
         snapshot_response(body)
@@ -249,7 +251,8 @@ pub(in crate::member) async fn fetch_store(
 ) -> Result<(), StartError> {
     let dir = DataDir::take(config)?;
     let reading = {
-        let (vfs, wal) = (config.options.vfs.clone(), dir.wal.clone());
+        let vfs = config.options.vfs.clone();
+        let wal = dir.wal.clone();
         move || KnownLog::read(&*vfs, &wal)
     };
     let log = tokio::task::spawn_blocking(reading).await.expect("reading a log does not panic");
@@ -257,7 +260,8 @@ pub(in crate::member) async fn fetch_store(
         damaged if damaged.is_corrupt() => BootError::LogDamaged(damaged),
         other => other.into(),
     })?;
-    let (member_id, mut rounds) = (MemberId(log.member_id), 0);
+    let member_id = MemberId(log.member_id);
+    let mut rounds = 0;
     let cluster_id = loop {
         if let Some((cluster_id, _)) = find_cluster(config, urls, member_id).await {
             break cluster_id;
@@ -270,7 +274,7 @@ pub(in crate::member) async fn fetch_store(
     };
     let mut options = Options::default();
     options.vfs = config.options.vfs.clone();
-    let (taken, stores) = mpsc::channel(1);
+    let (received, stores) = mpsc::channel(1);
     let file = dir.member.join("incoming.tmp");
     let endpoint = Arc::new(StoreReceiver {
         cluster_id,
@@ -280,7 +284,7 @@ pub(in crate::member) async fn fetch_store(
         frame_bytes_max: frame_bytes_max(config),
         timeouts: config.peer_timeouts(),
         slot: SnapshotSlot::default(),
-        taken,
+        received,
         requested: Default::default(),
     });
     on_ready(endpoint.clone());
@@ -312,13 +316,20 @@ impl StoreRepair<'_> {
     async fn run(mut self, urls: &[String]) -> Result<(), StartError> {
         let mut urls = urls.to_vec();
         loop {
-            let found = find_cluster(self.config, &urls, self.endpoint.member_id).await;
-            for member in found.filter(|(id, _)| *id == self.endpoint.cluster_id).map_or(Vec::new(), |f| f.1)
-            {
-                urls.extend(
-                    member.peer_urls.iter().filter(|url| !urls.contains(url)).cloned().collect::<Vec<_>>(),
-                );
-                if self.request_store(&member).await && self.take(MemberId(member.id)).await? {
+            let members = match find_cluster(self.config, &urls, self.endpoint.member_id).await {
+                Some((cluster_id, members)) if cluster_id == self.endpoint.cluster_id => members,
+                _ => Vec::new(),
+            };
+            for member in members {
+                let new_urls: Vec<_> =
+                    member.peer_urls.iter().filter(|url| !urls.contains(url)).cloned().collect();
+                urls.extend(new_urls);
+                let will_send = self.request_store(&member).await;
+                if !will_send {
+                    continue;
+                }
+                let is_installed = self.install_store(MemberId(member.id)).await?;
+                if is_installed {
                     return Ok(());
                 }
             }
@@ -329,10 +340,9 @@ impl StoreRepair<'_> {
     /// Asks a peer for its store. Returns whether the peer will send it.
     async fn request_store(&self, peer: &pb::Member) -> bool {
         for url in &peer.peer_urls {
-            match timeout(self.endpoint.timeouts.silence(), self.request_store_at(MemberId(peer.id), url))
-                .await
-                .unwrap_or(Err(DialError::Late))
-            {
+            let request = self.request_store_at(MemberId(peer.id), url);
+            let response = timeout(self.endpoint.timeouts.silence(), request).await;
+            match response.unwrap_or(Err(DialError::Late)) {
                 Ok(()) => {
                     info!(
                         "remote-peer-id" = %MemberId(peer.id),
@@ -353,6 +363,7 @@ impl StoreRepair<'_> {
         let endpoint = &self.endpoint;
         let hello =
             Hello { wanted: self.wanted, ..Hello::new(endpoint.cluster_id.0, endpoint.member_id.0, peer.0) };
+        // The peer may begin to send before its response arrives here.
         self.endpoint.requested.lock().insert(peer);
         let (frames, body) = mpsc::channel(1);
         let mut connection = PeerConnection::open(&self.config.reach, url, endpoint.timeouts).await?;
@@ -363,7 +374,7 @@ impl StoreRepair<'_> {
     }
 
     /// Waits for the store of a peer that was asked, and installs it if it fits. Returns whether it did.
-    async fn take(&mut self, peer: MemberId) -> Result<bool, StartError> {
+    async fn install_store(&mut self, peer: MemberId) -> Result<bool, StartError> {
         // The peer waits for a checkpoint, and then connects.
         let begin_timeout = CHECKPOINT * CHECKPOINTS_AWAITED + self.endpoint.timeouts.silence();
         let receiver = loop {
@@ -373,13 +384,15 @@ impl StoreRepair<'_> {
                 Err(_) => return Ok(false),
             }
         };
-        let (log, path) = (self.log.clone(), repair::store_file(&self.dir.member));
+        let log = self.log.clone();
+        let path = repair::store_file(&self.dir.member);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
         let other = InstallId(draw(self.config.seed, now));
         let installing = move || {
             let mut receiver = receiver;
             let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
-            let (index, term) = (received.meta().applied_index, received.meta().applied_term);
+            let index = received.meta().applied_index;
+            let term = received.meta().applied_term;
             let fit = log.fit_store(LogIndex(index), Term(term), other);
             if let StoreFit::Install(install) = fit {
                 received.install(&path, install)?;

@@ -57,7 +57,7 @@ pub(in crate::member) struct SliceClient {
 
 impl SliceClient {
     pub async fn statuses(&self, peers: &[PeerAddress]) -> Vec<(u64, Result<ComparisonStatus, HashError>)> {
-        self.ask_all(peers, Value::Null, read_status).await
+        self.request_all(peers, Value::Null, read_status).await
     }
 
     pub async fn hashes(
@@ -65,10 +65,10 @@ impl SliceClient {
         peers: &[PeerAddress],
         slice: &RevisionSlice,
     ) -> Vec<(u64, Result<PeerSliceHash, HashError>)> {
-        self.ask_all(peers, slice_json(slice), |body| read_hash(body, slice)).await
+        self.request_all(peers, slice_json(slice), |body| read_hash(body, slice)).await
     }
 
-    async fn ask_all<T>(
+    async fn request_all<T>(
         &self,
         peers: &[PeerAddress],
         slice: Value,
@@ -76,7 +76,7 @@ impl SliceClient {
     ) -> Vec<(u64, Result<T, HashError>)> {
         let body = json!({ "progress": self.progress.as_ref().map(progress_json), "slice": slice });
         let body = Bytes::from(body.to_string());
-        let responses = join_all(peers.iter().map(|peer| self.ask(peer, body.clone()))).await;
+        let responses = join_all(peers.iter().map(|peer| self.request(peer, body.clone()))).await;
         let read = |response: PeerResponse| {
             check_response(&response, self.cluster)?;
             read(&serde_json::from_slice(&response.body).unwrap_or_default()).ok_or(HashError::Malformed)
@@ -85,11 +85,12 @@ impl SliceClient {
     }
 
     /// Returns the first response from any URL of a peer.
-    async fn ask(&self, peer: &PeerAddress, body: Bytes) -> Result<PeerResponse, HashError> {
+    async fn request(&self, peer: &PeerAddress, body: Bytes) -> Result<PeerResponse, HashError> {
         let headers = PeerIdentity { cluster: self.cluster, from: self.own, to: MemberId(peer.id) }.headers();
         let mut reason = HashError::NoAddress;
         for url in &peer.urls {
-            let (dialer, body) = (&self.dialer, body.clone());
+            let dialer = &self.dialer;
+            let body = body.clone();
             match http::request_peer(dialer, url, Method::GET, HASH_SLICE, &headers, body, self.timeout).await
             {
                 Ok(response) => return Ok(response),
@@ -118,7 +119,8 @@ pub(super) async fn serve(
         return reply(StatusCode::BAD_REQUEST, "error reading body\n");
     };
     let body: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
-    let (progress, slice) = (read_progress(&body["progress"]), read_slice(&body["slice"]));
+    let progress = read_progress(&body["progress"]);
+    let slice = read_slice(&body["slice"]);
     if let Some(progress) = progress {
         hasher.adopt(progress);
     }

@@ -141,7 +141,8 @@ impl MessageBatch {
     /// # Errors
     /// If the frame holds something else, or more than any member sends at once.
     pub fn read(bytes: Bytes) -> Result<MessageBatch, FrameError> {
-        let (mut messages, mut entries) = (0, 0);
+        let mut messages = 0;
+        let mut entries = 0;
         for_each_field(&bytes, MESSAGES_TAG, |message| {
             messages += 1;
             for_each_field(message, ENTRIES_TAG, |_| {
@@ -327,7 +328,8 @@ where
         }
         self.buffer.advance(HEAD_BYTES);
         let content = self.buffer.split_to(bytes).freeze();
-        let (stated, found) = (u32::from_be_bytes(sum), crc32fast::hash(&content));
+        let stated = u32::from_be_bytes(sum);
+        let found = crc32fast::hash(&content);
         if stated != found {
             return Err(FrameError::Changed { stated, found });
         }

@@ -62,7 +62,8 @@ impl AdmissionQueue {
             return Err(errors::REQUEST_TOO_MANY_REQUESTS);
         }
         let mut waiter = {
-            let (now_us, mut state) = (self.now_us(), self.state.lock());
+            let now_us = self.now_us();
+            let mut state = self.state.lock();
             if state.is_closed {
                 return Err(RETRY_ELSEWHERE);
             }
@@ -119,7 +120,8 @@ impl AdmissionQueue {
     }
 
     fn change(&self, change: impl FnOnce(&mut WriteScheduler<oneshot::Sender<Permit>>, u64)) {
-        let (now_us, mut state) = (self.now_us(), self.state.lock());
+        let now_us = self.now_us();
+        let mut state = self.state.lock();
         change(&mut state.scheduler, now_us);
         state.admit_waiting(now_us);
     }
@@ -141,7 +143,8 @@ impl AdmissionState {
 
 impl Drop for QueuedWrite<'_> {
     fn drop(&mut self) {
-        let (now_us, mut state) = (self.admission.now_us(), self.admission.state.lock());
+        let now_us = self.admission.now_us();
+        let mut state = self.admission.state.lock();
         state.waits += 1;
         state.waited_seconds += self.since.elapsed().as_secs_f64();
         if let Some(ticket) = self.ticket {

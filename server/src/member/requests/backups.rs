@@ -123,7 +123,11 @@ impl BackupTracker {
         if !record.has_backup {
             entries.push(HistoryEntry::RememberBackup);
         }
-        if entries.is_empty() || !self.all_members_know_entries() || !self.begin_proposal() {
+        if entries.is_empty() || !self.all_members_know_entries() {
+            return;
+        }
+        let may_propose = self.begin_proposal();
+        if !may_propose {
             return;
         }
         for entry in entries {
@@ -172,6 +176,7 @@ impl BackupTracker {
             return;
         }
         holds.insert(caller, (Instant::now() + HOLD_TIME, hold));
+        assert!(holds.len() <= HOLDS_MAX, "the holds of backups are bounded");
         if is_new {
             let tracker = Arc::downgrade(self);
             tokio::spawn(async move {

@@ -33,7 +33,8 @@ impl HistoryHandler {
         let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
         self.linearizer.catch_up().await?;
         self.leader_clock.refresh(RECENT).await;
-        let (handler, shared) = (self.clone(), self.shared.clone());
+        let handler = self.clone();
+        let shared = self.shared.clone();
         let mirror = shared.cluster.view().mirror;
         let captured = spawn_blocking(move || handler.capture(None)).await.map_err(|_| errors::STOPPED)?;
         let CapturedState { stored, state, history_id, .. } = captured.map_err(|error| failed(&error))?;
@@ -81,7 +82,8 @@ fn send(
         pace.wait(|| sender.blocking_send(Ok(response)).map_err(|_| SaveError::Unwanted))
     };
     send(message!(ChangeBatch { state: Some(state) }), false)?;
-    let (mut batch, mut bytes) = (ChangeBatch::default(), 0);
+    let mut batch = ChangeBatch::default();
+    let mut bytes = 0;
     stored.kept_changes(|change| {
         bytes += change.kv.encoded_len();
         batch.changes.push(change_record(change));

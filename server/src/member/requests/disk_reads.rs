@@ -34,7 +34,8 @@ impl DiskReadPool {
         client: ClientId,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let (permit, clock) = (self.permits.acquire(client).await, self.clock);
+        let permit = self.permits.acquire(client).await;
+        let clock = self.clock;
         run_blocking(move || {
             let _permit = permit;
             io::waiting(clock.now_ms(), None, read)

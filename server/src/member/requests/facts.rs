@@ -29,7 +29,8 @@ pub(in crate::member) fn cluster_outline(shared: &SharedState) -> ClusterFacts {
     let cluster = shared.cluster.view();
     let members = cluster.members.iter().map(|member| {
         let role = if is_learner(member) { Role::Learner } else { Role::Unknown };
-        let (id, name) = (MemberId(member.id).to_string(), printable(shared.label_of(member.id)));
+        let id = MemberId(member.id).to_string();
+        let name = printable(shared.label_of(member.id));
         let urls = member.member_attributes.iter().flat_map(|attributes| &attributes.client_urls);
         message!(MemberFacts { id, name, role: role.into(), client_urls: urls.map(printable).collect() })
     });
@@ -49,7 +50,8 @@ pub(in crate::member) fn cluster_outline(shared: &SharedState) -> ClusterFacts {
 
 /// It may wait for the disk.
 pub(in crate::member) fn own_facts(shared: &SharedState) -> MemberFacts {
-    let (raft, reader) = (&shared.raft, &shared.reads.reader);
+    let raft = &shared.raft;
+    let reader = &shared.reads.reader;
     let (hub, lags) = {
         let hub = shared.hub();
         (hub.stats(), hub.lags(LAGGING_WATCHERS_MAX))
@@ -63,12 +65,12 @@ pub(in crate::member) fn own_facts(shared: &SharedState) -> MemberFacts {
             is_unread: lag.is_unread,
         })
     });
-    let leader = Some(raft.leader.load(Ordering::Relaxed)).filter(|id| *id != 0);
+    let leader = raft.leader.load(Ordering::Relaxed);
     let leases = shared.leases.lessor().len() as u64;
     let mut facts = message!(MemberFacts {
         id: shared.member_id.to_string(),
         version: env!("CARGO_PKG_VERSION").into(),
-        leader_id: leader.map(|id| MemberId(id).to_string()).unwrap_or_default(),
+        leader_id: if leader == 0 { String::new() } else { MemberId(leader).to_string() },
         term: raft.term.load(Ordering::Relaxed),
         applied_index: raft.applied_index.load(Ordering::Relaxed),
         revision: reader.revision().unwrap_or_default(),
@@ -87,7 +89,8 @@ pub(in crate::member) fn own_facts(shared: &SharedState) -> MemberFacts {
 }
 
 fn store_facts(shared: &SharedState) -> StoreFacts {
-    let (reader, used_bytes) = (&shared.reads.reader, shared.disk.db.held_bytes());
+    let reader = &shared.reads.reader;
+    let used_bytes = shared.disk.db.held_bytes();
     let live_bytes = reader.live_bytes().ok().map(|bytes| bytes as u64);
     let others_bytes = used_bytes.saturating_sub(live_bytes.unwrap_or_default());
     message!(StoreFacts {

@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 pub(crate) struct FairSemaphore(Arc<Mutex<SemaphoreState>>);
 
 struct SemaphoreState {
-    /// The number of permits without the spare ones, and with them.
-    limits: (usize, usize),
+    permits: usize,
+    permits_with_spares: usize,
     taken: usize,
     by_client: BTreeMap<ClientId, usize>,
     waiting: FairQueue<oneshot::Sender<()>>,
@@ -30,13 +30,13 @@ pub(crate) struct FairPermit {
 }
 
 impl FairSemaphore {
-    pub fn new(semaphore: usize, spares: usize) -> FairSemaphore {
-        let (by_client, waiting) = Default::default();
+    pub fn new(permits: usize, spares: usize) -> FairSemaphore {
         FairSemaphore(Arc::new(Mutex::new(SemaphoreState {
-            limits: (semaphore, semaphore + spares),
+            permits,
+            permits_with_spares: permits + spares,
             taken: 0,
-            by_client,
-            waiting,
+            by_client: BTreeMap::new(),
+            waiting: FairQueue::default(),
         })))
     }
 
@@ -48,7 +48,8 @@ impl FairSemaphore {
         let mut permit = FairPermit { semaphore: self.clone(), client, ticket: None };
         let receiver = {
             let mut state = self.lock();
-            let limit = if state.by_client.contains_key(&client) { state.limits.0 } else { state.limits.1 };
+            let has_permit = state.by_client.contains_key(&client);
+            let limit = if has_permit { state.permits } else { state.permits_with_spares };
             if state.taken < limit {
                 state.grant(client);
                 return permit;
@@ -68,6 +69,7 @@ impl FairSemaphore {
 
 impl SemaphoreState {
     fn grant(&mut self, client: ClientId) {
+        assert!(self.taken < self.permits_with_spares, "a permit is free when it is granted");
         self.taken += 1;
         *self.by_client.entry(client).or_default() += 1;
     }
@@ -83,11 +85,13 @@ impl SemaphoreState {
 impl Drop for FairPermit {
     fn drop(&mut self) {
         let mut state = self.semaphore.lock();
-        if self.ticket.is_some_and(|ticket| state.waiting.remove(ticket).is_some()) {
+        let waiter = self.ticket.and_then(|ticket| state.waiting.remove(ticket));
+        if waiter.is_some() {
+            // It was still in the queue, so it has no permit to give back.
             return;
         }
         state.release(self.client);
-        if state.taken < state.limits.0
+        if state.taken < state.permits
             && let Some((client, _, sender)) = state.waiting.pop()
         {
             state.grant(client);

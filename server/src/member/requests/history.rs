@@ -124,10 +124,13 @@ impl HistoryHandler {
             // After a failure, the last offset is the best that is known.
             self.leader_clock.refresh(RECENT).await;
         }
-        let (handler, caller) = (self.clone(), request.caller);
+        let handler = self.clone();
+        let caller = request.caller;
         let read = move |reader: &Reader| handler.read_changes(reader, &request);
         let (response, hold) = self.reads.read(client.id, true, read).await?;
-        hold.into_iter().for_each(|hold| self.backups.keep(caller, hold));
+        if let Some(hold) = hold {
+            self.backups.keep(caller, hold);
+        }
         Ok(response)
     }
 
@@ -137,6 +140,7 @@ impl HistoryHandler {
         reader: &Reader,
         request: &ChangesRequest,
     ) -> Result<(ChangesResponse, Option<RevisionHold>), OpError> {
+        // The hold comes before the capture, so that no purge removes the changes between the two.
         let hold = match request.after_revision {
             0 => Some(reader.hold(0)?),
             after => reader.hold_changes(after),
@@ -159,18 +163,20 @@ impl HistoryHandler {
         // A migration leaps over revisions, and keeps only a part of them.
         let has_leapt = after < stored.compact_revision() && self.shared.cluster.view().mirror.is_active();
         let page = read_page(&stored, Revision::new(after + 1, request.next_sub))?;
-        let Some((changes, next)) =
-            page.filter(|_| !has_leapt && hold.as_ref().is_some_and(RevisionHold::is_intact))
-        else {
+        let Some((changes, next)) = page else { return Ok((response, None)) };
+        // A purge may break a hold, so the hold is checked after the read.
+        if has_leapt || !hold.as_ref().is_some_and(RevisionHold::is_intact) {
             return Ok((response, None));
-        };
+        }
         let marks = lock_timeline(&self.timeline)
             .from_revision(after + 1)
             .take_while(|mark| mark.revision < next.main - i64::from(next.sub == 0))
             .map(mark)
             .collect();
         response.batch = Some(message!(ChangeBatch { changes, marks, state: Some(state), steps }));
-        (response.revision, response.next_sub, response.cursor) = (next.main - 1, next.sub, Some(cursor));
+        response.revision = next.main - 1;
+        response.next_sub = next.sub;
+        response.cursor = Some(cursor);
         response.last = Some(self.fingerprint(&stored, response.revision)?);
         let next_hold = reader.hold_changes(response.revision);
         Ok((response, next_hold))
@@ -178,11 +184,15 @@ impl HistoryHandler {
 
     /// Captures the state between two batches of entries, without what `known` says that the caller has.
     pub(super) fn capture(&self, known: Option<ChangesCursor>) -> Result<CapturedState, OpError> {
-        let (shared, known) = (&self.shared, known.filter(|known| known.process == self.backups.process));
+        let shared = &self.shared;
+        // The counts in a cursor mean nothing to another process.
+        let known = known.filter(|known| known.process == self.backups.process);
         // The stage `state` holds the lessor while it applies a batch.
         let lessor = shared.leases.lessor();
-        let (stored, auth) = (self.reads.reader.stored()?, shared.auth.users.auth());
-        let (limits, lease_changes) = (shared.limits.list(shared.clock.now_ns()), lessor.change_count());
+        let stored = self.reads.reader.stored()?;
+        let auth = shared.auth.users.auth();
+        let limits = shared.limits.list(shared.clock.now_ns());
+        let lease_changes = lessor.change_count();
         let index = stored.applied().0;
         let mut history = History::lock(&self.history);
         history.recent.begin(index);
@@ -212,9 +222,7 @@ impl HistoryHandler {
             index,
             registry_version: registry.version,
         });
-        let rules = |cursor: ChangesCursor| {
-            (cursor.auth_revision, cursor.is_auth_enabled, cursor.limits_checksum, cursor.registry_version)
-        };
+        let knows_rules = known.is_some_and(|known| has_same_rules(&known, &cursor));
         let state = message!(StateUpdate {
             revision: stored.revision(),
             index,
@@ -223,7 +231,7 @@ impl HistoryHandler {
             live_bytes: stored.live_bytes(),
             leases,
             has_all_leases,
-            access: (known.map(rules) != Some(rules(cursor))).then(|| access_rules(&auth, limits, &registry)),
+            access: if knows_rules { None } else { Some(access_rules(&auth, limits, &registry)) },
             has_steps: steps.is_some(),
         });
         let steps = steps.unwrap_or_default();
@@ -237,7 +245,8 @@ impl HistoryHandler {
 
     fn fingerprint(&self, stored: &InspectedStore, revision: i64) -> Result<RevisionFingerprint, OpError> {
         let second = self.second_of(revision);
-        let (first, mut checksum) = (Revision::new(revision, 0), None);
+        let first = Revision::new(revision, 0);
+        let mut checksum = None;
         stored.changes::<OpError>(first, |change| {
             if change.revision == first {
                 let mut pair = change.kv.value.len().to_le_bytes().to_vec();
@@ -270,6 +279,14 @@ fn clock_step(step: cairn_core::clock_steps::ClockStep) -> ClockStep {
         until_second: step.until_second,
         revision: step.revision
     })
+}
+
+/// Returns whether two cursors stand for the same users, limits and registry.
+fn has_same_rules(first: &ChangesCursor, second: &ChangesCursor) -> bool {
+    first.auth_revision == second.auth_revision
+        && first.is_auth_enabled == second.is_auth_enabled
+        && first.limits_checksum == second.limits_checksum
+        && first.registry_version == second.registry_version
 }
 
 /// Gives each change its part of `leases`, which are the changes of leases after the first `known`.
@@ -309,45 +326,85 @@ fn read_page(
     stored: &InspectedStore,
     from: Revision,
 ) -> Result<Option<(Vec<ChangeRecord>, Revision)>, OpError> {
-    let (mut changes, mut bytes, mut is_whole) = (Vec::new(), 0, true);
-    let (mut last_main, mut next) = (from.main - i64::from(from.sub == 0), None);
-    // How many of `changes` come before the revision `last_main`.
-    let mut before_last = 0;
-    stored.changes::<OpError>(from, |change| {
-        is_whole &= change.revision.main <= last_main + 1;
-        if bytes >= PAGE_BYTES || !is_whole {
-            next = Some(change.revision);
-            if change.revision.main == last_main && before_last > 0 {
-                changes.truncate(before_last);
-                next = Some(Revision::new(last_main, 0));
-            }
-            return Ok(ControlFlow::Break(()));
+    let mut page = PageBuilder::new(from);
+    stored.changes::<OpError>(from, |change| Ok(page.add(change)))?;
+    Ok(page.finish(stored.revision()))
+}
+
+/// Collects the changes of one page.
+struct PageBuilder {
+    changes: Vec<ChangeRecord>,
+    bytes: usize,
+    /// The revision of the last change.
+    last_main: i64,
+    /// How many of `changes` come before that revision.
+    before_last: usize,
+    /// Where the next page begins, once this one is full.
+    next: Option<Revision>,
+    has_gap: bool,
+}
+
+impl PageBuilder {
+    fn new(from: Revision) -> PageBuilder {
+        let last_main = if from.sub == 0 { from.main - 1 } else { from.main };
+        PageBuilder { changes: Vec::new(), bytes: 0, last_main, before_last: 0, next: None, has_gap: false }
+    }
+
+    fn add(&mut self, change: StoredChange<'_>) -> ControlFlow<()> {
+        let revision = change.revision;
+        // Every revision has a change, so a revision without one was purged or left out.
+        if revision.main > self.last_main + 1 {
+            self.has_gap = true;
+            return ControlFlow::Break(());
         }
-        if change.revision.main != last_main {
-            before_last = changes.len();
+        if self.bytes >= PAGE_BYTES {
+            self.end_before(revision);
+            return ControlFlow::Break(());
         }
-        (last_main, bytes) = (change.revision.main, bytes + change.kv.encoded_len());
-        changes.push(change_record(change));
-        Ok(ControlFlow::Continue(()))
-    })?;
-    let end = (last_main == stored.revision()).then(|| Revision::new(last_main + 1, 0));
-    Ok(next.or(end).filter(|_| is_whole).map(|next| (changes, next)))
+        if revision.main != self.last_main {
+            self.before_last = self.changes.len();
+            self.last_main = revision.main;
+        }
+        self.bytes += change.kv.encoded_len();
+        self.changes.push(change_record(change));
+        ControlFlow::Continue(())
+    }
+
+    /// Ends a full page. A revision that is only begun goes to the next page, unless it is the only one.
+    fn end_before(&mut self, revision: Revision) {
+        let splits_revision = revision.main == self.last_main;
+        if splits_revision && self.before_last > 0 {
+            self.changes.truncate(self.before_last);
+            self.next = Some(Revision::new(self.last_main, 0));
+        } else {
+            self.next = Some(revision);
+        }
+        assert!(!self.changes.is_empty(), "a full page has a change, so a backup always advances");
+    }
+
+    fn finish(self, store_revision: i64) -> Option<(Vec<ChangeRecord>, Revision)> {
+        if self.has_gap {
+            return None;
+        }
+        let next = match self.next {
+            Some(next) => next,
+            None if self.last_main == store_revision => Revision::new(self.last_main + 1, 0),
+            // The newest revisions are missing.
+            None => return None,
+        };
+        Some((self.changes, next))
+    }
 }
 
 /// Returns the changes of leases after the first `known`, or else all leases and `true`.
 fn leases_since(lessor: &Lessor, known: Option<u64>) -> (Vec<LeaseChange>, bool) {
-    match known.and_then(|count| lessor.changes_since(count)) {
-        Some(changes) => {
-            (changes.into_iter().map(|(id, ttl_s)| message!(LeaseChange { id, ttl_s })).collect(), false)
-        }
-        None => {
-            let all = lessor.stored().into_iter();
-            (
-                all.map(|lease| message!(LeaseChange { id: lease.id, ttl_s: Some(lease.ttl_s) })).collect(),
-                true,
-            )
-        }
+    if let Some(changes) = known.and_then(|count| lessor.changes_since(count)) {
+        let changes = changes.into_iter().map(|(id, ttl_s)| message!(LeaseChange { id, ttl_s }));
+        return (changes.collect(), false);
     }
+    let all = lessor.stored().into_iter();
+    let all = all.map(|lease| message!(LeaseChange { id: lease.id, ttl_s: Some(lease.ttl_s) }));
+    (all.collect(), true)
 }
 
 fn access_rules(auth: &Auth, limits: Vec<Vec<u8>>, registry: &Registry) -> AccessRules {

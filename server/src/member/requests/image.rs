@@ -78,23 +78,22 @@ pub(in crate::member) async fn begin_image(shared: &Arc<SharedState>) -> Result<
     let name = shared.label_of(shared.member_id.0);
     shared.journal.record(EventKind::Snapshot, &format!("{name} began a snapshot for a client"));
     shared.journal.has_served_snapshot.store(true, std::sync::atomic::Ordering::Relaxed);
-    let (shared, runtime) = (shared.clone(), Handle::current());
+    let shared = shared.clone();
+    let runtime = Handle::current();
     let making = move || {
         let _permit = permit;
-        let error = match moment.transpose() {
-            None => HALF_COPIED,
-            Some(moment) => {
-                match moment.and_then(|moment| uncached(|| send(&shared, moment, &runtime, &sender))) {
-                    Err(error) if !sender.is_closed() => {
-                        warn!(%error, "failed to send database snapshot to client");
-                        errors::CORRUPT
-                    }
-                    _ => return,
-                }
-            }
+        let sent = match moment {
+            Ok(Some(moment)) => uncached(|| send(&shared, moment, &runtime, &sender)),
+            // This fails only if the caller has gone.
+            Ok(None) => return drop(sender.blocking_send(Err(HALF_COPIED))),
+            Err(error) => Err(error),
         };
-        // This fails only if the caller has gone.
-        drop(sender.blocking_send(Err(error)));
+        if let Err(error) = sent
+            && !sender.is_closed()
+        {
+            warn!(%error, "failed to send database snapshot to client");
+            drop(sender.blocking_send(Err(errors::CORRUPT)));
+        }
     };
     if let Err(error) = spawn_background("image", making) {
         warn!(%error, "failed to send database snapshot to client");
@@ -112,14 +111,16 @@ fn send(
     let storage = shared.cluster.versions.storage();
     let pace = Arc::new(Mutex::new(shared.disk.pacer.pace()));
     let wanted = {
-        let (caller, pace) = (sender.clone(), pace.clone());
+        let caller = sender.clone();
+        let pace = pace.clone();
         move || {
             pace.lock().rest();
             !caller.is_closed()
         }
     };
     let image = DatabaseImage::at(moment, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
-    let (total, version) = (image.bytes(), storage.map(|version| version.to_string()).unwrap_or_default());
+    let total = image.bytes();
+    let version = storage.map(|version| version.to_string()).unwrap_or_default();
     info!("total-bytes" = total, "storage-version" = version, "sending database snapshot to client");
     let slow_after = SLOW.max(Duration::from_secs(total / SLOW_BYTES_PER_S));
     let mut out = ChunkStream {
@@ -132,10 +133,12 @@ fn send(
         slow_at: Some(Instant::now() + slow_after),
     };
     thread::scope(|scope| {
-        let ((blocks, filled), out) = (sync_channel(BLOCKS_WAITING_MAX), &mut out);
+        let (blocks, filled) = sync_channel(BLOCKS_WAITING_MAX);
+        let out = &mut out;
         let hasher = thread::Builder::new().name("image-hash".to_owned());
         let hasher =
             hasher.spawn_scoped(scope, move || out.send_blocks(&filled)).map_err(WriteError::from)?;
+        // The writer is dropped with this statement. That closes the channel, and so ends the hasher.
         let written = BlockWriter { blocks, block: Vec::new(), pace: &pace }.write_image(&image);
         let sent = hasher.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         written.and(sent)
@@ -154,7 +157,8 @@ fn send(
 fn moment(shared: &SharedState) -> Result<Option<StateCapture>, SaveError> {
     let may_be_mirror = shared.cluster.view().mirror.is_active();
     let lessor = shared.leases.lessor();
-    let (stored, leases) = (shared.reads.reader.stored()?, lessor.stored());
+    let stored = shared.reads.reader.stored()?;
+    let leases = lessor.stored();
     if may_be_mirror {
         // The published view of the cluster may be a batch behind the store.
         let mirror = ClusterView::restore(|tree| stored.small_scan(tree))?.mirror;
@@ -215,7 +219,8 @@ struct ChunkStream<'a> {
 
 impl ChunkStream<'_> {
     fn send_blocks(&mut self, blocks: &Receiver<Bytes>) -> Result<(), SaveError> {
-        let (runtime, sender) = (self.runtime, self.sender);
+        let runtime = self.runtime;
+        let sender = self.sender;
         while let Ok(mut block) = self.pace.wait(|| blocks.recv()) {
             self.hash.update(&block);
             let permits = sender.reserve_many(block.len().div_ceil(CHUNK_BYTES));
@@ -225,7 +230,8 @@ impl ChunkStream<'_> {
                 self.remaining = self.remaining.saturating_sub(blob.len() as u64);
                 permit.send(Ok(self.message(blob)));
             }
-            if self.slow_at.take_if(|at| Instant::now() >= *at).is_some() {
+            if self.slow_at.is_some_and(|at| Instant::now() >= at) {
+                self.slow_at = None;
                 warn!("remaining-bytes" = self.remaining, "snapshotting taking too long to transfer");
             }
             self.pace.rest();

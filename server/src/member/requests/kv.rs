@@ -50,7 +50,8 @@ impl KvHandler {
         request: pb::RangeRequest,
     ) -> Result<serve::RangeResponse, RpcError> {
         let (header, mut parts) = self.range_in_parts_with(client, request, || usize::MAX).await?;
-        let (count, more) = (parts.count(), parts.more());
+        let count = parts.count();
+        let more = parts.more();
         Ok(serve::RangeResponse { header: Some(header), kvs: parts.take_first(), more, count })
     }
 
@@ -202,7 +203,9 @@ impl KvHandler {
             Err(errors::COMPACTED) => self.reads.reader.compact_revision().ok(),
             Err(_) => None,
         };
-        if let Some(revision) = wait_for.filter(|_| request.physical) {
+        if request.physical
+            && let Some(revision) = wait_for
+        {
             self.wait_purged(revision).await?;
         }
         match applied? {

@@ -71,7 +71,9 @@ impl Linearizer {
                 return result;
             }
             let timeout = self.config.request_timeout();
-            if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + timeout) {
+            let now = Instant::now();
+            let deadline = *deadline.get_or_insert(now + timeout);
+            if now >= deadline {
                 return result;
             }
         }

@@ -74,11 +74,12 @@ impl Preloader {
         }
         self.next_sample_ms.store(now_ms + SAMPLE_EVERY_MS, Relaxed);
         self.old_values_wanted.store(old_values_wanted(), Relaxed);
-        let (sample, mut rest) = batch.split_at(batch.len().min(1));
-        if is_cold {
-            rest = batch;
-        } else {
-            self.load(now_ms, sample);
+        let mut rest = batch;
+        if !is_cold {
+            // The sample may show that the store has become cold.
+            let sample_len = batch.len().min(1);
+            self.load(now_ms, &batch[..sample_len]);
+            rest = &batch[sample_len..];
         }
         if !rest.is_empty() && self.reader.is_cold(now_ms) {
             self.load(now_ms, rest);
@@ -87,8 +88,8 @@ impl Preloader {
 
     fn load(&self, now_ms: u64, entries: &[CommittedEntry<LocalProposal>]) {
         let mut keys = self.collector();
-        for CommittedEntry { entry, carried } in entries {
-            if let Some(command) = carried.as_ref().and_then(|carried| carried.command.as_ref()) {
+        for CommittedEntry { entry, carried: context } in entries {
+            if let Some(command) = context.as_ref().and_then(|context| context.command.as_ref()) {
                 keys.command(command);
             } else if entry.kind == EntryKind::Normal
                 && let Ok(command) = Command::decode(entry.data.clone())

@@ -108,10 +108,13 @@ impl Proposer {
         change: ConfChange,
     ) -> Result<ApplyResult, RpcError> {
         self.check_running()?;
-        let (id, data) = (change.request_id, self.check_size(change.encode())?);
-        let (answer, receiver) = reply_channel(self.admission.enter(client, data.len(), 0).await?);
-        let carried = ProposalContext { command: None, by: None, answer };
-        let proposal = Proposal { id, kind: EntryKind::ConfChangeV2, leader_only: false, data, carried };
+        let id = change.request_id;
+        let data = self.check_size(change.encode())?;
+        let permit = self.admission.enter(client, data.len(), 0).await?;
+        let (reply_to, receiver) = reply_channel(permit);
+        let context = ProposalContext { command: None, by: None, answer: reply_to };
+        let proposal =
+            Proposal { id, kind: EntryKind::ConfChangeV2, leader_only: false, data, carried: context };
         if self.queues.replica.push(Input::Propose(vec![proposal]).into()).is_err() {
             return Err(RETRY_ELSEWHERE);
         }
@@ -128,9 +131,10 @@ impl Proposer {
     pub fn propose_together(&self, commands: impl IntoIterator<Item = (Command, ReplyTo)>) {
         let proposals = commands.into_iter().map(|(command, reply_to)| {
             let id = self.ids.draw();
-            let (data, leader_only) = (command.encode(id), command.is_leaders());
-            let carried = ProposalContext { command: Some(command), by: None, answer: reply_to };
-            Proposal { id, kind: EntryKind::Normal, leader_only, data, carried }
+            let data = command.encode(id);
+            let leader_only = command.is_leaders();
+            let context = ProposalContext { command: Some(command), by: None, answer: reply_to };
+            Proposal { id, kind: EntryKind::Normal, leader_only, data, carried: context }
         });
         // A closed queue means that the member ends.
         self.queues.replica.push(Input::Propose(proposals.collect()).into()).ok();
@@ -168,9 +172,9 @@ impl Proposer {
         let permit = self.wait_for_admission(client, bytes, started, deadline).await?;
         let kind = RequestKind::Proposal(command.as_ref().map_or(CommandKind::Unknown, Command::kind));
         let leader_only = command.as_ref().is_some_and(Command::is_leaders);
-        let (answer, receiver) = reply_channel(permit);
-        let carried = ProposalContext { command, by, answer };
-        let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
+        let (reply_to, receiver) = reply_channel(permit);
+        let context = ProposalContext { command, by, answer: reply_to };
+        let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried: context };
         let since = Instant::now();
         let done = self.propose_admitted(proposal, receiver, started, deadline).await;
         self.pacer.record(LatencySource::Write, started.elapsed());

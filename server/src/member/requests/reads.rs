@@ -47,7 +47,7 @@ pub(in crate::member) enum ReadCost {
 impl ReadCost {
     fn for_range(op: &RangeOp) -> ReadCost {
         let filters = [op.min_mod, op.max_mod, op.min_create, op.max_create] != [0; 4];
-        let page = op.count_only || op.limit > 0 && op.limit <= PAIRS_ON_THE_SPOT;
+        let page = op.count_only || (1..=PAIRS_ON_THE_SPOT).contains(&op.limit);
         if op.keys.end == RangeEnd::Single {
             ReadCost::Short
         } else if op.sort_target != SortTarget::Key && !op.count_only {
@@ -120,11 +120,16 @@ impl StoreReader {
         op: RangeOp,
         first_bytes_max: usize,
     ) -> Result<RangeParts, RpcError> {
-        let (cost, since) = (ReadCost::for_range(&op), Instant::now());
+        let cost = ReadCost::for_range(&op);
+        let since = Instant::now();
         let mut is_counted = false;
         let read = move |reader: &Reader| {
-            let uncounted = std::mem::replace(&mut is_counted, true).then(|| reader.uncounted());
-            uncounted.as_ref().unwrap_or(reader).range_in_parts(&op, first_bytes_max)
+            // A read that is repeated on another thread counts once in the statistics.
+            if is_counted {
+                return reader.uncounted().range_in_parts(&op, first_bytes_max);
+            }
+            is_counted = true;
+            reader.range_in_parts(&op, first_bytes_max)
         };
         let done = self.read_repeatable(client, cost, read).await;
         self.observer.ranged(done.is_ok(), since.elapsed().as_secs_f64());
@@ -138,16 +143,17 @@ impl StoreReader {
         done: TxnDone,
         first_bytes_max: usize,
     ) -> Result<TxnResult, RpcError> {
-        let (header, cost) = (self.cluster.header_at(done.revision), ReadCost::for_responses(&done));
+        let header = self.cluster.header_at(done.revision);
+        let cost = ReadCost::for_responses(&done);
         let mut done = Some(done);
         let read = move |reader: &Reader| {
             let mut range_reader = TxnRangeReader { reader, first_bytes_max, scanned: 0, ranges: Vec::new() };
             let complete = range_reader.read(done.as_ref().expect("only a read that failed is repeated"))?;
-            Ok(done.take().filter(|_| complete).map(|done| TxnResult {
-                header,
-                ranges: range_reader.ranges,
-                done,
-            }))
+            let done = done.take();
+            if !complete {
+                return Ok(None);
+            }
+            Ok(done.map(|done| TxnResult { header, ranges: range_reader.ranges, done }))
         };
         self.read_repeatable(client, cost, read).await?.ok_or(TXN_SCANS_TOO_MUCH)
     }
@@ -200,7 +206,8 @@ impl StoreReader {
         }
         let permit = self.scans.acquire(client, cost == ReadCost::Sorting).await;
         let (scan, _waiting) = self.scans.begin(client);
-        let (reader, clock) = (self.reader.with_scheduler(scan.clone()), self.clock);
+        let reader = self.reader.with_scheduler(scan.clone());
+        let clock = self.clock;
         let done = run_blocking(move || {
             let _permit = permit;
             scan.run(|| io::waiting(clock.now_ms(), Some(scan.clone()), || read(&reader)))
@@ -347,7 +354,8 @@ impl RangeChunks {
         member: &Member,
         request: pb::RangeRequest,
     ) -> Result<RangeChunks, RpcError> {
-        let (kv, client) = (&member.parts.kv, &member.client);
+        let kv = &member.parts.kv;
+        let client = &member.client;
         validate::check_range_stream(&request)?;
         if !request.serializable {
             kv.linearizer.catch_up().await?;
@@ -358,7 +366,8 @@ impl RangeChunks {
         }
         let guard = auth_context.map(|auth_context| (auth_context, request.clone()));
         let op = convert::range_op(request);
-        let (count_only, counts_long) = (op.count_only, op.revision > 0);
+        let count_only = op.count_only;
+        let counts_long = op.revision > 0;
         let source = if op.sort_target == SortTarget::Key {
             let begin = move |reader: &Reader| reader.range_stream(&op);
             ChunkSource::InKeyOrder(kv.reads.read_repeatable(client.id, ReadCost::Short, begin).await?)
@@ -429,7 +438,8 @@ impl RangeChunks {
         long: bool,
         read: impl Fn(&mut ChunkSource, &Reader) -> Result<T, OpError> + Send + 'static,
     ) -> Result<(T, ChunkSource), RpcError> {
-        let (reads, client) = (&self.member.shared().reads, self.member.client.id);
+        let reads = &self.member.shared().reads;
+        let client = self.member.client.id;
         let read = move |mut source, reader: &Reader| Ok((read(&mut source, reader)?, source));
         match source {
             ChunkSource::InKeyOrder(stream) if !long => {

@@ -39,7 +39,8 @@ impl TimeoutEvidence {
 impl ClusterState {
     /// Returns why a proposal from the time `started` is late.
     pub fn timeout_error(&self, config: &MemberConfig, started: Instant) -> RpcError {
-        let (own, leader) = (self.member_id.0, self.raft.leader.load(Ordering::Acquire));
+        let own = self.member_id.0;
+        let leader = self.raft.leader.load(Ordering::Acquire);
         let connected =
             |id: u64| id == own || self.peers.connected_since(id).is_some_and(|since| since <= started);
         let quorum = || {

@@ -45,6 +45,7 @@ impl WatchStream {
         let (id, outbox) = shared.hub().open_stream(shared.now_ms(), on_capacity);
         // The state's stage may be asleep until after the stream's first progress notification is due.
         shared.queues.state.extend([StateMessage::Wake]);
+        // The state's stage may have closed the hub before this stream was in it.
         if shared.life.is_ended() {
             outbox.close();
         }
@@ -136,8 +137,9 @@ impl WatchStream {
 
     /// Returns the first message of a response, and keeps the others for later.
     fn respond(&self, out: OutboxItem) -> Option<serve::WatchResponse> {
-        let (shared, header, mut unsent) =
-            (self.shared(), self.shared().cluster.header_at(0), self.unsent.lock());
+        let shared = self.shared();
+        let header = shared.cluster.header_at(0);
+        let mut unsent = self.unsent.lock();
         let send =
             |out: OutboxItem| out.respond(header, shared.cluster.settings.fragment_bytes(), &mut unsent);
         self.outbox.split(out, || shared.now_ms(), send);

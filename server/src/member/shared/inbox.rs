@@ -57,11 +57,12 @@ impl<T> Inbox<T> {
     /// Wakes the consumer if it waits and there is an item for it. A consumer that is woken without an item would
     /// sleep on, and no sender would know that it waits.
     fn wake(&self, mut inner: MutexGuard<'_, InboxState<T>>) {
-        let waiting = !inner.items.is_empty() && std::mem::take(&mut inner.waiting);
-        drop(inner);
-        if waiting {
-            self.filled.notify_one();
+        if inner.items.is_empty() || !inner.waiting {
+            return;
         }
+        inner.waiting = false;
+        drop(inner);
+        self.filled.notify_one();
     }
 
     /// Waits up to `timeout` for an item, and takes everything out. Returns false once the queue is closed and

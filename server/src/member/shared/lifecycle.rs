@@ -47,15 +47,14 @@ impl Lifecycle {
         admission: Arc<AdmissionQueue>,
         queues: Arc<ThreadQueues>,
     ) -> Lifecycle {
-        let (ready, led, stop_by, stopping, snapshots_arriving, ended, ended_notify) = Default::default();
         Lifecycle {
-            ready,
-            led,
-            stop_by,
-            stopping,
-            snapshots_arriving,
-            ended,
-            ended_notify,
+            ready: watch::Sender::default(),
+            led: watch::Sender::default(),
+            stop_by: OnceLock::new(),
+            stopping: AtomicBool::new(false),
+            snapshots_arriving: AtomicUsize::new(0),
+            ended: OnceLock::new(),
+            ended_notify: Notify::new(),
             cluster,
             admission,
             queues,
@@ -74,12 +73,14 @@ impl Lifecycle {
     /// Ends the member. The first reason stays.
     pub fn end(&self, reason: EndReason) {
         self.stopping.store(true, Ordering::Release);
-        if self.ended.set(reason).is_ok() {
+        let is_first_reason = self.ended.set(reason).is_ok();
+        if is_first_reason {
             self.cluster.raft.reads_alone.store(false, Ordering::Release);
             self.cluster.peers.hang_up();
             self.ended_notify.notify_waiters();
             self.admission.close();
         }
+        // The replica closes the queues of the log and the state in its last turn, and the state those that follow it.
         self.queues.replica.close();
     }
 
@@ -105,6 +106,7 @@ impl Lifecycle {
     /// Waits until the member has ended.
     pub async fn wait_ended(&self) -> EndReason {
         loop {
+            // The future is made before the check, so an end between the two still wakes it.
             let notified = self.ended_notify.notified();
             if let Some(ended) = self.ended.get() {
                 return ended.clone();
@@ -120,7 +122,8 @@ pub(in crate::member) fn spawn(
     name: &'static str,
     run: impl FnOnce(&Arc<SharedState>) + Send + 'static,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
-    let (shared, bind_thread) = (shared.clone(), compat::thread_binder());
+    let shared = shared.clone();
+    let bind_thread = compat::thread_binder();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         bind_thread();
         shared.life.catch_panic(name, || run(&shared));

@@ -51,7 +51,17 @@ pub(in crate::member) struct RaftStatus {
 }
 
 impl RaftStatus {
+    /// Only the replica's stage calls this.
+    pub fn set_committed(&self, index: u64) {
+        let before = self.committed.load(Ordering::Relaxed);
+        assert!(before <= index, "the commit index goes back: {before} to {index}");
+        self.committed.store(index, Ordering::Release);
+    }
+
+    /// Once the threads run, only the state's stage calls this.
     pub fn set_applied(&self, last: EntryId) {
+        let before = self.applied_index.load(Ordering::Relaxed);
+        assert!(before <= last.index.0, "the applied index goes back: {before} to {}", last.index.0);
         self.applied_term.store(last.term.0, Ordering::Release);
         self.applied_index.store(last.index.0, Ordering::Release);
     }

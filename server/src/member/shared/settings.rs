@@ -58,10 +58,10 @@ impl LiveSettings {
         let compaction = self.shared(registry, SharedSetting::Retention).and_then(parse_retention);
         let compaction = compaction.unwrap_or(self.config.auto_compaction);
 
-        let mut has_changed = self.quota_bytes.swap(quota, Relaxed) != quota;
-        has_changed |= self.request_bytes_max.swap(request, Relaxed) != request;
-        has_changed |= std::mem::replace(&mut *self.compaction.lock(), compaction) != compaction;
-        if has_changed {
+        let quota_before = self.quota_bytes.swap(quota, Relaxed);
+        let request_before = self.request_bytes_max.swap(request, Relaxed);
+        let compaction_before = std::mem::replace(&mut *self.compaction.lock(), compaction);
+        if quota_before != quota || request_before != request || compaction_before != compaction {
             info!(
                 "quota-backend-bytes" = quota,
                 "max-request-bytes" = request,

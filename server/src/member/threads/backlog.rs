@@ -32,7 +32,8 @@ pub(super) struct OverlayBacklog {
 
 impl OverlayBacklog {
     pub fn measure(shared: &SharedState) -> OverlayBacklog {
-        let (bytes, limit) = (shared.disk.db.overlay_bytes(), shared.disk.db.overlay_limit());
+        let bytes = shared.disk.db.overlay_bytes();
+        let limit = shared.disk.db.overlay_limit();
         OverlayBacklog { bytes, bytes_max: limit.max(shared.disk.overlay_bytes) * OVERLAY_TIMES_MAX, limit }
     }
 
@@ -46,8 +47,10 @@ impl OverlayBacklog {
 
     /// Returns what admission may let in before apply slows down, or `None` while checkpoints keep up.
     fn headroom(self) -> Option<u64> {
-        (!self.is_well_below(self.bytes_max))
-            .then(|| self.free_bytes().saturating_sub(self.bytes_max / SLOW_PART))
+        if self.is_well_below(self.bytes_max) {
+            return None;
+        }
+        Some(self.free_bytes().saturating_sub(self.bytes_max / SLOW_PART))
     }
 
     fn free_bytes(self) -> u64 {
@@ -56,18 +59,23 @@ impl OverlayBacklog {
 
     /// Returns the pause after a batch that found the backlog as `before`.
     fn pause(self, before: OverlayBacklog) -> Option<Duration> {
-        let (added, free) = (self.bytes.saturating_sub(before.bytes), self.free_bytes());
+        let added = self.bytes.saturating_sub(before.bytes);
+        let free = self.free_bytes();
         if free == 0 {
             return Some(PAUSE_MAX);
         }
-        (added > 0 && free < self.bytes_max / SLOW_PART)
-            .then(|| FILL_TIME.mul_f64(added as f64 / free as f64).min(PAUSE_MAX))
+        let is_nearly_full = free < self.bytes_max / SLOW_PART;
+        if added == 0 || !is_nearly_full {
+            return None;
+        }
+        Some(FILL_TIME.mul_f64(added as f64 / free as f64).min(PAUSE_MAX))
     }
 }
 
 /// Returns the headroom for admission. On a full disk nothing is paced, because the few deletions must not wait.
 pub(super) fn headroom(shared: &SharedState) -> Option<u64> {
-    OverlayBacklog::measure(shared).headroom().filter(|_| !shared.disk.space.is_short())
+    let headroom = OverlayBacklog::measure(shared).headroom()?;
+    if shared.disk.space.is_short() { None } else { Some(headroom) }
 }
 
 /// Waits until the next batch may be applied. The end of a checkpoint ends a pause.

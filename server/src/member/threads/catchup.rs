@@ -48,10 +48,10 @@ fn catch_up(shared: &SharedState, history: &ReaderHistory) -> Result<(), History
             }
             CatchUpStep::Idle => break,
         };
-        let caught = io::waiting(shared.now_ms(), None, || plan.read(&ReadAheadHistory::new(history)))?;
+        let slice = io::waiting(shared.now_ms(), None, || plan.read(&ReadAheadHistory::new(history)))?;
         let wakers = {
             let mut hub = shared.hub();
-            hub.deliver(caught, history)?;
+            hub.deliver(slice, history)?;
             hub.take_wakers()
         };
         wake_all(wakers);
@@ -81,8 +81,11 @@ impl<'h> ReadAheadHistory<'h> {
             let first = revision.events.partition_point(|event| at(event) < from);
             revision.events[first..].iter().map(move |event| (at(event), event.prev))
         });
-        let ahead = events.take(OLD_VALUES_AHEAD).inspect(|(at, _)| self.loaded.set(*at));
-        self.history.reader.preload_pairs(ahead.filter_map(|(_, prev)| prev));
+        let old_revisions = events.take(OLD_VALUES_AHEAD).filter_map(|(at, prev)| {
+            self.loaded.set(at);
+            prev
+        });
+        self.history.reader.preload_pairs(old_revisions);
     }
 }
 

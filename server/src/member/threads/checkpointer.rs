@@ -67,8 +67,8 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     shared.disk.db.raise_size();
     let mut timeout = Duration::ZERO;
     loop {
-        let open = shared.queues.checkpointer.drain(&mut messages, timeout);
-        if !open || shared.life.has_failed() {
+        let is_open = shared.queues.checkpointer.drain(&mut messages, timeout);
+        if !is_open || shared.life.has_failed() {
             break;
         }
         let mut waiters = Vec::new();
@@ -78,13 +78,16 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>) {
                     defragmentation.request(to);
                     scheduler.defragment_after = shared.reads.reader.compact_revision().unwrap_or_default();
                 }
-                CheckpointMessage::Checkpoint => scheduler.wanted = true,
+                CheckpointMessage::Checkpoint => scheduler.is_wanted = true,
                 CheckpointMessage::DurableCheckpoint(to) => waiters.push(to),
                 CheckpointMessage::Purge => {}
             }
         }
         let rest = scheduler.work(shared, defragmentation.is_requested());
-        timeout = rest.as_ref().map_or(POLL_INTERVAL, |rest| rest.unwrap_or(POLL_INTERVAL));
+        timeout = match rest {
+            Ok(Some(rest)) => rest,
+            Ok(None) | Err(_) => POLL_INTERVAL,
+        };
         fail_on_error(shared, rest.map(drop));
         fail_on_error(shared, durable_checkpoint(shared, waiters));
         if let Some(scrubber) = &mut scrubber {
@@ -99,6 +102,7 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>) {
         }
         fail_on_error(shared, progress.map(drop));
     }
+    // Only a clean stop gets a last checkpoint. After a failure nothing more is written.
     if matches!(shared.life.ended.get(), Some(EndReason::Stopped)) {
         fail_on_error(shared, last_checkpoint(shared));
         fail_on_error(shared, keep_reserves(shared, SurplusPolicy::Free));
@@ -125,12 +129,12 @@ struct CheckpointScheduler {
     /// A write waits for the room that a purge makes.
     reclaims: bool,
     /// A caller waits for a checkpoint.
-    wanted: bool,
+    is_wanted: bool,
     checkpointed: Instant,
     /// The last checkpoint found no room, so none is tried before this time.
-    retry: Instant,
+    retry_at: Instant,
     /// When the data directory was checked last.
-    seen: Instant,
+    directory_checked: Instant,
 }
 
 impl CheckpointScheduler {
@@ -142,10 +146,10 @@ impl CheckpointScheduler {
             purge: PurgePacer::new(shared),
             defragment_after: 0,
             reclaims: false,
-            wanted: false,
+            is_wanted: false,
             checkpointed: now,
-            retry: now,
-            seen: now,
+            retry_at: now,
+            directory_checked: now,
         }
     }
 
@@ -166,11 +170,11 @@ impl CheckpointScheduler {
         let mut rest = step.rest();
         uncache_log(shared);
         self.purge.adjust(shared, tight || defragments || self.reclaims);
-        let searches = self.purge.search(shared)?;
+        let search_rest = self.purge.search(shared)?;
         // Checked even if there was no room for a spare segment: a checkpoint lets the log release segments.
         let made = self.checkpoint_if_due(shared, tight, defragments)?;
         self.reclaims = self.quota.check(shared);
-        self.wanted |= self.reclaims;
+        self.is_wanted |= self.reclaims;
         db.note_readers(shared.now_ms());
         let ended = db.limit_snapshots(shared.now_ms(), snapshot_limits(shared, tight));
         if ended > 0 {
@@ -179,9 +183,11 @@ impl CheckpointScheduler {
         step = StepTimer::begin();
         let holes = db.punch(shared.now_ms(), STEP)?;
         rest += step.rest();
-        let purges = made && (self.purge.is_searching() || self.purge.wants_checkpoint(shared));
-        let more = spare? == Progress::More || holes == Progress::More || searches.is_some() || purges;
-        Ok(more.then_some(rest + searches.unwrap_or_default().min(REST_MAX)))
+        let purge_goes_on = made && (self.purge.is_searching() || self.purge.wants_checkpoint(shared));
+        let spare = spare?;
+        let has_more =
+            spare == Progress::More || holes == Progress::More || search_rest.is_some() || purge_goes_on;
+        Ok(has_more.then_some(rest + search_rest.unwrap_or_default().min(REST_MAX)))
     }
 
     /// Makes a checkpoint if one is due, or if the purge has time for one. Returns whether it made one.
@@ -193,8 +199,11 @@ impl CheckpointScheduler {
     ) -> Result<bool, Error> {
         let db = &shared.disk.db;
         let due = self.due(shared, tight, defragments)?;
-        if due.is_none() && (Instant::now() < self.retry || !self.purge.wants_checkpoint(shared)) {
-            return Ok(false);
+        if due.is_none() {
+            let waits_for_space = Instant::now() < self.retry_at;
+            if waits_for_space || !self.purge.wants_checkpoint(shared) {
+                return Ok(false);
+            }
         }
         let pace = if self.purge.hurries() && db.purges_waiting() > 0 {
             CheckpointPace::Hurried
@@ -202,16 +211,17 @@ impl CheckpointScheduler {
             due.unwrap_or(CheckpointPace::Rested)
         };
         let before = db.stats().checkpoints;
-        self.wanted = false;
+        self.is_wanted = false;
         let mut run = CheckpointRun { shared, pace, tight, purge: Some(&mut self.purge) };
         // An early fold would rewrite the index for few changes. On a nearly full disk it makes room, though.
-        let only_purges = due.is_none() && !tight && db.begin_purge_checkpoint()?;
+        let may_skip_fold = due.is_none() && !tight;
+        let only_purges = if may_skip_fold { db.begin_purge_checkpoint()? } else { false };
         let made = if only_purges { run.purge_alone() } else { run.checkpoint() };
         self.checkpointed = Instant::now();
         if let Err(Error::NoSpace { .. }) = made {
             // Only an ordinary checkpoint frees what can be freed.
-            self.wanted = only_purges;
-            self.retry = Instant::now() + if only_purges { Duration::ZERO } else { FULL_RETRY };
+            self.is_wanted = only_purges;
+            self.retry_at = Instant::now() + if only_purges { Duration::ZERO } else { FULL_RETRY };
         }
         made?;
         keep_reserves(shared, SurplusPolicy::Keep)?;
@@ -222,7 +232,7 @@ impl CheckpointScheduler {
     fn delays_defragmentation(&self, shared: &SharedState) -> bool {
         self.purge.is_searching()
             && *shared.reads.purged.borrow() < self.defragment_after
-            && Instant::now() >= self.retry
+            && Instant::now() >= self.retry_at
     }
 
     /// Returns whether a checkpoint is due, and at which pace. During a defragmentation this does not ask the store
@@ -233,10 +243,14 @@ impl CheckpointScheduler {
         tight: bool,
         defragments: bool,
     ) -> Result<Option<CheckpointPace>, Error> {
-        let (db, since) = (&shared.disk.db, self.checkpointed.elapsed());
-        let shrinks =
-            !defragments && db.shrink(shared.now_ms(), ShrinkUrgency::Background)? == ShrinkStep::Checkpoint;
-        if Instant::now() < self.retry {
+        let db = &shared.disk.db;
+        let since = self.checkpointed.elapsed();
+        let shrinks = if defragments {
+            false
+        } else {
+            db.shrink(shared.now_ms(), ShrinkUrgency::Background)? == ShrinkStep::Checkpoint
+        };
+        if Instant::now() < self.retry_at {
             return Ok(None);
         }
         let tidies = if shrinks { since >= SHRINK_EVERY } else { !defragments && db.tidy_due() };
@@ -246,20 +260,19 @@ impl CheckpointScheduler {
             || overlay > shared.disk.overlay_bytes / TIGHT_PART;
         let frees_space = tight && overlay > 0 && soon;
         let for_log = self.log_size.adjust(db, &shared.disk.wal, shared.now_ms())?;
-        if self.wanted || frees_space {
-            Ok(Some(CheckpointPace::Hurried))
-        } else {
-            Ok((tidies || for_log || db.checkpoint_due(shared.now_ms()).is_some())
-                .then_some(CheckpointPace::Rested))
+        if self.is_wanted || frees_space {
+            return Ok(Some(CheckpointPace::Hurried));
         }
+        let is_due = tidies || for_log || db.checkpoint_due(shared.now_ms()).is_some();
+        Ok(is_due.then_some(CheckpointPace::Rested))
     }
 
     /// Ends a member whose files were removed. It would acknowledge writes that no restart can find.
     fn check_directory(&mut self, shared: &SharedState) {
-        if self.seen.elapsed() < DIRECTORY_CHECK_INTERVAL {
+        if self.directory_checked.elapsed() < DIRECTORY_CHECK_INTERVAL {
             return;
         }
-        self.seen = Instant::now();
+        self.directory_checked = Instant::now();
         if let Some(gone) = shared.disk.check_files_exist() {
             shared.life.fail(gone);
         }
@@ -368,16 +381,24 @@ impl CheckpointRun<'_> {
 
     /// Does the steps of the checkpoint. Its purges end when their time is used up.
     fn run_steps(&mut self, only_purges: bool) -> Result<(), Error> {
-        let (shared, db) = (self.shared, &self.shared.disk.db);
-        let (mut worked, mut purged) = (Duration::ZERO, Duration::ZERO);
+        let shared = self.shared;
+        let db = &self.shared.disk.db;
+        let mut worked = Duration::ZERO;
+        let mut purged = Duration::ZERO;
         loop {
             let step = StepTimer::begin();
             let progress = db.checkpoint_step(STEP)?;
-            let (took, mut rest) = (step.0.elapsed(), step.rest());
+            let took = step.0.elapsed();
+            let mut rest = step.rest();
             worked += took;
-            if let Some(purge) = self.purge.as_mut().filter(|_| only_purges || db.is_purging()) {
-                (purged, rest) = (purged + took, purge.spend(took).min(REST_MAX));
-                if !purge.allows(purged) || only_purges && db.checkpoint_due(shared.now_ms()).is_some() {
+            if let Some(purge) = &mut self.purge
+                && (only_purges || db.is_purging())
+            {
+                purged += took;
+                rest = purge.spend(took).min(REST_MAX);
+                // A checkpoint for purges alone must not keep a due fold waiting.
+                let delays_fold = || only_purges && db.checkpoint_due(shared.now_ms()).is_some();
+                if !purge.allows(purged) || delays_fold() {
                     db.postpone_purges();
                 }
             }
@@ -397,9 +418,11 @@ impl CheckpointRun<'_> {
     fn between_steps(&mut self, rest: Duration) -> Result<(), Error> {
         let shared = self.shared;
         // The log grows meanwhile, and needs its next segment.
-        match (!self.tight).then(|| shared.disk.wal.prepare_spare(STEP)) {
-            None | Some(Ok(_) | Err(Error::NoSpace { .. })) => {}
-            Some(Err(error)) => return Err(error),
+        if !self.tight {
+            match shared.disk.wal.prepare_spare(STEP) {
+                Ok(_) | Err(Error::NoSpace { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
         uncache_log(shared);
         if let Some(purge) = &mut self.purge {
@@ -498,14 +521,18 @@ fn release(shared: &SharedState, tight: bool) -> Result<(), Error> {
     let applied = shared.raft.applied_index.load(Ordering::Acquire);
     let wal = &shared.disk.wal;
     let for_followers = applied.saturating_sub(shared.config.catch_up_entries);
-    let floor = if shared.cluster.view().members.iter().count() == 1 {
+    let is_alone = shared.cluster.view().members.iter().count() == 1;
+    let follower_floor = if is_alone {
         if tight || wal.stats().log_bytes > LONE_LOG_BYTES { applied } else { for_followers }
     } else if tight {
         for_followers.max(wal.floor_within(shared.disk.space.log_bytes_max()))
     } else {
         for_followers.min(lagging_log_floor(shared))
     };
-    wal.release(shared.disk.db.log_floor().min(floor).min(held_log_floor(shared, tight)))?;
+    // A restart replays the log from the store's floor, so no shortage of space may release more than that.
+    let store_floor = shared.disk.db.log_floor();
+    let snapshot_floor = held_log_floor(shared, tight);
+    wal.release(store_floor.min(follower_floor).min(snapshot_floor))?;
     shared.disk.space.reserves.refill_log();
     Ok(())
 }

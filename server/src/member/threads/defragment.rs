@@ -55,7 +55,9 @@ pub(super) struct Defragmentation {
 impl Defragmentation {
     pub fn request(&mut self, to: oneshot::Sender<Result<(), DefragmentError>>) {
         self.waiters.push(to);
-        (self.folds_left, self.moves, self.moves_max) = (FOLDS, 0, 0);
+        self.folds_left = FOLDS;
+        self.moves = 0;
+        self.moves_max = 0;
     }
 
     pub fn is_requested(&self) -> bool {
@@ -136,6 +138,7 @@ impl Defragmentation {
             );
             return Ok(Progress::Done);
         }
+        assert!(self.moves < self.moves_max, "the size of the file bounds the moves");
         self.moves += 1;
         checkpoint(shared, CheckpointPace::Hurried, false)?;
         Ok(Progress::More)
@@ -148,7 +151,11 @@ fn fold(shared: &SharedState) -> Result<(), Error> {
     let db = &shared.disk.db;
     let before = db.stats().checkpoints;
     checkpoint(shared, CheckpointPace::Hurried, false)?;
-    if db.stats().checkpoints == before && db.repeat_checkpoint()? {
+    if db.stats().checkpoints != before {
+        return Ok(());
+    }
+    let has_repeated = db.repeat_checkpoint()?;
+    if has_repeated {
         confirm(shared, false)?;
     }
     Ok(())

@@ -41,6 +41,13 @@ struct OpenBatch {
     bytes: usize,
 }
 
+impl OpenBatch {
+    /// Returns whether a write came in the second half of the wait.
+    fn has_late_write(&self, now: Instant) -> bool {
+        self.last - self.first > now - self.last
+    }
+}
+
 impl WriteGatherer {
     pub fn new(now: Instant) -> WriteGatherer {
         WriteGatherer { next_batch: now, retry: now, credit: REWARD, batch: None, is_steady: false }
@@ -48,7 +55,9 @@ impl WriteGatherer {
 
     pub fn add(&mut self, now: Instant, bytes: usize) {
         let batch = self.batch.get_or_insert(OpenBatch { first: now, last: now, writes: 0, bytes: 0 });
-        (batch.last, batch.writes, batch.bytes) = (now, batch.writes + 1, batch.bytes + bytes);
+        batch.last = now;
+        batch.writes += 1;
+        batch.bytes += bytes;
     }
 
     /// Returns true if the writes that were added must wait. Otherwise they count as sent.
@@ -64,13 +73,14 @@ impl WriteGatherer {
         }
         let has_waited = batch.first < now;
         // A full batch would have formed without the wait too.
-        self.is_steady = has_waited && !is_full && batch.last - batch.first > now - batch.last;
+        self.is_steady = has_waited && !is_full && batch.has_late_write(now);
         if self.is_steady {
             self.credit = (self.credit + REWARD).min(CREDIT_MAX);
         } else if has_waited {
             self.charge(now);
         }
-        (self.batch, self.next_batch) = (None, now + INTERVAL);
+        self.batch = None;
+        self.next_batch = now + INTERVAL;
         false
     }
 
@@ -83,7 +93,8 @@ impl WriteGatherer {
     fn charge(&mut self, now: Instant) {
         self.credit -= 1;
         if self.credit == 0 {
-            (self.credit, self.retry) = (REWARD, now + RETRY_AFTER);
+            self.credit = REWARD;
+            self.retry = now + RETRY_AFTER;
         }
     }
 }

@@ -37,8 +37,10 @@ pub(in crate::member) fn start(shared: &Arc<SharedState>) {
 impl Stage for LogStage {
     fn turn(&mut self, _: Runner) -> NextTurn {
         let shared = &*self.shared;
+        // The queue is emptied before the sync, so an append that the sync misses leaves a request for the next turn.
         self.requests.clear();
         let is_open = shared.queues.log.drain(&mut self.requests);
+        // After a failure nothing more is written: the next start recovers from what is durable.
         if shared.life.has_failed() {
             return NextTurn::Never;
         }
@@ -49,12 +51,14 @@ impl Stage for LogStage {
         }
         if !self.requests.is_empty() {
             if let Some(batch) = sync(shared) {
+                // The replica's turn may commit entries. This thread then applies them, and wakes no other.
                 shared.queues.log.end_turn_soon();
                 // A closed queue means that the member ends, and then no stage needs this message.
                 shared.queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
             }
             self.seal_at = Some(Instant::now() + QUIET);
-        } else if self.seal_at.take_if(|time| *time <= Instant::now()).is_some() {
+        } else if self.seal_at.is_some_and(|time| time <= Instant::now()) {
+            self.seal_at = None;
             seal(shared);
         }
         NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))

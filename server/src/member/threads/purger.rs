@@ -75,7 +75,8 @@ pub(super) struct PurgePacer {
     account: TimeAccount,
     sweep: SweepProgress,
     /// The applied index, and when it last changed.
-    applied: (u64, Instant),
+    applied_index: u64,
+    applied_at: Instant,
     compact_revision: i64,
     /// The compactions since the purge last ended, and when it last had work.
     compactions: u32,
@@ -94,7 +95,8 @@ impl PurgePacer {
             worker: shared.reads.reader.purge_worker(wake).expect("a member has one checkpointer"),
             account: TimeAccount { since: now.checked_sub(SAVED_MAX * TIME_PARTS).unwrap_or(now), parts: 1 },
             sweep: SweepProgress::Idle,
-            applied: (0, now),
+            applied_index: 0,
+            applied_at: now,
             compact_revision: shared.reads.reader.compact_revision().unwrap_or_default(),
             compactions: 0,
             worked: now,
@@ -105,24 +107,30 @@ impl PurgePacer {
 
     /// Chooses the purge's part of the time. `is_urgent` says that a caller needs the room.
     pub fn adjust(&mut self, shared: &SharedState, is_urgent: bool) {
-        let (now, db) = (Instant::now(), &shared.disk.db);
+        let now = Instant::now();
+        let db = &shared.disk.db;
         let applied = shared.raft.applied_index.load(Ordering::Acquire);
-        if applied != self.applied.0 {
-            self.applied = (applied, now);
+        if applied != self.applied_index {
+            self.applied_index = applied;
+            self.applied_at = now;
         }
         if self.sweep != SweepProgress::Idle || db.purges_waiting() > 0 {
             self.worked = now;
         } else if now - self.worked > ENDED_AFTER {
-            (self.compactions, self.began) = (0, now);
+            self.compactions = 0;
+            self.began = now;
         }
         // Damage is reported by the read that serves the damaged data.
         let compact_revision = shared.reads.reader.compact_revision().unwrap_or(self.compact_revision);
-        if std::mem::replace(&mut self.compact_revision, compact_revision) != compact_revision {
-            (self.compactions, self.worked) = (self.compactions.saturating_add(1), now);
+        if compact_revision != self.compact_revision {
+            self.compact_revision = compact_revision;
+            self.compactions = self.compactions.saturating_add(1);
+            self.worked = now;
         }
         let nears_quota =
             shared.cluster.settings.quota().is_some_and(|quota| db.held_bytes() > quota - quota / QUOTA_PART);
-        let hurries = is_urgent || nears_quota || now - self.applied.1 > IDLE_AFTER;
+        let is_idle = now - self.applied_at > IDLE_AFTER;
+        let hurries = is_urgent || nears_quota || is_idle;
         self.account.parts =
             if hurries { TIME_PARTS } else { parts_of_time(self.compactions, now - self.began) };
         self.waits_for_snapshot = !hurries

@@ -22,7 +22,7 @@ use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
     replica::{
         Effects, Input, Leadership, Proposal, Replica,
-        message::{MessageKind, PeerMessage},
+        message::{MessageKind, PeerEntry, PeerMessage},
     },
 };
 use cairn_engine::failpoints::{self, failpoint};
@@ -96,6 +96,7 @@ impl Stage for ReplicaStage {
     fn turn(&mut self, runner: Runner) -> NextTurn {
         let is_open = self.shared.queues.replica.drain(&mut self.messages);
         if runner == Runner::Guest && !self.is_short_turn() {
+            // The messages stay in `self.messages`, ahead of those that the pool's turn will add.
             return NextTurn::Now;
         }
         let mut batch = sort(&mut self.messages);
@@ -105,6 +106,7 @@ impl Stage for ReplicaStage {
         self.replica.set_time(jiff::Timestamp::now().as_second());
         self.take_in(now_ms, &mut batch);
         self.answer_queries(now_ms, batch);
+        // The commit index is published before the state gets the entries up to it.
         self.publish_status();
         perform(&self.shared, &mut self.effects);
         failpoint("raftBeforeAdvance");
@@ -143,17 +145,16 @@ impl ReplicaStage {
         let now = Instant::now();
         if self.replica.leadership().leads && self.shared.raft.gathers_writes.load(Ordering::Relaxed) {
             batch.proposals.iter().for_each(|proposal| self.gatherer.add(now, proposal.data.len()));
-            let forwarded = batch.inputs.extract_if(.., |input| match input {
-                Input::Received(message) if message.kind() == Some(MessageKind::Propose) => {
-                    message.entries.iter().for_each(|entry| self.gatherer.add(now, entry.data.len()));
-                    !message.entries.is_empty()
+            for input in batch.inputs.extract_if(.., |input| !forwarded_entries(input).is_empty()) {
+                for entry in forwarded_entries(&input) {
+                    self.gatherer.add(now, entry.data.len());
                 }
-                _ => false,
-            });
-            self.forwarded.extend(forwarded);
+                self.forwarded.push(input);
+            }
         }
         self.proposals.append(&mut batch.proposals);
-        if !self.gatherer.should_wait(now) {
+        let must_wait = self.gatherer.should_wait(now);
+        if !must_wait {
             batch.proposals = std::mem::take(&mut self.proposals);
             batch.inputs.splice(..0, self.forwarded.drain(..));
         }
@@ -196,8 +197,9 @@ impl ReplicaStage {
             failpoint("raftBeforeApplySnap");
             self.replica.step(now_ms, Input::SnapshotReceived { index, term }, &mut self.effects);
             failpoint("raftAfterApplySnap");
+            let must_install = std::mem::take(&mut self.effects.install);
             // The receiver is gone if the member ends.
-            to.send(std::mem::take(&mut self.effects.install)).ok();
+            to.send(must_install).ok();
         }
         for to in batch.progress {
             // The caller may be gone.
@@ -206,11 +208,13 @@ impl ReplicaStage {
     }
 
     fn publish_status(&mut self) {
-        let (shared, replica) = (&self.shared, &self.replica);
-        if std::mem::take(&mut self.effects.removed) {
+        let shared = &self.shared;
+        let replica = &self.replica;
+        if self.effects.removed {
+            self.effects.removed = false;
             shared.life.end(EndReason::Removed);
         }
-        shared.raft.committed.store(replica.committed(), Ordering::Release);
+        shared.raft.set_committed(replica.committed());
         let slowest = replica.progress().map(|(_, matched)| matched).min().unwrap_or(u64::MAX);
         shared.raft.slowest_follower.store(slowest, Ordering::Release);
         for removed in shared.cluster.removals.durable(LogIndex(replica.durable_commit())) {
@@ -222,6 +226,7 @@ impl ReplicaStage {
     /// Refuses all that waits, and ends the stages that follow.
     fn close(&mut self) {
         let queues = &self.shared.queues;
+        // The queue is closed first, so no proposal can come behind the last drain and stay without an answer.
         queues.replica.close();
         queues.replica.drain(&mut self.messages);
         let unseen = self.proposals.drain(..).chain(sort(&mut self.messages).proposals);
@@ -230,6 +235,14 @@ impl ReplicaStage {
         perform(&self.shared, &mut self.effects);
         queues.state.close();
         queues.log.close();
+    }
+}
+
+/// Returns the entries that another member proposes with this input.
+fn forwarded_entries(input: &ReplicaInput) -> &[PeerEntry] {
+    match input {
+        Input::Received(message) if message.kind() == Some(MessageKind::Propose) => &message.entries,
+        _ => &[],
     }
 }
 
@@ -275,7 +288,8 @@ fn time_batch(shared: &SharedState, replica: &MemberReplica, sorted: &InputBatch
 }
 
 fn time_commits(shared: &SharedState, effects: &MemberEffects) {
-    let (syncs, now) = (shared.raft.syncs.lock(), Instant::now());
+    let syncs = shared.raft.syncs.lock();
+    let now = Instant::now();
     for committed in &effects.committed {
         if let Some(stopwatch) = committed.carried.as_ref().and_then(|context| context.answer.stopwatch()) {
             stopwatch.committed(committed.entry.index, &syncs, now);
@@ -298,7 +312,9 @@ fn perform(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
     if let Some(reason) = effects.failed.take() {
         shared.life.fail(reason);
     }
-    if std::mem::take(&mut effects.sync) {
+    // The sync is requested first, so that it runs while the peers receive the same entries.
+    if effects.sync {
+        effects.sync = false;
         failpoint("raftBeforeSave");
         shared.queues.log.extend([()]);
     }
@@ -333,30 +349,41 @@ fn send_to_peers(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
     }
 }
 
+fn publish_leadership(shared: &SharedState, leadership: Leadership) {
+    let raft = &shared.raft;
+    // It compares with the old term and leader, so it comes first.
+    time_election(shared, leadership);
+    let term_before = raft.term.swap(leadership.term, Ordering::AcqRel);
+    assert!(term_before <= leadership.term, "the term goes back: {term_before} to {}", leadership.term);
+    let leader_before = raft.leader.swap(leadership.leader, Ordering::AcqRel);
+    let has_leader = leadership.leader != 0;
+    if has_leader && leadership.leader != leader_before {
+        *raft.elected.lock() = Some(Instant::now());
+        raft.leader_changes.fetch_add(1, Ordering::Relaxed);
+    }
+    shared.life.led.send_if_modified(|led| {
+        let is_first_leader = has_leader && !*led;
+        *led |= has_leader;
+        is_first_leader
+    });
+    raft.leads.store(leadership.leads, Ordering::Release);
+    // Reads without a round must end at once. Only the state's stage lets them begin.
+    if !(leadership.leads && leadership.alone) {
+        raft.reads_alone.store(false, Ordering::Release);
+    }
+}
+
 fn send_to_state(shared: &SharedState, effects: &mut MemberEffects) {
     let mut messages = Vec::new();
     if let Some(leadership) = effects.leadership.take() {
-        time_election(shared, leadership);
-        shared.raft.term.store(leadership.term, Ordering::Release);
-        let before = shared.raft.leader.swap(leadership.leader, Ordering::AcqRel);
-        if leadership.leader != 0 && leadership.leader != before {
-            *shared.raft.elected.lock() = Some(Instant::now());
-            shared.raft.leader_changes.fetch_add(1, Ordering::Relaxed);
-        }
-        shared
-            .life
-            .led
-            .send_if_modified(|led| !std::mem::replace(led, *led || leadership.leader != 0) && *led);
-        shared.raft.leads.store(leadership.leads, Ordering::Release);
-        if !(leadership.leads && leadership.alone) {
-            shared.raft.reads_alone.store(false, Ordering::Release);
-        }
+        publish_leadership(shared, leadership);
         messages.push(StateMessage::Leadership(leadership));
     }
     if !effects.committed.is_empty() {
         time_commits(shared, effects);
         messages.push(StateMessage::Committed(std::mem::take(&mut effects.committed)));
     }
+    // The other reads stay in `effects`, and `respond` answers them without a turn of the state.
     let readable = shared.raft.readable_index.load(Ordering::Acquire);
     let early = effects.reads.extract_if(.., |(index, _)| *index > readable);
     messages.extend(early.map(|(index, waiters)| StateMessage::Reads(LogIndex(index), waiters)));
@@ -371,7 +398,8 @@ fn respond(shared: &SharedState, effects: &mut MemberEffects) {
         // The caller may be gone.
         waiter.send(Ok(())).ok();
     }
-    let (failed, slow) = (effects.refused.len() as u64, std::mem::take(&mut effects.slow_reads));
+    let failed = effects.refused.len() as u64;
+    let slow = std::mem::take(&mut effects.slow_reads);
     shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
     shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
     for (context, error) in effects.refused.drain(..) {

@@ -23,7 +23,7 @@ use cairn_core::{
     leaders::LeaderTracker,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
     replica::{CommittedEntry, Input, Leadership, conf::ChangeKind},
-    state::{ApplyResult, BatchOutcome, FatalError, State},
+    state::{AppliedCompaction, ApplyResult, BatchOutcome, FatalError, State},
     watch::{HistoryError, Hub, ReaderHistory, publish},
 };
 use cairn_insight::EventKind;
@@ -237,6 +237,7 @@ impl StateStage {
                 break;
             }
             let before = OverlayBacklog::measure(&self.shared);
+            // Writing to sockets would delay the next batch, so this thread does it only for a small last one.
             if is_small(&batch) && rest.len() == 0 {
                 run_woken(|| self.apply(batch, Delivery::Direct))?;
             } else {
@@ -259,33 +260,19 @@ impl StateStage {
         delivery: Delivery,
     ) -> Result<(), FatalError> {
         let started = Instant::now();
-        let (entries, bytes) = (batch.len(), batch.iter().map(|one| one.entry.data.len() as u64).sum());
+        let entries = batch.len();
+        let bytes = batch.iter().map(|one| one.entry.data.len() as u64).sum();
         self.shared.proposer.preloader.before_apply(&batch, || self.shared.hub().wants_old_values());
         let mut outcome = BatchOutcome::default();
         let mut since = started;
         self.state.apply(self.shared.now_ms(), batch, &mut outcome, |kind, succeeded| {
             let now = Instant::now();
-            let took = now.duration_since(std::mem::replace(&mut since, now));
+            let took = now.duration_since(since);
+            since = now;
             self.shared.observer.request_applied(kind, succeeded, took.as_secs_f64());
         })?;
         let before = self.shared.cluster.view();
-        let removed = || {
-            let changes = outcome.conf.iter().filter_map(|(index, change)| Some((*index, change.as_ref()?)));
-            changes
-                .filter(|(_, change)| change.kind == ChangeKind::Remove)
-                .map(|(at, change)| (LogIndex(at), MemberId(change.member_id)))
-        };
-        // Before any other thread can see that the members are gone.
-        removed().for_each(|(index, id)| self.shared.cluster.removals.applied(id, index));
-        if outcome.cluster_changed {
-            self.shared.update_cluster(&self.state);
-            self.follow_retention();
-            // The alarm that ended may have kept leases from ending.
-            self.next_scan_ms = 0;
-        }
-        for (_, id) in removed().filter(|(_, id)| self.shared.cluster.removals.is_durable(*id)) {
-            self.shared.peers.notify_removed(id);
-        }
+        self.follow_cluster(&outcome);
         if outcome.auth_changed {
             self.end_watchers_without_rights();
         }
@@ -293,23 +280,9 @@ impl StateStage {
         self.shared.disk.db.raise_size();
         self.publish(&outcome.events, outcome.skipped)?;
         self.lead_if_due();
-        if outcome.leases.revoked > 0 {
-            self.report_leases(&outcome.events);
-            self.shared.leases.revoked.notify_waiters();
-            if self.shared.leases.lessor().has_backlog(self.shared.now_ms()) {
-                self.next_scan_ms = 0;
-            }
-        }
-        self.shared.observer.leases_changed(&outcome.leases);
-        for compacted in &outcome.compactions {
-            self.shared.disk.quota.compacted();
-            self.purge = PurgeState::Ready;
-            self.compactions.push_back(PendingCompaction {
-                revision: compacted.revision,
-                since: started,
-                source: self.shared.compaction_source(compacted, self.auto_compacts),
-            });
-        }
+        self.follow_leases(&outcome);
+        // A write that follows the answer to a compaction must find the quota waiting for its purge.
+        self.begin_purges(&outcome.compactions, started);
         let permits = self.respond(outcome.answers, delivery);
         let headroom = self.headroom();
         self.shared.proposer.admission.applied(entries, bytes, permits, headroom);
@@ -326,10 +299,68 @@ impl StateStage {
         Ok(())
     }
 
+    /// Publishes what a batch has changed about the members, alarms and settings.
+    fn follow_cluster(&mut self, outcome: &BatchOutcome<ReplyTo>) {
+        let removed = || {
+            let changes = outcome.conf.iter().filter_map(|(index, change)| Some((*index, change.as_ref()?)));
+            changes
+                .filter(|(_, change)| change.kind == ChangeKind::Remove)
+                .map(|(at, change)| (LogIndex(at), MemberId(change.member_id)))
+        };
+        // Before any other thread can see that the members are gone.
+        for (index, id) in removed() {
+            self.shared.cluster.removals.applied(id, index);
+        }
+        if outcome.cluster_changed {
+            self.shared.update_cluster(&self.state);
+            self.follow_retention();
+            // The alarm that ended may have kept leases from ending.
+            self.next_scan_ms = 0;
+        }
+        // The replica's stage notifies the others, once their removal is durable.
+        for (_, id) in removed() {
+            if self.shared.cluster.removals.is_durable(id) {
+                self.shared.peers.notify_removed(id);
+            }
+        }
+    }
+
+    /// Reports the leases that a batch has changed, and wakes the requests that wait for the end of one.
+    fn follow_leases(&mut self, outcome: &BatchOutcome<ReplyTo>) {
+        if outcome.leases.revoked > 0 {
+            self.report_leases(&outcome.events);
+            self.shared.leases.revoked.notify_waiters();
+            if self.shared.leases.lessor().has_backlog(self.shared.now_ms()) {
+                self.next_scan_ms = 0;
+            }
+        }
+        self.shared.observer.leases_changed(&outcome.leases);
+    }
+
+    fn begin_purges(&mut self, compactions: &[AppliedCompaction], since: Instant) {
+        for compacted in compactions {
+            self.shared.disk.quota.compacted();
+            self.purge = PurgeState::Ready;
+            let source = self.shared.compaction_source(compacted, self.auto_compacts);
+            self.compactions.push_back(PendingCompaction { revision: compacted.revision, since, source });
+        }
+    }
+
+    /// Checks that other threads see everything that is applied. Only then may a client hear of it.
+    fn assert_published(&self) {
+        let published = self.shared.raft.applied_index.load(Ordering::Relaxed);
+        assert_eq!(
+            published,
+            self.state.last_applied().index.0,
+            "the applied index is raised before an answer"
+        );
+    }
+
     /// Begins a new period of the auto-compaction if its setting has changed.
     fn follow_retention(&mut self) {
         let compaction = self.shared.cluster.settings.compaction();
-        if std::mem::replace(&mut self.compaction, compaction) != compaction {
+        if compaction != self.compaction {
+            self.compaction = compaction;
             self.compactor = Compactor::new(compaction, self.shared.now_ms(), revision(&self.shared));
         }
     }
@@ -366,11 +397,13 @@ impl StateStage {
 
     /// Gives new revisions to the hub. If `skipped` is set, the revisions up to it have no events.
     fn publish(&mut self, events: &[Arc<RevisionEvents>], skipped: Option<i64>) -> Result<(), FatalError> {
+        self.assert_published();
         if events.is_empty() && skipped.is_none() {
             return Ok(());
         }
         for part in publish::parts(events) {
             let mut batch = self.shared.hub().prepare(part);
+            // This may wait for the disk, so the hub's lock is free meanwhile.
             batch.read(&self.history).map_err(|error| match error {
                 HistoryError::Failed(error) => error.into(),
                 other => FatalError::Stored { what: "pair before an event", why: other.to_string() },
@@ -409,6 +442,7 @@ impl StateStage {
         responses: Vec<(ReplyTo, Result<ApplyResult, RpcError>)>,
         delivery: Delivery,
     ) -> Vec<Permit> {
+        self.assert_published();
         let mut permits = Vec::with_capacity(responses.len());
         let now = Instant::now();
         let mut clients: Vec<(Handle, Vec<_>)> = Vec::new();
@@ -451,12 +485,12 @@ impl StateStage {
     }
 
     fn complete_reads(&mut self) {
+        self.assert_published();
         let index = self.state.last_applied().index;
         self.shared.raft.readable_index.store(index.0, Ordering::Release);
-        while let Some(first) = self.reads.first_entry() {
-            if *first.key() > index {
-                break;
-            }
+        while let Some(first) = self.reads.first_entry()
+            && *first.key() <= index
+        {
             for waiter in first.remove() {
                 waiter.send(Ok(())).ok();
             }
@@ -470,8 +504,9 @@ impl StateStage {
         if leadership.leads {
             self.led_term = leadership.term;
         }
-        let led = std::mem::replace(&mut self.leadership, leadership).leads;
-        if led && !leadership.leads {
+        let has_lost_lead = self.leadership.leads && !leadership.leads;
+        self.leadership = leadership;
+        if has_lost_lead {
             self.shared.leases.lessor().demote();
             self.shared.life.ready.send_replace(false);
         }
@@ -480,8 +515,8 @@ impl StateStage {
     /// Lets a new leader take over the leases once it has applied everything before its term (LEASE-8). From then on
     /// a leader that is alone answers reads from what it has applied.
     fn lead_if_due(&mut self) {
-        let term = self.state.last_applied().term.0;
-        if !self.leadership.leads || term != self.leadership.term || *self.shared.life.ready.borrow() {
+        let has_applied_own_term = self.state.last_applied().term.0 == self.leadership.term;
+        if !self.leadership.leads || !has_applied_own_term || *self.shared.life.ready.borrow() {
             return;
         }
         self.shared.leases.lessor().promote(self.shared.now_ms(), self.shared.config.election_ms);
@@ -587,7 +622,8 @@ impl StateStage {
     fn log_purged(&mut self, revision: i64) {
         while let Some(done) = self.compactions.pop_front_if(|done| done.revision <= revision) {
             let purged = self.shared.reads.reader.counts().purged;
-            let entries = purged - std::mem::replace(&mut self.purged, purged);
+            let entries = purged - self.purged;
+            self.purged = purged;
             let took = done.since.elapsed();
             self.shared.observer.compacted(took.as_secs_f64());
             let text = format!("compacted to revision {}", done.revision);

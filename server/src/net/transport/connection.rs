@@ -156,7 +156,8 @@ impl ConnectionState {
     /// Returns true if the connection should count against its address: it was a flood, or it failed before any
     /// request was served.
     pub fn was_abused(&self, early: bool) -> bool {
-        self.condemned.load(Relaxed) || early && !self.served.load(Relaxed)
+        let failed_unserved = early && !self.served.load(Relaxed);
+        self.condemned.load(Relaxed) || failed_unserved
     }
 }
 

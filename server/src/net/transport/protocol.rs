@@ -15,7 +15,8 @@ use tokio::{
 /// Reads until the bytes are the preface of HTTP/2, or differ from it, or end. Returns them.
 pub async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let read = async {
-        let (mut first, mut len) = ([0; PREFACE.len()], 0);
+        let mut first = [0; PREFACE.len()];
+        let mut len = 0;
         while len < PREFACE.len() && first[..len] == PREFACE[..len] {
             match stream.read(&mut first[len..]).await? {
                 0 => break,

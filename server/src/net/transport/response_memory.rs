@@ -59,7 +59,7 @@ impl Account {
 
     /// Returns true if a response of another client waits for the memory that this one holds.
     pub(crate) fn blocks_responses(&self) -> bool {
-        self.is_contended(Responses) || !self.is_limited() && self.has_waiters(Responses)
+        self.is_contended(Responses) || (!self.is_limited() && self.has_waiters(Responses))
     }
 
     /// Returns true while this client must make no further response, because it has used up its share.
@@ -75,7 +75,8 @@ impl Account {
 
 impl ResponseShare {
     fn new(reservation: Reservation) -> ResponseShare {
-        let (account, budget) = (reservation.account(), reservation.account().budget());
+        let account = reservation.account();
+        let budget = reservation.account().budget();
         let size = budget.size(Responses);
         let tight =
             budget.used(Responses) > size / TIGHT_PARTS.0 || account.used(Responses) > size / TIGHT_PARTS.1;

@@ -88,11 +88,13 @@ impl UnreadTimer {
     /// Ready once the client's time is over.
     fn poll_over(&mut self, context: &mut Context<'_>, account: &Account) -> Poll<()> {
         let releases = account.releases(MemoryPool::Responses);
-        self.holding = (account.used(MemoryPool::Responses) > 0).then(|| {
-            self.holding
-                .filter(|(_, before)| *before == releases)
-                .unwrap_or_else(|| (Instant::now(), releases))
-        });
+        let holds_memory = account.used(MemoryPool::Responses) > 0;
+        let has_released = self.holding.is_none_or(|(_, before)| before != releases);
+        if !holds_memory {
+            self.holding = None;
+        } else if has_released {
+            self.holding = Some((Instant::now(), releases));
+        }
         if self.since.is_none() && self.holding.is_none() {
             self.next_check = None;
             return Poll::Pending;
@@ -104,9 +106,9 @@ impl UnreadTimer {
             }
             self.next_check = None;
             let is_idle = self.holding.is_some_and(|(since, _)| since.elapsed() >= IDLE_HOLD_TIMEOUT);
-            if self.since.is_some_and(|since| since.elapsed() >= unread_timeout(account))
-                || is_idle && account.is_contended(MemoryPool::Responses)
-            {
+            let is_unread = self.since.is_some_and(|since| since.elapsed() >= unread_timeout(account));
+            let blocks_others = is_idle && account.is_contended(MemoryPool::Responses);
+            if is_unread || blocks_others {
                 return Poll::Ready(());
             }
         }

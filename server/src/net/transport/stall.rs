@@ -23,13 +23,14 @@ const CONTENDED_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct StallTimer {
     /// When the request last made progress, and how many bytes it had then.
-    progress: (Instant, usize),
+    progress_at: Instant,
+    progress_bytes: usize,
     next_check: Option<Pin<Box<Sleep>>>,
 }
 
 impl StallTimer {
     pub fn start() -> StallTimer {
-        StallTimer { progress: (Instant::now(), 0), next_check: None }
+        StallTimer { progress_at: Instant::now(), progress_bytes: 0, next_check: None }
     }
 
     /// Ready with the error for the client once its time is over. `received` is the size of the request so far.
@@ -39,16 +40,17 @@ impl StallTimer {
         received: usize,
         reservation: Option<&Reservation>,
     ) -> Poll<Status> {
-        if received >= self.progress.1 + PROGRESS_BYTES as usize {
-            self.progress = (Instant::now(), received);
+        if received >= self.progress_bytes + PROGRESS_BYTES as usize {
+            self.progress_at = Instant::now();
+            self.progress_bytes = received;
         }
         loop {
-            ready!(
-                self.next_check.get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL))).as_mut().poll(context)
-            );
+            let check = self.next_check.get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL)));
+            ready!(check.as_mut().poll(context));
             self.next_check = None;
             let is_wanted = reservation.is_some_and(|held| held.account().is_contended(MemoryPool::Requests));
-            if self.progress.0.elapsed() >= if is_wanted { CONTENDED_STALL_TIMEOUT } else { STALL_TIMEOUT } {
+            let timeout = if is_wanted { CONTENDED_STALL_TIMEOUT } else { STALL_TIMEOUT };
+            if self.progress_at.elapsed() >= timeout {
                 return Poll::Ready(Status::deadline_exceeded("the body of the request did not end in time"));
             }
         }

@@ -46,7 +46,7 @@ struct BodyPipe {
     wanted: usize,
     is_reported: bool,
     /// True while the connection will ask for the progress without a wake-up, which would cost it a turn.
-    will_be_asked: bool,
+    will_be_polled: bool,
     /// The rest of the length that the client has named.
     promised: Option<u64>,
     state: PipeState,
@@ -78,7 +78,7 @@ impl IncomingBody {
             taken: 0,
             wanted: 0,
             is_reported: true,
-            will_be_asked: true,
+            will_be_polled: true,
             promised,
             state: PipeState::Open,
             reader: None,
@@ -175,12 +175,16 @@ impl PipeWriter {
     }
 
     /// Returns how many bytes the reader has taken since the last call, and how many more it waits for. Returns
-    /// `None` if nothing has changed. With `asks_again`, no change wakes the connection before its next call.
-    pub fn progress(&self, asks_again: bool) -> Option<(usize, usize)> {
+    /// `None` if nothing has changed. With `will_poll`, no change wakes the connection before its next call.
+    pub fn progress(&self, will_poll: bool) -> Option<(usize, usize)> {
         let mut pipe = self.0.lock();
-        pipe.will_be_asked = asks_again;
-        let is_reported = std::mem::replace(&mut pipe.is_reported, true);
-        (!is_reported).then(|| (std::mem::take(&mut pipe.taken), pipe.wanted))
+        pipe.will_be_polled = will_poll;
+        if pipe.is_reported {
+            return None;
+        }
+        pipe.is_reported = true;
+        let taken = std::mem::take(&mut pipe.taken);
+        Some((taken, pipe.wanted))
     }
 
     fn change(&self, change: impl FnOnce(&mut BodyPipe)) {
@@ -211,7 +215,8 @@ impl BodyPipe {
         self.position += len;
         // The rest is moved only when that costs less than the bytes that were read.
         if self.position >= self.unread().len() {
-            (self.buffer, self.position) = (self.unread().to_vec(), 0);
+            self.buffer = self.unread().to_vec();
+            self.position = 0;
         }
         self.count_taken(len);
     }
@@ -224,7 +229,9 @@ impl BodyPipe {
     }
 
     fn report(&mut self) {
-        if std::mem::take(&mut self.is_reported) && !self.will_be_asked {
+        let was_reported = self.is_reported;
+        self.is_reported = false;
+        if was_reported && !self.will_be_polled {
             self.connection.wake_by_ref();
         }
     }
@@ -262,7 +269,8 @@ impl BodyPipe {
             PipeState::Complete => Poll::Ready(Ok(())),
             PipeState::Broken => Poll::Ready(Err(Status::cancelled("the request broke off"))),
             PipeState::Open => {
-                if std::mem::replace(&mut self.wanted, wanted) != wanted {
+                if wanted != self.wanted {
+                    self.wanted = wanted;
                     self.report();
                 }
                 self.reader = Some(context.waker().clone());

@@ -94,7 +94,9 @@ impl CompressionTuner {
     }
 
     fn switch(&mut self, samples: u32) {
-        (self.compresses, self.settle_bytes, self.samples_left) = (!self.compresses, SETTLE_BYTES, samples);
+        self.compresses = !self.compresses;
+        self.settle_bytes = SETTLE_BYTES;
+        self.samples_left = samples;
     }
 }
 

@@ -106,6 +106,7 @@ impl SnapshotIntake {
             broken = forward(frames, &pieces) => broken,
             () = pieces.closed() => TransferError::BrokenOff,
         };
+        // This lets the thread end, once it has written the pieces that wait.
         drop(pieces);
         let receiver = written.await??;
         if receiver.is_complete() {
@@ -167,7 +168,8 @@ pub(in crate::member) async fn receive(
     hello: &Hello,
     frames: FrameReader<IncomingBody>,
 ) -> Response<ResponseBody> {
-    let (file, options) = (shared.disk.snapshot_file(), shared.disk.engine_options());
+    let file = shared.disk.snapshot_file();
+    let options = shared.disk.engine_options();
     let mut intake = match shared.peers.incoming.open(hello.transfer, file, options).await {
         Ok(intake) => intake,
         Err(rejection) => return rejection.into(),
@@ -177,24 +179,25 @@ pub(in crate::member) async fn receive(
     // The channel has room for the first frame.
     responses.send(frame(&Welcome { position, ..make_welcome(shared, hello) })).await.ok();
     let last_frame = frame(&make_welcome(shared, hello));
-    let (shared, from) = (shared.clone(), MemberId(hello.from));
+    let shared = shared.clone();
+    let from = MemberId(hello.from);
     tokio::spawn(async move {
         shared.life.snapshots_arriving.fetch_add(1, Relaxed);
         info!(from = %from, "receiving database snapshot");
         let counters = shared.peers.counters_of(from);
         let under_way = InFlightGuard::begin(&counters.snapshots_receiving);
         let since = Instant::now();
-        let taken = take(&shared, &mut intake, frames).await;
-        shared.observer.installing(matches!(taken, Ok(Some(_))));
+        let received = receive_store(&shared, &mut intake, frames).await;
+        shared.observer.installing(matches!(received, Ok(Some(_))));
         drop(under_way);
-        match taken {
-            Ok(taken) => {
+        match received {
+            Ok(received) => {
                 counters.snapshots_received.fetch_add(1, Relaxed);
                 shared.observer.peer_timed(from.0, PeerTime::SnapshotReceived, since.elapsed().as_secs_f64());
                 // The sender may be gone. If not, it gets the answer before this member ends.
                 responses.send(last_frame).await.ok();
                 tokio::time::sleep(FAREWELL).await;
-                if let Some(receiver) = taken {
+                if let Some(receiver) = received {
                     shared.replace_store(receiver);
                 }
             }
@@ -208,7 +211,8 @@ pub(in crate::member) async fn receive(
     snapshot_response(body)
 }
 
-async fn take(
+/// Receives and verifies a store. Returns `None` if the replica does not need it.
+async fn receive_store(
     shared: &Arc<SharedState>,
     intake: &mut SnapshotIntake,
     mut frames: FrameReader<IncomingBody>,
@@ -226,11 +230,13 @@ async fn take(
     };
     let (receiver, meta) = spawn_blocking(verifying).await?;
     let (index, term) = meta?;
+    // The log may have caught up during the transfer, so only the replica knows whether the store is still needed.
     let (to, decision) = oneshot::channel();
     if shared.queues.replica.push(ReplicaMessage::CheckSnapshot { last: (index, term).into(), to }).is_err() {
         return Err(TransferError::MemberEnds);
     }
-    if !decision.await.map_err(|_| TransferError::MemberEnds)? {
+    let must_install = decision.await.map_err(|_| TransferError::MemberEnds)?;
+    if !must_install {
         spawn_blocking(move || receiver.abandon()).await??;
         return Ok(None);
     }

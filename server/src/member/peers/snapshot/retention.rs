@@ -59,8 +59,8 @@ fn pinned_bytes_max(held_bytes: u64, quota_bytes: Option<u64>, tight: bool) -> u
 
 /// Returns the index after which the log must keep every entry for the receivers of snapshots.
 pub(in crate::member) fn held_log_floor(shared: &SharedState, tight: bool) -> u64 {
-    let room_bytes = if tight { shared.disk.space.log_bytes_max() } else { u64::MAX };
-    shared.peers.holds.floor(|bytes| shared.disk.wal.floor_within(bytes.min(room_bytes)))
+    let log_bytes_max = if tight { shared.disk.space.log_bytes_max() } else { u64::MAX };
+    shared.peers.holds.floor(|bytes| shared.disk.wal.floor_within(bytes.min(log_bytes_max)))
 }
 
 /// Returns the index after which the log keeps every entry for followers that lag, so that a short absence does not
@@ -125,7 +125,8 @@ impl LogHold {
     /// Waits while a peer that has the whole snapshot installs it and restarts. Raft would send it another one if it
     /// saw the peer's first answer before the peer's new position.
     pub async fn await_restart(&self, shared: &SharedState, peer: MemberId) {
-        let (began, election) = (Instant::now(), Duration::from_millis(shared.config.election_ms));
+        let began = Instant::now();
+        let election = Duration::from_millis(shared.config.election_ms);
         let is_back =
             || shared.peers.connected_since(peer.0).is_some_and(|at| at.max(began).elapsed() >= election);
         while matched(shared, peer).await.is_some_and(|matched| matched < self.index())
@@ -138,9 +139,11 @@ impl LogHold {
 
     /// Moves the hold along with the peer, and returns once the peer no longer needs it or cannot use it.
     pub async fn follow(&self, shared: &SharedState, peer: MemberId) {
-        let (mut moved, mut committed) = (Instant::now(), u64::MAX);
+        let mut moved = Instant::now();
+        let mut committed = u64::MAX;
         while let Some(matched) = matched(shared, peer).await {
-            if self.index.fetch_max(matched, Ordering::AcqRel) < matched {
+            let held_before = self.index.fetch_max(matched, Ordering::AcqRel);
+            if held_before < matched {
                 moved = Instant::now();
             }
             let reason = if matched >= committed {

@@ -60,7 +60,9 @@ const FRAMES_AHEAD: usize = 2;
 pub(in crate::member) async fn send(shared: Arc<SharedState>, peer: MemberId) {
     let counters = shared.peers.counters_of(peer);
     let under_way = InFlightGuard::begin(&counters.snapshots_sending);
-    let (since, hold) = (Instant::now(), shared.peers.holds.hold());
+    let since = Instant::now();
+    // The log is held before the checkpoint is pinned. Otherwise the entries right after it could be released.
+    let hold = shared.peers.holds.hold();
     let (sent, may_have_all) = match transfer(&shared, peer, &hold).await {
         Ok(outcome) => outcome,
         Err(error) => (Err(error), false),
@@ -95,8 +97,8 @@ async fn transfer(
 ) -> Result<(Result<(), TransferError>, bool), TransferError> {
     let db = shared.disk.db.clone();
     let snapshot = tokio::task::spawn_blocking(move || db.snapshot()).await??;
-    let (index, total_bytes) =
-        (snapshot.header().meta.applied_index, snapshot.header().pages * PAGE_BYTES as u64);
+    let index = snapshot.header().meta.applied_index;
+    let total_bytes = snapshot.header().pages * PAGE_BYTES as u64;
     hold.fit(index, total_bytes);
     info!(to = %peer, "applied-index" = index, "total-bytes" = total_bytes, "sending database snapshot");
     let transfer = OutgoingSnapshot {
@@ -114,8 +116,10 @@ async fn transfer(
         if sent.is_ok() {
             let bytes = transfer.sent_bytes.load(Relaxed);
             info!(to = %peer, "applied-index" = index, "sent-bytes" = bytes, "sent database snapshot");
-            let (shared, size) = (&transfer.shared, format_size(total_bytes));
-            let (from, to) = (shared.label_of(shared.member_id.0), shared.label_of(peer.0));
+            let shared = &transfer.shared;
+            let size = format_size(total_bytes);
+            let from = shared.label_of(shared.member_id.0);
+            let to = shared.label_of(peer.0);
             shared.journal.record(EventKind::Snapshot, &format!("{from} sent its store of {size} to {to}"));
         }
         (sent, transfer.is_sent.load(Relaxed))
@@ -147,13 +151,44 @@ struct SnapshotConnection {
     accepts_zstd: bool,
 }
 
+/// The tries of one transfer.
+struct RetryState {
+    began: Instant,
+    /// The end of the last try that got further.
+    advanced: Instant,
+    attempts: usize,
+    /// The tries since then, with that one.
+    failures: u32,
+}
+
+impl RetryState {
+    fn begin() -> RetryState {
+        let now = Instant::now();
+        RetryState { began: now, advanced: now, attempts: 0, failures: 0 }
+    }
+
+    fn count_failure(&mut self, has_advanced: bool) {
+        if has_advanced {
+            self.failures = 0;
+            self.advanced = Instant::now();
+        }
+        self.attempts += 1;
+        self.failures += 1;
+    }
+
+    fn is_exhausted(&self, is_large: bool) -> bool {
+        let is_costly = is_large || self.advanced - self.began >= LONG_TRANSFER;
+        let may_resume = is_costly && self.advanced.elapsed() < RESUME_TIMEOUT;
+        self.failures >= TRIES && !may_resume
+    }
+}
+
 impl OutgoingSnapshot {
     fn run(&self) -> Result<(), TransferError> {
-        let began = Instant::now();
-        let (mut attempt, mut failures, mut advanced) = (0, 0, began);
+        let mut retries = RetryState::begin();
         loop {
             let urls = self.shared.peers.urls_of(self.peer.0);
-            let url = urls.get(attempt % urls.len().max(1)).ok_or(TransferError::NoAddress)?;
+            let url = urls.get(retries.attempts % urls.len().max(1)).ok_or(TransferError::NoAddress)?;
             let before = self.read_bytes.load(Relaxed);
             let error = match self.send_to(url) {
                 done @ (Ok(()) | Err(TransferError::MemberEnds | TransferError::ReceiverRestarted)) => {
@@ -161,13 +196,9 @@ impl OutgoingSnapshot {
                 }
                 Err(error) => error,
             };
-            if self.read_bytes.load(Relaxed) > before {
-                (failures, advanced) = (0, Instant::now());
-            }
-            (attempt, failures) = (attempt + 1, failures + 1);
-            let is_costly = self.is_large() || advanced - began >= LONG_TRANSFER;
-            let is_patient = is_costly && advanced.elapsed() < RESUME_TIMEOUT;
-            if failures >= TRIES && !is_patient || self.shared.life.is_ended() {
+            let has_advanced = self.read_bytes.load(Relaxed) > before;
+            retries.count_failure(has_advanced);
+            if retries.is_exhausted(self.is_large()) || self.shared.life.is_ended() {
                 return Err(error);
             }
             thread::sleep(RETRY);
@@ -185,7 +216,8 @@ impl OutgoingSnapshot {
         let timeouts = self.shared.config.peer_timeouts();
         let opening = async { timeout(timeouts.silence(), self.connect(url, &frames, body)).await };
         let mut connection = runtime.block_on(opening).unwrap_or(Err(DialError::Late))?;
-        let (position, accepts_zstd) = (connection.position, connection.accepts_zstd);
+        let position = connection.position;
+        let accepts_zstd = connection.accepts_zstd;
         if self.is_sent.load(Relaxed) && self.is_large() && position.frames == 0 {
             // It has probably installed the snapshot. If not, Raft asks for another.
             return Err(TransferError::ReceiverRestarted);
@@ -195,10 +227,10 @@ impl OutgoingSnapshot {
             let reader = thread::Builder::new().name("snapshot-read".to_owned());
             let read = reader.spawn_scoped(scope, move || self.read(position, accepts_zstd, &frames));
             let read = read.map_err(TransferError::Spawn)?;
-            let answered = runtime.block_on(self.await_decision(&mut connection.responses));
+            let decision = runtime.block_on(self.await_decision(&mut connection.responses));
             // This ends the tasks of the connection, and with them the reader's wait.
             drop((connection, runtime));
-            read.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(answered)
+            read.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(decision)
         })
     }
 
@@ -226,16 +258,19 @@ impl OutgoingSnapshot {
         accepts_zstd: bool,
         frames: &mpsc::Sender<Bytes>,
     ) -> Result<(), TransferError> {
-        let (mut stream, mut pace) =
-            (self.snapshot.resume(position).read_ahead(), self.shared.disk.pacer.pace());
+        let mut stream = self.snapshot.resume(position).read_ahead();
+        let mut pace = self.shared.disk.pacer.pace();
         let mut encoder = PieceEncoder::new().map_err(TransferError::Compression)?;
-        let (mut tuner, mut began) = (CompressionTuner::new(), Instant::now());
+        let mut tuner = CompressionTuner::new();
+        let mut began = Instant::now();
         while let Some(piece) = stream.next()? {
-            let frame = raw_frame(match accepts_zstd && tuner.compresses() {
-                true => encoder.encode(piece).map_err(TransferError::Compression)?,
-                false => piece,
-            });
-            let (bytes, frame_bytes, worked) = (piece.len() as u64, frame.len() as u64, began.elapsed());
+            let compresses = accepts_zstd && tuner.compresses();
+            let content =
+                if compresses { encoder.encode(piece).map_err(TransferError::Compression)? } else { piece };
+            let frame = raw_frame(content);
+            let bytes = piece.len() as u64;
+            let frame_bytes = frame.len() as u64;
+            let worked = began.elapsed();
             if pace.wait(|| frames.blocking_send(frame)).is_err() {
                 return Ok(());
             }
@@ -252,7 +287,8 @@ impl OutgoingSnapshot {
     /// Waits for the peer's second answer, which says that it has decided about the snapshot.
     async fn await_decision(&self, responses: &mut FrameReader<Incoming>) -> Result<(), TransferError> {
         let verify_timeout = VERIFY_TIMEOUT + Duration::from_secs(self.total_bytes / VERIFY_BYTES_PER_S);
-        let (mut sent_bytes, mut moved) = (self.sent_bytes.load(Relaxed), Instant::now());
+        let mut sent_bytes = self.sent_bytes.load(Relaxed);
+        let mut moved = Instant::now();
         loop {
             let response = tokio::select! {
                 response = timeout(STALL, responses.next()) => response,
@@ -262,7 +298,8 @@ impl OutgoingSnapshot {
                 return Ok(response.map_err(DialError::from)?.map(drop).ok_or(DialError::Ended)?);
             }
             if sent_bytes != self.sent_bytes.load(Relaxed) {
-                (sent_bytes, moved) = (self.sent_bytes.load(Relaxed), Instant::now());
+                sent_bytes = self.sent_bytes.load(Relaxed);
+                moved = Instant::now();
             } else if moved.elapsed() >= verify_timeout {
                 return Err(DialError::Late.into());
             }

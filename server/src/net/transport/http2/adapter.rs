@@ -28,7 +28,8 @@ where
         + Send
         + 'static,
 {
-    let (request, omits_body) = (request_of(head, upload), head.method() == b"HEAD");
+    let request = request_of(head, upload);
+    let omits_body = head.method() == b"HEAD";
     Box::pin(async move {
         let Ok(mut response) = match request {
             Ok(request) => service.oneshot(request).await,

@@ -65,7 +65,9 @@ impl FlowController {
     /// Notes that the owner has refused a stream.
     pub fn refused_stream(&mut self, machine: &mut Connection, now: Instant) {
         self.streams.account().count_rejection(MemoryPool::Streams);
-        if self.limited_until.replace(now + RESTRICTED_FOR).is_none() {
+        let was_limited = self.limited_until.is_some();
+        self.limited_until = Some(now + RESTRICTED_FOR);
+        if !was_limited {
             let streams = self.streams.bytes() / STREAM_BYTES + STREAMS_FREE;
             machine.announce_streams_max(u32::try_from(streams).unwrap_or(u32::MAX));
         }
@@ -84,7 +86,8 @@ impl FlowController {
     }
 
     fn size_window(&mut self, machine: &mut Connection, now: Instant) {
-        let (size, (since, received)) = (machine.window_bytes(), self.measured);
+        let size = machine.window_bytes();
+        let (since, received) = self.measured;
         if machine.received_bytes() - received < size as u64 / 2 {
             return;
         }
@@ -95,14 +98,18 @@ impl FlowController {
             if !machine.is_throttled() {
                 machine.resize_window((size / 2).max(FIRST_WINDOW_BYTES));
             }
-        } else if now - since < GROW_WITHIN && self.window.try_resize(larger - FIRST_WINDOW_BYTES) {
-            machine.resize_window(larger);
+        } else if now - since < GROW_WITHIN {
+            let is_reserved = self.window.try_resize(larger - FIRST_WINDOW_BYTES);
+            if is_reserved {
+                machine.resize_window(larger);
+            }
         }
         self.window.resize(machine.promised_bytes() - FIRST_WINDOW_BYTES);
     }
 
     fn throttle(&mut self, machine: &mut Connection, now: Instant) {
-        let (held, size) = (machine.held_bytes(), machine.window_bytes());
+        let held = machine.held_bytes();
+        let size = machine.window_bytes();
         if machine.is_throttled() {
             if held > size / 4 {
                 self.throttled_until = now + RESTRICTED_FOR;
@@ -110,22 +117,30 @@ impl FlowController {
             machine.set_throttled(now < self.throttled_until);
         } else if held <= size / 2 {
             self.clogged_since = None;
-        } else if now >= *self.clogged_since.get_or_insert(now) + CLOGGED_FOR {
-            (self.clogged_since, self.throttled_until) = (None, now + RESTRICTED_FOR);
-            machine.set_throttled(true);
+        } else {
+            let clogged_since = *self.clogged_since.get_or_insert(now);
+            if now >= clogged_since + CLOGGED_FOR {
+                self.clogged_since = None;
+                self.throttled_until = now + RESTRICTED_FOR;
+                machine.set_throttled(true);
+            }
         }
     }
 
     /// Gives back the memory of closed streams. A connection with a lower limit keeps what that limit promises.
     fn release_streams(&mut self, machine: &mut Connection, now: Instant) {
-        let (needed, reserved) = (stream_bytes(machine), self.streams.bytes());
+        let needed = stream_bytes(machine);
+        let reserved = self.streams.bytes();
         if let Some(until) = &mut self.limited_until {
             if now < *until {
                 return;
             }
             *until = now + RESTRICTED_FOR;
-            if needed > reserved / 2 && !self.streams.try_resize(2 * reserved.max(STREAM_BYTES)) {
-                return;
+            if needed > reserved / 2 {
+                let has_grown = self.streams.try_resize(2 * reserved.max(STREAM_BYTES));
+                if !has_grown {
+                    return;
+                }
             }
             self.limited_until = None;
             machine.announce_streams_max(u32::MAX);

@@ -96,7 +96,8 @@ impl Http2Server {
         handler: impl FnMut(&RequestHead, IncomingBody) -> F,
         closing: BoxFuture<'static, ()>,
     ) -> io::Result<()> {
-        let (now, account) = (Instant::now(), self.room.account());
+        let now = Instant::now();
+        let account = self.room.account();
         let flow = account.is_limited().then(|| FlowController::new(account, now));
         let mut machine = match flow {
             Some(_) => {
@@ -156,7 +157,8 @@ async fn close(
 ) -> io::Result<()> {
     socket.write_all(last).await?;
     socket.shutdown().await?;
-    let (mut rest, mut dropped) = (socket.take(LINGER_BYTES), vec![0; 4 << 10]);
+    let mut rest = socket.take(LINGER_BYTES);
+    let mut dropped = vec![0; 4 << 10];
     while timeout(silence, rest.read(&mut dropped)).await?? > 0 {}
     Ok(())
 }
@@ -203,7 +205,10 @@ where
         let now = Instant::now();
         self.streams.wake_up();
         self.machine.tick(now.into_std());
-        if self.closing.take_if(|closing| closing.as_mut().poll(context).is_ready()).is_some() {
+        if let Some(closing) = &mut self.closing
+            && closing.as_mut().poll(context).is_ready()
+        {
+            self.closing = None;
             self.machine.shut_down();
         }
         if self.machine.output_bytes() > 0 {
@@ -216,7 +221,8 @@ where
         self.refuse_excess_streams(now);
         self.machine.set_output_limit(self.output_limit());
         self.streams.run(&mut self.machine, now + TURN_TIME_MAX);
-        if self.next_check.take_if(|check| *check <= now).is_some() {
+        if self.next_check.is_some_and(|check| check <= now) {
+            self.next_check = None;
             self.machine.copy_payloads();
             self.streams.end_unread(&mut self.machine, self.account);
         }
@@ -257,7 +263,11 @@ where
     /// Refuses the newest streams that have not begun, until the others have memory.
     fn refuse_excess_streams(&mut self, now: Instant) {
         let Some(flow) = &mut self.flow else { return };
-        while !flow.covers_streams(&self.machine) && self.streams.refuse_newest(&mut self.machine) {
+        while !flow.covers_streams(&self.machine) {
+            let has_refused = self.streams.refuse_newest(&mut self.machine);
+            if !has_refused {
+                break;
+            }
             flow.refused_stream(&mut self.machine, now);
         }
     }
@@ -308,8 +318,11 @@ where
             return socket.poll_write(context, self.machine.output());
         }
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-        let filled = slices.iter_mut().zip(self.machine.output_slices());
-        let count = filled.map(|(slice, bytes)| *slice = IoSlice::new(bytes)).count();
+        let mut count = 0;
+        for (slice, bytes) in slices.iter_mut().zip(self.machine.output_slices()) {
+            *slice = IoSlice::new(bytes);
+            count += 1;
+        }
         socket.poll_write_vectored(context, &slices[..count])
     }
 

@@ -22,7 +22,12 @@ thread_local! {
 /// Returns the time for which the caller sets its timer, unless the thread has a near one.
 pub(super) fn claim(now: Instant) -> Option<Instant> {
     let is_covered = COVERED_UNTIL.get().is_some_and(|until| now < until);
-    (!is_covered).then(|| now + NEAR).inspect(|until| COVERED_UNTIL.set(Some(*until)))
+    if is_covered {
+        return None;
+    }
+    let until = now + NEAR;
+    COVERED_UNTIL.set(Some(until));
+    Some(until)
 }
 
 #[cfg(test)]

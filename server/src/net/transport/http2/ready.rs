@@ -72,7 +72,8 @@ impl Wake for StreamWaker {
     }
 
     fn wake_by_ref(self: &Arc<StreamWaker>) {
-        if self.is_woken.swap(true, AcqRel) {
+        let is_listed = self.is_woken.swap(true, AcqRel);
+        if is_listed {
             return;
         }
         let mut woken = self.ready.lock();

@@ -78,8 +78,15 @@ enum StreamStage<F> {
 impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceResponse>> StreamSet<H, F> {
     pub fn new(handler: H, has_budget: bool) -> StreamSet<H, F> {
         let whole_bytes_max = if has_budget { THROTTLED_WINDOW_BYTES } else { usize::MAX };
-        let (streams, ready, due, paused, free_slots) = Default::default();
-        StreamSet { handler, streams, ready, due, paused, free_slots, whole_bytes_max }
+        StreamSet {
+            handler,
+            streams: StreamMap::default(),
+            ready: ReadyQueue::default(),
+            due: VecDeque::new(),
+            paused: VecDeque::new(),
+            free_slots: Vec::new(),
+            whole_bytes_max,
+        }
     }
 
     pub fn on(&mut self, id: StreamId, event: StreamEvent<'_>) {
@@ -258,9 +265,9 @@ impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
     }
 
     /// Tells the machine how much the reader of the request has taken, and how much it has memory for. With
-    /// `asks_again`, another call follows in this turn.
-    fn update_window(&self, machine: &mut Connection, asks_again: bool) {
-        if let Some((taken, wanted)) = self.feed.as_ref().and_then(|feed| feed.progress(asks_again)) {
+    /// `will_poll`, another call follows in this turn.
+    fn update_window(&self, machine: &mut Connection, will_poll: bool) {
+        if let Some((taken, wanted)) = self.feed.as_ref().and_then(|feed| feed.progress(will_poll)) {
             machine.release(self.id, taken);
             machine.allow(self.id, wanted);
         }
@@ -279,7 +286,8 @@ impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
         slot.set(None);
         let body = respond(machine, self.id, reply);
         let next = body.map_or(StreamStage::Done, |body| StreamStage::Sending { body, is_blocked: false });
-        if let StreamStage::Responding(slot) = std::mem::replace(&mut self.stage, next)
+        let finished = std::mem::replace(&mut self.stage, next);
+        if let StreamStage::Responding(slot) = finished
             && free_slots.len() < FREE_SLOTS_MAX
         {
             free_slots.push(slot);
