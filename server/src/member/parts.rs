@@ -29,10 +29,10 @@ use super::{
         slices::SliceHasher,
     },
     shared::{
-        ClusterState, Lifecycle, LiveSettings, LocalProposal, MemberClock, MemberDisk, RaftStatus,
+        ClusterState, HubLock, Lifecycle, LiveSettings, LocalProposal, MemberClock, MemberDisk, RaftStatus,
         ReadWaiter, SharedState, ThreadQueues, spawn,
     },
-    threads,
+    threads::{self, catchup::CatchUpParts, log::LogParts, replica::ReplicaParts},
 };
 use cairn_core::{
     boot::{BootError, BootedMember, draw},
@@ -43,6 +43,7 @@ use cairn_core::{
     timeline::Timeline,
     watch::{Hub, HubOptions},
 };
+use cairn_scheduler::stage::StagePool;
 use std::{
     io,
     sync::{Arc, Mutex},
@@ -198,7 +199,7 @@ fn build_shared(
         purged: watch::Sender::new(state.store_mut().purged_revision()),
     });
     let shared = SharedState {
-        hub: Mutex::new(Hub::new(revision, hub_options)),
+        hub: Arc::new(HubLock::new(Hub::new(revision, hub_options))),
         leases: Arc::new(LeaseTable { lessor, revoked: Notify::new() }),
         compaction_clients: Default::default(),
         journal: Default::default(),
@@ -223,15 +224,58 @@ fn start_threads(
             queues.replica.extend([Input::Propose(Vec::new()).into()]);
         });
     });
+    let checkpointer = shared.clone();
+    let catch_up = catch_up_parts(shared);
+    let spawn_worker = |name, pool: &Arc<StagePool>, thread| {
+        let pool = pool.clone();
+        spawn(shared, name, move || pool.work(thread))
+    };
     let threads = vec![
-        spawn(shared, "checkpointer", threads::checkpointer::run)?,
-        spawn(shared, "catchup", threads::catchup::run)?,
-        spawn(shared, "storage-0", |shared| shared.queues.log.pool().work(0))?,
-        spawn(shared, "storage-1", |shared| shared.queues.log.pool().work(1))?,
-        spawn(shared, "replica", |shared| shared.queues.replica.pool().work(0))?,
+        spawn(shared, "checkpointer", move || threads::checkpointer::run(&checkpointer))?,
+        spawn(shared, "catchup", move || threads::catchup::run(&catch_up))?,
+        spawn_worker("storage-0", shared.queues.log.pool(), 0)?,
+        spawn_worker("storage-1", shared.queues.log.pool(), 1)?,
+        spawn_worker("replica", shared.queues.replica.pool(), 0)?,
     ];
-    threads::log::start(shared);
+    threads::log::start(log_parts(shared));
     threads::state::start(shared, state);
-    threads::replica::start(shared, replica);
+    threads::replica::start(replica_parts(shared), replica);
     Ok(threads)
+}
+
+fn catch_up_parts(shared: &SharedState) -> CatchUpParts {
+    CatchUpParts {
+        clock: shared.clock,
+        hub: shared.hub.clone(),
+        reader: shared.reads.reader.clone(),
+        signal: shared.queues.catchup.clone(),
+        life: shared.life.clone(),
+    }
+}
+
+fn log_parts(shared: &SharedState) -> LogParts {
+    LogParts {
+        observer: shared.observer.clone(),
+        raft: shared.raft.clone(),
+        queues: shared.queues.clone(),
+        life: shared.life.clone(),
+        disk: shared.disk.clone(),
+    }
+}
+
+fn replica_parts(shared: &Arc<SharedState>) -> ReplicaParts {
+    let sender = shared.clone();
+    ReplicaParts {
+        config: shared.config.clone(),
+        observer: shared.observer.clone(),
+        clock: shared.clock,
+        raft: shared.raft.clone(),
+        peers: shared.peers.clone(),
+        queues: shared.queues.clone(),
+        admission: shared.proposer.admission.clone(),
+        cluster: shared.cluster.clone(),
+        life: shared.life.clone(),
+        send_snapshot: Box::new(move |peer| sender.peers.send_snapshot(&sender, peer)),
+        disk: shared.disk.clone(),
+    }
 }

@@ -168,8 +168,7 @@ impl WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        // The hub's lock is only poisoned once the member has failed.
-        let Ok(mut hub) = self.shared().hub.lock() else { return };
+        let Some(mut hub) = self.shared().hub.lock_if_intact() else { return };
         hub.close_stream(self.id);
         let more = hub.wants_plan();
         drop(hub);

@@ -115,6 +115,11 @@ impl MemberDisk {
         done
     }
 
+    /// Returns why the member ends after a call on its files failed. If the files were removed, that is the reason.
+    pub fn failure_of(&self, error: Error) -> MemberFailure {
+        self.check_files_exist().unwrap_or_else(|| error.into())
+    }
+
     /// Returns a failure if the files of the running member were removed.
     pub fn check_files_exist(&self) -> Option<MemberFailure> {
         let file = self.dir.missing(&*self.config.options.vfs, &self.wal.segment_path())?;
@@ -132,10 +137,5 @@ impl SharedState {
     pub fn replace_store(&self, received: SnapshotReceiver) {
         *self.disk.received_store.lock() = Some(received);
         self.life.end(EndReason::Replaced);
-    }
-
-    /// Ends the member because a call on its files failed. If the files were removed, that is the reason it gives.
-    pub fn fail_on_files(&self, error: Error) {
-        self.life.fail(self.disk.check_files_exist().unwrap_or_else(|| error.into()));
     }
 }

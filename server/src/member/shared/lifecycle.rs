@@ -118,15 +118,18 @@ impl Lifecycle {
 
 /// Starts a thread of the member. A panic in it ends the member, because its state is in doubt.
 pub(in crate::member) fn spawn(
-    shared: &Arc<SharedState>,
+    shared: &SharedState,
     name: &'static str,
-    run: impl FnOnce(&Arc<SharedState>) + Send + 'static,
+    run: impl FnOnce() + Send + 'static,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
-    let shared = shared.clone();
+    let life = shared.life.clone();
+    let disk = shared.disk.clone();
     let bind_thread = compat::thread_binder();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         bind_thread();
-        shared.life.catch_panic(name, || run(&shared));
+        life.catch_panic(name, run);
+        // The directory stays locked as long as the thread runs, whichever parts it has.
+        drop(disk);
     })
 }
 

@@ -19,8 +19,8 @@ pub(super) use cluster::ClusterState;
 pub(super) use disk::{MemberDisk, SNAPSHOT_FILE};
 pub(super) use lifecycle::{GuardedStage, Lifecycle, spawn};
 pub(super) use queues::{
-    CheckpointMessage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage,
-    ThreadQueues,
+    CheckpointMessage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, Signal,
+    StateMessage, ThreadQueues,
 };
 pub(super) use raft::RaftStatus;
 pub(super) use settings::LiveSettings;
@@ -51,8 +51,7 @@ pub(super) struct SharedState {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     pub clock: MemberClock,
-    /// This lock uses its poison: after a panic under it no watcher gets events from a half-changed hub.
-    pub hub: Mutex<Hub>,
+    pub hub: Arc<HubLock>,
     pub raft: Arc<RaftStatus>,
     pub peers: Arc<Peers>,
     pub queues: Arc<ThreadQueues>,
@@ -67,6 +66,24 @@ pub(super) struct SharedState {
     pub life: Arc<Lifecycle>,
     /// The last field, so that the directory stays locked until all others are dropped.
     pub disk: Arc<MemberDisk>,
+}
+
+/// The hub under a lock that uses its poison: after a panic under it, no watcher gets events from a half-changed hub.
+pub(super) struct HubLock(Mutex<Hub>);
+
+impl HubLock {
+    pub fn new(hub: Hub) -> HubLock {
+        HubLock(Mutex::new(hub))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Hub> {
+        self.0.lock().expect("a failure under the hub's lock ends the member")
+    }
+
+    /// Returns `None` after a panic under the lock. This is for destructors, which must not panic.
+    pub fn lock_if_intact(&self) -> Option<MutexGuard<'_, Hub>> {
+        self.0.lock().ok()
+    }
 }
 
 /// Counts from the start of the member. This is the only clock of the core.
@@ -93,7 +110,7 @@ impl SharedState {
     }
 
     pub fn hub(&self) -> MutexGuard<'_, Hub> {
-        self.hub.lock().expect("a failure under the hub's lock ends the member")
+        self.hub.lock()
     }
 
     /// Returns the URLs where this member listens for its peers.

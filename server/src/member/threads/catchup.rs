@@ -5,14 +5,14 @@
 //! Holds     the hub's lock is free while the history is read.
 //! Never     decides which events a watcher gets: the hub does.
 
-use crate::member::shared::{IDLE, SharedState, wake_all};
+use crate::member::shared::{HubLock, IDLE, Lifecycle, MemberClock, Signal, wake_all};
 use bytes::Bytes;
 use cairn_core::watch::{
     CatchUpStep, HistoryError, ReaderHistory,
     catchup::{History, HistoryChunk},
 };
 use cairn_engine::io;
-use cairn_mvcc::{Event, KeyRange, Revision, RevisionEvents};
+use cairn_mvcc::{Event, KeyRange, Reader, Revision, RevisionEvents};
 use std::{
     cell::{Cell, RefCell},
     sync::Arc,
@@ -21,21 +21,31 @@ use std::{
 /// The old values of this many events are loaded from the disk together.
 const OLD_VALUES_AHEAD: usize = 128;
 
-pub(in crate::member) fn run(shared: &Arc<SharedState>) {
-    let history = ReaderHistory::new(shared.reads.reader.clone());
+/// The parts of the member that this thread uses.
+pub(in crate::member) struct CatchUpParts {
+    pub clock: MemberClock,
+    pub hub: Arc<HubLock>,
+    pub reader: Reader,
+    /// Signalled when a watcher lags.
+    pub signal: Arc<Signal>,
+    pub life: Arc<Lifecycle>,
+}
+
+pub(in crate::member) fn run(parts: &CatchUpParts) {
+    let history = ReaderHistory::new(parts.reader.clone());
     let mut wakes = Vec::new();
-    while shared.queues.catchup.drain(&mut wakes, IDLE) && !shared.life.is_ended() {
+    while parts.signal.drain(&mut wakes, IDLE) && !parts.life.is_ended() {
         wakes.clear();
-        if let Err(error) = catch_up(shared, &history) {
-            shared.life.fail(error);
+        if let Err(error) = catch_up(parts, &history) {
+            parts.life.fail(error);
         }
     }
 }
 
-fn catch_up(shared: &SharedState, history: &ReaderHistory) -> Result<(), HistoryError> {
-    while !shared.life.is_ended() {
+fn catch_up(parts: &CatchUpParts, history: &ReaderHistory) -> Result<(), HistoryError> {
+    while !parts.life.is_ended() {
         let (step, wakers) = {
-            let mut hub = shared.hub();
+            let mut hub = parts.hub.lock();
             (hub.plan(history)?, hub.take_wakers())
         };
         wake_all(wakers);
@@ -48,9 +58,9 @@ fn catch_up(shared: &SharedState, history: &ReaderHistory) -> Result<(), History
             }
             CatchUpStep::Idle => break,
         };
-        let slice = io::waiting(shared.now_ms(), None, || plan.read(&ReadAheadHistory::new(history)))?;
+        let slice = io::waiting(parts.clock.now_ms(), None, || plan.read(&ReadAheadHistory::new(history)))?;
         let wakers = {
-            let mut hub = shared.hub();
+            let mut hub = parts.hub.lock();
             hub.deliver(slice, history)?;
             hub.take_wakers()
         };

@@ -115,7 +115,7 @@ fn fail_on_error(shared: &SharedState, result: Result<(), Error>) {
     match result {
         // Without room nothing was written. A later try may find enough.
         Ok(()) | Err(Error::NoSpace { .. }) => {}
-        Err(error) => shared.fail_on_files(error),
+        Err(error) => shared.life.fail(shared.disk.failure_of(error)),
     }
 }
 

@@ -5,7 +5,10 @@
 //! Holds     an entry is reported as durable only after a sync that covers it.
 //! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
 
-use crate::member::shared::{CheckpointMessage, GuardedStage, IDLE, SharedState};
+use crate::member::{
+    config::Observer,
+    shared::{CheckpointMessage, GuardedStage, IDLE, Lifecycle, MemberDisk, RaftStatus, ThreadQueues},
+};
 use cairn_core::replica::Input;
 use cairn_engine::{Error, wal::Wal};
 use cairn_scheduler::stage::{NextTurn, Runner, Stage};
@@ -19,97 +22,105 @@ const QUIET: Duration = Duration::from_millis(100);
 /// The pause before the next try on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
+/// The parts of the member that the log's stage uses.
+pub(in crate::member) struct LogParts {
+    pub observer: Arc<dyn Observer>,
+    pub raft: Arc<RaftStatus>,
+    pub queues: Arc<ThreadQueues>,
+    pub life: Arc<Lifecycle>,
+    pub disk: Arc<MemberDisk>,
+}
+
 struct LogStage {
-    shared: Arc<SharedState>,
+    parts: LogParts,
     requests: Vec<()>,
     /// When to seal the newest batch. `None` if it is sealed.
     seal_at: Option<Instant>,
 }
 
-pub(in crate::member) fn start(shared: &Arc<SharedState>) {
-    let stage = LogStage { shared: shared.clone(), requests: Vec::new(), seal_at: None };
-    shared
-        .queues
-        .log
-        .start(Box::new(GuardedStage { name: "log", life: shared.life.clone(), stage }), NextTurn::Now);
+pub(in crate::member) fn start(parts: LogParts) {
+    let queues = parts.queues.clone();
+    let life = parts.life.clone();
+    let stage = LogStage { parts, requests: Vec::new(), seal_at: None };
+    queues.log.start(Box::new(GuardedStage { name: "log", life, stage }), NextTurn::Now);
 }
 
 impl Stage for LogStage {
     fn turn(&mut self, _: Runner) -> NextTurn {
-        let shared = &*self.shared;
+        let parts = &self.parts;
         // The queue is emptied before the sync, so an append that the sync misses leaves a request for the next turn.
         self.requests.clear();
-        let is_open = shared.queues.log.drain(&mut self.requests);
+        let is_open = parts.queues.log.drain(&mut self.requests);
         // After a failure nothing more is written: the next start recovers from what is durable.
-        if shared.life.has_failed() {
+        if parts.life.has_failed() {
             return NextTurn::Never;
         }
         if !is_open {
-            sync(shared);
-            seal(shared);
+            sync(parts);
+            seal(parts);
             return NextTurn::Never;
         }
         if !self.requests.is_empty() {
-            if let Some(batch) = sync(shared) {
+            if let Some(batch) = sync(parts) {
                 // The replica's turn may commit entries. This thread then applies them, and wakes no other.
-                shared.queues.log.end_turn_soon();
+                parts.queues.log.end_turn_soon();
                 // A closed queue means that the member ends, and then no stage needs this message.
-                shared.queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
+                parts.queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
             }
             self.seal_at = Some(Instant::now() + QUIET);
         } else if self.seal_at.is_some_and(|time| time <= Instant::now()) {
             self.seal_at = None;
-            seal(shared);
+            seal(parts);
         }
         NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))
     }
 }
 
 /// Returns the number of the newest durable batch, or `None` if the member has failed.
-fn sync(shared: &SharedState) -> Option<u64> {
+fn sync(parts: &LogParts) -> Option<u64> {
     let started = Instant::now();
     let mut failures: u32 = 0;
     loop {
-        match shared.disk.time_log_write(Wal::sync) {
+        match parts.disk.time_log_write(Wal::sync) {
             Ok(point) => {
-                shared.disk.space.set_log_waits(false);
-                shared.disk.space.reserves.log_failed(0);
-                shared.observer.wal_synced(started.elapsed().as_secs_f64());
-                shared.raft.syncs.lock().record(point.last_index, started..Instant::now());
-                shared.disk.db.log_durable(point.last_index);
+                parts.disk.space.set_log_waits(false);
+                parts.disk.space.reserves.log_failed(0);
+                parts.observer.wal_synced(started.elapsed().as_secs_f64());
+                parts.raft.syncs.lock().record(point.last_index, started..Instant::now());
+                parts.disk.db.log_durable(point.last_index);
                 return Some(point.batch_no.0);
             }
             // The next try may take room from the reserve.
             Err(Error::NoSpace { .. }) if failures == 0 => {
                 failures = 1;
-                shared.disk.space.reserves.log_failed(failures);
+                parts.disk.space.reserves.log_failed(failures);
             }
             // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
             Err(error @ Error::NoSpace { .. }) => {
-                shared.disk.space.set_log_waits(true);
-                shared.disk.measure_space(0);
+                parts.disk.space.set_log_waits(true);
+                parts.disk.measure_space(0);
                 // The checkpointer knows what can be given back.
-                shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-                if shared.life.is_ended() {
-                    shared.life.fail(error);
+                parts.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+                if parts.life.is_ended() {
+                    parts.life.fail(error);
                     return None;
                 }
                 std::thread::sleep(FULL_RETRY);
                 failures = failures.saturating_add(1);
-                shared.disk.space.reserves.log_failed(failures);
+                parts.disk.space.reserves.log_failed(failures);
             }
             Err(error) => {
-                shared.fail_on_files(error);
+                parts.life.fail(parts.disk.failure_of(error));
                 return None;
             }
         }
     }
 }
 
-fn seal(shared: &SharedState) {
-    match shared.disk.time_log_write(Wal::seal) {
+fn seal(parts: &LogParts) {
+    match parts.disk.time_log_write(Wal::seal) {
         Ok(()) => {}
         Err(Error::NoSpace { .. }) => {}
-        Err(error) => shared.fail_on_files(error),
+        Err(error) => parts.life.fail(parts.disk.failure_of(error)),
     }
 }

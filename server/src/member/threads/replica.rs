@@ -8,15 +8,15 @@
 //! Never     waits for another stage.
 
 use super::{gather::WriteGatherer, is_small_batch};
-use crate::{
-    member::stages::RequestStage,
-    member::{
-        config::EndReason,
-        shared::{
-            GuardedStage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, SharedState,
-            StateMessage,
-        },
+use crate::member::{
+    config::{EndReason, MemberConfig, Observer},
+    peers::Peers,
+    requests::admission::AdmissionQueue,
+    shared::{
+        ClusterState, GuardedStage, Lifecycle, LocalProposal, MemberClock, MemberDisk, RaftStatus,
+        ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage, ThreadQueues,
     },
+    stages::RequestStage,
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
@@ -42,8 +42,24 @@ type MemberEffects = Effects<LocalProposal, ReadWaiter>;
 /// A member that is at most this many entries behind needs only entries that the log has in memory.
 const RECENT_ENTRIES: u64 = 64;
 
+/// The parts of the member that the replica's stage uses.
+pub(in crate::member) struct ReplicaParts {
+    pub config: Arc<MemberConfig>,
+    pub observer: Arc<dyn Observer>,
+    pub clock: MemberClock,
+    pub raft: Arc<RaftStatus>,
+    pub peers: Arc<Peers>,
+    pub queues: Arc<ThreadQueues>,
+    pub admission: Arc<AdmissionQueue>,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    /// Begins to send a peer the newest checkpoint, and returns at once.
+    pub send_snapshot: Box<dyn Fn(MemberId) + Send>,
+    pub disk: Arc<MemberDisk>,
+}
+
 struct ReplicaStage {
-    shared: Arc<SharedState>,
+    parts: ReplicaParts,
     replica: MemberReplica,
     tick: Duration,
     next_tick: Instant,
@@ -73,11 +89,13 @@ struct InputBatch {
     progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
 }
 
-pub(in crate::member) fn start(shared: &Arc<SharedState>, replica: MemberReplica) {
-    let tick = Duration::from_millis(shared.config.heartbeat_ms);
+pub(in crate::member) fn start(parts: ReplicaParts, replica: MemberReplica) {
+    let queues = parts.queues.clone();
+    let life = parts.life.clone();
+    let tick = Duration::from_millis(parts.config.heartbeat_ms);
     let next_tick = Instant::now() + tick;
     let stage = ReplicaStage {
-        shared: shared.clone(),
+        parts,
         replica,
         tick,
         next_tick,
@@ -88,33 +106,33 @@ pub(in crate::member) fn start(shared: &Arc<SharedState>, replica: MemberReplica
         forwarded: Vec::new(),
         effects: Effects::default(),
     };
-    let stage = GuardedStage { name: "replica", life: shared.life.clone(), stage };
-    shared.queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
+    let stage = GuardedStage { name: "replica", life, stage };
+    queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
 }
 
 impl Stage for ReplicaStage {
     fn turn(&mut self, runner: Runner) -> NextTurn {
-        let is_open = self.shared.queues.replica.drain(&mut self.messages);
+        let is_open = self.parts.queues.replica.drain(&mut self.messages);
         if runner == Runner::Guest && !self.is_short_turn() {
             // The messages stay in `self.messages`, ahead of those that the pool's turn will add.
             return NextTurn::Now;
         }
         let mut batch = sort(&mut self.messages);
         self.gather(&mut batch);
-        time_batch(&self.shared, &self.replica, &batch, self.next_tick + self.tick);
-        let now_ms = self.shared.now_ms();
+        time_batch(&self.parts, &self.replica, &batch, self.next_tick + self.tick);
+        let now_ms = self.parts.clock.now_ms();
         self.replica.set_time(jiff::Timestamp::now().as_second());
         self.take_in(now_ms, &mut batch);
         self.answer_queries(now_ms, batch);
         // The commit index is published before the state gets the entries up to it.
         self.publish_status();
-        perform(&self.shared, &mut self.effects);
+        perform(&self.parts, &mut self.effects);
         failpoint("raftBeforeAdvance");
-        if !is_open || self.shared.life.is_ended() {
+        if !is_open || self.parts.life.is_ended() {
             self.close();
             return NextTurn::Never;
         }
-        let due = self.replica.due_ms().map(|ms| self.shared.clock.instant_at(ms));
+        let due = self.replica.due_ms().map(|ms| self.parts.clock.instant_at(ms));
         NextTurn::At(due.into_iter().chain(self.gatherer.deadline()).fold(self.next_tick, Instant::min))
     }
 }
@@ -122,7 +140,7 @@ impl Stage for ReplicaStage {
 impl ReplicaStage {
     /// Returns whether the messages are few and small, and neither this member nor a sender is far behind.
     fn is_short_turn(&self) -> bool {
-        let last = self.shared.disk.wal.last_index();
+        let last = self.parts.disk.wal.last_index();
         let is_recent = |index: u64| last <= index + RECENT_ENTRIES;
         let is_behind = |id| self.replica.progress().any(|(peer, index)| peer == id && !is_recent(index));
         let size = |message: &ReplicaMessage| match message {
@@ -134,7 +152,7 @@ impl ReplicaStage {
             }
             _ => None,
         };
-        is_recent(self.shared.raft.applied_index.load(Ordering::Relaxed))
+        is_recent(self.parts.raft.applied_index.load(Ordering::Relaxed))
             && is_small_batch(self.messages.iter().map(|message| size(message).unwrap_or(u32::MAX as usize)))
             // A failpoint may sleep.
             && !failpoints::any_set()
@@ -143,7 +161,7 @@ impl ReplicaStage {
     /// Keeps the proposals of a batch back while they should wait, and adds those that have waited enough.
     fn gather(&mut self, batch: &mut InputBatch) {
         let now = Instant::now();
-        if self.replica.leadership().leads && self.shared.raft.gathers_writes.load(Ordering::Relaxed) {
+        if self.replica.leadership().leads && self.parts.raft.gathers_writes.load(Ordering::Relaxed) {
             batch.proposals.iter().for_each(|proposal| self.gatherer.add(now, proposal.data.len()));
             for input in batch.inputs.extract_if(.., |input| !forwarded_entries(input).is_empty()) {
                 for entry in forwarded_entries(&input) {
@@ -167,7 +185,7 @@ impl ReplicaStage {
             failpoint("raftAfterSave");
             step(Input::Durable { batch });
         }
-        let index = self.shared.raft.applied_index.load(Ordering::Acquire);
+        let index = self.parts.raft.applied_index.load(Ordering::Acquire);
         if index > self.applied && batch.conf.is_empty() {
             self.applied = index;
             step(Input::Applied { index });
@@ -184,7 +202,7 @@ impl ReplicaStage {
         }
         if Instant::now() >= self.next_tick {
             step(Input::Tick);
-            if self.shared.disk.detect_hung_write() {
+            if self.parts.disk.detect_hung_write() {
                 step(Input::LogHangs);
             }
             self.next_tick = (self.next_tick + self.tick).max(Instant::now());
@@ -208,31 +226,31 @@ impl ReplicaStage {
     }
 
     fn publish_status(&mut self) {
-        let shared = &self.shared;
+        let parts = &self.parts;
         let replica = &self.replica;
         if self.effects.removed {
             self.effects.removed = false;
-            shared.life.end(EndReason::Removed);
+            parts.life.end(EndReason::Removed);
         }
-        shared.raft.set_committed(replica.committed());
+        parts.raft.set_committed(replica.committed());
         let slowest = replica.progress().map(|(_, matched)| matched).min().unwrap_or(u64::MAX);
-        shared.raft.slowest_follower.store(slowest, Ordering::Release);
-        for removed in shared.cluster.removals.durable(LogIndex(replica.durable_commit())) {
-            shared.peers.notify_removed(removed);
+        parts.raft.slowest_follower.store(slowest, Ordering::Release);
+        for removed in parts.cluster.removals.durable(LogIndex(replica.durable_commit())) {
+            parts.peers.notify_removed(removed);
         }
-        shared.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
+        parts.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
     }
 
     /// Refuses all that waits, and ends the stages that follow.
     fn close(&mut self) {
-        let queues = &self.shared.queues;
+        let queues = &self.parts.queues;
         // The queue is closed first, so no proposal can come behind the last drain and stay without an answer.
         queues.replica.close();
         queues.replica.drain(&mut self.messages);
         let unseen = self.proposals.drain(..).chain(sort(&mut self.messages).proposals);
         self.effects.refused.extend(unseen.map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
         self.replica.drain(&mut self.effects);
-        perform(&self.shared, &mut self.effects);
+        perform(&self.parts, &mut self.effects);
         queues.state.close();
         queues.log.close();
     }
@@ -277,18 +295,18 @@ fn sort(messages: &mut Vec<ReplicaMessage>) -> InputBatch {
 }
 
 /// Ends the wait of proposals in the queue. Reports a leader's heartbeats as late if the turn begins after `late`.
-fn time_batch(shared: &SharedState, replica: &MemberReplica, sorted: &InputBatch, late: Instant) {
+fn time_batch(parts: &ReplicaParts, replica: &MemberReplica, sorted: &InputBatch, late: Instant) {
     let now = Instant::now();
     for stopwatch in sorted.proposals.iter().filter_map(|proposal| proposal.carried.answer.stopwatch()) {
         stopwatch.enter(RequestStage::Raft, now);
     }
     if now > late {
-        shared.observer.heartbeats_late(replica.progress().skip(1).count());
+        parts.observer.heartbeats_late(replica.progress().skip(1).count());
     }
 }
 
-fn time_commits(shared: &SharedState, effects: &MemberEffects) {
-    let syncs = shared.raft.syncs.lock();
+fn time_commits(parts: &ReplicaParts, effects: &MemberEffects) {
+    let syncs = parts.raft.syncs.lock();
     let now = Instant::now();
     for committed in &effects.committed {
         if let Some(stopwatch) = committed.carried.as_ref().and_then(|context| context.answer.stopwatch()) {
@@ -299,29 +317,29 @@ fn time_commits(shared: &SharedState, effects: &MemberEffects) {
 
 /// Notes when an election should be over, if it began while this member still had a leader. A hand-over makes such
 /// an election. A member that is cut off loses its leader within the same term.
-fn time_election(shared: &SharedState, now: Leadership) {
-    let raft = &shared.raft;
+fn time_election(parts: &ReplicaParts, now: Leadership) {
+    let raft = &parts.raft;
     if now.leader == 0 && raft.leader.load(Ordering::Relaxed) != 0 {
         let is_election = now.term > raft.term.load(Ordering::Relaxed);
-        let due_ms = if is_election { shared.now_ms() + shared.config.election_ms } else { 0 };
+        let due_ms = if is_election { parts.clock.now_ms() + parts.config.election_ms } else { 0 };
         raft.election_due_ms.store(due_ms, Ordering::Release);
     }
 }
 
-fn perform(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
+fn perform(parts: &ReplicaParts, effects: &mut MemberEffects) {
     if let Some(reason) = effects.failed.take() {
-        shared.life.fail(reason);
+        parts.life.fail(reason);
     }
     // The sync is requested first, so that it runs while the peers receive the same entries.
     if effects.sync {
         effects.sync = false;
         failpoint("raftBeforeSave");
-        shared.queues.log.extend([()]);
+        parts.queues.log.extend([()]);
     }
     let is_direct = !effects.messages.is_empty() && is_small(&effects.messages);
     let mut pass_on = || {
-        send_to_peers(shared, effects);
-        send_to_state(shared, effects);
+        send_to_peers(parts, effects);
+        send_to_state(parts, effects);
     };
     // A turn may write to the sockets of peers. It never polls a client's connection, whose work may be long.
     if is_direct {
@@ -329,30 +347,30 @@ fn perform(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
     } else {
         pass_on()
     }
-    respond(shared, effects);
+    respond(parts, effects);
 }
 
-fn send_to_peers(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
+fn send_to_peers(parts: &ReplicaParts, effects: &mut MemberEffects) {
     if !effects.messages.is_empty() {
         if failpoints::ON {
-            let leads = shared.raft.leads.load(Ordering::Acquire);
+            let leads = parts.raft.leads.load(Ordering::Acquire);
             failpoint(if leads { "raftBeforeLeaderSend" } else { "raftBeforeFollowerSend" });
         }
-        let not_sent = shared.peers.dispatch(effects.messages.drain(..));
-        shared.queues.replica.extend(not_sent);
+        let not_sent = parts.peers.dispatch(effects.messages.drain(..));
+        parts.queues.replica.extend(not_sent);
     }
     for peer in effects.snapshots.drain(..) {
-        shared.peers.send_snapshot(shared, MemberId(peer));
+        (parts.send_snapshot)(MemberId(peer));
     }
     for (from, reason) in effects.misbehaved.drain(..) {
-        shared.peers.accuse(MemberId(from), reason);
+        parts.peers.accuse(MemberId(from), reason);
     }
 }
 
-fn publish_leadership(shared: &SharedState, leadership: Leadership) {
-    let raft = &shared.raft;
+fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
+    let raft = &parts.raft;
     // It compares with the old term and leader, so it comes first.
-    time_election(shared, leadership);
+    time_election(parts, leadership);
     let term_before = raft.term.swap(leadership.term, Ordering::AcqRel);
     assert!(term_before <= leadership.term, "the term goes back: {term_before} to {}", leadership.term);
     let leader_before = raft.leader.swap(leadership.leader, Ordering::AcqRel);
@@ -361,7 +379,7 @@ fn publish_leadership(shared: &SharedState, leadership: Leadership) {
         *raft.elected.lock() = Some(Instant::now());
         raft.leader_changes.fetch_add(1, Ordering::Relaxed);
     }
-    shared.life.led.send_if_modified(|led| {
+    parts.life.led.send_if_modified(|led| {
         let is_first_leader = has_leader && !*led;
         *led |= has_leader;
         is_first_leader
@@ -373,38 +391,38 @@ fn publish_leadership(shared: &SharedState, leadership: Leadership) {
     }
 }
 
-fn send_to_state(shared: &SharedState, effects: &mut MemberEffects) {
+fn send_to_state(parts: &ReplicaParts, effects: &mut MemberEffects) {
     let mut messages = Vec::new();
     if let Some(leadership) = effects.leadership.take() {
-        publish_leadership(shared, leadership);
+        publish_leadership(parts, leadership);
         messages.push(StateMessage::Leadership(leadership));
     }
     if !effects.committed.is_empty() {
-        time_commits(shared, effects);
+        time_commits(parts, effects);
         messages.push(StateMessage::Committed(std::mem::take(&mut effects.committed)));
     }
     // The other reads stay in `effects`, and `respond` answers them without a turn of the state.
-    let readable = shared.raft.readable_index.load(Ordering::Acquire);
+    let readable = parts.raft.readable_index.load(Ordering::Acquire);
     let early = effects.reads.extract_if(.., |(index, _)| *index > readable);
     messages.extend(early.map(|(index, waiters)| StateMessage::Reads(LogIndex(index), waiters)));
     if !messages.is_empty() {
-        shared.queues.state.extend(messages);
+        parts.queues.state.extend(messages);
     }
 }
 
 /// Answers the reads that need not wait for the state, and all that the replica has refused.
-fn respond(shared: &SharedState, effects: &mut MemberEffects) {
+fn respond(parts: &ReplicaParts, effects: &mut MemberEffects) {
     for waiter in effects.reads.drain(..).flat_map(|(_, waiters)| waiters) {
         // The caller may be gone.
         waiter.send(Ok(())).ok();
     }
     let failed = effects.refused.len() as u64;
     let slow = std::mem::take(&mut effects.slow_reads);
-    shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
-    shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
+    parts.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
+    parts.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
     for (context, error) in effects.refused.drain(..) {
         if let ReplyTo::Client { to, permit, .. } = context.answer {
-            shared.proposer.admission.release(permit);
+            parts.admission.release(permit);
             // The caller may be gone.
             to.send(Err(error)).ok();
         }
