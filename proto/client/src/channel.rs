@@ -232,7 +232,8 @@ impl<'a> PendingCall<'a> {
         let (head, body) = request.into_parts();
         let path =
             head.uri.path_and_query().cloned().ok_or_else(|| Status::internal("a call has no path"))?;
-        let (policy, mut headers) = (MethodPolicy::for_path(path.path()), head.headers);
+        let policy = MethodPolicy::for_path(path.path());
+        let mut headers = head.headers;
         let body = RequestBody::new(policy.kind(), body).await?;
         headers.entry("client-api-version").or_insert(HeaderValue::from_static(API_VERSION));
         if channel.requires_leader {
@@ -247,9 +248,12 @@ impl<'a> PendingCall<'a> {
 
     /// Tries each endpoint. The outer error ends the call, and the inner one allows another round.
     async fn round(&mut self) -> Result<Result<Response<Body>, Status>, Status> {
-        let (pool, tokens) = (&self.channel.pool, &self.channel.tokens);
-        let (kind, prefetch_bytes) = (self.policy.kind(), pool.options().prefetch_bytes);
-        let (mut skipped, mut reconnects) = (Vec::new(), 0);
+        let pool = &self.channel.pool;
+        let tokens = &self.channel.tokens;
+        let kind = self.policy.kind();
+        let prefetch_bytes = pool.options().prefetch_bytes;
+        let mut skipped = Vec::new();
+        let mut reconnects = 0;
         let mut failure: Option<Status> = None;
         loop {
             let token = self.channel.token().await?;
@@ -268,8 +272,8 @@ impl<'a> PendingCall<'a> {
                     _ => return Ok(Err(status.clone())),
                 },
             };
-            let (endpoint, mut head) =
-                (permit.endpoint().clone(), permit.connection().request(self.path.clone()));
+            let endpoint = permit.endpoint().clone();
+            let mut head = permit.connection().request(self.path.clone());
             *head.headers_mut() = self.headers_with(&token);
             let status =
                 match attempt(permit, head, &mut self.body, kind, self.is_repeatable, prefetch_bytes).await {

@@ -31,8 +31,13 @@ pub struct ElectionObserver {
 
 impl ElectionObserver {
     pub fn new(channel: &Channel, name: &[u8]) -> ElectionObserver {
-        let (channel, first) = (channel.clone(), head_request(name));
-        ElectionObserver { channel, first, watcher: None, unreported: VecDeque::new(), last: None }
+        ElectionObserver {
+            channel: channel.clone(),
+            first: head_request(name),
+            watcher: None,
+            unreported: VecDeque::new(),
+            last: None,
+        }
     }
 
     /// Waits for the next leader or value.

@@ -122,7 +122,8 @@ impl ConnectionPool {
         began: Instant,
     ) -> Result<Option<StreamPermit>, TransportError> {
         let mut state = lock(&self.state);
-        let (count, next_slot) = (state.slots.len(), state.next_slot);
+        let count = state.slots.len();
+        let next_slot = state.next_slot;
         let mut permit = None;
         for index in (next_slot..next_slot + count).map(|index| index % count) {
             let slot = &mut state.slots[index];
@@ -156,7 +157,9 @@ impl ConnectionPool {
             return;
         }
         slot.is_dialling = true;
-        let (pool, dialer, options) = (Arc::downgrade(self), self.dialer.clone(), self.options);
+        let pool = Arc::downgrade(self);
+        let dialer = self.dialer.clone();
+        let options = self.options;
         let endpoint = slot.endpoint.clone();
         let link = slot.link.clone();
         tokio::spawn(async move {

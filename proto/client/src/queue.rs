@@ -43,7 +43,8 @@ pub async fn wait_until_first(
     name: &[u8],
     value: Bytes,
 ) -> Result<QueueHead, Status> {
-    let (channel, lease) = (session.channel().clone(), session.lease());
+    let channel = session.channel().clone();
+    let lease = session.lease();
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
     let expired = || retry::to_status(errors::SESSION_EXPIRED);
     let wait = async {

@@ -39,7 +39,9 @@ pub(crate) async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
 pub async fn first_ok<T, E>(
     attempts: impl IntoIterator<Item = impl Future<Output = Result<T, E>>>,
 ) -> Result<T, Vec<E>> {
-    let (mut waiting, mut running, mut errors) = (attempts.into_iter(), FuturesUnordered::new(), Vec::new());
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut errors = Vec::new();
     loop {
         running.extend(waiting.next());
         match timeout(HEAD_START, running.next()).await {

@@ -39,9 +39,10 @@ impl MethodPolicy {
     pub fn needs_leader(self, body: &[Bytes]) -> bool {
         let Some(method) = self.0.map(Rpc::method) else { return false };
         // A watch and a keep-alive need one for as long as they last, and their callers open them again.
-        let (MethodKind::Unary, [body]) = (method.kind, body) else {
+        if method.kind != MethodKind::Unary {
             return method.kind == MethodKind::BidiStream;
-        };
+        }
+        let [body] = body else { return false };
         match method.route {
             ExecutionPath::Local => false,
             ExecutionPath::ReadIndexOrLocal => {

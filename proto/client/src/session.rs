@@ -76,10 +76,11 @@ impl LeaseSession {
     /// If no member answers within the lease's time to live, or within 20 s if the cluster is near.
     pub async fn end(self) -> Result<SessionEnd, Status> {
         self.keeper.abort();
-        let (request, mut leases) =
-            (pb::LeaseRevokeRequest { id: self.lease }, LeaseClient::new(self.channel.clone()));
+        let request = pb::LeaseRevokeRequest { id: self.lease };
+        let mut leases = LeaseClient::new(self.channel.clone());
         let attempts = async {
-            let (mut backoff, mut is_first) = (Backoff::new(Duration::MAX), true);
+            let mut backoff = Backoff::new(Duration::MAX);
+            let mut is_first = true;
             loop {
                 match leases.lease_revoke(request).await {
                     Ok(_) => return Ok(SessionEnd::Revoked),

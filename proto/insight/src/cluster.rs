@@ -83,8 +83,10 @@ impl ClusterFacts {
             }
         }
         let voters = || self.members.iter().filter(|member| member.role() != Role::Learner);
-        let (all, answering) = (voters().count(), voters().filter(|voter| voter.answers()).count());
-        (self.voters, self.spare_voters) = (all as u32, answering as i32 - (all / 2 + 1) as i32);
+        let all = voters().count();
+        let answering = voters().filter(|voter| voter.answers()).count();
+        self.voters = all as u32;
+        self.spare_voters = answering as i32 - (all / 2 + 1) as i32;
         let loads = self.members.iter().filter_map(|member| member.load.as_ref());
         self.load = loads.clone().next().is_some().then(|| Load::sum(loads));
     }

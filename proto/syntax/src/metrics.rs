@@ -54,7 +54,8 @@ impl MetricsText {
 
     /// Adds the samples of one histogram to a family.
     pub fn buckets(&mut self, name: &str, labels: &[(&str, &str)], histogram: &impl HistogramValues) {
-        let ((buckets, sum), mut total) = (histogram.values(), 0);
+        let (buckets, sum) = histogram.values();
+        let mut total = 0;
         for (bound, count) in buckets {
             let bound = if bound.is_infinite() { "+Inf".into() } else { bound.to_string() };
             let labels: Vec<(&str, &str)> = labels.iter().copied().chain([("le", bound.as_str())]).collect();

@@ -172,7 +172,9 @@ impl ChainCertificate {
     /// Says which of its dates `now_s` is beyond.
     pub(crate) fn date_error(&self, now_s: i64) -> CertificateError {
         let unix = |at_s: i64| UnixTime::since_unix_epoch(Duration::from_secs(at_s.try_into().unwrap_or(0)));
-        let (time, first_s, last_s) = (unix(now_s), *self.in_force_s.start(), *self.in_force_s.end());
+        let time = unix(now_s);
+        let first_s = *self.in_force_s.start();
+        let last_s = *self.in_force_s.end();
         if now_s > last_s {
             CertificateError::ExpiredContext { time, not_after: unix(last_s) }
         } else {

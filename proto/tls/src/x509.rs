@@ -111,7 +111,8 @@ pub fn revoked(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
 /// Splits a file into its lists of revoked certificates, each in DER or PEM. Returns them in DER. Returns `None` if the
 /// file has no list, or if it has anything else, which may be a list that was cut.
 pub fn revocation_lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (mut lists, mut rest) = (Vec::new(), file.trim_ascii_start());
+    let mut lists = Vec::new();
+    let mut rest = file.trim_ascii_start();
     while !rest.is_empty() {
         let (list, after) = match CertificateRevocationList::from_der(rest) {
             Ok((after, _)) => (rest[..rest.len() - after.len()].to_vec(), after),

@@ -111,8 +111,8 @@ pub fn serve(
     connection: &Arc<ConnectionState>,
     request: Request<Incoming>,
 ) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
-    let (active, router) =
-        (connection.begin(), Router { front: api, role, remote, connection: connection.clone() });
+    let active = connection.begin();
+    let router = Router { front: api, role, remote, connection: connection.clone() };
     router.route(request.map(IncomingBody::from)).map(|response| response.map(|body| body.counted(active)))
 }
 

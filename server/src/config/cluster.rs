@@ -86,7 +86,8 @@ pub fn check_members(config: &Config, text: &str) -> Result<BTreeMap<String, Vec
     if !config.found_cluster {
         return check_dialable(config, members);
     }
-    let (listed, announced) = (own.join(","), config.advertise_peer.join(","));
+    let listed = own.join(",");
+    let announced = config.advertise_peer.join(",");
     for (urls, others, text) in [
         (own, &config.advertise_peer, "has {} but missing from --initial-advertise-peer-urls"),
         (&config.advertise_peer, own, "lacks {} of --initial-advertise-peer-urls"),

@@ -157,7 +157,8 @@ fn service(read: &FlagReader<'_>, founds: bool) -> Result<DiscoveryService, Conf
 
 /// Splits `--discovery-user`, which may hold the password after a colon.
 fn user(read: &FlagReader<'_>) -> Result<Option<(String, Password)>, ConfigError> {
-    let (user, password) = (read.text("discovery-user"), read.text("discovery-password"));
+    let user = read.text("discovery-user");
+    let password = read.text("discovery-password");
     if user.is_empty() {
         return if password.is_empty() {
             Ok(None)

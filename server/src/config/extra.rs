@@ -74,9 +74,13 @@ impl ExtraConfig {
 
 impl Default for ExtraConfig {
     fn default() -> ExtraConfig {
-        let (level, prefix_levels) = ("writes".to_owned(), Vec::new());
-        let audit =
-            AuditConfig { path: None, level, prefix_levels, bytes_max: 1_000_000_000, is_blocking: false };
+        let audit = AuditConfig {
+            path: None,
+            level: "writes".to_owned(),
+            prefix_levels: Vec::new(),
+            bytes_max: 1_000_000_000,
+            is_blocking: false,
+        };
         ExtraConfig {
             gather_revisions: true,
             gather_writes: true,

@@ -64,7 +64,8 @@ fn boot_config(
     gates: FeatureGates,
     defaults: BootConfig,
 ) -> Result<BootConfig, ConfigError> {
-    let (heartbeat_ms, election_ms) = (read.uint("heartbeat-interval"), read.uint("election-timeout"));
+    let heartbeat_ms = read.uint("heartbeat-interval");
+    let election_ms = read.uint("election-timeout");
     check_times(heartbeat_ms, election_ms)?;
     Ok(BootConfig {
         heartbeat_ms,

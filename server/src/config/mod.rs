@@ -263,7 +263,8 @@ impl Config {
 
 /// Returns the warnings and refusals that follow from a flag's class alone.
 fn check_flag_support(raw: &RawConfig) -> Result<Vec<ConfigWarning>, ConfigError> {
-    let (mut warnings, mut refused) = (raw.remarks.clone(), Vec::new());
+    let mut warnings = raw.remarks.clone();
+    let mut refused = Vec::new();
     for (flag, value) in raw.iter() {
         match flag.class {
             FlagSupport::Refused(reason) if !same_value(flag.kind, value, flag.default) => {

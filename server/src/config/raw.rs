@@ -60,8 +60,12 @@ pub struct ConfigWarning {
 impl ConfigWarning {
     /// Tells how to write a value that has a unit of Cairn's for etcd.
     pub(super) fn etcd_form(name: &str, text: &str) -> ConfigWarning {
-        let (message, value) = ("etcd would refuse the unit of a value", format!("{name}={text}"));
-        ConfigWarning { warning: false, message, field: "form-for-etcd", value }
+        ConfigWarning {
+            warning: false,
+            message: "etcd would refuse the unit of a value",
+            field: "form-for-etcd",
+            value: format!("{name}={text}"),
+        }
     }
 }
 
@@ -113,7 +117,8 @@ impl RawConfig {
 
     fn from_arguments(arguments: &[String]) -> Result<Invocation, RawConfigError> {
         let mut raw = RawConfig::default();
-        let (mut undefined, mut errors) = (Vec::new(), Vec::new());
+        let mut undefined = Vec::new();
+        let mut errors = Vec::new();
         let mut rest = arguments.iter().peekable();
         while let Some(argument) = rest.next() {
             let (name, value) = match CommandLineWord::classify(argument)? {

@@ -126,7 +126,8 @@ fn dialled(
         (None, None) => Ok(None),
         _ => refuse(format!("--{cert} and --{key} must both be present, or both absent")),
     };
-    let (own, of_client) = (pair(PEER.cert, PEER.key)?, pair(CLIENT_CERT, CLIENT_KEY)?);
+    let own = pair(PEER.cert, PEER.key)?;
+    let of_client = pair(CLIENT_CERT, CLIENT_KEY)?;
     let authorities = path(read, PEER.authorities);
     let makes_its_own = own.is_none() && read.bool(PEER.auto);
     if makes_its_own && authorities.is_some() && of_client.is_none() {
@@ -149,7 +150,8 @@ fn dialled(
             ServerTrust::Anyone
         }
         Some(file) => {
-            let (revoked, allowed) = (path(read, PEER.revoked), allowed(&PEER, read)?);
+            let revoked = path(read, PEER.revoked);
+            let allowed = allowed(&PEER, read)?;
             ServerTrust::Authorities { file, revoked, allowed }
         }
         None => return Ok(None),
@@ -167,7 +169,8 @@ fn listener_tls(
     data_dir: &Path,
     warnings: &mut Vec<ConfigWarning>,
 ) -> Result<Option<TlsConfig>, ConfigError> {
-    let (cert, key) = (path(read, names.cert), path(read, names.key));
+    let cert = path(read, names.cert);
+    let key = path(read, names.key);
     if cert.is_some() != key.is_some() {
         return refuse(format!("--{} and --{} must both be present, or both absent", names.cert, names.key));
     }
@@ -249,7 +252,8 @@ fn path(read: &FlagReader<'_>, name: &str) -> Option<PathBuf> {
 /// Reads which certificates are allowed (TL-6).
 fn allowed(names: &TlsFlagNames, read: &FlagReader<'_>) -> Result<AllowedSubjects, ConfigError> {
     let list = |name: &str| parse_list(read.text(name));
-    let (common_names, hosts) = (list(names.common_names), list(names.hosts));
+    let common_names = list(names.common_names);
+    let hosts = list(names.hosts);
     match (common_names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(AllowedSubjects::Any),
         (false, true) => Ok(AllowedSubjects::CommonNames(common_names)),

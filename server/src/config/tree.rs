@@ -112,7 +112,8 @@ impl YamlReader<'_> {
     }
 
     fn mapping(&mut self, depth: usize) -> Result<ConfigNode, ScanError> {
-        let (mut entries, mut merged) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut merged = Vec::new();
         loop {
             let (event, mark) = self.parser.next_token()?;
             let Event::Scalar(key, style, _, _) = event else {

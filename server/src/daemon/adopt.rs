@@ -53,7 +53,9 @@ pub(super) fn convert_if_restored(config: &MemberConfig) -> Result<(), Conversio
 
 fn take_over(config: &MemberConfig) -> Result<(), Box<dyn Error>> {
     let dir = &config.data_dir;
-    let (member, converting, etcd_files) = (dir.join("member"), dir.join(CONVERTING), dir.join(ETCD_FILES));
+    let member = dir.join("member");
+    let converting = dir.join(CONVERTING);
+    let etcd_files = dir.join(ETCD_FILES);
     let rename = |from: &Path, to: &Path| -> io::Result<()> {
         fs::rename(from, to)?;
         File::open(dir)?.sync_all()
@@ -98,12 +100,14 @@ fn convert(
     config: &MemberConfig,
 ) -> Result<(), Box<dyn Error>> {
     // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.
-    let (owner, members) = (tail.owner, membership::founders(&tail.entries)?);
+    let owner = tail.owner;
+    let members = membership::founders(&tail.entries)?;
     let founders = Founders { cluster_id: ClusterId(owner.cluster_id), members };
     if founders.members.iter().all(|member| member.id != owner.member_id) {
         return Err("its log does not list its member".into());
     }
-    let (options, random) = (&config.options, || getrandom::u64().map_err(|error| error.to_string()));
+    let options = &config.options;
+    let random = || getrandom::u64().map_err(|error| error.to_string());
     options.vfs.create_dir(dir)?;
     File::create(dir.join("CAIRN"))?.sync_all()?;
     let install = InstallId(random()?);
@@ -119,8 +123,8 @@ fn convert(
         db.checkpoint()?;
     }
     db.confirm()?;
-    let (base, hard_state) =
-        (LogBase { index: 1, term: 1, install }, HardState { term: 1, vote: 0, commit: 1 });
+    let base = LogBase { index: 1, term: 1, install };
+    let hard_state = HardState { term: 1, vote: 0, commit: 1 };
     let part = LogPart { member_id: owner.member_id, base, hard_state, entries: Vec::new() };
     part.make_log(
         &dir.join("wal"),

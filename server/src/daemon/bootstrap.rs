@@ -167,7 +167,8 @@ pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
     urls.sort_unstable();
     let begun = Instant::now();
     let timeout = config.member.peer_timeouts().silence();
-    let (members, cluster, own) = (|| find_cluster(config, dialer, &urls))
+    let find = || find_cluster(config, dialer, &urls);
+    let (members, cluster, own) = find
         .retry(ConstantBuilder::new().with_delay(APPLY_POLL_INTERVAL).without_max_times())
         .sleep(tokio::time::sleep)
         // The member that responded may not have applied the addition yet.
@@ -192,7 +193,8 @@ async fn find_cluster(
     dialer: &PeerDialer,
     urls: &[&String],
 ) -> Result<(Vec<Member>, u64, u64), BootstrapError> {
-    let (mut other, mut failed) = (None, Vec::new());
+    let mut other = None;
+    let mut failed = Vec::new();
     // Without a response the start fails.
     let timeout = 2 * config.member.peer_timeouts().silence();
     for url in urls {
@@ -233,7 +235,8 @@ fn find_own_record<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Mem
             Some((name, _)) if *name == config.name => own = Some(member),
             Some(_) => {}
             None => {
-                let (id, urls) = (MemberId(member.id), member.peer_urls.join(","));
+                let id = MemberId(member.id);
+                let urls = member.peer_urls.join(",");
                 return wrong(format!("PeerURLs: no match found for existing member ({id}, {urls})"));
             }
         }

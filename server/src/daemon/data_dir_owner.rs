@@ -67,12 +67,11 @@ pub async fn check_owner(config: Config, dialer: &PeerDialer) -> Result<Config, 
     // If the data are damaged or not a member's, the start itself reports that.
     let Ok(Some(found)) = found else { return Ok(config) };
     if let Some((own, claimed)) = found.other_than(&claim) {
-        let (dir, name) = (config.data_dir.clone(), config.name.clone());
         return Err(DataDirError::OtherMember {
-            dir,
+            dir: config.data_dir.clone(),
             owner: describe(own),
             claimed: describe(claimed),
-            name,
+            name: config.name.clone(),
         });
     }
     if config.found_cluster || config.force_new_cluster || is_at_home(&config, &found) {
@@ -117,7 +116,8 @@ fn inspect_data(
 }
 
 fn describe(member: &membershippb::Member) -> String {
-    let (name, urls) = (name_of(member), peer_urls_of(member).join(","));
+    let name = name_of(member);
+    let urls = peer_urls_of(member).join(",");
     let name = if name.is_empty() { "without a name" } else { name };
     format!("member {name} ({}, {urls})", MemberId(member.id))
 }

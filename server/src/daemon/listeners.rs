@@ -49,7 +49,8 @@ impl ListenerTasks {
 
     pub fn start(&mut self, listeners: Vec<Listener>) {
         for listener in listeners {
-            let (api, workers) = (self.api.clone(), self.workers.clone());
+            let api = self.api.clone();
+            let workers = self.workers.clone();
             let group = if listener.role == ListenerRole::Peer { &mut self.peers } else { &mut self.others };
             let serving = listener.serve(api, workers, self.connections_max, group.closing.subscribe());
             group.tasks.push(tokio::spawn(serving));

@@ -62,7 +62,8 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
 
 fn log_ready(client: &Listener) {
     info!("ready to serve client requests");
-    let (traffic, address) = (client.role.traffic(), &client.address);
+    let traffic = client.role.traffic();
+    let address = &client.address;
     if client.protection() != ListenerSecurity::Plain {
         info!(traffic, address, "serving client traffic securely");
     }

@@ -148,8 +148,9 @@ async fn start_member(
     }
     tasks.spawn(api.insight.clone().take_samples(member.clone()));
     api.admit_peers(member.clone());
-    let (advanced, wanted) = (member.clone(), config.tick_advance);
-    tokio::spawn(async move { advanced.advance_ticks(wanted, fresh).await });
+    let ticking = member.clone();
+    let tick_advance = config.tick_advance;
+    tokio::spawn(async move { ticking.advance_ticks(tick_advance, fresh).await });
     tasks.spawn(member.clone().watch_versions());
     tasks.spawn(ProtectionMonitor::start(member.clone()).await.run());
     match member.publish_itself().await {

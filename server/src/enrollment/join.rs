@@ -119,7 +119,8 @@ impl AttemptCounts {
     /// Counts an attempt, and returns whether it may go on.
     fn admit(&mut self, address: Option<IpAddr>, now: Instant) -> bool {
         if now.duration_since(self.since) >= PERIOD {
-            (self.since, self.by_address) = (now, BTreeMap::new());
+            self.since = now;
+            self.by_address = BTreeMap::new();
         }
         if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&address) {
             return false;
@@ -178,7 +179,8 @@ impl JoinServer {
             send(&mut stream, &response).await?;
             Ok::<_, io::Error>(response.map(drop))
         };
-        let (result, remote) = (exchange.await, address.map(|address| address.to_string()));
+        let result = exchange.await;
+        let remote = address.map(|address| address.to_string());
         match result {
             _ if !is_admitted => {}
             Ok(Ok(())) => info!(remote, "accepted a join token"),

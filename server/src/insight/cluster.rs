@@ -72,7 +72,8 @@ impl Insight {
     }
 
     async fn member_facts(&self, member: &Member, outline: &MemberFacts) -> MemberFacts {
-        let (id, asked_ms) = (id_of(outline), unix_ms());
+        let id = id_of(outline);
+        let asked_ms = unix_ms();
         let told = if id == member.member_id() {
             timeout(FACTS_TIMEOUT, self.own_facts(member)).await.ok().flatten().ok_or(PeerError::Silent)
         } else {
@@ -90,7 +91,9 @@ impl Insight {
             // The member has read its clock at some moment between the question and the answer.
             facts.clock_offset_ms = facts.time_ms - facts.time_ms.clamp(asked_ms, unix_ms().max(asked_ms));
         }
-        (facts.id, facts.name, facts.role) = (outline.id.clone(), outline.name.clone(), outline.role);
+        facts.id = outline.id.clone();
+        facts.name = outline.name.clone();
+        facts.role = outline.role;
         facts.client_urls.clone_from(&outline.client_urls);
         facts
     }

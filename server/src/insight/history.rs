@@ -66,11 +66,14 @@ impl SampleHistory {
 impl Insight {
     /// Ends a period again and again, until the caller drops this future.
     pub async fn take_samples(self: Arc<Self>, member: Member) {
-        let (mut before, mut began) = (self.totals(&member), Instant::now());
+        let mut before = self.totals(&member);
+        let mut began = Instant::now();
         loop {
             sleep(PERIOD).await;
-            let (now, seconds) =
-                (self.totals(&member), std::mem::replace(&mut began, Instant::now()).elapsed().as_secs_f64());
+            let now = self.totals(&member);
+            let ended = Instant::now();
+            let seconds = ended.duration_since(began).as_secs_f64();
+            began = ended;
             let rise = |count: fn(&Sample) -> u64| count(&now).saturating_sub(count(&before));
             let (latency_ms, errors) = self.latency.end_period();
             self.history.note_connections(&member);

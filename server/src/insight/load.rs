@@ -76,7 +76,8 @@ impl LoadTracker {
     /// Counts a call, or skips it. `origin` is called only for one that is counted.
     #[inline]
     pub fn record(&self, load: CallLoad, key: &[u8], origin: impl FnOnce() -> CallOrigin) {
-        let (weight, threshold) = (load.weight().max(1), self.threshold.load(Relaxed));
+        let weight = load.weight().max(1);
+        let threshold = self.threshold.load(Relaxed);
         if weight >= threshold || fastrand::u64(..threshold) < weight {
             self.add(load, (threshold as f64 / weight as f64).max(1.0), key, &origin());
         }
@@ -84,8 +85,8 @@ impl LoadTracker {
 
     fn add(&self, load: CallLoad, scale: f64, key: &[u8], origin: &CallOrigin) {
         let seconds = if origin.waits_for_others() { 0.0 } else { load.time.as_secs_f64() };
-        let (sums, weight) =
-            ([load.requests as f64, load.bytes as f64, seconds], load.weight() as f64 * scale);
+        let sums = [load.requests as f64, load.bytes as f64, seconds];
+        let weight = load.weight() as f64 * scale;
         let add = |to: &mut LoadSums| to.iter_mut().zip(sums).for_each(|(to, sum)| *to += sum * scale);
         let mut present = self.present();
         add(&mut present.total);

@@ -122,7 +122,8 @@ impl UsageScan {
     }
 
     fn step(&mut self, reader: &Reader, grants: &Grants<'_>) -> Result<(), OpError> {
-        let (prefix, tree) = (&self.request.prefix, &mut self.tree);
+        let prefix = &self.request.prefix;
+        let tree = &mut self.tree;
         self.phase = match &self.phase {
             ScanPhase::Live(from) => match self.step_live(reader, grants, from.clone())? {
                 Some(phase) => phase,
@@ -149,7 +150,10 @@ impl UsageScan {
         grants: &Grants<'_>,
         from: Bytes,
     ) -> Result<Option<ScanPhase>, OpError> {
-        let (request, tree, mut seen, mut next) = (&self.request, &mut self.tree, 0, None);
+        let request = &self.request;
+        let tree = &mut self.tree;
+        let mut seen = 0;
+        let mut next = None;
         reader.live_sizes(&KeyRange { key: from, end: RangeEnd::FromKey }, |key, live_bytes| {
             seen += 1;
             if !key.starts_with(&request.prefix) {
@@ -197,8 +201,8 @@ impl UsageSums {
     }
 
     fn into_node(self, name: &[u8], is_key: bool, children: Vec<UsageNode>) -> UsageNode {
-        let (UsageSums { keys, live_bytes, history_changes, history_bytes }, name) =
-            (self, name.to_vec().into());
+        let UsageSums { keys, live_bytes, history_changes, history_bytes } = self;
+        let name = name.to_vec().into();
         message!(UsageNode { name, is_key, keys, live_bytes, history_changes, history_bytes, children })
     }
 }
@@ -261,7 +265,8 @@ impl UsageTree {
 
     /// Returns the root, and whether a sketch has dropped names.
     fn finish(self, request: &UsageRequest) -> (UsageNode, bool) {
-        let (mut below, mut is_approximate) = (BTreeMap::<Vec<u8>, Vec<UsageNode>>::new(), false);
+        let mut below = BTreeMap::<Vec<u8>, Vec<UsageNode>>::new();
+        let mut is_approximate = false;
         let chosen = |mut children: Vec<UsageNode>| {
             let bytes =
                 |node: &UsageNode| if request.by_name { 0 } else { node.live_bytes + node.history_bytes };

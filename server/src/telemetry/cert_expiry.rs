@@ -61,10 +61,8 @@ impl ExpiryWarner {
     fn check(&mut self, expiry: &CertificateExpiry, role: CertificateRole) -> i64 {
         let days = x509::days_until(expiry.not_after_s, SystemTime::now());
         if self.progress.is_due(expiry.not_after_s, days) {
-            let (cert, message) = (
-                expiry.file.as_ref().map(|file| file.display().to_string()),
-                self.messages[usize::from(days < 0)],
-            );
+            let cert = expiry.file.as_ref().map(|file| file.display().to_string());
+            let message = self.messages[usize::from(days < 0)];
             warn!(listeners = role.name(), days, "common-name" = expiry.common_name, cert, "{message}");
         }
         days

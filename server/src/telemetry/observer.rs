@@ -30,7 +30,8 @@ impl Observer for MetricsObserver {
         let took = Duration::from_secs_f64(seconds);
         if took > self.warn_apply {
             self.metrics.slow_applies.add(1);
-            let (took, expected) = (format_duration(took), format_duration(self.warn_apply));
+            let took = format_duration(took);
+            let expected = format_duration(self.warn_apply);
             warn!(took, "expected-duration" = expected, entries, "apply request took too long");
         }
     }

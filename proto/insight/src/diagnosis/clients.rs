@@ -67,10 +67,8 @@ pub(super) fn flood(facts: &ClusterFacts, is_held_up: bool) -> Option<Finding> {
 
 pub(super) fn lagging_watcher(member: &MemberFacts) -> Option<Finding> {
     let periods = member.history.iter().rev().take_while(|sample| sample.lagging_watchers > 0);
-    let (lagging, lagged_ms) = (
-        periods.clone().next()?.lagging_watchers,
-        periods.clone().map(|sample| sample.seconds * 1000.0).sum(),
-    );
+    let lagging = periods.clone().next()?.lagging_watchers;
+    let lagged_ms = periods.clone().map(|sample| sample.seconds * 1000.0).sum();
     let mut watchers =
         member.lagging_watchers.iter().filter(|_| periods.clone().count() >= LAGGING_PERIODS_MIN);
     let watcher = watchers.find(|watcher| watcher.is_unread || watcher.lag_revisions > LAG_REVISIONS_MAX)?;

@@ -30,7 +30,8 @@ pub(super) fn lost_quorum(facts: &ClusterFacts) -> Option<Finding> {
     }
     let is_missing = |member: &&MemberFacts| !member.answers() && member.role() != Role::Learner;
     let missing: Vec<_> = facts.members.iter().filter(is_missing).collect();
-    let (voters, needed) = (facts.voters as usize, facts.voters / 2 + 1);
+    let voters = facts.voters as usize;
+    let needed = facts.voters / 2 + 1;
     let cause = format!(
         "the quorum is lost, so no write succeeds: {} of {voters} voters are missing.",
         missing.len()
@@ -122,7 +123,8 @@ pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let members =
         facts.members.iter().filter(|member| member.presence() == Presence::Up && facts.leader().is_some());
     members.filter_map(|member| {
-        let (name, lag) = (&member.name, grouped(member.lag_entries));
+        let name = &member.name;
+        let lag = grouped(member.lag_entries);
         let cause = match member.leader_id.is_empty() {
             true => format!("{name} does not hear the leader."),
             false if member.lag_entries > LAG_ENTRIES_MAX => format!("{name} is {lag} entries behind."),
@@ -164,8 +166,8 @@ pub(super) fn wrong_clocks(facts: &ClusterFacts) -> Vec<Finding> {
     let wrong =
         clocks.into_iter().filter(|(_, offset_ms)| (offset_ms - right_ms).abs() > CLOCK_OFFSET_MS_MAX);
     let finding = |(name, offset_ms): (&str, i64)| {
-        let (off_ms, side) =
-            ((offset_ms - right_ms).abs(), if offset_ms > right_ms { "ahead of" } else { "behind" });
+        let off_ms = (offset_ms - right_ms).abs();
+        let side = if offset_ms > right_ms { "ahead of" } else { "behind" };
         let cause = format!("the clock of {name} is {} {side} {reference}.", span(off_ms as f64));
         Finding::new("clock-off", Severity::Warning, cause)
             .measured(format!(

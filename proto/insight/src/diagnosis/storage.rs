@@ -60,7 +60,9 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
 }
 
 pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
-    let (name, disk, store) = (&member.name, member.disk.as_ref()?, member.store.unwrap_or_default());
+    let name = &member.name;
+    let disk = member.disk.as_ref()?;
+    let store = member.store.unwrap_or_default();
     let growth_bytes =
         store.quota_bytes.checked_sub(store.used_bytes).map_or(u64::MAX, |left| left.saturating_mul(2));
     let is_low = disk.free_bytes < (disk.total_bytes / 100 * DISK_FREE_PERCENT_MIN).min(growth_bytes);
@@ -74,14 +76,16 @@ pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
         )
         .measured(format!("writes go on by themselves once {} are free", format_size(wanted_bytes))),
     };
-    let (free, total) = (format_size(disk.free_bytes), format_size(disk.total_bytes));
+    let free = format_size(disk.free_bytes);
+    let total = format_size(disk.total_bytes);
     let finding = finding.measured(format!("{} has {free} free of {total}", disk.path));
     let finding = finding.measured(format!("the store takes {}", format_size(store.used_bytes)));
     Some(finding.then(format!("Free space in {} on {name}, or enlarge that disk.", disk.path)))
 }
 
 pub(super) fn slow_disk(member: &MemberFacts) -> Option<Finding> {
-    let (name, recent) = (&member.name, member.recent());
+    let name = &member.name;
+    let recent = member.recent();
     let step = format!(
         "Give {name} a faster disk, or one of its own. `cairnctl doctor --data-dir DIR` measures a disk."
     );
@@ -217,7 +221,8 @@ pub(super) fn no_backup(facts: &ClusterFacts) -> Option<Finding> {
 
 pub(super) fn backup_behind(facts: &ClusterFacts) -> Option<Finding> {
     let (backup, now_ms) = facts.backup()?;
-    let (age_ms, silence_ms) = (now_ms - backup.point_ms, now_ms - backup.reported_ms);
+    let age_ms = now_ms - backup.point_ms;
+    let silence_ms = now_ms - backup.reported_ms;
     let is_first_base = backup.point_ms == 0 && backup.error.is_empty() && silence_ms <= BACKUP_AGE_MS_MAX;
     let is_forgotten = !backup.is_remembered && silence_ms > BACKUP_FORGOTTEN_MS;
     if age_ms <= BACKUP_AGE_MS_MAX || is_first_base || is_forgotten {

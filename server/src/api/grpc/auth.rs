@@ -45,7 +45,8 @@ pub async fn authenticate(
     if let Err(error @ (errors::AUTH_FAILED | errors::NO_PASSWORD_USER)) = &result {
         call.audit(|audit| audit.note_failed_login());
         let name: String = request.name.chars().take(NAME_CHARS_MAX).collect();
-        let (remote, method) = (&*call.remote.address, call.route.method.path);
+        let remote = &*call.remote.address;
+        let method = call.route.method.path;
         warn!(user = name, remote, method, error = error.text, "invalid authentication was requested");
     } else {
         login.refund();

@@ -32,7 +32,8 @@ use cairn_proto::{
 impl GrpcCall {
     /// Serves a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
     pub(super) async fn dispatch(&self, unary: &mut UnaryRequest) -> Result<FramedResponse, RpcStatus> {
-        let (member, account) = (&self.member, &self.account);
+        let member = &self.member;
+        let account = &self.account;
         match self.route.rpc {
             Rpc::Range => {
                 let request: pb::RangeRequest = unary.decode()?;
@@ -107,7 +108,9 @@ impl GrpcCall {
     }
 
     pub(super) async fn dispatch_stream(&self, upload: IncomingBody) -> Result<ResponseBody, RpcStatus> {
-        let (member, metrics, load) = (&self.member, self.api.metrics.clone(), &StreamLoad::new(self));
+        let member = &self.member;
+        let metrics = self.api.metrics.clone();
+        let load = &StreamLoad::new(self);
         match self.route.rpc {
             Rpc::Watch => self.stream(upload, load, async move |requests| {
                 let responses = watch::stream(self, load.clone(), requests);

@@ -66,9 +66,12 @@ pub async fn range(
     call: &GrpcCall,
     request: RangeRequest,
 ) -> Result<UnaryResponse<RangeResponse>, RpcStatus> {
-    let (member, account, encoding) = (&call.member, &call.account, call.encoding);
+    let member = &call.member;
+    let account = &call.account;
+    let encoding = call.encoding;
     call.audit(|audit| audit.note_operation(AuditOperation::Get, &request.key, &request.range_end));
-    let (is_list, mut share) = (!request.range_end.is_empty(), None);
+    let is_list = !request.range_end.is_empty();
+    let mut share = None;
     let bytes_max = || {
         reserve_first_read(
             account,
@@ -101,15 +104,17 @@ async fn read_all_pairs(member: &Member, mut parts: RangeParts) -> Result<RangeD
 }
 
 fn range_fields(message: &mut ReverseEncoder, header: ResponseHeader, parts: RangeParts) {
-    let (more, count) = (parts.more(), parts.count());
-    message.fields(RangeResponse { more, count, ..RangeResponse::default() }.encode_to_vec());
+    let tail = RangeResponse { more: parts.more(), count: parts.count(), ..RangeResponse::default() };
+    message.fields(tail.encode_to_vec());
     message.pairs(parts);
     message.fields(RangeResponse { header: Some(header), ..RangeResponse::default() }.encode_to_vec());
 }
 
 /// Returns the response to a Txn.
 pub async fn txn(call: &GrpcCall, request: TxnRequest) -> Result<UnaryResponse<TxnResponse>, RpcStatus> {
-    let (member, account, encoding) = (&call.member, &call.account, call.encoding);
+    let member = &call.member;
+    let account = &call.account;
+    let encoding = call.encoding;
     call.audit(|audit| audit.note_txn(&request));
     let previous = PreviousPairs::default().with_txn(&request).reserve(member, account).await;
     let mut share = None;
@@ -170,7 +175,8 @@ pub(super) async fn range_stream(
     load: &StreamLoad,
     mut messages: RequestStream<RangeRequest>,
 ) -> Result<impl Stream<Item = Result<ChunkMessage, RpcStatus>> + use<>, RpcStatus> {
-    let (request, account) = (messages.only().await?, call.account.clone());
+    let request = messages.only().await?;
+    let account = call.account.clone();
     load.set_key(&request.key);
     call.audit(|audit| audit.note_operation(AuditOperation::Get, &request.key, &request.range_end));
     let chunks = call.member.range_stream(request).await?;

@@ -75,7 +75,8 @@ impl<'a> PendingCall<'a> {
 
     /// `result` has the size of the response.
     pub fn finish(mut self, time: Duration, key: &[u8], result: Result<usize, &RpcStatus>) {
-        let (call, response_bytes) = (self.call.take().expect("a call ends once"), result.unwrap_or(0));
+        let call = self.call.take().expect("a call ends once");
+        let response_bytes = result.unwrap_or(0);
         call.count_load(self.request_bytes + response_bytes, time, key);
         if call.route.policy.wait == Wait::No {
             call.api.insight.latency.record(time, result.is_err());
@@ -114,7 +115,8 @@ impl StreamLoad {
     }
 
     pub fn count(&self, requests: u64, bytes: usize) {
-        let (load, key) = (CallLoad { requests, bytes: bytes as u64, time: Duration::ZERO }, self.key.get());
+        let load = CallLoad { requests, bytes: bytes as u64, time: Duration::ZERO };
+        let key = self.key.get();
         self.insight.load.record(load, key.map_or(&[], |key| key), || self.origin.clone());
     }
 }

@@ -24,7 +24,8 @@ pub fn measure_sends<M, S: Stream<Item = Result<M, RpcStatus>>>(
     kind: fn(&M) -> Option<WatchSent>,
     responses: S,
 ) -> impl Stream<Item = Result<M, RpcStatus>> {
-    let (mut timer, mut responses) = (SendTimer { metrics, api, pending: None }, Box::pin(responses));
+    let mut timer = SendTimer { metrics, api, pending: None };
+    let mut responses = Box::pin(responses);
     stream::poll_fn(move |context| {
         timer.record_sent();
         let polled = responses.as_mut().poll_next(context);
@@ -70,7 +71,8 @@ pub fn measure_snapshot<S: Stream>(metrics: Arc<Metrics>, chunks: S) -> impl Str
             self.0.traffic.image_seconds.observe(self.1.elapsed().as_secs_f64());
         }
     }
-    let (open, mut chunks) = (OpenTimer(metrics, Instant::now()), Box::pin(chunks));
+    let open = OpenTimer(metrics, Instant::now());
+    let mut chunks = Box::pin(chunks);
     stream::poll_fn(move |context| {
         let _lives_with_the_stream = &open;
         chunks.as_mut().poll_next(context)

@@ -54,21 +54,13 @@ impl GrpcCall {
     {
         Box::pin(async move {
             let recorder = self.start_recorder();
-            let metrics = &self.api.metrics;
-            let method = self.route.rpc.index();
             let request_memory = Arc::new(OnceLock::new());
-            let mut end = StreamEnd {
-                stopping: self.api.stopping(),
-                retirement: self.retirement.clone(),
-                error_at_stop: self.stream_error_at_stop(),
-                leaderless: self.requires_leader.then(|| self.api.leaderless()),
-                deadline: self.deadline,
-            };
+            let mut end = self.stream_end();
             let opened = async {
                 let rate = self.member.wait_for_rate(self.route.rpc, 0, self.deadline).await?;
                 self.admit_to_audit(0).await;
                 self.check_permission().await?;
-                let codec = MeteredCodec::new(metrics.clone(), method);
+                let codec = MeteredCodec::new(self.api.metrics.clone(), self.route.rpc.index());
                 let reader = self.reader(upload).with_pacer(rate.clone().map(StreamPacer::new));
                 let messages = RequestStream::from_reader(reader, codec, request_memory.clone());
                 let (when_unread, responses) = open(messages).await?;
@@ -87,16 +79,7 @@ impl GrpcCall {
                     let messages = bounded(inner, end, recorder).inspect(move |_| {
                         let _lives_with_the_stream = &request_memory;
                     });
-                    let (account, encoding, metrics) = (self.account.clone(), self.encoding, metrics.clone());
-                    let settings = WriterSettings {
-                        account,
-                        when_unread,
-                        owns_messages: self.route.rpc != Rpc::Watch,
-                        encoding,
-                        metrics,
-                        method,
-                        load: load.clone(),
-                    };
+                    let settings = self.writer_settings(when_unread, load);
                     let body = tonic::body::Body::new(MessageWriter::new(messages.boxed(), settings));
                     Ok(ResponseBody::from(body).when_unread(when_unread))
                 }
@@ -106,6 +89,28 @@ impl GrpcCall {
                 }
             }
         })
+    }
+
+    fn stream_end(&self) -> StreamEnd {
+        StreamEnd {
+            stopping: self.api.stopping(),
+            retirement: self.retirement.clone(),
+            error_at_stop: self.stream_error_at_stop(),
+            leaderless: self.requires_leader.then(|| self.api.leaderless()),
+            deadline: self.deadline,
+        }
+    }
+
+    fn writer_settings(&self, when_unread: WhenUnread, load: &Arc<StreamLoad>) -> WriterSettings {
+        WriterSettings {
+            account: self.account.clone(),
+            when_unread,
+            owns_messages: self.route.rpc != Rpc::Watch,
+            encoding: self.encoding,
+            metrics: self.api.metrics.clone(),
+            method: self.route.rpc.index(),
+            load: load.clone(),
+        }
     }
 }
 

@@ -230,8 +230,8 @@ impl GrpcCall {
         let pending = PendingCall::new(self, arrived.into_std(), message.len());
         let mut request = UnaryRequest { message, permission: Ok(()), summary: None };
         let result = self.with_deadline(since, pin!(self.execute(&mut request, &stopwatch))).await;
-        let (spent, outcome) =
-            (stopwatch.stop(Instant::now().into_std()), result.as_ref().map(FramedResponse::message_bytes));
+        let spent = stopwatch.stop(Instant::now().into_std());
+        let outcome = result.as_ref().map(FramedResponse::message_bytes);
         if let Some(summary) = &request.summary {
             recorder.record_stages(spent, self.route.rpc);
             slow_log::record(self, spent, summary, outcome);

@@ -57,8 +57,9 @@ pub fn stream(
     load: Arc<StreamLoad>,
     messages: RequestStream<WatchRequest>,
 ) -> impl Stream<Item = Result<WatchResponse, RpcStatus>> + use<> {
-    let (watchers, memory, audit) =
-        (call.member.watch_stream(), WatcherMemory::new(&call.account), WatchAudit::new(call));
+    let watchers = call.member.watch_stream();
+    let memory = WatcherMemory::new(&call.account);
+    let audit = WatchAudit::new(call);
     watchers.set_address(call.remote.address.clone());
     let session = WatchSession {
         watchers,

@@ -77,10 +77,9 @@ impl<M: StreamMessage> MessageWriter<M> {
         messages: BoxStream<'static, Result<M, Status>>,
         settings: WriterSettings,
     ) -> MessageWriter<M> {
-        let (messages, outcome) = (Some(messages), Some(Ok(())));
         MessageWriter {
-            messages,
-            outcome,
+            messages: Some(messages),
+            outcome: Some(Ok(())),
             large: None,
             tail: None,
             reserving: None,
@@ -104,7 +103,8 @@ impl<M: StreamMessage> MessageWriter<M> {
         if self.reserving.is_none() {
             let account = &self.settings.account;
             if let Some(message) = &self.large {
-                let (account, bytes) = (account.clone(), message.encoded_len());
+                let account = account.clone();
+                let bytes = message.encoded_len();
                 self.reserving =
                     Some(async move { account.reserve(MemoryPool::Responses, bytes).await }.boxed());
             } else if self.messages.is_some()
@@ -157,7 +157,8 @@ impl<M: StreamMessage> MessageWriter<M> {
     }
 
     fn end(&mut self, outcome: Result<(), Status>) {
-        (self.messages, self.outcome) = (None, Some(outcome.map_err(Box::new)));
+        self.messages = None;
+        self.outcome = Some(outcome.map_err(Box::new));
     }
 
     fn encode(&mut self, mut message: M, len: usize, batch: &mut Vec<u8>) -> Result<(), Status> {

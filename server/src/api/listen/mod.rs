@@ -260,7 +260,8 @@ impl Listener {
             // Removes finished connections first, so that only live ones count.
             while connections.try_join_next().is_some() {}
             if connections.len() >= connections_max && full.is_due(Instant::now()) {
-                let (address, advice) = (&self.address, "raise the limit of open files (ulimit -n)");
+                let address = &self.address;
+                let advice = "raise the limit of open files (ulimit -n)";
                 warn!(
                     address,
                     connections = connections.len(),
@@ -284,7 +285,9 @@ impl Listener {
             };
             let worker = &workers[next_worker % workers.len()];
             next_worker += 1;
-            let (api, closing, begins) = (api.clone(), closing.clone(), (self.role, self.protection));
+            let api = api.clone();
+            let closing = closing.clone();
+            let begins = (self.role, self.protection);
             let debts = (self.role != ListenerRole::Peer).then(|| self.debts.clone());
             let serving = async move { connection.serve(api, begins, debts, closing).await };
             connections.spawn_on(InlineTask::new(serving), worker);
@@ -406,8 +409,8 @@ async fn handshake(
     api: &ApiState,
     role: ListenerRole,
 ) -> Result<Option<AcceptedTls<RawSocket>>, HandshakeError> {
-    let (tls, address) =
-        (api.tls_of(role).expect("a secure listener has what it shows"), socket.peer_address());
+    let tls = api.tls_of(role).expect("a secure listener has what it shows");
+    let address = socket.peer_address();
     let start = accept::read_hello(socket).await?;
     if let Some(server) =
         api.join.clone().filter(|_| role == ListenerRole::Peer && join::is_requested(&start))

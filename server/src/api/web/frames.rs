@@ -90,7 +90,9 @@ impl<R: AsyncRead + Unpin + Send> FrameReader<R> {
             OpCode::Data(kind) => {
                 let len = usize::try_from(len).unwrap_or(usize::MAX);
                 let message = self.message_of(kind, len)?;
-                (message.is_last_frame, message.frame_left, message.mask) = (header.is_final, len, mask);
+                message.is_last_frame = header.is_final;
+                message.frame_left = len;
+                message.mask = mask;
                 Ok(())
             }
         }
@@ -108,8 +110,9 @@ impl<R: AsyncRead + Unpin + Send> FrameReader<R> {
         };
         message.len = message.len.saturating_add(len);
         if message.len > self.message_bytes_max {
-            let (size, max_size) = (message.len, self.message_bytes_max);
-            return Err(violation(CapacityError::MessageTooLong { size, max_size }));
+            let too_long =
+                CapacityError::MessageTooLong { size: message.len, max_size: self.message_bytes_max };
+            return Err(violation(too_long));
         }
         Ok(self.message.insert(message))
     }
@@ -209,7 +212,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         FrameHeader { opcode, ..FrameHeader::default() }
             .format(content.len() as u64, &mut header)
             .map_err(internal)?;
-        (self.header, self.content) = (header.into(), content);
+        self.header = header.into();
+        self.content = content;
         Ok(self.finish_frame().await?)
     }
 

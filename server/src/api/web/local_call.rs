@@ -157,7 +157,8 @@ impl LocalClient {
         rpc: Rpc,
         requests: impl Stream<Item = PaidRequest> + Send + 'static,
     ) -> Result<LocalResponse, Status> {
-        let (mut requests, mut last) = (requests.fuse().boxed(), None);
+        let mut requests = requests.fuse().boxed();
+        let mut last = None;
         let frames = stream::poll_fn(move |context| {
             drop(last.take());
             let (frame, reservation) =

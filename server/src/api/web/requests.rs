@@ -66,8 +66,12 @@ pub struct JsonParser {
 
 impl JsonParser {
     pub fn new(caller: &LocalClient, route: &'static GatewayRoute) -> JsonParser {
-        let (account, bytes_max) = (caller.account().clone(), request_bytes_max(&caller.api));
-        JsonParser { route, account, cost: caller.message_cost(route.rpc()), bytes_max }
+        JsonParser {
+            route,
+            account: caller.account().clone(),
+            cost: caller.message_cost(route.rpc()),
+            bytes_max: request_bytes_max(&caller.api),
+        }
     }
 
     /// Reads a body that is one request.
@@ -178,7 +182,9 @@ impl<S: TextSource> JsonRequests<S> {
 
     async fn next_text(&mut self) -> Result<Option<(Vec<u8>, Option<Reservation>)>, Status> {
         let JsonRequests { parser, source, unread } = self;
-        let (mut values, mut reservation, mut stall) = (JsonSplitter::new(parser.bytes_max), None, None);
+        let mut values = JsonSplitter::new(parser.bytes_max);
+        let mut reservation = None;
+        let mut stall = None;
         loop {
             // A body may hold a million tiny requests. Other connections of this thread get their turns between them.
             tokio::task::coop::consume_budget().await;

@@ -64,7 +64,8 @@ impl RequestBody {
         bytes_max: usize,
         cost: impl Fn(usize) -> usize,
     ) -> Result<ReservedBody, Status> {
-        let (mut bytes, mut len) = (Vec::new(), self.announced_len());
+        let mut bytes = Vec::new();
+        let mut len = self.announced_len();
         if len.is_none() && !self.fill(&mut bytes, FREE_TEXT_BYTES, None).await? {
             len = Some(bytes.len());
         }

@@ -105,7 +105,8 @@ type Writer = FrameWriter<WriteHalf<TokioIo<Upgraded>>>;
 /// Runs the call until it or the client ends.
 async fn run(caller: &LocalClient, route: &'static GatewayRoute, upgraded: Upgraded) {
     let (input, output) = tokio::io::split(TokioIo::new(upgraded));
-    let ((ping_sender, pings), (request_sender, requests)) = (mpsc::channel(1), mpsc::channel(1));
+    let (ping_sender, pings) = mpsc::channel(1);
+    let (request_sender, requests) = mpsc::channel(1);
     // A call with only one request takes a blank message for `{}`, as it takes an empty body.
     let blank: &[u8] = if route.method.kind == MethodKind::BidiStream { b"" } else { b"{}" };
     let mut reader = FrameReader::new(input, ping_sender, request_bytes_max(&caller.api), blank);

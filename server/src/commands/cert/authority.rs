@@ -274,8 +274,8 @@ impl CertificateAuthority {
 
     fn read_certificate(&self, name: String) -> Result<StoredCertificate, TlsError> {
         let facts = read_info(&paths(&self.dir, &name).0)?;
-        let (purpose, ours) =
-            (CertificatePurpose::from_uses(facts.uses), name != NAME && facts.issuer == self.own.subject);
+        let purpose = CertificatePurpose::from_uses(facts.uses);
+        let ours = name != NAME && facts.issuer == self.own.subject;
         let revoked = ours && self.revoked.contains(&facts.serial);
         Ok(StoredCertificate { name, facts, purpose, ours, revoked })
     }

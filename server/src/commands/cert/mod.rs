@@ -111,7 +111,8 @@ struct CertOptions {
 impl CertOptions {
     /// Returns `None` if the arguments ask for help.
     fn read(arguments: &[String]) -> Result<Option<CertOptions>, UsageError> {
-        let (mut words, mut flags) = (Vec::new(), Vec::new());
+        let mut words = Vec::new();
+        let mut flags = Vec::new();
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let Some(flag) = argument.strip_prefix("--") else {

@@ -57,7 +57,8 @@ pub async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
     check(flags)?;
     let budget = MemoryBudget::new(memory::budget_bytes(flags.clients.memory_budget_bytes).map_err(refused)?);
     let (listener, address) = bind(&flags.common.listen_addr).await?;
-    let (dial, tls) = (upstream_tls(&flags.members)?, listener_tls(&flags.clients, address)?);
+    let dial = upstream_tls(&flags.members)?;
+    let tls = listener_tls(&flags.clients, address)?;
     let targets = endpoints::find(&flags.common, address, dial.as_ref(), "--cacert").await?;
     let urls: Vec<String> = targets.into_iter().map(|target| target.url).collect();
     if let Some(url) =
@@ -108,7 +109,8 @@ fn check(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
 fn settings(flags: &GrpcProxyFlags, address: SocketAddr, endpoints: Vec<String>) -> ProxySettings {
     let url = flags.advertise_client_url.clone().unwrap_or_else(|| address.to_string());
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-    let (shared, members) = (flags.resolver_prefix.clone().zip(flags.resolver_ttl), &flags.members);
+    let shared = flags.resolver_prefix.clone().zip(flags.resolver_ttl);
+    let members = &flags.members;
     ProxySettings {
         endpoints,
         sync_every: unless_zero(flags.endpoints_auto_sync_interval),
@@ -199,12 +201,11 @@ fn listener_tls(
         }
         None => return Ok(None),
     };
-    let (authorities, revoked) = (flags.trusted_ca_file.clone(), flags.client_crl_file.clone());
     let settings = settings::ListenerTlsSettings {
         cert,
         key,
-        authorities,
-        revoked,
+        authorities: flags.trusted_ca_file.clone(),
+        revoked: flags.client_crl_file.clone(),
         allowed: AllowedSubjects::Any,
         names_users: false,
         protocol,
@@ -234,7 +235,8 @@ impl ProxyListener {
 
     async fn serve_http(self: Arc<Self>, mut stream: MaybeTlsStream, account: Account) -> io::Result<()> {
         let first = protocol::first_bytes(&mut stream).await?;
-        let (response_budget, never) = (Arc::new(Room::new(account.clone())), Box::pin(pending()));
+        let response_budget = Arc::new(Room::new(account.clone()));
+        let never = Box::pin(pending());
         let server = http2::Http2Server { room: response_budget.clone(), ..self.http2.clone() };
         let respond = move |request: Request<IncomingBody>| self.clone().respond(account.clone(), request);
         if first != PREFACE {

@@ -105,7 +105,9 @@ pub async fn call(
         let frame = reader.next(Some(StallTimer::start())).await?;
         (tonic::body::Body::new(Full::new(frame)), reader.reservation.take())
     };
-    let (mut window, mut stream_window, mut when_unread) = (None, None, WhenUnread::End);
+    let mut window = None;
+    let mut stream_window = None;
+    let mut when_unread = WhenUnread::End;
     // A call that a stop has to end may last for ever.
     let is_endless = matches!(rpc.policy().stop, Stop::Ends | Stop::Redirects);
     match rpc {

@@ -104,7 +104,8 @@ impl ClusterClient {
         service: Option<&MemberService>,
         call: impl AsyncFn() -> Result<T, Status>,
     ) -> Result<T, SetupError> {
-        let (began, mut has_told) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut has_told = false;
         loop {
             let reason = match self.attempt(call()).await {
                 Ok(response) => return Ok(response),

@@ -40,8 +40,8 @@ impl Drop for DevMember {
 }
 
 pub async fn run(count: usize, is_json: bool) -> Result<(), SetupError> {
-    let (signalled, hung_up) =
-        (signals::install().map_err(SetupError::io("handle signals"))?, Arc::new(Notify::new()));
+    let signalled = signals::install().map_err(SetupError::io("handle signals"))?;
+    let hung_up = Arc::new(Notify::new());
     let notify = hung_up.clone();
     signals::on_hangup(move || notify.notify_one()).map_err(SetupError::io("handle signals"))?;
     let dir = tempfile::Builder::new()
@@ -71,8 +71,8 @@ fn spawn(dir: &Path, count: usize) -> io::Result<Vec<DevMember>> {
         .into_iter()
         .map(|socket| Ok(format!("http://{}", socket.local_addr()?)))
         .collect::<io::Result<Vec<_>>>()?;
-    let (names, (client_urls, peer_urls)) =
-        (Vec::from_iter((1..=count).map(|number| format!("m{number}"))), urls.split_at(count));
+    let names = Vec::from_iter((1..=count).map(|number| format!("m{number}")));
+    let (client_urls, peer_urls) = urls.split_at(count);
     let cluster =
         Vec::from_iter(names.iter().zip(peer_urls).map(|(name, url)| format!("{name}={url}"))).join(",");
     let spawn = |((name, url), peer_url): ((String, &String), &String)| {
@@ -137,7 +137,8 @@ fn print(members: &[DevMember], dir: &Path, is_json: bool) {
         let members = members
             .iter()
             .map(|member| json!({"name": member.name, "url": member.url, "pid": member.process.id()}));
-        let (members, dir) = (Vec::from_iter(members), dir.display().to_string());
+        let members = Vec::from_iter(members);
+        let dir = dir.display().to_string();
         return println!(
             "{}",
             json!({"endpoints": endpoints, "console": console, "dir": dir, "members": members})

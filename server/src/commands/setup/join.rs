@@ -30,7 +30,8 @@ use yaml_rust2::Yaml;
 const STARTS_MAX: usize = 5;
 
 pub async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
-    let (token, machine) = (read_token(flags)?, Machine::find(&flags.member.machine)?);
+    let token = read_token(flags)?;
+    let machine = Machine::find(&flags.member.machine)?;
     let _lock = machine.lock().await?;
     machine.check_old_member(false).await?;
     machine.check_unchanged(
@@ -118,16 +119,19 @@ impl Joiner<'_> {
 
     /// Returns the member's record once it has caught up.
     async fn start_and_catch_up(&self) -> Result<pb::Member, SetupError> {
-        let (mut starts, mut last_list) = (0, String::new());
+        let mut starts = 0;
+        let mut last_list = String::new();
         loop {
             let (members, own) = self.members().await?;
-            let (own, list) = (own.ok_or(SetupError::Removed)?, initial_cluster(&members, self.member));
+            let own = own.ok_or(SetupError::Removed)?;
+            let list = initial_cluster(&members, self.member);
             if !self.machine.is_set_up()? || !self.machine.service.is_running() {
                 if list == last_list || starts == STARTS_MAX {
                     self.machine.service.check_running()?;
                 }
                 self.start(&list).await?;
-                (starts, last_list) = (starts + 1, list);
+                starts += 1;
+                last_list = list;
             }
             if self.catch_up().await? {
                 return Ok(own);
@@ -163,7 +167,8 @@ impl Joiner<'_> {
         let style = ProgressStyle::with_template("{wide_bar} {decimal_bytes} of {decimal_total_bytes}")
             .expect("a right template");
         let bar = ProgressBar::new(goal.db_size_in_use.unsigned_abs()).with_style(style);
-        let (mut reached, mut advanced_at) = ((0, 0), Instant::now());
+        let mut reached = (0, 0);
+        let mut advanced_at = Instant::now();
         while self.machine.service.is_running() {
             let applied = own.status().await.map(|status| status.raft_applied_index);
             if applied.is_some_and(|applied| applied >= goal.raft_index) {
@@ -172,7 +177,8 @@ impl Joiner<'_> {
             let now = (applied.unwrap_or_default(), store_bytes(&data_dir));
             bar.set_position(now.1.min(goal.db_size_in_use.unsigned_abs()));
             if now != reached {
-                (reached, advanced_at) = (now, Instant::now());
+                reached = now;
+                advanced_at = Instant::now();
             } else if advanced_at.elapsed() > STEP_TIMEOUT {
                 let reason =
                     format!("nothing arrives. The other members must reach {}", self.member.peer_url());

@@ -61,19 +61,18 @@ impl Machine {
             if !rustix::process::geteuid().is_root() {
                 return Err(SetupError::NeedsRoot);
             }
-            let (pki, config_file) =
-                (PkiDir("/var/lib/cairn-pki".into()), Path::new("/etc/cairn").join(CONFIG_FILE));
             return Ok(Machine {
                 service: MemberService::Systemd,
-                pki,
-                config_file,
+                pki: PkiDir("/var/lib/cairn-pki".into()),
+                config_file: Path::new("/etc/cairn").join(CONFIG_FILE),
                 default_data_dir: "/var/lib/cairn".into(),
             });
         }
         let dir = std::path::absolute(flags.dir.as_deref().unwrap_or(Path::new("cairn-member")))
             .map_err(SetupError::io("use --dir"))?;
-        let (pki, config_file, default_data_dir) =
-            (PkiDir(dir.join("pki")), dir.join(CONFIG_FILE), dir.join("data"));
+        let pki = PkiDir(dir.join("pki"));
+        let config_file = dir.join(CONFIG_FILE);
+        let default_data_dir = dir.join("data");
         Ok(Machine { service: MemberService::Background(dir), pki, config_file, default_data_dir })
     }
 

@@ -156,7 +156,8 @@ impl MemberService {
 /// The member gets the locked file as its standard input, so the lock lasts as long as the member.
 fn spawn(dir: &Path) -> io::Result<()> {
     let open = |name| OpenOptions::new().create(true).append(true).mode(0o600).open(dir.join(name));
-    let (pid_file, log) = (open(PID_FILE)?, open(LOG_FILE)?);
+    let pid_file = open(PID_FILE)?;
+    let log = open(LOG_FILE)?;
     pid_file.lock()?;
     pid_file.set_len(0)?;
     let mut command = Command::new(std::env::current_exe()?);

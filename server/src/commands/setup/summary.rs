@@ -70,7 +70,8 @@ pub fn print(
         context.inspect_err(|error| eprintln!("Warning: cannot leave a context for cairnctl: {error}")).ok();
     let (words, join) = invitation(machine, flags)?;
     if flags.json {
-        let (name, url) = (&member.name, member.client_url());
+        let name = &member.name;
+        let url = member.client_url();
         println!(
             "{}",
             json!({"name": name, "url": url, "is_learner": is_learner, "voters": voters, "endpoints": endpoints, "context": context, "join": join})

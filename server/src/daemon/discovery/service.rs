@@ -125,8 +125,11 @@ async fn attempt(
     let (mut entries, revision) = registry.entries(&keys.members).await?;
     check_capacity(&entries, size, &keys.own)?;
     if entries.len() < size {
-        let (found, needed) = (entries.len(), size);
-        info!(found, needed, "waiting for other members of the cluster at the discovery service");
+        info!(
+            found = entries.len(),
+            needed = size,
+            "waiting for other members of the cluster at the discovery service"
+        );
         registry.wait(&keys.members, revision + 1, size, &mut entries).await?;
     }
     let members = members(&entries, size)?;
@@ -184,7 +187,8 @@ struct RegistryClient {
 impl RegistryClient {
     fn new(service: &DiscoveryService, dialer: RegistryDialer) -> RegistryClient {
         let mut options = ConnectionOptions::default();
-        (options.dial_timeout, options.handshake_timeout) = (service.dial_timeout, service.dial_timeout);
+        options.dial_timeout = service.dial_timeout;
+        options.handshake_timeout = service.dial_timeout;
         options.keep_alive_interval = Some(service.keepalive_time).filter(|time| !time.is_zero());
         options.keep_alive_timeout = service.keepalive_timeout;
         let credentials = service
@@ -230,7 +234,8 @@ impl RegistryClient {
     }
 
     async fn put(&self, key: &str, value: &str) -> Result<(), ServiceError> {
-        let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
+        let key = Bytes::from(key.to_owned());
+        let value = Bytes::from(value.to_owned());
         let put = pb::PutRequest { key, value, ..Default::default() };
         self.in_time(self.kv().put(put)).await?;
         Ok(())

@@ -67,7 +67,8 @@ pub(crate) async fn find_members(config: &Config, domain: &SrvDomain) -> Result<
     let lookup = |why: String| SrvError::Lookup { domain: domain.name.clone(), why };
     let resolver = resolver(domain).map_err(|error| lookup(error.to_string()))?;
     let own = addresses_of(&config.advertise_peer).await;
-    let (mut members, mut failed) = (SrvMembers::new(&config.name), Vec::new());
+    let mut members = SrvMembers::new(&config.name);
+    let mut failed = Vec::new();
     for (scheme, service) in SERVICES {
         let name = service_name(service, domain);
         let records = match records(&resolver, &name).await {
@@ -109,7 +110,8 @@ pub(crate) async fn find_members(config: &Config, domain: &SrvDomain) -> Result<
 pub(crate) async fn find_client_urls(domain: &SrvDomain) -> Result<Vec<GatewayTarget>, NoClientRecords> {
     let no_records = |cause: String| NoClientRecords { domain: domain.name.clone(), cause };
     let resolver = resolver(domain).map_err(|error| no_records(error.to_string()))?;
-    let (mut targets, mut failed) = (Vec::new(), Vec::new());
+    let mut targets = Vec::new();
+    let mut failed = Vec::new();
     for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
         let name = service_name(service, domain);
         let target = |SrvRecord { target, port, priority, weight }| GatewayTarget {
@@ -211,8 +213,11 @@ impl SrvMembers<'_> {
             return Ok(());
         };
         if announced.split("://").next() != Some(scheme) {
-            let (service, announced) = (service.to_owned(), announced.to_owned());
-            return Err(SrvError::Scheme { found, service, announced });
+            return Err(SrvError::Scheme {
+                found,
+                service: service.to_owned(),
+                announced: announced.to_owned(),
+            });
         }
         self.listed.push(format!("{}={found}", self.name));
         self.found_own = true;

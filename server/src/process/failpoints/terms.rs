@@ -20,7 +20,8 @@ pub struct TermError(String);
 /// # Errors
 /// Says what is wrong with the first bad term.
 pub fn read(text: &str) -> Result<Vec<FailTerm>, TermError> {
-    let (mut chain, mut rest) = (Vec::new(), text);
+    let mut chain = Vec::new();
+    let mut rest = text;
     loop {
         let (term, after) = term(rest)?;
         chain.push(term);
@@ -35,7 +36,9 @@ pub fn read(text: &str) -> Result<Vec<FailTerm>, TermError> {
 
 /// Parses `[P%][N*]act[(value)]`. Returns the term and the rest of the text.
 fn term(text: &str) -> Result<(FailTerm, &str), TermError> {
-    let (mut percent, mut times, mut rest) = (None, None, text);
+    let mut percent = None;
+    let mut times = None;
+    let mut rest = text;
     loop {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
         let (number, after) = rest.split_at(end);
@@ -74,7 +77,8 @@ fn value(text: &str) -> Result<(Option<String>, &str), TermError> {
     let Some(inner) = text.strip_prefix('(') else { return Ok((None, text)) };
     let open = || TermError(format!("{text:?} is not closed"));
     if let Some(quoted) = inner.strip_prefix('"') {
-        let (mut value, mut chars) = (String::new(), quoted.char_indices());
+        let mut value = String::new();
+        let mut chars = quoted.char_indices();
         while let Some((at, c)) = chars.next() {
             match c {
                 '"' => {

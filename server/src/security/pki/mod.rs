@@ -73,7 +73,8 @@ impl PkiDir {
     pub fn write(&self, name: &str, text: &str) -> Result<(), TlsError> {
         let write = || -> io::Result<()> {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-            let (mut new, dir) = (tempfile::NamedTempFile::new_in(&self.0)?, File::open(&self.0)?);
+            let mut new = tempfile::NamedTempFile::new_in(&self.0)?;
+            let dir = File::open(&self.0)?;
             if rustix::process::geteuid().is_root() {
                 let owner = dir.metadata()?;
                 fchown(&new, Some(owner.uid()), Some(owner.gid()))?;

@@ -64,7 +64,8 @@ pub fn valid_until(params: &mut CertificateParams, ttl: Duration) {
 
 pub fn valid_for(params: &mut CertificateParams, ttl: Duration) {
     let now = SystemTime::now();
-    (params.not_before, params.not_after) = ((now - CLOCK_SKEW).into(), (now + ttl).into());
+    params.not_before = (now - CLOCK_SKEW).into();
+    params.not_after = (now + ttl).into();
 }
 
 pub fn unusable(error: rcgen::Error) -> TlsError {

@@ -23,7 +23,9 @@ pub struct ChainCase {
 
 /// Returns the time at which all chains are judged, and the chains.
 pub fn table() -> (UnixTime, Vec<ChainCase>) {
-    let (mut now, mut known, mut rows) = (0, BTreeMap::new(), Vec::new());
+    let mut now = 0;
+    let mut known = BTreeMap::new();
+    let mut rows = Vec::new();
     for line in TABLE.lines() {
         match *line.split('\t').collect::<Vec<_>>() {
             ["now", at] => now = at.parse().expect("seconds"),

@@ -123,7 +123,10 @@ impl CallSpan {
 fn parent_in(traceparent: Option<&[u8]>) -> Option<(u128, u64, bool)> {
     let mut parts = str::from_utf8(traceparent?).ok()?.split('-');
     let mut hex = |digits| u128::from_str_radix(parts.next().filter(|part| part.len() == digits)?, 16).ok();
-    let (version, trace, parent, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+    let version = hex(2)?;
+    let trace = hex(32)?;
+    let parent = hex(16)?;
+    let flags = hex(2)?;
     (version != 0xff && trace != 0 && parent != 0).then_some((trace, parent as u64, flags & 1 == 1))
 }
 
@@ -140,7 +143,8 @@ async fn export(
         Grpc::new(Endpoint::from(settings.url.clone()).connect_timeout(EXPORT_LIMIT).connect_lazy());
     let about = [("service.name", settings.service.as_str()), ("service.instance.id", &settings.instance)];
     let about: Vec<_> = about.into_iter().filter(|(_, text)| !text.is_empty()).map(Attribute::text).collect();
-    let (mut spans, mut is_failing) = (Vec::new(), false);
+    let mut spans = Vec::new();
+    let mut is_failing = false;
     loop {
         let count = tokio::select! {
             biased;

@@ -100,7 +100,8 @@ async fn campaign(call: &GrpcCall, mut request: CampaignRequest) -> Result<Campa
     let member = &call.member;
     let lease = ensure_lease(member, request.lease).await?;
     // The name and the value are views of tonic's buffer, which a call that waits must not keep.
-    let (name, value) = (Bytes::copy_from_slice(&std::mem::take(&mut request.name)), request.value);
+    let name = Bytes::copy_from_slice(&std::mem::take(&mut request.name));
+    let value = request.value;
     let prefix = prefix_of(&name);
     let key = key_of(&prefix, lease);
     let txn = pb::TxnRequest {
@@ -205,7 +206,9 @@ impl LeaderObserver {
 
     async fn find_leader(&mut self) -> Result<(), RpcStatus> {
         // A paused stream is not polled, and must not keep a turn for long reads. The set ends its task when dropped.
-        let (member, request, mut read) = (self.member.clone(), first_key(&self.prefix), JoinSet::new());
+        let member = self.member.clone();
+        let request = first_key(&self.prefix);
+        let mut read = JoinSet::new();
         read.spawn(async move { member.range(request).await });
         let range = read.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)?;
         if let Some(audit) = self.audit.take() {

@@ -32,7 +32,8 @@ impl insight_server::Insight for InsightService {
     }
 
     async fn revisions(&self, request: Request<RevisionsRequest>) -> ServiceResult<RevisionsResponse> {
-        let (call, key) = (authorize(&request)?, request.into_inner().key);
+        let call = authorize(&request)?;
+        let key = request.into_inner().key;
         let changes = call.member.read_with_grants(move |reader, grants| match grants.read(&key, b"") {
             Ok(()) => reader.key_changes(&key).map(Ok),
             Err(denied) => Ok(Err(denied)),

@@ -84,19 +84,23 @@ pub(super) async fn overview(page: &PageRequest) -> PageResult {
             format_size(bytes as u64)
         }),
     ];
-    let (frame, diagnosis, parts) = (page.frame.clone(), Diagnosis::of(&facts), quota_parts(&store));
+    let frame = page.frame.clone();
+    let diagnosis = Diagnosis::of(&facts);
+    let parts = quota_parts(&store);
     let plotted = text::span(series(|sample| sample.seconds * 1000.0).iter().sum());
     Ok(data_page(memory, &OverviewPage { frame, facts: &facts, diagnosis, plots, plotted, store, parts }))
 }
 
 fn quota_parts(store: &StoreFacts) -> Vec<(&'static str, f64, f64, String)> {
-    let (live, history) = (store.live_bytes(), store.history_bytes());
+    let live = store.live_bytes();
+    let history = store.history_bytes();
     let parts = [
         ("Live keys", live),
         ("History", history),
         ("Index and slack", store.used_bytes.saturating_sub(live + history)),
     ];
-    let (whole, mut start) = (store.quota_bytes.max(store.used_bytes).max(1) as f64, 0.0);
+    let whole = store.quota_bytes.max(store.used_bytes).max(1) as f64;
+    let mut start = 0.0;
     let place = |(label, bytes): (&'static str, u64)| {
         let width = 100.0 * bytes as f64 / whole;
         start += width;

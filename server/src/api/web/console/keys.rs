@@ -86,10 +86,12 @@ fn crumbs(name: &[u8]) -> Vec<Link> {
 }
 
 pub(super) async fn tree(page: &PageRequest) -> PageResult {
-    let (prefix, start) = (page.query.bytes("prefix"), page.query.bytes("start"));
+    let prefix = page.query.bytes("prefix");
+    let start = page.query.bytes("start");
     let request =
         message!(UsageRequest { prefix: prefix.clone(), start, by_name: true, children_max: ROWS_PER_PAGE });
-    let (mut responses, mut last) = (page.client.send(Rpc::Usage, request).await?, UsageResponse::default());
+    let mut responses = page.client.send(Rpc::Usage, request).await?;
+    let mut last = UsageResponse::default();
     while let Some(response) = responses.message().await? {
         last = response;
     }
@@ -99,8 +101,8 @@ pub(super) async fn tree(page: &PageRequest) -> PageResult {
     let row = |node: UsageNode| {
         let own = node.name.get(level_len..).filter(|own| !own.is_empty()).unwrap_or(&node.name);
         let href = if node.is_key { key_href(&node.name) } else { prefix_href(&node.name) };
-        let (keys, size) = (grouped(node.keys), format_size(node.live_bytes));
-        TreeRow { link: Link { text: escape_bytes(own), href }, is_key: node.is_key, keys, size }
+        let link = Link { text: escape_bytes(own), href };
+        TreeRow { link, is_key: node.is_key, keys: grouped(node.keys), size: format_size(node.live_bytes) }
     };
     let rows = last.root.unwrap_or_default().children.into_iter().map(row).collect();
     let next_href = (!last.next_start.is_empty())
@@ -118,8 +120,8 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
             "This key or revision does not exist, or a compaction has removed it.",
         ));
     };
-    let (shown, older) =
-        (changes[at], changes.get(at + 1).filter(|older| !older.is_deletion).map(|older| older.revision));
+    let shown = changes[at];
+    let older = changes.get(at + 1).filter(|older| !older.is_deletion).map(|older| older.revision);
     let masked_prefixes = page.client.api.console.iter().flat_map(|console| &console.masked_prefixes);
     let is_masked = masked_prefixes.into_iter().any(|prefix| key.starts_with(prefix.as_bytes()));
     // A compaction keeps a value that is older than itself, but only a read at or after it finds that.
@@ -129,8 +131,8 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
         Some(revision) => read(page, &key, revision.max(compact_revision), false).await?,
         None => None,
     };
-    let (facts, format) =
-        (pair.as_ref().map(|pair| facts_of(pair, is_masked)).unwrap_or_default(), page.query.text("format"));
+    let facts = pair.as_ref().map(|pair| facts_of(pair, is_masked)).unwrap_or_default();
+    let format = page.query.text("format");
     let memory = RenderMemory::reserve(&page.client).await;
     // The thread goes on if the client leaves, so it takes the reservation along.
     let view = move || {
@@ -139,7 +141,9 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
         (shown_pair.map(|pair| ValueView::new(&pair.value, older, &format)), memory)
     };
     let (value, memory) = tokio::task::spawn_blocking(view).await.map_err(internal)?;
-    let (frame, crumbs, href) = (page.frame.clone(), crumbs(&key), key_href(&key));
+    let frame = page.frame.clone();
+    let crumbs = crumbs(&key);
+    let href = key_href(&key);
     Ok(data_page(memory, &KeyPage { frame, crumbs, href, changes, shown, older, facts, value }))
 }
 

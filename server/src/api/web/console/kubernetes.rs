@@ -57,8 +57,8 @@ impl KubernetesObject {
     /// `json` is the value, if it is JSON.
     pub fn parse(value: &Bytes, json: Option<&Value>) -> Option<KubernetesObject> {
         if let Some(json) = json {
-            let (name, namespace) =
-                (json["metadata"]["name"].as_str()?, json["metadata"]["namespace"].as_str());
+            let name = json["metadata"]["name"].as_str()?;
+            let namespace = json["metadata"]["namespace"].as_str();
             return Some(Self::new(
                 json["kind"].as_str()?,
                 json["apiVersion"].as_str()?,
@@ -70,7 +70,8 @@ impl KubernetesObject {
             return Some(Self::new("Encrypted object", "", "", ""));
         }
         let envelope = Envelope::decode(value.strip_prefix(PROTOBUF_MAGIC)?).ok()?;
-        let (types, metadata) = (envelope.type_meta?, envelope.raw?.metadata.unwrap_or_default());
+        let types = envelope.type_meta?;
+        let metadata = envelope.raw?.metadata.unwrap_or_default();
         Some(Self::new(&types.kind, &types.api_version, &metadata.namespace, &metadata.name))
     }
 

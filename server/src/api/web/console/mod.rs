@@ -121,8 +121,8 @@ pub(super) async fn serve(
 ) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
     let form = body.read(session::FORM_BYTES_MAX, |len| len).await.map(|body| Query::parse(&body.bytes));
-    let (path, query) =
-        (&head.uri.path()[ROOT.len()..], Query::parse(head.uri.query().unwrap_or_default().as_bytes()));
+    let path = &head.uri.path()[ROOT.len()..];
+    let query = Query::parse(head.uri.query().unwrap_or_default().as_bytes());
     let user = session::resume(&mut client, &head.headers);
     if client.api.gate.is_some() {
         client.accept_certificate(remote);

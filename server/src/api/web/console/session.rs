@@ -31,7 +31,8 @@ fn cookie_name(client: &LocalClient) -> String {
 
 /// Gives the token of the cookie to the client. Returns its user, if the member knows one.
 pub(super) fn resume(client: &mut LocalClient, headers: &HeaderMap) -> Option<String> {
-    let (name, lines) = (cookie_name(client), headers.get_all(header::COOKIE));
+    let name = cookie_name(client);
+    let lines = headers.get_all(header::COOKIE);
     let mut cookies = lines.iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
     let token = cookies.find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))?;
     let member = client.api.member().filter(|member| member.auth_enabled())?;

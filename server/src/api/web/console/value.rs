@@ -113,14 +113,19 @@ fn hex_row((row, bytes): (usize, &[u8])) -> Vec<u8> {
 
 /// Gives each item of valid JSON a line of its own.
 fn indent_json(json: &[u8]) -> Vec<u8> {
-    let (mut out, mut depth, mut in_string, mut is_escaped) = (Vec::new(), 0usize, false, false);
+    let mut out = Vec::new();
+    let mut depth = 0usize;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for &byte in json {
         if in_string {
-            (in_string, is_escaped) = (is_escaped || byte != b'"', !is_escaped && byte == b'\\');
+            in_string = is_escaped || byte != b'"';
+            is_escaped = !is_escaped && byte == b'\\';
         } else if byte.is_ascii_whitespace() {
             continue;
         } else {
-            let (last, closes) = (out.last().copied(), matches!(byte, b'}' | b']'));
+            let last = out.last().copied();
+            let closes = matches!(byte, b'}' | b']');
             let opened = matches!(last, Some(b'{' | b'['));
             depth = depth + usize::from(opened) - usize::from(closes);
             if opened != closes || last == Some(b',') {
@@ -164,7 +169,8 @@ fn marked(class: &'static str, line: &[u8]) -> ValueLine {
     };
     for chunk in line.utf8_chunks() {
         for c in chunk.valid().chars() {
-            let (is_escape, mut buffer) = (c != '\t' && is_hidden(c), [0; 4]);
+            let is_escape = c != '\t' && is_hidden(c);
+            let mut buffer = [0; 4];
             let text = c.encode_utf8(&mut buffer);
             if is_escape { push(&escape_bytes(text.as_bytes()), true) } else { push(text, false) }
         }

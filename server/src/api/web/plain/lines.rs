@@ -32,7 +32,8 @@ pub async fn list(caller: &LocalClient, query: KeyQuery) -> Result<Response<Resp
     let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
     let mut reply = caller.send(Rpc::RangeStream, range).await?;
     let first = lines(reply.message().await?.unwrap_or_default());
-    let (first, when_unread) = (reply.text(first), reply.when_unread());
+    let first = reply.text(first);
+    let when_unread = reply.when_unread();
     let rest = stream::try_unfold(reply, |mut reply| async {
         Ok(reply.message().await?.map(|chunk| (reply.text(lines(chunk)), reply)))
     });
@@ -66,7 +67,8 @@ pub async fn watch(caller: &LocalClient, query: KeyQuery) -> Result<Response<Res
     let mut reply = caller.send(Rpc::Watch, request).await?;
     let created = unless_cancelled(reply.message().await?)?;
     let before = if revision == 0 { created.header.unwrap_or_default().revision } else { revision - 1 };
-    let (first, when_unread) = (reply.text(format!("id: {before}\n\n")), reply.when_unread());
+    let first = reply.text(format!("id: {before}\n\n"));
+    let when_unread = reply.when_unread();
     let rest = stream::unfold(Some(reply), |reply| async {
         let mut reply = reply?;
         let (text, goes_on) =
