@@ -316,14 +316,16 @@ impl<'a> PendingCall<'a> {
     }
 
     fn may_repeat_after(&self, status: &Status) -> bool {
-        retry::is_rejection(status) || self.is_repeatable && status.code() == Code::Unavailable
+        retry::is_rejection(status) || (self.is_repeatable && status.code() == Code::Unavailable)
     }
 
     /// Returns true if a round that ends with this error is the last one, whatever time is left.
     fn is_final(&self, status: &Status) -> bool {
         let is_alone = !self.channel.pool.has_several_endpoints();
-        retry::is_error(status, errors::NO_LEADER) && self.headers.contains_key(HAS_LEADER)
-            || retry::is_error(status, errors::NOT_SUPPORTED_FOR_LEARNER) && is_alone
-            || matches!(TransportError::from_status(status), Some(TransportError::NoEndpoint))
+        let lacks_required_leader =
+            retry::is_error(status, errors::NO_LEADER) && self.headers.contains_key(HAS_LEADER);
+        let has_only_a_learner = is_alone && retry::is_error(status, errors::NOT_SUPPORTED_FOR_LEARNER);
+        let has_no_endpoint = matches!(TransportError::from_status(status), Some(TransportError::NoEndpoint));
+        lacks_required_leader || has_only_a_learner || has_no_endpoint
     }
 }

@@ -80,7 +80,9 @@ impl RequestBody {
             stream.send_data(chunk.clone(), self.rest.is_none() && number == self.taken.len()).ok();
         }
         let mut bytes = self.taken_bytes();
-        while let Some(rest) = self.rest.as_mut().filter(|_| bytes < REPLAY_BYTES_MAX) {
+        while bytes < REPLAY_BYTES_MAX
+            && let Some(rest) = &mut self.rest
+        {
             let chunk = tokio::select! {
                 response = &mut response => return Ok(response?),
                 chunk = next_chunk(rest) => chunk.map_err(AttemptError::Failed)?,
@@ -239,8 +241,11 @@ impl http_body::Body for ResponseBody {
         }
         let frame = self.receiver.poll_stream(cx);
         if frame.is_pending()
-            && self.unresponsive.take_if(|signal| signal.as_mut().poll(cx).is_ready()).is_some()
+            && let Some(unresponsive) = &mut self.unresponsive
+            && unresponsive.as_mut().poll(cx).is_ready()
         {
+            // A future that has ended must not be polled again.
+            self.unresponsive = None;
             return Poll::Ready(Some(Err(TransportError::broken(UNRESPONSIVE))));
         }
         frame

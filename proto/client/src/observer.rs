@@ -98,7 +98,9 @@ impl ElectionObserver {
     }
 
     fn report(&mut self, header: pb::ResponseHeader, leader: KeyValue) {
-        if self.last.replace(leader.clone()).as_ref() != Some(&leader) {
+        let is_reported = self.last.as_ref() == Some(&leader);
+        self.last = Some(leader.clone());
+        if !is_reported {
             self.unreported.push_back(LeaderResponse { header: Some(header), kv: Some(leader) });
         }
     }

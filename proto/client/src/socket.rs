@@ -61,8 +61,11 @@ impl AsyncRead for TrackedSocket {
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         *lock(&self.last_read.0) = Instant::now();
         self.link.record_delivery(buf.filled().len() - before);
+        if self.has_read {
+            return Poll::Ready(Ok(()));
+        }
+        self.has_read = true;
         Poll::Ready(match &buf.filled()[before..] {
-            _ if std::mem::replace(&mut self.has_read, true) => Ok(()),
             [] => Err(io::Error::other("closed without an answer")),
             bytes if bytes.starts_with(&TLS_ALERT) => Err(io::Error::other("the member speaks TLS there")),
             _ => Ok(()),

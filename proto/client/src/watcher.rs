@@ -110,14 +110,23 @@ impl ResumingWatcher {
         }
         let response = self.responses.as_mut().expect("it was just opened").message().await?;
         let response = response.ok_or_else(|| TransportError::broken("the member ended the watch"))?;
-        let start = &mut self.create.start_revision;
-        if !response.canceled && (!response.created || *start == 0) {
-            let last = response.events.last().and_then(|event| event.kv.as_ref());
-            let seen = last.map_or(response.header.unwrap_or_default().revision, |pair| pair.mod_revision);
-            *start = (seen + 1).max(*start);
+        if !response.canceled {
+            self.advance_past(&response);
+            self.has_begun = true;
         }
-        self.has_begun |= !response.canceled;
         Ok(response)
+    }
+
+    /// Moves the revision at which the next stream begins.
+    fn advance_past(&mut self, response: &pb::WatchResponse) {
+        let start = &mut self.create.start_revision;
+        // A new stream names the store's revision before it has sent the history. Only a watch from "now" has none.
+        if response.created && *start != 0 {
+            return;
+        }
+        let last = response.events.last().and_then(|event| event.kv.as_ref());
+        let seen = last.map_or(response.header.unwrap_or_default().revision, |pair| pair.mod_revision);
+        *start = (seen + 1).max(*start);
     }
 
     fn requests(&self) -> impl Stream<Item = pb::WatchRequest> + use<> {

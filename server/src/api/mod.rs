@@ -293,7 +293,7 @@ impl ApiState {
     }
 
     pub fn set_leaderless(&self, leaderless: bool) {
-        self.leaderless.send_if_modified(|now| std::mem::replace(now, leaderless) != leaderless);
+        send_if_changed(&self.leaderless, leaderless);
     }
 
     pub fn healthy(&self) -> watch::Receiver<bool> {
@@ -304,9 +304,18 @@ impl ApiState {
     pub fn set_unhealthy(&self, reason: UnhealthyReason, is_set: bool) {
         let mut reasons = self.unhealthy.lock().expect("nothing fails under this lock");
         *reasons = if is_set { *reasons | reason as u8 } else { *reasons & !(reason as u8) };
-        let healthy = *reasons == 0;
-        self.healthy.send_if_modified(|now| std::mem::replace(now, healthy) != healthy);
+        // This happens under the lock, so two callers cannot send their results in the wrong order.
+        send_if_changed(&self.healthy, *reasons == 0);
     }
+}
+
+/// Wakes the receivers only if the value differs.
+fn send_if_changed(sender: &watch::Sender<bool>, value: bool) {
+    sender.send_if_modified(|current| {
+        let is_changed = *current != value;
+        *current = value;
+        is_changed
+    });
 }
 
 /// Waits until a switch is on or its sender is gone.

@@ -119,9 +119,12 @@ fn check_dialable(
     config: &Config,
     members: BTreeMap<String, Vec<String>>,
 ) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
-    let others = members.iter().filter(|(name, _)| **name != config.name).flat_map(|(_, urls)| urls);
+    if config.dialled_tls.is_some() {
+        return Ok(members);
+    }
+    let mut others = members.iter().filter(|(name, _)| **name != config.name).flat_map(|(_, urls)| urls);
     let secure = |url: &&String| urls::PeerUrl::try_from(url.as_str()).is_ok_and(|url| url.secure);
-    match others.filter(|_| config.dialled_tls.is_none()).find(secure) {
+    match others.find(secure) {
         Some(url) => refuse(format!(
             "--initial-cluster: {url} needs --peer-trusted-ca-file, the authorities of the other members' certificates \
              (or --peer-auto-tls, which verifies nobody)"
@@ -136,8 +139,12 @@ pub fn same_url(a: &str, b: &str) -> bool {
         let (scheme, authority) = url.split_once("://")?;
         Some((scheme.to_owned(), authority.to_socket_addrs().ok()?.collect()))
     };
-    a == b
-        || matches!((resolved(a), resolved(b)), (Some((sa, a)), Some((sb, b))) if sa == sb && !a.is_disjoint(&b))
+    if a == b {
+        return true;
+    }
+    let Some((scheme, addresses)) = resolved(a) else { return false };
+    let Some((other_scheme, other_addresses)) = resolved(b) else { return false };
+    scheme == other_scheme && !addresses.is_disjoint(&other_addresses)
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ fn own_settings(raw: &RawConfig) -> OwnSettings {
     for setting in SharedSetting::ALL {
         let value = raw.text(setting.name()).unwrap_or_default();
         // etcd's sample of a config file has these values, which ask for the default.
-        let is_default = value.is_empty() || setting == SharedSetting::Quota && value == "0";
+        let is_default = value.is_empty() || (setting == SharedSetting::Quota && value == "0");
         own.add_if(setting, !is_default);
     }
     own

@@ -203,6 +203,7 @@ impl Config {
         at.check(read)?;
         let ping_interval = read.duration("grpc-keepalive-interval")?;
         let ping_timeout = read.duration("grpc-keepalive-timeout")?;
+        let sends_pings = !ping_interval.is_zero() && !ping_timeout.is_zero();
         let found_cluster = found_cluster(read)?;
         Ok(Config {
             member: MemberConfig { advertise_client: at.advertise_client, ..member },
@@ -222,8 +223,7 @@ impl Config {
             reuse_port: read.bool("socket-reuse-port"),
             max_concurrent_streams: concurrent_streams(read),
             ping_min: read.duration("grpc-keepalive-min-time")?,
-            ping_interval: Some(ping_interval)
-                .filter(|_| !ping_interval.is_zero() && !ping_timeout.is_zero()),
+            ping_interval: sends_pings.then_some(ping_interval),
             ping_timeout,
             gateway: read.bool("enable-grpc-gateway"),
             rest_prefix: rest_prefix(read.text("rest-prefix"))?,

@@ -342,7 +342,9 @@ fn stray_argument(argument: &str) -> RawConfigError {
 /// Checks that a value has its flag's form. The error uses Go's words if Go has any.
 fn check_form(flag: &Flag, text: &str) -> Result<(), ConfigError> {
     // A password may hold any character.
-    if let Some(reason) = wrapping(text).filter(|_| flag.name != "discovery-password") {
+    if flag.name != "discovery-password"
+        && let Some(reason) = wrapping(text)
+    {
         return super::refuse(reason);
     }
     if flag.name == "v2-deprecation"

@@ -165,7 +165,7 @@ fn listener_tls(
     names: &TlsFlagNames,
     read: &FlagReader<'_>,
     urls: &[&ListenUrl],
-    others: bool,
+    has_other_secure_url: bool,
     data_dir: &Path,
     warnings: &mut Vec<ConfigWarning>,
 ) -> Result<Option<TlsConfig>, ConfigError> {
@@ -176,30 +176,10 @@ fn listener_tls(
     }
     let asks_for_certificates = read.bool(names.client_auth) || path(read, names.authorities).is_some();
     let has_certificate = cert.is_some() || read.bool(names.auto);
-    for url in urls {
-        if url.secure && !has_certificate {
-            return refuse(format!(
-                "TLS key/cert (--{}, --{}) must be provided for {} url {url} with HTTPS scheme",
-                names.cert, names.key, names.kind
-            ));
-        }
-        if !url.secure && cert.is_some() {
-            warnings.push(warn(
-                "scheme is http or unix while key and cert files are present; ignoring key and cert files",
-                "url",
-                url,
-            ));
-        }
-        if !url.secure && read.bool(names.client_auth) {
-            warnings.push(warn(
-                "scheme is http or unix while client certificates are required; this URL asks for none",
-                "url",
-                url,
-            ));
-        }
-    }
+    check_schemes(names, read, urls, has_certificate, warnings)?;
     let protocol = protocol(read, warnings)?;
-    if !has_certificate || !(others || urls.iter().any(|url| url.secure)) {
+    let has_secure_url = has_other_secure_url || urls.iter().any(|url| url.secure);
+    if !has_certificate || !has_secure_url {
         return Ok(None);
     }
     let authorities = path(read, names.authorities);
@@ -217,32 +197,59 @@ fn listener_tls(
     if allowed != AllowedSubjects::Any && authorities.is_none() {
         return refuse(format!("--{} needs --{}", names.hosts, names.authorities));
     }
-    let make = match (&cert, read.bool(names.auto)) {
-        (Some(_), true) => {
-            warnings.push(ConfigWarning {
-                warning: true,
-                message: names.ignoring_auto,
-                field: "flag",
-                value: format!("--{}", names.auto),
-            });
-            None
+    let mut make = None;
+    let (cert, key) = match cert.zip(key) {
+        Some(files) => {
+            if read.bool(names.auto) {
+                warnings.push(warn(names.ignoring_auto, "flag", format!("--{}", names.auto)));
+            }
+            files
         }
-        (Some(_), false) => None,
-        (None, _) => Some(SelfSignedConfig {
-            dir: data_dir.join("fixtures").join(names.kind),
-            hosts: urls.iter().map(|url| url.host()).collect(),
-            years: years(read)?,
-        }),
-    };
-    let (cert, key) = match (cert, key, &make) {
-        (Some(cert), Some(key), _) => (cert, key),
-        (_, _, Some(make)) => self_signed::paths(&make.dir),
-        _ => unreachable!("certificates are given, or to be made"),
+        None => {
+            let dir = data_dir.join("fixtures").join(names.kind);
+            let files = self_signed::paths(&dir);
+            let hosts = urls.iter().map(|url| url.host()).collect();
+            make = Some(SelfSignedConfig { dir, hosts, years: years(read)? });
+            files
+        }
     };
     let names_users = read.bool(names.client_auth);
     let allowed = if allowed == AllowedSubjects::Any { callers(names, read, warnings) } else { allowed };
     let settings = ListenerTlsSettings { cert, key, authorities, revoked, allowed, names_users, protocol };
     Ok(Some(TlsConfig { settings, make }))
+}
+
+/// Refuses a secure URL without a certificate. Warns of a plain URL, on which the flags of TLS have no effect.
+fn check_schemes(
+    names: &TlsFlagNames,
+    read: &FlagReader<'_>,
+    urls: &[&ListenUrl],
+    has_certificate: bool,
+    warnings: &mut Vec<ConfigWarning>,
+) -> Result<(), ConfigError> {
+    for url in urls {
+        if url.secure && !has_certificate {
+            return refuse(format!(
+                "TLS key/cert (--{}, --{}) must be provided for {} url {url} with HTTPS scheme",
+                names.cert, names.key, names.kind
+            ));
+        }
+        if !url.secure && path(read, names.cert).is_some() {
+            warnings.push(warn(
+                "scheme is http or unix while key and cert files are present; ignoring key and cert files",
+                "url",
+                url,
+            ));
+        }
+        if !url.secure && read.bool(names.client_auth) {
+            warnings.push(warn(
+                "scheme is http or unix while client certificates are required; this URL asks for none",
+                "url",
+                url,
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn path(read: &FlagReader<'_>, name: &str) -> Option<PathBuf> {

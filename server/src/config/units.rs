@@ -51,7 +51,11 @@ pub(super) fn in_etcd_form(flag: &Flag, text: &str) -> Option<String> {
 
 /// Returns Go's form of a duration with days, and `None` for any other text.
 pub(super) fn days_as_hours(text: &str) -> Option<String> {
-    let ns = parse_time_ns(text, TimeUnits::WithDays).ok().filter(|_| parse_duration_ns(text).is_none())?;
+    let is_go_form = parse_duration_ns(text).is_some();
+    if is_go_form {
+        return None;
+    }
+    let ns = parse_time_ns(text, TimeUnits::WithDays).ok()?;
     let sign = if ns < 0 { "-" } else { "" };
     Some(format!("{sign}{}", format_duration(Duration::from_nanos(ns.unsigned_abs()))))
 }

@@ -126,7 +126,7 @@ fn describe(member: &membershippb::Member) -> String {
 /// lists no others.
 fn is_at_home(config: &Config, found: &DataDirOwner) -> bool {
     let known = |url: &String| found.members.iter().any(|member| peer_urls_of(member).contains(url));
-    config.others_named.is_empty() || found.is_used && config.others_named.iter().any(known)
+    config.others_named.is_empty() || (found.is_used && config.others_named.iter().any(known))
 }
 
 /// Looks for a running cluster that has this member's URLs, and that is not the cluster of these data. Returns the

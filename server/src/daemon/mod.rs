@@ -133,8 +133,10 @@ async fn run_to_exit(config: Config, extra: &ExtraConfig, log: Log, connections_
 /// The key of its field is not known to the compiler, so `tracing` cannot carry it.
 fn log_config_warning(log: &Log, warning: &ConfigWarning) {
     let level = if warning.warning { LogLevel::Warn } else { LogLevel::Info };
-    let number = warning.value.parse::<u64>().ok().filter(|_| NUMERIC_FIELDS.contains(&warning.field));
-    let value = number.map_or_else(|| warning.value.as_str().into(), Into::into);
+    let value = match warning.value.parse::<u64>() {
+        Ok(number) if NUMERIC_FIELDS.contains(&warning.field) => number.into(),
+        _ => warning.value.as_str().into(),
+    };
     log.write(level, Location::caller(), warning.message, &[(warning.field, value)]);
 }
 

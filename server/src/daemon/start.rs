@@ -99,7 +99,9 @@ pub(super) async fn start(
 
     let metrics = Arc::new(Metrics::new(config.metrics_extensive));
     watch_certificates(&secure, &metrics);
-    if let Some(dial) = dialer.tls.as_ref().filter(|_| config.dials_with_another()) {
+    if config.dials_with_another()
+        && let Some(dial) = &dialer.tls
+    {
         tokio::spawn(cert_expiry::monitor(dial.clone(), CertificateRole::Dialled, metrics.clone()));
     }
     let api = ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes);

@@ -94,9 +94,11 @@ impl LoadTracker {
         users.add(cut(origin.user_name().as_bytes()), weight, add);
         addresses.add(buckets::address(&origin.address).as_bytes(), weight, add);
         methods.add(origin.method_name().as_bytes(), weight, add);
-        prefixes_of(key)
-            .filter(|_| !origin.is_stranger())
-            .for_each(|prefix| prefixes.add(prefix, weight, add));
+        if !origin.is_stranger() {
+            for prefix in prefixes_of(key) {
+                prefixes.add(prefix, weight, add);
+            }
+        }
         present.samples += 1;
         if present.samples.is_multiple_of(SAMPLES_PER_STEP) {
             self.threshold.store(self.threshold.load(Relaxed).max(REQUEST_BYTES).saturating_mul(2), Relaxed);
@@ -149,7 +151,7 @@ fn cut(name: &[u8]) -> &[u8] {
 /// Returns the first prefixes of a key that end with a slash, and then the key itself.
 fn prefixes_of(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let key = cut(key);
-    let ends = (1..=key.len()).filter(move |&end| end == key.len() || end > 1 && key[end - 1] == b'/');
+    let ends = (1..=key.len()).filter(move |&end| end == key.len() || (end > 1 && key[end - 1] == b'/'));
     ends.take(PREFIX_LEVELS).map(move |end| &key[..end])
 }
 

@@ -142,7 +142,7 @@ impl Visit for EventFields {
 
     fn record_error(&mut self, field: &field::Field, value: &(dyn Error + 'static)) {
         let text = value.to_string();
-        let json = serde_json::from_str(&text).ok().filter(|_| value.is::<JsonField>());
+        let json = if value.is::<JsonField>() { serde_json::from_str(&text).ok() } else { None };
         self.fields.push((field.name(), json.unwrap_or_else(|| text.into())));
     }
 

@@ -276,7 +276,7 @@ fn reaches((start, end): (&[u8], &[u8]), key: &[u8]) -> bool {
         [] => key <= start,
         [0] => true,
         // The rest of an end that was cut is unknown.
-        end => start <= end && (key < end || end.len() == KEY_BYTES_MAX && key == end),
+        end => start <= end && (key < end || (end.len() == KEY_BYTES_MAX && key == end)),
     }
 }
 

@@ -27,7 +27,8 @@ pub(super) fn flood(facts: &ClusterFacts, is_held_up: bool) -> Option<Finding> {
     let load = facts.load.as_ref()?;
     let dominates = |row: &&LoadRow| load.percent_of(row) >= FLOOD_PERCENT_MIN;
     let floods = |row: &&LoadRow| {
-        row.in_flight >= FLOOD_IN_FLIGHT && !is_held_up
+        let piles_up = row.in_flight >= FLOOD_IN_FLIGHT && !is_held_up;
+        piles_up
             || row.requests_per_second >= FLOOD_REQUESTS_PER_SECOND
             || row.bytes_per_second >= FLOOD_BYTES_PER_SECOND
     };
@@ -69,8 +70,10 @@ pub(super) fn lagging_watcher(member: &MemberFacts) -> Option<Finding> {
     let periods = member.history.iter().rev().take_while(|sample| sample.lagging_watchers > 0);
     let lagging = periods.clone().next()?.lagging_watchers;
     let lagged_ms = periods.clone().map(|sample| sample.seconds * 1000.0).sum();
-    let mut watchers =
-        member.lagging_watchers.iter().filter(|_| periods.clone().count() >= LAGGING_PERIODS_MIN);
+    if periods.count() < LAGGING_PERIODS_MIN {
+        return None;
+    }
+    let mut watchers = member.lagging_watchers.iter();
     let watcher = watchers.find(|watcher| watcher.is_unread || watcher.lag_revisions > LAG_REVISIONS_MAX)?;
     let who = match watcher.user.as_str() {
         "" => format!("the client at {}", watcher.address),

@@ -155,7 +155,9 @@ pub(super) fn wrong_clocks(facts: &ClusterFacts) -> Vec<Finding> {
     let members = facts.members.iter().filter(|member| member.time_ms != 0);
     let mut clocks: Vec<_> = members.map(|member| (member.name.as_str(), member.clock_offset_ms)).collect();
     let mut offsets_ms: Vec<_> = clocks.iter().map(|(_, offset_ms)| *offset_ms).collect();
-    offsets_ms.extend(facts.client_clock_offset_ms.filter(|_| clocks.len() % 2 == 0));
+    if clocks.len() % 2 == 0 {
+        offsets_ms.extend(facts.client_clock_offset_ms);
+    }
     offsets_ms.sort_unstable();
     let Some(&right_ms) = offsets_ms.get(offsets_ms.len() / 2) else { return Vec::new() };
     let (reference, suspect) = match &clocks[..] {

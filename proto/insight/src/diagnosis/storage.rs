@@ -95,7 +95,11 @@ pub(super) fn slow_disk(member: &MemberFacts) -> Option<Finding> {
         return Some(finding.then(format!("Look for errors of the disk in the kernel's log on {name}.")));
     }
     let is_slow = recent.syncs >= SYNCS_MIN && 2 * recent.slow_syncs > recent.syncs;
-    let mean = span(recent.mean_sync_ms().filter(|_| is_slow || recent.stalled_syncs >= STALLED_SYNCS_MIN)?);
+    let stalls = recent.stalled_syncs >= STALLED_SYNCS_MIN;
+    if !is_slow && !stalls {
+        return None;
+    }
+    let mean = span(recent.mean_sync_ms()?);
     let finding = Finding::new(
         "slow-disk",
         Severity::Warning,
@@ -207,8 +211,9 @@ pub(super) fn full_prefix(full: &FullPrefix) -> Finding {
 pub(super) fn no_backup(facts: &ClusterFacts) -> Option<Finding> {
     let has_snapshots = facts.members.iter().any(|member| member.has_served_snapshot);
     let has_keys = facts.most_advanced()?.store?.keys > 0;
-    if !facts.is_from_init() || !has_keys || facts.waives_backup || facts.backup().is_some() || has_snapshots
-    {
+    let needs_backup = facts.is_from_init() && has_keys && !facts.waives_backup;
+    let has_backup = facts.backup().is_some() || has_snapshots;
+    if !needs_backup || has_backup {
         return None;
     }
     let uptime_s = facts.members.iter().map(|member| member.uptime_s).max()?;

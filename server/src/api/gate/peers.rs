@@ -50,10 +50,9 @@ impl PeerKeys {
         if questions.confirmed.iter().any(|confirmed| confirmed == id) {
             return true;
         }
-        if let Some(member) = api.running()
-            && questions.open.len() < QUESTIONS_MAX
-            && questions.open.insert(id.to_owned())
-        {
+        let may_request = questions.open.len() < QUESTIONS_MAX && !questions.open.contains(id);
+        if may_request && let Some(member) = api.running() {
+            questions.open.insert(id.to_owned());
             tokio::spawn(ask_members(self.0.clone(), member.clone(), id.to_owned()));
         }
         false

@@ -55,10 +55,10 @@ fn choose_form(account: &Account, encoding: MessageEncoding, bytes: u64) -> Resp
         return ResponseForm::Whole(None);
     }
     let is_compressed = encoding == MessageEncoding::Gzip && bytes <= COMPRESSED_BYTES_MAX;
-    is_compressed
-        .then(|| account.try_reserve_response(bytes as usize))
-        .flatten()
-        .map_or(ResponseForm::Pieces, |share| ResponseForm::Whole(Some(share)))
+    if is_compressed && let Some(share) = account.try_reserve_response(bytes as usize) {
+        return ResponseForm::Whole(Some(share));
+    }
+    ResponseForm::Pieces
 }
 
 /// Returns the response to a Range.

@@ -135,7 +135,8 @@ impl LargeResponse {
             if let Some(piece) = self.pieces.pop_front() {
                 return Ok(Some(piece));
             }
-            if self.ready.len() >= PIECE_BYTES || self.parts.is_empty() && !self.ready.is_empty() {
+            let is_last_piece = self.parts.is_empty() && !self.ready.is_empty();
+            if self.ready.len() >= PIECE_BYTES || is_last_piece {
                 self.cut();
                 continue;
             }

@@ -143,7 +143,10 @@ impl WatchAudit {
     }
 
     pub fn on_response(&mut self, response: &WatchResponse) {
-        let Some((key, range_end)) = self.pending.pop_front_if(|_| response.created) else { return };
+        if !response.created {
+            return;
+        }
+        let Some((key, range_end)) = self.pending.pop_front() else { return };
         let code = match response.cancel_reason.as_str() {
             _ if !response.canceled => 0,
             reason if reason == errors::CANCEL_PERMISSION_DENIED.text => errors::PERMISSION_DENIED.code,

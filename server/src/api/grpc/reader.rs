@@ -198,7 +198,8 @@ impl MessageReader {
     async fn fill(&mut self, len: usize) -> Result<bool, RpcStatus> {
         let filled = poll_fn(|context| {
             let polled = self.upload.poll_fill(context, &mut self.frame, len);
-            if polled.is_ready() || self.frame.is_empty() && self.stall.is_none() {
+            let may_be_silent = self.frame.is_empty() && self.stall.is_none();
+            if polled.is_ready() || may_be_silent {
                 return polled;
             }
             let stall = self.stall.get_or_insert_with(StallTimer::start);

@@ -126,11 +126,14 @@ pub fn bounded<M>(
     stream::poll_fn(move |context| {
         let Some((inner, end, _)) = &mut open else { return Poll::Ready(None) };
         let before = std::mem::take(&mut in_a_row);
-        let item = match if before == 0 { end.poll_unpin(context) } else { Poll::Pending } {
+        let checks_end_first = before == 0;
+        let ended = if checks_end_first { end.poll_unpin(context) } else { Poll::Pending };
+        let item = match ended {
             Poll::Ready(status) => Some(Err(status)),
             Poll::Pending => match inner.poll_next_unpin(context) {
                 Poll::Ready(item) => item,
-                Poll::Pending if before == 0 => return Poll::Pending,
+                Poll::Pending if checks_end_first => return Poll::Pending,
+                // The end must be able to wake a stream that waits.
                 Poll::Pending => Some(Err(ready!(end.poll_unpin(context)))),
             },
         };

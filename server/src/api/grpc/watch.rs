@@ -120,17 +120,16 @@ impl WatchSession {
 
     fn admit(&mut self, request: WatchRequest) -> PendingRequest {
         self.load.count(1, 0);
-        if let (Some(audit), Some(RequestUnion::CreateRequest(create))) =
-            (&mut self.audit, &request.request_union)
-        {
-            audit.on_request(create);
-        }
-        match &request.request_union {
-            Some(RequestUnion::CreateRequest(create)) if !self.memory.reserve(create) => {
-                PendingRequest::Refused
+        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
+            if let Some(audit) = &mut self.audit {
+                audit.on_request(create);
             }
-            _ => PendingRequest::Admitted(request),
+            let has_memory = self.memory.reserve(create);
+            if !has_memory {
+                return PendingRequest::Refused;
+            }
         }
+        PendingRequest::Admitted(request)
     }
 
     async fn next_event(&mut self) -> SessionEvent {

@@ -98,6 +98,11 @@ impl<M: StreamMessage> MessageWriter<M> {
         }
     }
 
+    fn is_share_used_up(&self) -> bool {
+        let WriterSettings { account, owns_messages, .. } = &self.settings;
+        account.is_congested() || (*owns_messages && !account.allows_large(MemoryPool::Responses))
+    }
+
     /// Waits until the next batch may be made. Returns its reservation, if it had to ask for one.
     fn poll_permission(&mut self, context: &mut Context<'_>) -> Poll<Option<Reservation>> {
         if self.reserving.is_none() {
@@ -107,11 +112,7 @@ impl<M: StreamMessage> MessageWriter<M> {
                 let bytes = message.encoded_len();
                 self.reserving =
                     Some(async move { account.reserve(MemoryPool::Responses, bytes).await }.boxed());
-            } else if self.messages.is_some()
-                && self.may_pause()
-                && (account.is_congested()
-                    || self.settings.owns_messages && !account.allows_large(MemoryPool::Responses))
-            {
+            } else if self.messages.is_some() && self.may_pause() && self.is_share_used_up() {
                 let account = account.clone();
                 self.reserving =
                     Some(async move { account.reserve_unknown(MemoryPool::Responses).await }.boxed());
@@ -126,14 +127,12 @@ impl<M: StreamMessage> MessageWriter<M> {
     /// Encodes the messages that are ready. Leaves a large one for later, unless it is the first and `is_reserved`.
     fn fill(&mut self, context: &mut Context<'_>, is_reserved: bool) -> Vec<u8> {
         let mut batch = Vec::new();
-        while batch.len() < BATCH_BYTES
-            && self.tail.is_none()
-            && let Some(message) =
-                self.large.take().map(|large| *large).or_else(|| self.ready_message(context))
-        {
+        while batch.len() < BATCH_BYTES && self.tail.is_none() {
+            let Some(message) = self.next_message(context) else { break };
             let len = message.encoded_len();
             // A stream that ends when it is not read has had the memory while it made the message.
-            let is_covered = is_reserved && batch.is_empty() || self.settings.when_unread == WhenUnread::End;
+            let is_covered =
+                (is_reserved && batch.is_empty()) || self.settings.when_unread == WhenUnread::End;
             if len > BATCH_BYTES && !is_covered {
                 self.large = Some(Box::new(message));
                 break;
@@ -145,7 +144,11 @@ impl<M: StreamMessage> MessageWriter<M> {
         batch
     }
 
-    fn ready_message(&mut self, context: &mut Context<'_>) -> Option<M> {
+    /// Returns the message that the last batch has left over, or else one that is ready.
+    fn next_message(&mut self, context: &mut Context<'_>) -> Option<M> {
+        if let Some(large) = self.large.take() {
+            return Some(*large);
+        }
         let polled = self.messages.as_mut()?.poll_next_unpin(context);
         self.is_making = polled.is_pending();
         match polled {

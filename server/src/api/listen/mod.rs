@@ -144,7 +144,8 @@ fn is_one_socket(a: &ListenAddress, b: &ListenAddress) -> bool {
     let is_any = |host: &ListenHost| matches!(host, ListenHost::Address(ip) if ip.is_unspecified());
     match (a, b) {
         (ListenAddress::Tcp { host: a, port }, ListenAddress::Tcp { host: b, port: other }) => {
-            *port != 0 && port == other && (a == b || is_any(a) && is_any(b))
+            let is_same_host = a == b || (is_any(a) && is_any(b));
+            *port != 0 && port == other && is_same_host
         }
         _ => false,
     }
@@ -412,8 +413,9 @@ async fn handshake(
     let tls = api.tls_of(role).expect("a secure listener has what it shows");
     let address = socket.peer_address();
     let start = accept::read_hello(socket).await?;
-    if let Some(server) =
-        api.join.clone().filter(|_| role == ListenerRole::Peer && join::is_requested(&start))
+    if role == ListenerRole::Peer
+        && let Some(server) = api.join.clone()
+        && join::is_requested(&start)
     {
         let record = |is_granted| {
             if let Some(audit) = api.insight.audit() {
@@ -502,14 +504,18 @@ async fn serve_stream(
         result = served => result,
     };
     if role != ListenerRole::Peer && traffic.was_abused(result.is_err()) {
-        let now = Instant::now();
-        // No connection waits longer than `ABUSE_WAIT_MAX`, so further abuse need not be counted.
-        if api.abuses.owed(&remote.address, now) < ABUSE_WAIT_MAX {
-            api.abuses.count(&remote.address, now);
-        }
+        count_abuse(&api, &remote);
     }
     if let Err(error) = result {
         debug!(remote = %remote.address, %error, "a connection ended early");
+    }
+}
+
+fn count_abuse(api: &ApiState, remote: &RemoteClient) {
+    let now = Instant::now();
+    // No connection waits longer than `ABUSE_WAIT_MAX`, so further abuse need not be counted.
+    if api.abuses.owed(&remote.address, now) < ABUSE_WAIT_MAX {
+        api.abuses.count(&remote.address, now);
     }
 }
 

@@ -127,7 +127,7 @@ impl JsonResponses {
             self.printed = self.reply.text(self.printer.push(&frames).map_err(internal)?);
         }
         let printed = self.printed.as_bytes();
-        let line_end = self.is_stream.then(|| printed.iter().position(|&byte| byte == b'\n')).flatten();
+        let line_end = if self.is_stream { printed.iter().position(|&byte| byte == b'\n') } else { None };
         let len = line_end.map_or(printed.len(), |at| at + 1);
         Ok(Some(self.printed.split_to(len)))
     }

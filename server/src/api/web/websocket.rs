@@ -96,7 +96,7 @@ fn token_in(headers: &HeaderMap) -> Option<HeaderValue> {
         text_of(headers, header::COOKIE).split(';').find_map(|cookie| cookie.trim().strip_prefix("token="));
     let protocols = text_of(headers, header::SEC_WEBSOCKET_PROTOCOL);
     let token = cookie.unwrap_or_else(|| protocols.strip_prefix("Bearer,").unwrap_or(protocols).trim());
-    token.parse().ok().filter(|_| !token.is_empty())
+    if token.is_empty() { None } else { token.parse().ok() }
 }
 
 type Reader = FrameReader<ReadHalf<TokioIo<Upgraded>>>;

@@ -108,50 +108,70 @@ struct CertOptions {
     json: bool,
 }
 
-impl CertOptions {
-    /// Returns `None` if the arguments ask for help.
-    fn read(arguments: &[String]) -> Result<Option<CertOptions>, UsageError> {
-        let mut words = Vec::new();
-        let mut flags = Vec::new();
+/// The arguments by their form, before they have a meaning.
+#[derive(Default)]
+struct CommandLine<'a> {
+    words: Vec<&'a str>,
+    /// The names and values that no command has taken yet.
+    flags: Vec<(&'a str, &'a str)>,
+}
+
+impl<'a> CommandLine<'a> {
+    /// Returns `None` at `--help`.
+    fn split(arguments: &'a [String]) -> Result<Option<CommandLine<'a>>, UsageError> {
+        let mut line = CommandLine::default();
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let Some(flag) = argument.strip_prefix("--") else {
-                words.push(argument.as_str());
+                line.words.push(argument.as_str());
                 continue;
             };
             match (flag, flag.split_once('=')) {
                 ("help", _) => return Ok(None),
-                ("json", _) => flags.push(("json", "")),
-                (_, Some((name, value))) => flags.push((name, value)),
+                ("json", _) => line.flags.push(("json", "")),
+                (_, Some((name, value))) => line.flags.push((name, value)),
                 (name, None) => {
-                    flags.push((name, rest.next().ok_or_else(|| UsageError::MissingValue(name.into()))?))
+                    let value = rest.next().ok_or_else(|| UsageError::MissingValue(name.into()))?;
+                    line.flags.push((name, value.as_str()));
                 }
             }
         }
-        let mut take = |name: &str| {
-            let at = flags.iter().rposition(|(known, _)| *known == name)?;
-            let value = flags[at].1.to_owned();
-            flags.retain(|(known, _)| *known != name);
-            Some(value)
-        };
-        let days = |value: Option<String>, flag: &'static str, default: u32| match value {
-            None => Ok(default),
-            Some(text) => match text.strip_suffix('d').unwrap_or(&text).parse() {
-                Ok(days @ 1..=36_500) => Ok(days),
-                _ => Err(UsageError::Days { flag, text }),
-            },
-        };
-        let dir = take("dir").unwrap_or_else(|| "certs".into()).into();
-        let json = take("json").is_some();
+        Ok(Some(line))
+    }
+
+    /// Removes a flag, and returns its last value.
+    fn take(&mut self, name: &str) -> Option<String> {
+        let at = self.flags.iter().rposition(|(known, _)| *known == name)?;
+        let value = self.flags[at].1.to_owned();
+        self.flags.retain(|(known, _)| *known != name);
+        Some(value)
+    }
+
+    fn take_days(&mut self, flag: &'static str, default: u32) -> Result<u32, UsageError> {
+        let Some(text) = self.take(flag) else { return Ok(default) };
+        match text.strip_suffix('d').unwrap_or(&text).parse() {
+            Ok(days @ 1..=36_500) => Ok(days),
+            _ => Err(UsageError::Days { flag, text }),
+        }
+    }
+}
+
+impl CertOptions {
+    /// Returns `None` if the arguments ask for help.
+    fn read(arguments: &[String]) -> Result<Option<CertOptions>, UsageError> {
+        let Some(mut line) = CommandLine::split(arguments)? else { return Ok(None) };
+        let words = std::mem::take(&mut line.words);
+        let dir = line.take("dir").unwrap_or_else(|| "certs".into()).into();
+        let json = line.take("json").is_some();
         let (command, days) = match words.as_slice() {
             [] | ["help"] => return Ok(None),
             ["init"] => {
-                let name = take("name").unwrap_or_else(|| "Cairn authority".into());
-                (CertCommand::Init { name }, days(take("days"), "days", 3650)?)
+                let name = line.take("name").unwrap_or_else(|| "Cairn authority".into());
+                (CertCommand::Init { name }, line.take_days("days", 3650)?)
             }
             ["issue", purpose, name] => {
                 let purpose = purpose.parse().map_err(|_| UsageError::Purpose((*purpose).into()))?;
-                let hosts = parse_list(&take("hosts").unwrap_or_default());
+                let hosts = parse_list(&line.take("hosts").unwrap_or_default());
                 if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
                     return Err(UsageError::Host(host.clone()));
                 }
@@ -159,11 +179,11 @@ impl CertOptions {
                     return Err(UsageError::MissingHosts(purpose));
                 }
                 let command = CertCommand::Issue { purpose, name: checked_name(name)?, hosts };
-                (command, days(take("days"), "days", 365)?)
+                (command, line.take_days("days", 365)?)
             }
             ["rotate"] => {
-                let within = days(take("within"), "within", 30)?;
-                (CertCommand::Rotate { within }, days(take("days"), "days", 365)?)
+                let within = line.take_days("within", 30)?;
+                (CertCommand::Rotate { within }, line.take_days("days", 365)?)
             }
             ["revoke"] => return Err(UsageError::MissingNames),
             ["revoke", names @ ..] => {
@@ -172,7 +192,7 @@ impl CertOptions {
             }
             other => return Err(UsageError::Command(other.join(" "))),
         };
-        match flags.first() {
+        match line.flags.first() {
             Some((name, _)) => Err(UsageError::Flag((*name).into())),
             None => Ok(Some(CertOptions { command, dir, days, json })),
         }
@@ -227,7 +247,10 @@ fn execute(options: &CertOptions) -> Result<String, TlsError> {
             let mut fresh = Vec::new();
             for found in authority.list()? {
                 let is_due = found.ours && !found.revoked && found.days() < i64::from(*within);
-                if let Some(purpose) = found.purpose.filter(|_| is_due && !authority.limits(&found)) {
+                if is_due
+                    && !authority.limits(&found)
+                    && let Some(purpose) = found.purpose
+                {
                     authority.rotate(&found, purpose, *days)?;
                     fresh.push(found.name);
                 }

@@ -67,7 +67,10 @@ pub async fn find(
             )));
         }
     }
-    match (flags.discovery_srv.as_deref().filter(|_| !flags.insecure_discovery), tls) {
+    if flags.insecure_discovery {
+        return Ok(targets);
+    }
+    match (flags.discovery_srv.as_deref(), tls) {
         (None, _) => Ok(targets),
         (Some(domain), Some(tls)) => retain_verified(targets, tls, Some(domain.trim_end_matches('.'))).await,
         (Some(_), None) => Err(refused(format!(
@@ -92,7 +95,7 @@ fn reaches(endpoint: SocketAddr, own: SocketAddr) -> bool {
     // Only an address of this machine can be bound.
     let is_local = || UdpSocket::bind((ip, 0)).is_ok();
     endpoint.port() == own.port()
-        && (ip == own.ip() || ip.is_unspecified() || own.ip().is_unspecified() && is_local())
+        && (ip == own.ip() || ip.is_unspecified() || (own.ip().is_unspecified() && is_local()))
 }
 
 /// Keeps the endpoints that show a trusted certificate for `name`, or for their own host.

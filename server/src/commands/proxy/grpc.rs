@@ -82,8 +82,8 @@ pub async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
             return Err(refused("--metrics-addr with https needs --cert-file or --auto-tls"));
         }
         let (listener, address) = bind(url.authority).await?;
-        ProxyListener { serves_calls: false, tls: port.tls.clone().filter(|_| url.secure), ..port.clone() }
-            .open(listener);
+        let tls = if url.secure { port.tls.clone() } else { None };
+        ProxyListener { serves_calls: false, tls, ..port.clone() }.open(listener);
         info!(%address, "serving metrics");
     }
     port.open(listener);

@@ -196,7 +196,8 @@ impl RequestReader {
     ) -> Result<bool, Status> {
         poll_fn(|context| {
             let polled = self.upload.poll_fill(context, frame, len);
-            if polled.is_ready() || frame.is_empty() && stall.is_none() {
+            let may_be_silent = frame.is_empty() && stall.is_none();
+            if polled.is_ready() || may_be_silent {
                 return polled;
             }
             let stall = stall.get_or_insert_with(StallTimer::start);

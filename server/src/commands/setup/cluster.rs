@@ -119,8 +119,9 @@ impl ClusterClient {
             if began.elapsed() > STEP_TIMEOUT {
                 return Err(SetupError::Stalled { what, reason });
             }
-            if began.elapsed() > QUIET_TIME && !std::mem::replace(&mut has_told, true) {
+            if began.elapsed() > QUIET_TIME && !has_told {
                 eprintln!("Still trying to {what}: {reason}");
+                has_told = true;
             }
             sleep(RETRY_PAUSE).await;
         }

@@ -274,7 +274,8 @@ impl Machine {
     /// Removes the id of a member whose store is gone, so that it is not taken for that of the next one.
     pub fn forget_member_id(&self) -> Result<(), SetupError> {
         let mut file = self.pki.members();
-        if !std::mem::take(&mut file.member_id).is_empty() {
+        if !file.member_id.is_empty() {
+            file.member_id.clear();
             self.pki.write_json(cairn_insight::MembersFile::NAME, &file)?;
         }
         Ok(())

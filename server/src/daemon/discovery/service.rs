@@ -150,7 +150,8 @@ fn members(entries: &[RegistryEntry], size: usize) -> Result<String, ServiceErro
     for entry in entries.iter().take(size) {
         for part in entry.value.split(',') {
             let (name, _) = part.split_once('=').ok_or_else(|| ServiceError::Url(entry.value.clone()))?;
-            if owners.insert(name, &entry.key).is_some_and(|owner| owner != entry.key) {
+            let earlier_owner = owners.insert(name, &entry.key);
+            if earlier_owner.is_some_and(|owner| owner != entry.key) {
                 return Err(ServiceError::NameTwice(name.to_owned()));
             }
         }

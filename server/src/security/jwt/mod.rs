@@ -90,7 +90,9 @@ impl JwtProvider {
     /// block.
     pub fn reload_if_changed(&self) -> Result<bool, KeyError> {
         let stamps = FileStamps::read(self.config.files());
-        if std::mem::replace(&mut self.lock().stamps, stamps.clone()) == stamps {
+        // The stamps change before the keys are loaded, so files that cannot be used are reported only once.
+        let earlier_stamps = std::mem::replace(&mut self.lock().stamps, stamps.clone());
+        if earlier_stamps == stamps {
             return Ok(false);
         }
         let keys = Arc::new(JwtKeys::load(&self.config)?);

@@ -136,7 +136,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for BatchingTlsStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.large) && self.held < HELD_BYTES {
+        let was_large = std::mem::take(&mut self.large);
+        if was_large && self.held < HELD_BYTES {
             // If no write follows in this turn, the next turn writes the records: it begins with a read, or calls
             // this again.
             context.waker().wake_by_ref();

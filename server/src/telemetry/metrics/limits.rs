@@ -90,7 +90,10 @@ pub(crate) fn render_limits(limits: &[LimitStatus]) -> String {
         // A prefix need not be UTF-8.
         let named: Vec<_> =
             limits.map(|status| (status.limit.subject.name.escape_ascii().to_string(), status)).collect();
-        for family in families.iter().filter(|_| !named.is_empty()) {
+        if named.is_empty() {
+            continue;
+        }
+        for family in families {
             text.family(family.name, family.kind, family.help);
             for (name, status) in &named {
                 for (more, value) in family.samples {

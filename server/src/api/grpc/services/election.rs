@@ -193,11 +193,14 @@ impl LeaderObserver {
                         continue;
                     };
                     for event in events {
-                        let Some(kv) = event.kv.clone().filter(|_| event.r#type() == EventType::Put) else {
+                        if event.r#type() == EventType::Put
+                            && let Some(kv) = &event.kv
+                        {
+                            self.ready.push_back(leader_response(header, kv));
+                        } else {
                             self.state = ObserverState::Nobody;
                             break;
-                        };
-                        self.ready.push_back(leader_response(header, &kv));
+                        }
                     }
                 }
             }

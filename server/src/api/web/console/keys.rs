@@ -76,13 +76,13 @@ fn key_href(key: &[u8]) -> String {
 fn crumbs(name: &[u8]) -> Vec<Link> {
     let slashes = (1..name.len().saturating_sub(1)).filter(|at| name[*at] == b'/').take(CRUMBS_MAX);
     let ends = slashes.map(|at| at + 1).chain(Some(name.len()).filter(|len| *len > 0));
-    let link = |start: &mut usize, end| {
-        Some(Link {
-            text: escape_bytes(&name[std::mem::replace(start, end)..end]),
-            href: prefix_href(&name[..end]),
-        })
-    };
-    ends.scan(0, link).collect()
+    let mut links = Vec::new();
+    let mut start = 0;
+    for end in ends {
+        links.push(Link { text: escape_bytes(&name[start..end]), href: prefix_href(&name[..end]) });
+        start = end;
+    }
+    links
 }
 
 pub(super) async fn tree(page: &PageRequest) -> PageResult {
@@ -127,9 +127,10 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
     // A compaction keeps a value that is older than itself, but only a read at or after it finds that.
     let compact_revision = page.client.api.member().map_or(0, |member| member.status().compact_revision);
     let pair = read(page, &key, shown.revision.max(compact_revision), is_masked).await?;
-    let older_pair = match older.filter(|_| !is_masked && pair.is_some()) {
-        Some(revision) => read(page, &key, revision.max(compact_revision), false).await?,
-        None => None,
+    let shows_value = !is_masked && pair.is_some();
+    let older_pair = match older {
+        Some(revision) if shows_value => read(page, &key, revision.max(compact_revision), false).await?,
+        _ => None,
     };
     let facts = pair.as_ref().map(|pair| facts_of(pair, is_masked)).unwrap_or_default();
     let format = page.query.text("format");

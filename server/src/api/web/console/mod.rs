@@ -71,8 +71,9 @@ pub(super) fn check_request<B>(
     }
     let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
     let follows_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
-    let is_foreign = header("origin").is_some_and(|origin| !is_own_origin(origin, request))
-        || !follows_link && !matches!(header("sec-fetch-site"), None | Some("none" | "same-origin"));
+    let has_other_origin = header("origin").is_some_and(|origin| !is_own_origin(origin, request));
+    let is_from_other_site = !matches!(header("sec-fetch-site"), None | Some("none" | "same-origin"));
+    let is_foreign = has_other_origin || (is_from_other_site && !follows_link);
     is_foreign.then(|| with_headers(error(StatusCode::FORBIDDEN, "the console serves only its own pages")))
 }
 

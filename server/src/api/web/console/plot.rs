@@ -38,12 +38,14 @@ impl Plot {
             let y = HEIGHT * (1.0 - value / top);
             format!("{x:.1},{y:.1} ")
         };
+        let points =
+            if values.len() > 1 { values.iter().enumerate().map(point).collect() } else { String::new() };
         Plot {
             title,
             newest: values.last().copied().map_or("–".into(), format),
             highest: format(highest),
             marks: [top, top / 2.0].map(format),
-            points: values.iter().enumerate().filter(|_| values.len() > 1).map(point).collect(),
+            points,
         }
     }
 }

@@ -87,7 +87,7 @@ impl ValueView {
 
 fn parse_json(value: &[u8]) -> Option<serde_json::Value> {
     let is_candidate = value.len() <= JSON_BYTES_MAX && matches!(value.trim_ascii_start(), [b'{' | b'[', ..]);
-    is_candidate.then(|| serde_json::from_slice(value).ok())?
+    if is_candidate { serde_json::from_slice(value).ok() } else { None }
 }
 
 /// Returns the lines, and whether the value has more.

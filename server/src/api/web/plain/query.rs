@@ -72,7 +72,9 @@ impl KeyQuery {
         if (query.is_prefix() || query.watches) && query.if_match.or(query.if_none_match).is_some() {
             return Err(QueryError::ConditionOnMany);
         }
-        if let Some(last) = head.headers.get("last-event-id").filter(|_| query.watches) {
+        if query.watches
+            && let Some(last) = head.headers.get("last-event-id")
+        {
             query.revision =
                 last.to_str().ok().and_then(revision).ok_or(QueryError::LastEventId)?.saturating_add(1);
         }
