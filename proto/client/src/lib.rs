@@ -37,9 +37,3 @@ pub use error::TransportError;
 pub use observer::ElectionObserver;
 pub use session::{LeaseSession, SessionEnd, renew_lease, wait_for_renewal};
 pub use watcher::ResumingWatcher;
-
-use std::sync::{Mutex, MutexGuard};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics under this lock")
-}

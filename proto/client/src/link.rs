@@ -6,11 +6,8 @@
 //!           2. pings and probes are too small to count as progress.
 //! Never     waits, or touches a socket.
 
-use crate::lock;
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// A cluster may need this many round trips for a response: etcd advises an election timeout of ten, and an election
@@ -46,12 +43,12 @@ struct LinkState {
 impl LinkStats {
     /// Records the time that a new connection has needed so far. A whole one needs at least two round trips.
     pub fn record_setup(&self, elapsed: Duration) {
-        lock(&self.0).round_trip = (elapsed / 2).min(ROUND_TRIP_MAX);
+        self.0.lock().round_trip = (elapsed / 2).min(ROUND_TRIP_MAX);
     }
 
     /// Records bytes that have reached their receiver.
     pub fn record_delivery(&self, bytes: usize) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.bytes_since_progress += bytes;
         if state.bytes_since_progress >= PROGRESS_BYTES {
             state.bytes_since_progress = 0;
@@ -61,12 +58,12 @@ impl LinkStats {
 
     /// Counts a request as on its way, for as long as the result lives.
     pub fn begin_request(&self, bytes: usize) -> PendingRequest {
-        lock(&self.0).pending_request_bytes += bytes;
+        self.0.lock().pending_request_bytes += bytes;
         PendingRequest { link: self.clone(), bytes, sent_at: Instant::now() }
     }
 
     pub fn round_trip(&self) -> Duration {
-        lock(&self.0).round_trip
+        self.0.lock().round_trip
     }
 
     /// Returns what the distance adds to the time for a response of the cluster.
@@ -76,12 +73,12 @@ impl LinkStats {
 
     /// Returns the time that the requests on their way may need.
     pub fn sending_time(&self) -> Duration {
-        sending_time(lock(&self.0).pending_request_bytes)
+        sending_time(self.0.lock().pending_request_bytes)
     }
 
     /// Returns when a wait that began at `start` has seen no progress for `limit`, as far as is known now.
     pub fn idle_deadline(&self, start: Instant, limit: Duration) -> Instant {
-        let last_progress = lock(&self.0).last_progress.map_or(start, |at| at.max(start));
+        let last_progress = self.0.lock().last_progress.map_or(start, |at| at.max(start));
         last_progress + limit + self.distance_allowance() + self.sending_time()
     }
 }
@@ -98,13 +95,13 @@ impl PendingRequest {
     pub fn finish(self) {
         self.link.record_delivery(self.bytes);
         // No response is faster than the link.
-        let mut state = lock(&self.link.0);
+        let mut state = self.link.0.lock();
         state.round_trip = state.round_trip.min(self.sent_at.elapsed());
     }
 }
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        lock(&self.link.0).pending_request_bytes -= self.bytes;
+        self.link.0.lock().pending_request_bytes -= self.bytes;
     }
 }

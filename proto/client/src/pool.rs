@@ -10,14 +10,9 @@ use crate::{
     Backoff, Connection, ConnectionOptions, Dialer, Endpoint, EndpointEvent, TransportError,
     connection::{StreamPermit, is_connection_refused},
     link::LinkStats,
-    lock,
 };
-use std::{
-    io,
-    pin::pin,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{io, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
@@ -73,20 +68,20 @@ impl ConnectionPool {
     }
 
     pub fn endpoints(&self) -> Vec<Endpoint> {
-        lock(&self.state).slots.iter().map(|slot| slot.endpoint.clone()).collect()
+        self.state.lock().slots.iter().map(|slot| slot.endpoint.clone()).collect()
     }
 
     pub fn links(&self) -> Vec<LinkStats> {
-        lock(&self.state).slots.iter().map(|slot| slot.link.clone()).collect()
+        self.state.lock().slots.iter().map(|slot| slot.link.clone()).collect()
     }
 
     pub fn has_several_endpoints(&self) -> bool {
-        lock(&self.state).slots.len() > 1
+        self.state.lock().slots.len() > 1
     }
 
     /// Replaces the endpoints. Calls under way continue on their connections.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let mut old = std::mem::take(&mut state.slots);
         let slot = |endpoint| match old.iter().position(|slot| slot.endpoint == endpoint) {
             Some(index) => old.swap_remove(index),
@@ -97,7 +92,7 @@ impl ConnectionPool {
 
     /// Returns the most telling reason for which an endpoint is not connected.
     pub fn last_failure(&self) -> Option<TransportError> {
-        lock(&self.state).last_failure()
+        self.state.lock().last_failure()
     }
 
     /// Takes a stream of the next endpoint that has one, except those in `skipped`.
@@ -121,7 +116,7 @@ impl ConnectionPool {
         skipped: &[Endpoint],
         began: Instant,
     ) -> Result<Option<StreamPermit>, TransportError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let count = state.slots.len();
         let next_slot = state.next_slot;
         let mut permit = None;
@@ -171,7 +166,7 @@ impl ConnectionPool {
     }
 
     fn end_dial(&self, endpoint: &Endpoint, opened: io::Result<Connection>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // The list may name an endpoint twice, or no longer.
         if let Some(slot) = state.slots.iter_mut().find(|slot| slot.is_dialling && slot.endpoint == *endpoint)
         {

@@ -8,11 +8,12 @@
 //! Holds     before the first read, a failed write gives way to it: the read has the cause.
 //! Never     writes vectored. `h2` would then send each message of 256 bytes or more in a system call of its own.
 
-use crate::{Io, link::LinkStats, lock};
+use crate::{Io, link::LinkStats};
+use parking_lot::Mutex;
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 use tokio::{
@@ -29,7 +30,7 @@ pub struct LastRead(Arc<Mutex<Instant>>);
 
 impl LastRead {
     pub fn get(&self) -> Instant {
-        *lock(&self.0)
+        *self.0.lock()
     }
 }
 
@@ -59,7 +60,7 @@ impl AsyncRead for TrackedSocket {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
-        *lock(&self.last_read.0) = Instant::now();
+        *self.last_read.0.lock() = Instant::now();
         self.link.record_delivery(buf.filled().len() - before);
         if self.has_read {
             return Poll::Ready(Ok(()));

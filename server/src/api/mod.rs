@@ -27,8 +27,9 @@ use crate::security::tls::ListenerTls;
 use crate::telemetry::metrics::Metrics;
 use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
+use parking_lot::Mutex;
 pub use router::{Router, serve};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -302,7 +303,7 @@ impl ApiState {
 
     /// Sets or clears a reason. A single reason is enough to make the member unhealthy.
     pub fn set_unhealthy(&self, reason: UnhealthyReason, is_set: bool) {
-        let mut reasons = self.unhealthy.lock().expect("nothing fails under this lock");
+        let mut reasons = self.unhealthy.lock();
         *reasons = if is_set { *reasons | reason as u8 } else { *reasons & !(reason as u8) };
         // This happens under the lock, so two callers cannot send their results in the wrong order.
         send_if_changed(&self.healthy, *reasons == 0);

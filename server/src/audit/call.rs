@@ -27,8 +27,9 @@ use cairn_proto::{
     policy::{Audit, Rpc},
 };
 use operations::{KeyOperation, KeyOperations};
+use parking_lot::Mutex;
 use prost::Message;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// A line has this many characters of a name.
 const TARGET_CHARS_MAX: usize = 200;
@@ -174,7 +175,7 @@ impl CallAudit {
 
     /// Writes the lines of the call, unless that was done.
     pub fn finish(&self, code: u32, response_bytes: usize) {
-        let Some(notes) = self.notes().take() else { return };
+        let Some(notes) = self.notes.lock().take() else { return };
         let code = notes.hidden_code.unwrap_or(code);
         let has_call_line = self.rule() != Audit::Keys || notes.operations.0.is_empty();
         let logs_call = has_call_line && self.log.levels().default >= self.level_of_call(&notes, code);
@@ -244,11 +245,7 @@ impl CallAudit {
     }
 
     fn note(&self, change: impl FnOnce(&mut CallNotes)) {
-        self.notes().as_mut().map(change);
-    }
-
-    fn notes(&self) -> MutexGuard<'_, Option<CallNotes>> {
-        self.notes.lock().expect("nothing fails under this lock")
+        self.notes.lock().as_mut().map(change);
     }
 }
 

@@ -29,13 +29,14 @@ use cairn_mvcc::Event;
 use cairn_syntax::MetricsText;
 use levels::{AuditLevel, LevelError};
 use output::AuditOutput;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use queue::{AuditedKey, LineGroup, LineQueue, QueueEntry};
 use run::RunId;
 use std::{
     fs, io,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -130,7 +131,7 @@ impl AuditLog {
 
     /// Returns the level, and those of prefixes.
     pub fn level_texts(&self) -> (String, Vec<String>) {
-        let rules = self.rules();
+        let rules = self.rules.read();
         (rules.level.clone(), rules.prefix_levels.clone())
     }
 
@@ -149,7 +150,7 @@ impl AuditLog {
             self.queue.push(mark);
             self.queue.flush().await;
         }
-        *self.rules.write().expect("nothing fails under this lock") = new;
+        *self.rules.write() = new;
         if let Some(mark) = mark {
             self.queue.push(mark);
         }
@@ -157,11 +158,7 @@ impl AuditLog {
     }
 
     fn levels(&self) -> Arc<AuditLevels> {
-        self.rules().levels.clone()
-    }
-
-    fn rules(&self) -> RwLockReadGuard<'_, AuditRules> {
-        self.rules.read().expect("nothing fails under this lock")
+        self.rules.read().levels.clone()
     }
 
     /// Lets the writer open the path again.
@@ -261,7 +258,7 @@ impl AuditLog {
     }
 
     fn position(&self) -> MutexGuard<'_, AuditMark> {
-        self.position.get().expect("the run has begun").lock().expect("nothing fails under this lock")
+        self.position.get().expect("the run has begun").lock()
     }
 }
 

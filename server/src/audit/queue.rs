@@ -8,9 +8,9 @@
 //! Never     makes the thread wait that adds lines.
 
 use cairn_insight::audit::{AuditLine, AuditOperation, KEY_BYTES_MAX, MarkedMember};
+use parking_lot::{Condvar, Mutex};
 use std::{
     mem,
-    sync::{Condvar, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::{sync::watch, time::timeout};
@@ -148,7 +148,7 @@ impl LineQueue {
         let count = group.keys.len().max(1) as u64;
         let entry = QueueEntry::Lines(Box::new(group));
         let totals = entry.totals();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !self.must_drop(&state) {
             return self.append(&mut state, entry, totals);
         }
@@ -167,36 +167,36 @@ impl LineQueue {
     /// Adds an entry that is never dropped.
     pub fn push(&self, entry: QueueEntry) {
         let totals = entry.totals();
-        self.append(&mut self.state(), entry, totals);
+        self.append(&mut self.state.lock(), entry, totals);
     }
 
     /// Waits until the writer has worked the queue down to its bound. Lines that come meanwhile do not count, so calls
     /// go on in the order in which they came. Only with `--audit-log-blocking` does it wait for a disk that has stalled.
     pub async fn wait_for_capacity(&self) {
-        let bytes = self.state().queued.bytes.saturating_sub(QUEUE_BYTES_MAX);
+        let bytes = self.state.lock().queued.bytes.saturating_sub(QUEUE_BYTES_MAX);
         self.wait_until_written(bytes, self.is_blocking).await;
     }
 
     /// Waits for all entries that are queued. Returns false if the disk stalls before it has them.
     pub async fn flush(&self) -> bool {
-        let bytes = self.state().queued.bytes;
+        let bytes = self.state.lock().queued.bytes;
         self.wait_until_written(bytes, false).await
     }
 
     pub fn dropped_lines(&self) -> u64 {
-        self.state().dropped_lines
+        self.state.lock().dropped_lines
     }
 
     /// Gives the writer all entries. If there are none, waits up to `timeout` for one.
     pub fn take(&self, timeout: Duration) -> Vec<QueueEntry> {
-        let waited = self.filled.wait_timeout_while(self.state(), timeout, |state| state.entries.is_empty());
-        let (mut state, _) = waited.expect("nothing fails under this lock");
+        let mut state = self.state.lock();
+        self.filled.wait_while_for(&mut state, |state| state.entries.is_empty(), timeout);
         mem::take(&mut state.entries)
     }
 
     /// Returns whether so much is queued that the writer must not pause.
     pub fn is_filling(&self) -> bool {
-        self.waiting(&self.state()).bytes >= ENTRY_BYTES_MAX
+        self.waiting(&self.state.lock()).bytes >= ENTRY_BYTES_MAX
     }
 
     pub fn note_written(&self, totals: EntryTotals) {
@@ -206,7 +206,7 @@ impl LineQueue {
     }
 
     pub fn set_disk_state(&self, disk: DiskState) {
-        self.state().disk = disk;
+        self.state.lock().disk = disk;
     }
 
     fn must_drop(&self, state: &QueueState) -> bool {
@@ -239,16 +239,12 @@ impl LineQueue {
         }
         let mut written = self.written.subscribe();
         loop {
-            if !outwaits_stall && self.state().disk.is_stalled() {
+            if !outwaits_stall && self.state.lock().disk.is_stalled() {
                 return false;
             }
             if timeout(SILENCE_POLL, written.wait_for(|written| written.bytes >= bytes)).await.is_ok() {
                 return true;
             }
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().expect("nothing fails under this lock")
     }
 }

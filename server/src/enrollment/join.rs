@@ -26,6 +26,7 @@ use crate::{
 };
 use cairn_core::registry::{AuthorityRecord, KeyRecord};
 use cairn_tls::{AcceptAnyServer, ConnectionSide, TrustStore};
+use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use rustls::{
     ClientConfig, ServerConfig,
@@ -38,7 +39,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 use tokio::{
@@ -160,8 +161,7 @@ impl JoinServer {
     ) where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let is_admitted =
-            self.attempts.lock().unwrap_or_else(PoisonError::into_inner).admit(address, Instant::now());
+        let is_admitted = self.attempts.lock().admit(address, Instant::now());
         let exchange = async {
             let server = self.clone();
             let config = spawn_blocking(move || server.tls_config()).await?.map_err(io::Error::other)?;

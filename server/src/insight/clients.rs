@@ -6,11 +6,8 @@
 //! Never     outlives the process.
 
 use cairn_insight::ShownCertificate;
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard},
-    time::Instant,
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, time::Instant};
 
 const ENTRIES_MAX: usize = 4096;
 /// `insight.proto` names this bound.
@@ -61,7 +58,7 @@ impl ShownCertificates {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<EntryKey, (Instant, ShownCertificate)>> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock()
     }
 }
 

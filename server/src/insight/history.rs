@@ -7,9 +7,10 @@
 use super::{Insight, unix_ms};
 use crate::member::{Member, MemberId};
 use cairn_insight::{Sample, message};
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -31,12 +32,12 @@ pub(super) struct SampleHistory {
 
 impl SampleHistory {
     pub fn list(&self) -> Vec<Sample> {
-        self.lock().iter().copied().collect()
+        self.samples.lock().iter().copied().collect()
     }
 
     /// Returns the members to which this one has had no connection for some seconds.
     pub fn unconnected(&self, member: &Member) -> Vec<MemberId> {
-        let unconnected = self.unconnected.lock().expect("nothing fails under this lock");
+        let unconnected = self.unconnected.lock();
         let for_long = unconnected.iter().filter(|(_, periods)| **periods >= UNCONNECTED_PERIODS_MIN);
         for_long.map(|(id, _)| *id).filter(|id| !member.is_connected_to(*id)).collect()
     }
@@ -45,21 +46,17 @@ impl SampleHistory {
         let cluster = member.cluster_view();
         let ids = cluster.members.iter().map(|other| MemberId(other.id));
         let ids = ids.filter(|id| *id != member.member_id() && !member.is_connected_to(*id));
-        let mut unconnected = self.unconnected.lock().expect("nothing fails under this lock");
+        let mut unconnected = self.unconnected.lock();
         let counted = ids.map(|id| (id, unconnected.get(&id).map_or(1, |periods| periods.saturating_add(1))));
         *unconnected = counted.collect();
     }
 
     fn push(&self, sample: Sample) {
-        let mut samples = self.lock();
+        let mut samples = self.samples.lock();
         samples.push_back(sample);
         if samples.len() > SAMPLES_MAX {
             samples.pop_front();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.samples.lock().expect("nothing fails under this lock")
     }
 }
 

@@ -11,12 +11,10 @@
 use super::sketch::TopSketch;
 use crate::{member::printable, net::transport::buckets, telemetry::origin::CallOrigin};
 use cairn_insight::{Load, LoadRow, REQUEST_BYTES, message};
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -88,7 +86,7 @@ impl LoadTracker {
         let sums = [load.requests as f64, load.bytes as f64, seconds];
         let weight = load.weight() as f64 * scale;
         let add = |to: &mut LoadSums| to.iter_mut().zip(sums).for_each(|(to, sum)| *to += sum * scale);
-        let mut present = self.present();
+        let mut present = self.present.lock();
         add(&mut present.total);
         let [users, addresses, methods, prefixes] = &mut present.sketches;
         users.add(cut(origin.user_name().as_bytes()), weight, add);
@@ -107,7 +105,7 @@ impl LoadTracker {
 
     /// Ends a period of this length. Returns its requests.
     pub(super) fn end_period(&self, seconds: f64) -> u64 {
-        let PeriodCounts { total, sketches, .. } = std::mem::take(&mut *self.present());
+        let PeriodCounts { total, sketches, .. } = std::mem::take(&mut *self.present.lock());
         self.threshold.store(0, Relaxed);
         let row = |name: &[u8], [requests, bytes, busy_seconds]: LoadSums| {
             message!(LoadRow {
@@ -123,7 +121,7 @@ impl LoadTracker {
             message!(Load { seconds, total: Some(row(b"", total)), users, addresses, methods, prefixes });
         // The sum keeps only the heaviest rows.
         let period = Load::sum([&period].into_iter());
-        let mut past = self.past();
+        let mut past = self.past.lock();
         past.push_back(period);
         if past.len() > PERIODS_MAX {
             past.pop_front();
@@ -132,15 +130,7 @@ impl LoadTracker {
     }
 
     pub(super) fn recent(&self) -> Load {
-        Load::mean(self.past().iter())
-    }
-
-    fn present(&self) -> MutexGuard<'_, PeriodCounts> {
-        self.present.lock().expect("nothing fails under this lock")
-    }
-
-    fn past(&self) -> MutexGuard<'_, VecDeque<Load>> {
-        self.past.lock().expect("nothing fails under this lock")
+        Load::mean(self.past.lock().iter())
     }
 }
 

@@ -25,7 +25,8 @@ use crate::{
     telemetry::metrics::{CertificateRole, Metrics},
 };
 use cairn_insight::{CertificateEnd, MemberFacts, message};
-use std::sync::{Arc, Mutex, OnceLock};
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
 
 pub(crate) struct Insight {
     pub load: LoadTracker,
@@ -69,7 +70,7 @@ impl Insight {
     }
 
     pub fn note_renewal(&self, error: Option<String>) {
-        *self.renewal_error.lock().expect("nothing fails under this lock") = Some(error.unwrap_or_default());
+        *self.renewal_error.lock() = Some(error.unwrap_or_default());
     }
 
     /// Adds the settings of the audit log. Its path may well differ between members.
@@ -89,7 +90,7 @@ impl Insight {
         let own = member.clone();
         let mut facts = tokio::task::spawn_blocking(move || own.own_facts()).await.ok()?;
         self.add_audit_settings(&mut facts);
-        let renewal_error = self.renewal_error.lock().expect("nothing fails under this lock").clone();
+        let renewal_error = self.renewal_error.lock().clone();
         facts.renews_certificates = renewal_error.is_some();
         facts.renewal_error = printable(renewal_error.unwrap_or_default());
         facts.client_certificates = self.clients.list();

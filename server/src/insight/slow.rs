@@ -10,11 +10,8 @@ use crate::{
     telemetry::origin::CallOrigin,
 };
 use cairn_insight::{SlowRequest, StageTime, message};
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::VecDeque, time::Duration};
 
 const REQUESTS_MAX: usize = 16;
 
@@ -36,7 +33,7 @@ impl SlowRequests {
             took_ms: ms(spent.total()),
             stages: stages.collect(),
         });
-        let mut requests = self.lock();
+        let mut requests = self.0.lock();
         requests.push_back(request);
         if requests.len() > REQUESTS_MAX {
             requests.pop_front();
@@ -44,10 +41,6 @@ impl SlowRequests {
     }
 
     pub(super) fn list(&self) -> Vec<SlowRequest> {
-        self.lock().iter().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<SlowRequest>> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock().iter().cloned().collect()
     }
 }

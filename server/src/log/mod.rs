@@ -28,6 +28,7 @@ pub use text::{key, sent};
 pub use throttle::LogThrottle;
 
 use cairn_syntax::UnknownName;
+use parking_lot::Mutex;
 use sampler::LogSampler;
 use sink::LogSink;
 use std::{
@@ -35,7 +36,7 @@ use std::{
     panic::Location,
     str::FromStr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU8, Ordering::Relaxed},
     },
     time::SystemTime,
@@ -155,7 +156,7 @@ impl Log {
     /// Changes every file, also after an error, and returns the first error.
     fn each_file(&self, change: impl Fn(&mut LogFile) -> io::Result<()>) -> io::Result<()> {
         let mut result = Ok(());
-        for sink in &mut self.shared.outputs.lock().unwrap_or_else(PoisonError::into_inner).sinks {
+        for sink in &mut self.shared.outputs.lock().sinks {
             if let LogSink::File(file) = sink {
                 result = result.and(change(file));
             }
@@ -185,7 +186,7 @@ impl Log {
         } else {
             line::json(now, level, caller, message, fields)
         };
-        let mut outputs = self.shared.outputs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outputs = self.shared.outputs.lock();
         if outputs.sampler.admits(level, message, now) {
             for sink in &mut outputs.sinks {
                 sink.write(level, &text);

@@ -8,10 +8,11 @@
 
 use super::{Field, Log, LogLevel, Value};
 use cairn_syntax::JsonField;
+use parking_lot::RwLock;
 use std::{
     error::Error,
     fmt,
-    sync::{Arc, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock},
 };
 use tracing::{
     Event, Level, Metadata, Subscriber,
@@ -37,7 +38,7 @@ impl Log {
             subscriber
         });
         if !Arc::ptr_eq(&subscriber.log().shared, &self.shared) {
-            *subscriber.0.write().unwrap_or_else(PoisonError::into_inner) = self.clone();
+            *subscriber.0.write() = self.clone();
             tracing::callsite::rebuild_interest_cache();
         }
     }
@@ -61,7 +62,7 @@ struct LogSubscriber(RwLock<Log>);
 
 impl LogSubscriber {
     fn log(&self) -> Log {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

@@ -11,10 +11,10 @@
 use cairn_engine::io::Fallback;
 use cairn_insight::{MissingProtection, message};
 use cairn_syntax::escape_bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 use tracing::warn;
 
@@ -87,7 +87,7 @@ static MISSING: Mutex<MissingProtections> =
     Mutex::new(MissingProtections { causes: BTreeMap::new(), logged: BTreeSet::new() });
 
 fn missing() -> MutexGuard<'static, MissingProtections> {
-    MISSING.lock().unwrap_or_else(PoisonError::into_inner)
+    MISSING.lock()
 }
 
 /// Notes that a protection cannot work. The first cause stays.

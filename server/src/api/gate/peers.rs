@@ -15,9 +15,10 @@ use crate::{
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{Response, StatusCode};
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 use tokio::task::spawn_blocking;
@@ -39,14 +40,10 @@ struct KeyQuestions {
     open: BTreeSet<String>,
 }
 
-fn lock(questions: &Mutex<KeyQuestions>) -> MutexGuard<'_, KeyQuestions> {
-    questions.lock().expect("nothing fails under this lock")
-}
-
 impl PeerKeys {
     /// Returns whether a member has vouched for this key. Otherwise asks the members, for the caller's next try.
     pub fn confirm(&self, api: &ApiState, id: &str) -> bool {
-        let mut questions = lock(&self.0);
+        let mut questions = self.0.lock();
         if questions.confirmed.iter().any(|confirmed| confirmed == id) {
             return true;
         }
@@ -66,7 +63,7 @@ async fn ask_members(questions: Arc<Mutex<KeyQuestions>>, member: Member, id: St
     while let Some(answer) = answers.next().await {
         if answer.is_ok_and(|answer| answer.status == StatusCode::OK) {
             info!(key = id, "a member vouches for a key that is not applied here yet");
-            let confirmed = &mut lock(&questions).confirmed;
+            let confirmed = &mut questions.lock().confirmed;
             confirmed.push_front(id.clone());
             confirmed.truncate(CONFIRMED_MAX);
             break;
@@ -74,7 +71,7 @@ async fn ask_members(questions: Arc<Mutex<KeyQuestions>>, member: Member, id: St
     }
     drop(answers);
     tokio::time::sleep(QUESTION_PAUSE).await;
-    lock(&questions).open.remove(&id);
+    questions.lock().open.remove(&id);
 }
 
 pub(in crate::api) fn is_key_question(path: &str) -> bool {

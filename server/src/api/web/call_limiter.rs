@@ -6,11 +6,8 @@
 //!           2. an address takes no more permits than it leaves free.
 //! Never     makes a call.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{sync::Notify, time::timeout};
 use tonic::Status;
 
@@ -62,7 +59,7 @@ impl HttpCallLimiter {
     pub(super) async fn acquire(&self, address: &str, is_endless: bool) -> Result<CallPermit, Status> {
         let pool = if is_endless { &self.endless } else { &self.finite };
         let first = {
-            let mut state = pool.lock();
+            let mut state = pool.state.lock();
             let share = state.addresses.entry(address.into()).or_default();
             share.calls += 1;
             share.first.clone()
@@ -83,15 +80,9 @@ impl HttpCallLimiter {
     }
 }
 
-impl PermitPool {
-    fn lock(&self) -> MutexGuard<'_, PermitCounts> {
-        self.state.lock().expect("nothing fails under this lock")
-    }
-}
-
 impl CallPermit {
     fn try_take(&mut self) -> bool {
-        let PermitCounts { free, addresses } = &mut *self.pool.lock();
+        let PermitCounts { free, addresses } = &mut *self.pool.state.lock();
         let share = addresses.get_mut(&self.address).expect("an address stays while it has calls");
         self.is_held = share.held < *free;
         if self.is_held {
@@ -104,7 +95,7 @@ impl CallPermit {
 
 impl Drop for CallPermit {
     fn drop(&mut self) {
-        let PermitCounts { free, addresses } = &mut *self.pool.lock();
+        let PermitCounts { free, addresses } = &mut *self.pool.state.lock();
         let share = addresses.get_mut(&self.address).expect("an address stays while it has calls");
         share.calls -= 1;
         if self.is_held {
@@ -131,6 +122,6 @@ mod tests {
         assert_eq!((greedy.iter().flatten().count(), start.elapsed()), (4, WAIT_TIMEOUT));
         assert!(calls.acquire("b", true).await.is_ok() && calls.acquire("a", false).await.is_ok());
         drop(greedy);
-        assert!(calls.endless.lock().addresses.is_empty());
+        assert!(calls.endless.state.lock().addresses.is_empty());
     }
 }

@@ -27,10 +27,8 @@ use futures_util::{future::BoxFuture, stream};
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use std::{
-    future::poll_fn,
-    sync::{Arc, Mutex},
-};
+use parking_lot::Mutex;
+use std::{future::poll_fn, sync::Arc};
 use tonic::Status;
 
 /// A request is received, then decoded or rewritten, and then framed for the member.
@@ -56,7 +54,7 @@ impl ClientMemory {
 impl MemoryShare for ClientMemory {
     fn reserve_response(&self, bytes: usize) -> BoxFuture<'_, MemoryGuard> {
         // The call must not wait for a pool of which it holds a part. So its window moves to another one.
-        if let Some(window) = &mut *self.window.lock().expect("nothing fails under this lock") {
+        if let Some(window) = &mut *self.window.lock() {
             *window = self.account.charge(MemoryPool::Windows, window.bytes());
         }
         Box::pin(

@@ -14,12 +14,13 @@ pub use keys::{KeyError, SigningMethod};
 use crate::security::file_stamps::FileStamps;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use keys::JwtKeys;
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 #[doc(hidden)]
@@ -82,7 +83,7 @@ impl JwtProvider {
     }
 
     pub fn signs(&self) -> bool {
-        self.lock().keys.signs()
+        self.state.lock().keys.signs()
     }
 
     /// Loads the keys again if their files have changed. Returns true if it did. If the new keys cannot be used, the
@@ -91,12 +92,12 @@ impl JwtProvider {
     pub fn reload_if_changed(&self) -> Result<bool, KeyError> {
         let stamps = FileStamps::read(self.config.files());
         // The stamps change before the keys are loaded, so files that cannot be used are reported only once.
-        let earlier_stamps = std::mem::replace(&mut self.lock().stamps, stamps.clone());
+        let earlier_stamps = std::mem::replace(&mut self.state.lock().stamps, stamps.clone());
         if earlier_stamps == stamps {
             return Ok(false);
         }
         let keys = Arc::new(JwtKeys::load(&self.config)?);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.keys = keys;
         state.verified.clear();
         Ok(true)
@@ -104,7 +105,7 @@ impl JwtProvider {
 
     /// Returns a new token for a user.
     pub fn sign(&self, user: &str, revision: u64, now_s: u64) -> Result<String, VerifyOnly> {
-        let keys = self.lock().keys.clone();
+        let keys = self.state.lock().keys.clone();
         let part = |value: Value| URL_SAFE_NO_PAD.encode(value.to_string());
         let header = part(json!({ "alg": self.config.method.name(), "typ": "JWT" }));
         let ends_s = now_s.saturating_add(self.config.ttl_s);
@@ -121,14 +122,14 @@ impl JwtProvider {
         }
         let digest: [u8; 32] = Sha256::digest(token).into();
         let (keys, known) = {
-            let state = self.lock();
+            let state = self.state.lock();
             (state.keys.clone(), state.verified.get(&digest).cloned())
         };
         let claims = match known {
             Some(claims) => claims,
             None => {
                 let claims = check(token, self.config.method, &keys, now_s)?;
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if Arc::ptr_eq(&state.keys, &keys) {
                     if state.verified.len() >= CACHED_MAX {
                         state.verified.retain(|_, claims| claims.is_unexpired(now_s));
@@ -142,10 +143,6 @@ impl JwtProvider {
             }
         };
         claims.is_unexpired(now_s).then_some(claims)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, JwtState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -216,7 +213,7 @@ mod tests {
         let jwt = hmac(dir.path(), method);
         let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
         let signed = format!("{}.{}", part(&header), part(&claims));
-        let signature = jwt.lock().keys.sign(signed.as_bytes()).expect("signed");
+        let signature = jwt.state.lock().keys.sign(signed.as_bytes()).expect("signed");
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 
@@ -299,7 +296,7 @@ mod tests {
             let token = jwt.sign("bob", revision, 1_000).expect("signed");
             assert!(jwt.verify(&token, 1_000).is_some());
         }
-        assert!(jwt.lock().verified.len() <= CACHED_MAX);
+        assert!(jwt.state.lock().verified.len() <= CACHED_MAX);
         assert!(jwt.verify(&first, 1_000).is_some());
         assert_eq!(jwt.reload_if_changed().ok(), Some(false), "nothing has changed");
         let fresh = dir.path().join("fresh");

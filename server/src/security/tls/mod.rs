@@ -35,12 +35,9 @@ pub mod x509 {
 use crate::{log::json, security::file_stamps::FileStamps};
 use expiries::{CertificateExpiry, ClientExpiries};
 use load::TlsError;
+use parking_lot::Mutex;
 use settings::{DialTlsSettings, ListenerTlsSettings};
-use std::{
-    path::Path,
-    sync::{Mutex, PoisonError},
-    time::SystemTime,
-};
+use std::{path::Path, time::SystemTime};
 use tracing::{info, warn};
 use x509::CertificateInfo;
 
@@ -118,7 +115,7 @@ impl<S: TlsSource> ReloadingTls<S> {
     /// Returns the settings for the current content of the files. It looks at every file, so call it from a thread
     /// that may block.
     pub fn current(&self) -> S::Loaded {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let stamps = stamps(&self.settings);
         if stamps != state.stamps {
             state.stamps = stamps;
@@ -139,17 +136,17 @@ impl<S: TlsSource> ReloadingTls<S> {
 
     /// Returns the loaded authority that ends first. It may wait for a thread that loads the files.
     pub(crate) fn first_authority(&self) -> Option<CertificateExpiry> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).authority.clone()
+        self.state.lock().authority.clone()
     }
 
     /// Returns the certificate of an accepted client that ends first.
     pub(crate) fn first_client(&self) -> Option<CertificateExpiry> {
         let now_s = x509::unix_seconds(SystemTime::now());
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner).first(now_s)
+        self.clients.lock().first(now_s)
     }
 
     fn record_client(&self, facts: &CertificateInfo) {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner).record(facts);
+        self.clients.lock().record(facts);
     }
 }
 

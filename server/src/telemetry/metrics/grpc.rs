@@ -8,11 +8,8 @@
 use super::{Counter, Histogram};
 use cairn_proto::methods::{self, Method, MethodKind};
 use cairn_syntax::MetricsText;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use parking_lot::RwLock;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The names of gRPC's codes, by number.
 pub const CODES: [&str; 17] = [
@@ -99,10 +96,10 @@ impl GrpcMetrics {
         let Some(version) = version.filter(|version| is_version(version)) else {
             return self.unversioned[index].add(1);
         };
-        if let Some(counters) = self.versioned.read().unwrap_or_else(PoisonError::into_inner).get(version) {
+        if let Some(counters) = self.versioned.read().get(version) {
             return counters[index].add(1);
         }
-        let mut versioned = self.versioned.write().unwrap_or_else(PoisonError::into_inner);
+        let mut versioned = self.versioned.write();
         // Invented versions have their own limit, so they cannot crowd out versions of etcd's API.
         let others = || versioned.keys().filter(|known| !is_api_version(known)).count();
         if !is_api_version(version) && !versioned.contains_key(version) && others() >= CLIENT_VERSIONS_MAX {
@@ -144,7 +141,7 @@ impl GrpcMetrics {
     }
 
     fn render_clients(&self, text: &mut MetricsText) {
-        let versioned = self.versioned.read().unwrap_or_else(PoisonError::into_inner);
+        let versioned = self.versioned.read();
         let known = versioned.iter().map(|(version, counters)| (&**version, &**counters));
         let mut samples = Vec::new();
         for (version, counters) in known.chain([(UNKNOWN_VERSION, &self.unversioned)]) {

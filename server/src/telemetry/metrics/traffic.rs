@@ -11,10 +11,8 @@ use crate::{
     member::{MemberStatus, config::PeerTime},
 };
 use cairn_syntax::MetricsText;
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard},
-};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 
 const STAGE_SECONDS: (f64, usize) = (0.000_025, 20);
 const SEND_SECONDS: (f64, usize) = (0.001, 14);
@@ -100,11 +98,7 @@ impl TrafficMetrics {
     }
 
     pub fn peer_timed(&self, peer: u64, what: PeerTime, seconds: f64) {
-        self.peers().entry(peer).or_default().0[what as usize].observe(seconds);
-    }
-
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<u64, PeerHistograms>> {
-        self.peers.lock().expect("nothing fails under this lock")
+        self.peers.lock().entry(peer).or_default().0[what as usize].observe(seconds);
     }
 
     pub(super) fn render(&self, text: &mut MetricsText, status: Option<&MemberStatus>) {
@@ -130,7 +124,7 @@ impl TrafficMetrics {
             self.installing.get(),
         );
         let Some(status) = status.filter(|status| !status.peers.is_empty()) else { return };
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         for (index, (name, label, help)) in OF_PEERS.into_iter().enumerate() {
             text.family(name, "histogram", help);
             for peer in &status.peers {

@@ -44,8 +44,9 @@ use futures_util::{
 };
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use parking_lot::Mutex;
 use prost::Message;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use tower::Service as _;
 
@@ -149,7 +150,7 @@ pub(super) async fn call_unary(
 /// Opens the stream of a call that has the permission.
 pub(super) async fn open_stream(call: &GrpcCall, message: Bytes) -> Result<EncodedStream, RpcStatus> {
     let response = call_server(call.route.method, Some(call), message).await??;
-    let stream = response.extensions().get::<StreamExtension>().and_then(|stream| stream.lock().ok()?.take());
+    let stream = response.extensions().get::<StreamExtension>().and_then(|stream| stream.lock().take());
     Ok(stream.expect("a streaming method ends with `respond_with_stream`"))
 }
 
