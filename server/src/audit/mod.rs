@@ -144,15 +144,18 @@ impl AuditLog {
         }
         let only_rises = old_prefix_levels == prefix_levels && self.levels().default < new.levels.default;
         // The first mark of a run has the levels of that moment.
-        let mut mark = self.position.get().map(|_| QueueEntry::Levels(level, prefix_levels));
+        let has_begun = self.position.get().is_some();
+        let mark = QueueEntry::Levels(level, prefix_levels);
         // A mark must never promise lines that the log does not take.
-        if let Some(mark) = mark.take_if(|_| !only_rises) {
+        if !has_begun {
+            *self.rules.write() = new;
+        } else if only_rises {
+            *self.rules.write() = new;
+            self.queue.push(mark);
+        } else {
             self.queue.push(mark);
             self.queue.flush().await;
-        }
-        *self.rules.write() = new;
-        if let Some(mark) = mark {
-            self.queue.push(mark);
+            *self.rules.write() = new;
         }
         Ok(())
     }
