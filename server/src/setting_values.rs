@@ -5,7 +5,7 @@
 //! Never     applies a value.
 
 use crate::{
-    audit::AuditLevels,
+    audit::{AuditLevels, LevelError},
     member::setting::{SharedSetting, parse_retention, retention_text},
 };
 use cairn_syntax::{parse_int, parse_list, parse_size};
@@ -17,50 +17,60 @@ const QUOTA_BYTES_MIN: u64 = 1_000_000;
 const REQUEST_BYTES: RangeInclusive<u64> = 100_000..=10 << 20;
 const VALUE_BYTES_MAX: usize = 4 << 10;
 
-/// Returns the stored form of a value, or what to write instead.
-pub(crate) fn parse(setting: SharedSetting, text: &str) -> Result<String, String> {
+/// Why a value is refused. Each text says what to write instead.
+#[derive(PartialEq, Debug, thiserror::Error)]
+pub(crate) enum ValueError {
+    #[error("write at most 4 KiB")]
+    TooLong,
+    #[error("write a size of at least 1MB, such as 8GB")]
+    Quota,
+    #[error("write a size from 100kB to 10MiB")]
+    RequestBytes,
+    #[error("write a time such as 30m, 8h or 7d, or 0 to keep all history")]
+    Retention,
+    #[error("write a name such as audit.log: it lies in the data directory")]
+    FileName,
+    #[error(transparent)]
+    Level(#[from] LevelError),
+    #[error("write names or addresses without ports, with commas between")]
+    Hosts,
+}
+
+/// Returns the stored form of a value.
+pub(crate) fn parse(setting: SharedSetting, text: &str) -> Result<String, ValueError> {
     if text.len() > VALUE_BYTES_MAX {
-        return Err("write at most 4 KiB".into());
+        return Err(ValueError::TooLong);
     }
     let size = || parse_int(text).and_then(|bytes| u64::try_from(bytes).ok()).or_else(|| parse_size(text));
-    let parsed = match setting {
+    match setting {
         SharedSetting::Quota => {
             let bytes = size().filter(|bytes| (QUOTA_BYTES_MIN..=i64::MAX as u64).contains(bytes));
-            bytes.map(|bytes| bytes.to_string()).ok_or("write a size of at least 1MB, such as 8GB")
+            bytes.map(|bytes| bytes.to_string()).ok_or(ValueError::Quota)
         }
         SharedSetting::RequestBytes => {
             let bytes = size().filter(|bytes| REQUEST_BYTES.contains(bytes));
-            bytes.map(|bytes| bytes.to_string()).ok_or("write a size from 100kB to 10MiB")
+            bytes.map(|bytes| bytes.to_string()).ok_or(ValueError::RequestBytes)
         }
-        SharedSetting::Retention => {
-            let compaction = parse_retention(text).map(retention_text);
-            compaction.ok_or("write a time such as 30m, 8h or 7d, or 0 to keep all history")
-        }
+        SharedSetting::Retention => parse_retention(text).map(retention_text).ok_or(ValueError::Retention),
         SharedSetting::AuditLog => {
             let is_name = text.ends_with(".log") && text.chars().all(is_of_file_name);
-            is_name
-                .then(|| text.to_owned())
-                .ok_or("write a name such as audit.log: it lies in the data directory")
+            if is_name { Ok(text.to_owned()) } else { Err(ValueError::FileName) }
         }
         SharedSetting::AuditLevel => {
-            AuditLevels::parse(text, &[]).map_err(|error| error.to_string())?;
+            AuditLevels::parse(text, &[])?;
             Ok(text.to_owned())
         }
         SharedSetting::AuditPrefixLevels => {
             let rules = parse_list(text);
-            AuditLevels::parse("none", &rules).map_err(|error| error.to_string())?;
+            AuditLevels::parse("none", &rules)?;
             Ok(rules.join(","))
         }
         SharedSetting::CertificateHosts => {
             let hosts = parse_list(&text.to_ascii_lowercase());
             let is_host = |host: &String| !host.ends_with('.') && ServerName::try_from(host.as_str()).is_ok();
-            let are_hosts = hosts.iter().all(is_host);
-            are_hosts
-                .then(|| hosts.join(","))
-                .ok_or("write names or addresses without ports, with commas between")
+            if hosts.iter().all(is_host) { Ok(hosts.join(",")) } else { Err(ValueError::Hosts) }
         }
-    };
-    parsed.map_err(str::to_owned)
+    }
 }
 
 fn is_of_file_name(c: char) -> bool {

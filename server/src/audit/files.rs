@@ -5,7 +5,7 @@
 //! Holds     the result names each of these files that could not be read.
 //! Never     trusts a name for the order or the completeness of the lines: the marks tell both.
 
-use cairn_insight::audit::AuditSearch;
+use cairn_insight::audit::{AuditFileError, AuditSearch};
 use cairn_syntax::escape_bytes;
 use std::{
     fmt::Display,
@@ -23,10 +23,14 @@ const YEAR_DIGITS: usize = 4;
 pub(super) fn read_all(path: &Path, search: &mut AuditSearch) -> Vec<String> {
     let mut unread = Vec::new();
     // The current file comes first. If it is rotated meanwhile, the list has it again under its new name.
-    unread.extend(read_one(path, search).err());
+    unread.extend(read_one(path, search).err().map(|error| describe(path, error)));
     let dir = Path::new(".").join(path.with_file_name(""));
     match rotated_files(&dir, path) {
-        Ok(files) => unread.extend(files.iter().filter_map(|file| read_one(file, search).err())),
+        Ok(files) => {
+            for file in &files {
+                unread.extend(read_one(file, search).err().map(|error| describe(file, error)));
+            }
+        }
         Err(error) => unread.push(describe(&dir, error)),
     }
     if unread.len() > UNREAD_FILES_MAX {
@@ -36,12 +40,21 @@ pub(super) fn read_all(path: &Path, search: &mut AuditSearch) -> Vec<String> {
     unread
 }
 
-fn read_one(path: &Path, search: &mut AuditSearch) -> Result<(), String> {
+/// Why a file was not searched, or not to its end.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Open(io::Error),
+    #[error(transparent)]
+    Content(AuditFileError),
+}
+
+fn read_one(path: &Path, search: &mut AuditSearch) -> Result<(), ReadError> {
     match File::open(path) {
-        Ok(file) => search.read_file(BufReader::new(file)).map_err(|error| describe(path, error)),
+        Ok(file) => search.read_file(BufReader::new(file)).map_err(ReadError::Content),
         // A rotation has just taken it. If its lines are in no other file, the marks show that.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(describe(path, error)),
+        Err(error) => Err(ReadError::Open(error)),
     }
 }
 

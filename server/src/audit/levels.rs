@@ -16,7 +16,7 @@ pub(super) enum AuditLevel {
     All,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(PartialEq, Debug, thiserror::Error)]
 pub(crate) enum LevelError {
     #[error("{0:?} is no level of the audit log: use none, deletes, writes or all")]
     Unknown(String),

@@ -15,7 +15,7 @@ mod run;
 mod writer;
 
 pub(crate) use call::{CallAudit, RouteRequest};
-pub(crate) use levels::AuditLevels;
+pub(crate) use levels::{AuditLevels, LevelError};
 pub(crate) use run::begin_run;
 
 use crate::config::AuditConfig;
@@ -27,7 +27,7 @@ use cairn_insight::{
 };
 use cairn_mvcc::Event;
 use cairn_syntax::MetricsText;
-use levels::{AuditLevel, LevelError};
+use levels::AuditLevel;
 use output::AuditOutput;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use queue::{AuditedKey, LineGroup, LineQueue, QueueEntry};

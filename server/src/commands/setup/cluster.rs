@@ -45,6 +45,9 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const QUIET_TIME: Duration = Duration::from_secs(8);
 const UNHEALTHY: &str = "a voter is down. Start it, or run `cairnctl member remove` on another member";
 
+/// The settings of a cluster, by name.
+pub type SettingValues = BTreeMap<String, String>;
+
 fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     urls.iter().map(|url| Endpoint::new(url)).collect()
 }
@@ -156,9 +159,9 @@ impl ClusterClient {
     /// Returns all settings of the cluster afterwards.
     pub async fn change_settings(
         &self,
-        values: BTreeMap<String, String>,
+        values: SettingValues,
         is_automatic: bool,
-    ) -> Result<BTreeMap<String, String>, SetupError> {
+    ) -> Result<SettingValues, SetupError> {
         let request = message!(SettingsRequest { values, is_automatic });
         let change =
             async || match SettingsClient::new(self.channel.clone()).change_settings(request.clone()).await {
@@ -174,7 +177,7 @@ impl ClusterClient {
         self.retry(what, None, change).await?.map_err(|reason| SetupError::Stalled { what, reason })
     }
 
-    pub async fn settings(&self) -> Result<BTreeMap<String, String>, SetupError> {
+    pub async fn settings(&self) -> Result<SettingValues, SetupError> {
         self.change_settings(BTreeMap::new(), false).await
     }
 

@@ -9,7 +9,7 @@ use super::{ServiceResult, authorize};
 use crate::{
     api::grpc::status::RpcStatus,
     member::{Member, setting::SharedSetting},
-    setting_values,
+    setting_values::{self, ValueError},
 };
 use cairn_core::registry::{RegistryChange, SettingsChange};
 use cairn_insight::{SettingsRequest, SettingsResponse, message, settings_server};
@@ -19,35 +19,56 @@ use tracing::info;
 
 pub(super) struct SettingsService;
 
-/// Returns the stored form of a value.
-fn check(member: &Member, name: &str, value: &str) -> Result<String, String> {
+/// Why a change of a setting is refused.
+#[derive(Debug, thiserror::Error)]
+enum SettingError {
+    #[error("there is no setting {name:?}: did you mean {nearest}?")]
+    Misspelled { name: String, nearest: String },
+    #[error("there is no setting {0:?}: there are {names}", names = SharedSetting::ALL.map(SharedSetting::name).join(", "))]
+    Unknown(String),
+    #[error("{0} needs a cluster that `cairn init` has made")]
+    NoAuthority(String),
+    #[error("{name} cannot be {value:?}: {source}")]
+    Value { name: String, value: String, source: ValueError },
+    #[error(
+        "a quota of {} would stop all writes, because the store takes {}",
+        format_size(*.quota_bytes),
+        format_size(*.used_bytes)
+    )]
+    QuotaBelowUse { quota_bytes: u64, used_bytes: u64 },
+}
+
+/// Returns the stored form of a value. An empty value restores the default.
+fn check(member: &Member, name: &str, value: &str) -> Result<String, SettingError> {
     let Some(setting) = SharedSetting::named(name) else {
         let names = SharedSetting::ALL.map(SharedSetting::name);
         return Err(match nearest(name, names.into_iter()) {
-            Some(near) => format!("there is no setting {name:?}: did you mean {near}?"),
-            None => format!("there is no setting {name:?}: there are {}", names.join(", ")),
+            Some(near) => SettingError::Misspelled { name: name.to_owned(), nearest: near.to_owned() },
+            None => SettingError::Unknown(name.to_owned()),
         });
     };
     if value.is_empty() {
-        check_room(member, setting, crate::member::config::QUOTA_BYTES_DEFAULT.unsigned_abs())?;
+        check_quota(member, setting, crate::member::config::QUOTA_BYTES_DEFAULT.unsigned_abs())?;
         return Ok(String::new());
     }
     if setting == SharedSetting::CertificateHosts && member.registry().authority.is_none() {
-        return Err(format!("{name} needs a cluster that `cairn init` has made"));
+        return Err(SettingError::NoAuthority(name.to_owned()));
     }
-    let stored = setting_values::parse(setting, value)
-        .map_err(|advice| format!("{name} cannot be {value:?}: {advice}"))?;
-    check_room(member, setting, stored.parse().unwrap_or(u64::MAX))?;
+    let stored = setting_values::parse(setting, value).map_err(|source| SettingError::Value {
+        name: name.to_owned(),
+        value: value.to_owned(),
+        source,
+    })?;
+    check_quota(member, setting, stored.parse().unwrap_or(u64::MAX))?;
     Ok(stored)
 }
 
-fn check_room(member: &Member, setting: SharedSetting, quota_bytes: u64) -> Result<(), String> {
+fn check_quota(member: &Member, setting: SharedSetting, quota_bytes: u64) -> Result<(), SettingError> {
     let (_, used_bytes, _) = member.gauges();
-    if setting != SharedSetting::Quota || used_bytes < quota_bytes {
-        return Ok(());
+    if setting == SharedSetting::Quota && used_bytes >= quota_bytes {
+        return Err(SettingError::QuotaBelowUse { quota_bytes, used_bytes });
     }
-    let [quota, used] = [quota_bytes, used_bytes].map(format_size);
-    Err(format!("a quota of {quota} would stop all writes, because the store takes {used}"))
+    Ok(())
 }
 
 #[tonic::async_trait]
