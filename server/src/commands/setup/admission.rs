@@ -178,7 +178,7 @@ impl Applicant<'_> {
             return Ok(());
         }
         if own.cluster_id != grant.cluster_id && self.machine.service.is_running() {
-            let client = ClusterClient::as_root(&[earlier.member.client_url()], &self.machine.pki)?;
+            let client = ClusterClient::as_root(&[earlier.member.client_url()], &self.machine.pki).await?;
             if client.finds_live_cluster().await {
                 return Err(SetupError::StillRuns);
             }

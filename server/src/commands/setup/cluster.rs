@@ -13,6 +13,7 @@ use crate::{
         pki::{PkiDir, token::random_secret},
         tls::{
             DialTls,
+            load::TlsError,
             settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
         },
     },
@@ -33,7 +34,10 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use tonic::{Code, Status};
 
 /// A step fails after this time without progress.
@@ -57,6 +61,16 @@ fn unless_done<T>(result: Result<T, Status>, done: RpcError) -> Result<(), Statu
     result.map(drop).or_else(|status| if status.message() == done.text { Ok(()) } else { Err(status) })
 }
 
+/// Reads the certificate of the user root. This blocks while another process changes the directory.
+fn load_root_tls(pki: &PkiDir) -> Result<DialTls, TlsError> {
+    let trust =
+        ServerTrust::Authorities { file: pki.file("ca.pem"), revoked: None, allowed: AllowedSubjects::Any };
+    // The running member holds this lock while it replaces the key and the certificate, as after a recovery.
+    let _lock = pki.lock()?;
+    let identity = Some((pki.file("root.pem"), pki.file("root.key")));
+    DialTls::new(DialTlsSettings { shown: identity, trust, protocol: TlsProtocol::default() })
+}
+
 pub struct ClusterClient {
     channel: Channel,
     /// A refusal of this machine's certificate will not pass.
@@ -75,16 +89,10 @@ impl ClusterClient {
     }
 
     /// Returns a client that shows the certificate of the user root.
-    pub fn as_root(urls: &[String], pki: &PkiDir) -> Result<ClusterClient, SetupError> {
-        let trust = ServerTrust::Authorities {
-            file: pki.file("ca.pem"),
-            revoked: None,
-            allowed: AllowedSubjects::Any,
-        };
-        // The running member holds this lock while it replaces the key and the certificate, as after a recovery.
-        let _lock = pki.lock()?;
-        let shown = Some((pki.file("root.pem"), pki.file("root.key")));
-        let tls = DialTls::new(DialTlsSettings { shown, trust, protocol: TlsProtocol::default() })?;
+    pub async fn as_root(urls: &[String], pki: &PkiDir) -> Result<ClusterClient, SetupError> {
+        let pki = pki.clone();
+        let loaded = spawn_blocking(move || load_root_tls(&pki)).await;
+        let tls = loaded.expect("reading certificates does not panic")?;
         Ok(ClusterClient::new(urls, PeerDialer { tls: Some(Arc::new(tls)) }))
     }
 

@@ -165,7 +165,7 @@ impl Founder<'_> {
         machine.pki.renew()?;
         eprintln!("Starting the member.");
         machine.service.start().await?;
-        let client = ClusterClient::as_root(&[member.client_url()], &machine.pki)?;
+        let client = ClusterClient::as_root(&[member.client_url()], &machine.pki).await?;
         let members = client.members(Some(&machine.service)).await?;
         let own_id = members.header.unwrap_or_default().member_id;
         if members.members.iter().any(|own| own.id == own_id && !own.peer_urls.contains(&member.peer_url())) {

@@ -54,7 +54,7 @@ pub async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
         // The quorum may need this member.
         machine.service.start().await?;
     }
-    let client = ClusterClient::as_root(&settings.endpoints, &machine.pki)?.ending_at_refusal();
+    let client = ClusterClient::as_root(&settings.endpoints, &machine.pki).await?.ending_at_refusal();
     let joiner = Joiner { machine: &machine, client: &client, member: &member, flags };
     joiner.add_learner().await?;
     let record = joiner.start_and_catch_up().await?;
@@ -159,7 +159,7 @@ impl Joiner<'_> {
 
     /// Waits until the member has applied what the cluster has now. Returns false if the member ends before.
     async fn catch_up(&self) -> Result<bool, SetupError> {
-        let own = ClusterClient::as_root(&[self.member.client_url()], &self.machine.pki)?;
+        let own = ClusterClient::as_root(&[self.member.client_url()], &self.machine.pki).await?;
         let data_dir =
             self.machine.config()?.map(|config| config.data_dir.join("member")).unwrap_or_default();
         let goal = self.client.wait_for_status().await?;

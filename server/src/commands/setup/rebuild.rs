@@ -65,7 +65,7 @@ impl StoreRebuild<'_> {
             return Err(SetupError::HasWalDir);
         }
         let endpoints = machine.known_endpoints()?;
-        if let Ok(client) = ClusterClient::as_root(&endpoints, &machine.pki)
+        if let Ok(client) = ClusterClient::as_root(&endpoints, &machine.pki).await
             && !endpoints.is_empty()
             && client.finds_live_cluster().await
         {

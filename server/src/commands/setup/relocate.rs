@@ -30,7 +30,7 @@ pub async fn relocate(machine: &Machine, old: &MemberAddress, new: &MemberAddres
     if endpoints.iter().any(|url| *url != old.client_url()) {
         // The quorum may need this member.
         machine.service.start().await?;
-        let client = ClusterClient::as_root(&endpoints, &machine.pki)?.ending_at_refusal();
+        let client = ClusterClient::as_root(&endpoints, &machine.pki).await?.ending_at_refusal();
         let members = client.members(None).await?.members;
         let own = machine.find_own(&members, old).or_else(|| machine.find_own(&members, new));
         client.set_peer_url(own.ok_or(SetupError::Removed)?.id, new.peer_url()).await?;
