@@ -18,9 +18,10 @@ pub fn help() -> String {
         "cairn: a key-value store that speaks the etcd v3 API\n\n\
          Usage: cairn [flags]\n       \
          cairn init                      found a secure cluster, see cairn init --help\n       \
-         cairn join ADDRESS --token T    add this machine to it; cairn token prints such a line\n       \
+         cairn join ADDRESS --token T    add this machine to it\n       \
+         cairn token                     print such a line for one more machine\n       \
          cairn dev [--members 3]         a cluster to try things on\n       \
-         cairn cert init|issue|rotate    certificates, see cairn cert --help\n       \
+         cairn cert COMMAND              init, issue, rotate or revoke certificates, see cairn cert --help\n       \
          cairn gateway start             one TCP address for a cluster, see cairn gateway --help\n       \
          cairn grpc-proxy start          a proxy that shares watches, see cairn grpc-proxy --help\n\n\
          By default it keeps its data in ./default.etcd and listens on localhost:2379 for clients. Flags are those\n\
@@ -120,6 +121,16 @@ mod tests {
         let wraps = |line: &&str| !line.starts_with("  --");
         let longest = text.lines().filter(wraps).max_by_key(|line| line.len()).expect("lines");
         assert!(longest.len() <= WIDTH + INDENT, "{longest}");
+    }
+
+    #[test]
+    fn the_usage_names_every_command() {
+        let text = help();
+        let usage = text.split("\n\n").nth(1).expect("the second paragraph");
+        for command in ["init", "join", "token", "dev", "cert", "gateway", "grpc-proxy"] {
+            assert!(usage.contains(&format!("\n       cairn {command} ")), "{command}");
+        }
+        assert!(usage.contains("init, issue, rotate or revoke"), "{usage}");
     }
 
     // rule: FL-8
