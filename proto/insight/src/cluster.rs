@@ -103,13 +103,18 @@ impl ClusterFacts {
     /// Returns the certificate that each user has shown last from each address, at any member.
     pub fn newest_client_certificates(&self) -> Vec<&ShownCertificate> {
         let mut newest = BTreeMap::new();
-        for shown in self.members.iter().flat_map(|member| &member.client_certificates) {
-            let known = newest.entry((&shown.user, &shown.address, shown.is_of_machine)).or_insert(shown);
-            let is_same = known.key_id == shown.key_id && known.not_after_s == shown.not_after_s;
-            let is_newer =
-                if is_same { shown.connections > known.connections } else { shown.age_ms < known.age_ms };
+        for certificate in self.members.iter().flat_map(|member| &member.client_certificates) {
+            let known = newest
+                .entry((&certificate.user, &certificate.address, certificate.is_of_machine))
+                .or_insert(certificate);
+            let is_same = known.key_id == certificate.key_id && known.not_after_s == certificate.not_after_s;
+            let is_newer = if is_same {
+                certificate.connections > known.connections
+            } else {
+                certificate.age_ms < known.age_ms
+            };
             if is_newer {
-                *known = shown;
+                *known = certificate;
             }
         }
         newest.into_values().collect()

@@ -185,11 +185,11 @@ impl CallAudit {
     /// Writes the lines of the operations that their levels ask for, after one for the call itself if `logs_call`.
     fn write(&self, notes: &CallNotes, code: u32, response_bytes: u64, logs_call: bool) {
         let levels = self.log.levels();
-        let is_refused_stranger = self.is_refused_stranger(notes, code);
+        let is_unauthenticated_failure = self.is_unauthenticated_failure(notes, code);
         let is_denied = code == errors::PERMISSION_DENIED.code;
         let is_wanted = |operation: &&KeyOperation| {
             let needed = match operation.op {
-                _ if is_refused_stranger => AuditLevel::All,
+                _ if is_unauthenticated_failure => AuditLevel::All,
                 _ if is_denied => AuditLevel::Deletes,
                 AuditOperation::Delete => AuditLevel::Deletes,
                 AuditOperation::Put => AuditLevel::Writes,
@@ -221,8 +221,8 @@ impl CallAudit {
         self.log.push_keys(&line, keys);
     }
 
-    fn is_refused_stranger(&self, notes: &CallNotes, code: u32) -> bool {
-        code != 0 && self.origin.is_stranger() && notes.user.as_deref().is_none_or(str::is_empty)
+    fn is_unauthenticated_failure(&self, notes: &CallNotes, code: u32) -> bool {
+        code != 0 && self.origin.is_unauthenticated() && notes.user.as_deref().is_none_or(str::is_empty)
     }
 
     /// Returns the lowest level at which the call itself gets a line.
@@ -230,7 +230,7 @@ impl CallAudit {
         match self.rule() {
             Audit::Login if notes.is_failed_login => AuditLevel::None,
             Audit::Login if code == 0 => AuditLevel::Writes,
-            _ if self.is_refused_stranger(notes, code) => AuditLevel::All,
+            _ if self.is_unauthenticated_failure(notes, code) => AuditLevel::All,
             _ if code == errors::PERMISSION_DENIED.code => AuditLevel::None,
             Audit::Changes if !notes.is_change => AuditLevel::All,
             Audit::Deletes => AuditLevel::Deletes,

@@ -91,7 +91,7 @@ impl AuditOutput {
     pub fn reopen(&mut self) {
         if self.is_regular {
             self.renewal_failed_at = None;
-        } else if let Err(error) = self.wait_for_disk(AuditOutput::open_again) {
+        } else if let Err(error) = self.wait_for_disk(AuditOutput::reopen_file) {
             warn!(%error, "cannot reopen the audit log; its lines go on into the old file");
         }
     }
@@ -159,10 +159,10 @@ impl AuditOutput {
         }
         let path = self.path.display().to_string();
         if open.nlink() == 0 {
-            self.open_again()?;
+            self.reopen_file()?;
             warn!(path, "the audit log was removed; the member has made it again");
         } else if has_path {
-            self.open_again()?;
+            self.reopen_file()?;
             info!(path, "the audit log was truncated");
         } else {
             if !self.may_renew() {
@@ -171,7 +171,7 @@ impl AuditOutput {
             if named.is_none() {
                 thread::sleep(CREATE_DELAY);
             }
-            let reopened = self.open_again();
+            let reopened = self.reopen_file();
             let is_new = reopened.is_ok();
             self.note_renewal(reopened);
             return Ok(is_new);
@@ -179,7 +179,7 @@ impl AuditOutput {
         Ok(true)
     }
 
-    fn open_again(&mut self) -> io::Result<()> {
+    fn reopen_file(&mut self) -> io::Result<()> {
         self.file.reopen()?;
         self.is_regular = self.file.metadata()?.is_file();
         self.is_torn = ends_within_a_line(&self.path);

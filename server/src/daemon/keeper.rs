@@ -94,7 +94,7 @@ impl PkiKeeper {
             self.keep_key(own, &signer).await?;
         }
         let Some(next) = &authority.next else { return Ok(PassEnd::Done) };
-        if !self.take_up(&authority, next).await? {
+        if !self.fetch_next_authority(&authority, next).await? {
             return Ok(PassEnd::Waiting);
         }
         self.report(next, signer.id == next.id).await?;
@@ -161,7 +161,11 @@ impl PkiKeeper {
     }
 
     /// Gets the key of the next authority, and trusts it. Returns false if no member has handed it over.
-    async fn take_up(&self, present: &AuthorityRecord, next: &NextAuthority) -> Result<bool, PkiError> {
+    async fn fetch_next_authority(
+        &self,
+        present: &AuthorityRecord,
+        next: &NextAuthority,
+    ) -> Result<bool, PkiError> {
         let keys = self.pki.with_files(|dir| dir.read(KEYS_FILE)).await?;
         if !Authority::all_in(&next.certificate, &keys).is_empty() {
             self.follow_authority(present).await?;
@@ -170,9 +174,11 @@ impl PkiKeeper {
         let cluster = self.pki.member.cluster_view();
         let holders = next.holders.iter().filter(|id| self.pki.member.is_connected_to(MemberId(**id)));
         for url in holders.filter_map(|id| cluster.members.get(*id)).flat_map(peer_urls_of) {
-            let answer = self.pki.member.ask_peer_url(&url, AUTHORITY_PATH).await;
-            let Some(answer) = answer.ok().filter(|answer| answer.status == StatusCode::OK) else { continue };
-            let keys = String::from_utf8_lossy(&answer.body);
+            let response = self.pki.member.ask_peer_url(&url, AUTHORITY_PATH).await;
+            let Some(response) = response.ok().filter(|response| response.status == StatusCode::OK) else {
+                continue;
+            };
+            let keys = String::from_utf8_lossy(&response.body);
             if let Some(authority) = Authority::all_in(&next.certificate, &keys).pop() {
                 self.pki.with_files(move |dir| dir.keep_key(&authority)).await?;
                 self.follow_authority(present).await?;

@@ -151,7 +151,7 @@ impl MemberPki {
         let record = message!(NextAuthority {
             id: next.id.clone(),
             certificate: next.pem(),
-            cross_certificate: present.vouch_for(&next)?.unwrap_or_default(),
+            cross_certificate: present.cross_sign(&next)?.unwrap_or_default(),
         });
         self.with_files(move |dir| dir.keep_key(&next)).await?;
         Ok(self.member.change_registry(RegistryChange::BeginRotation(record)).await?)

@@ -17,41 +17,45 @@ const LISTED_MAX: usize = 256;
 type EntryKey = (String, String, i64, String);
 
 #[derive(Default)]
-pub(crate) struct ShownCertificates(Mutex<BTreeMap<EntryKey, (Instant, ShownCertificate)>>);
+pub(crate) struct ClientCertificates(Mutex<BTreeMap<EntryKey, (Instant, ShownCertificate)>>);
 
 /// Counts a connection as open until it is dropped.
 pub(crate) struct ConnectionCount<'a> {
-    all: &'a ShownCertificates,
+    all: &'a ClientCertificates,
     key: EntryKey,
 }
 
-impl ShownCertificates {
-    pub fn count(&self, shown: ShownCertificate) -> Option<ConnectionCount<'_>> {
-        let key =
-            (shown.key_id.clone(), shown.authority_id.clone(), shown.not_after_s, shown.address.clone());
+impl ClientCertificates {
+    pub fn count(&self, certificate: ShownCertificate) -> Option<ConnectionCount<'_>> {
+        let key = (
+            certificate.key_id.clone(),
+            certificate.authority_id.clone(),
+            certificate.not_after_s,
+            certificate.address.clone(),
+        );
         let mut entries = self.lock();
         if entries.len() == ENTRIES_MAX && !entries.contains_key(&key) {
-            let idle = entries.iter().filter(|(_, (_, shown))| shown.connections == 0);
+            let idle = entries.iter().filter(|(_, (_, certificate))| certificate.connections == 0);
             let oldest = idle.min_by_key(|(_, (seen, _))| *seen)?.0.clone();
             entries.remove(&oldest);
         }
-        let (seen, shown) = entries.entry(key.clone()).or_insert((Instant::now(), shown));
+        let (seen, certificate) = entries.entry(key.clone()).or_insert((Instant::now(), certificate));
         *seen = Instant::now();
-        shown.connections += 1;
+        certificate.connections += 1;
         Some(ConnectionCount { all: self, key })
     }
 
     /// Returns those with a connection first, and among them those that end first.
     pub(super) fn list(&self) -> Vec<ShownCertificate> {
-        let aged = |(seen, shown): &(Instant, ShownCertificate)| {
-            let mut shown = shown.clone();
-            shown.age_ms = seen.elapsed().as_millis() as u64;
-            shown
+        let aged = |(seen, certificate): &(Instant, ShownCertificate)| {
+            let mut certificate = certificate.clone();
+            certificate.age_ms = seen.elapsed().as_millis() as u64;
+            certificate
         };
         let mut all = Vec::from_iter(self.lock().values().map(aged));
-        all.sort_by_key(|shown| match shown.connections {
-            0 => (true, shown.age_ms as i64),
-            _ => (false, shown.not_after_s),
+        all.sort_by_key(|certificate| match certificate.connections {
+            0 => (true, certificate.age_ms as i64),
+            _ => (false, certificate.not_after_s),
         });
         all.truncate(LISTED_MAX);
         all

@@ -73,13 +73,13 @@ impl Insight {
 
     async fn member_facts(&self, member: &Member, outline: &MemberFacts) -> MemberFacts {
         let id = id_of(outline);
-        let asked_ms = unix_ms();
-        let told = if id == member.member_id() {
+        let requested_ms = unix_ms();
+        let received = if id == member.member_id() {
             timeout(FACTS_TIMEOUT, self.own_facts(member)).await.ok().flatten().ok_or(PeerError::Silent)
         } else {
             peer_facts(member, id).await
         };
-        let mut facts: MemberFacts = told.unwrap_or_else(|error| {
+        let mut facts: MemberFacts = received.unwrap_or_else(|error| {
             let presence = match error {
                 PeerError::Silent => Presence::Silent,
                 PeerError::Older => Presence::Older,
@@ -89,7 +89,8 @@ impl Insight {
         });
         if facts.presence() == Presence::Up {
             // The member has read its clock at some moment between the question and the answer.
-            facts.clock_offset_ms = facts.time_ms - facts.time_ms.clamp(asked_ms, unix_ms().max(asked_ms));
+            facts.clock_offset_ms =
+                facts.time_ms - facts.time_ms.clamp(requested_ms, unix_ms().max(requested_ms));
         }
         facts.id = outline.id.clone();
         facts.name = outline.name.clone();
@@ -125,7 +126,7 @@ async fn peer_facts(member: &Member, id: MemberId) -> Result<MemberFacts, PeerEr
     tokio::select! {
         direct = direct => match direct {
             Err(error @ (PeerError::Silent | PeerError::Failed(_))) => relayed.next().await.ok_or(error),
-            answer => answer,
+            result => result,
         },
         Some(facts) = relayed.next() => Ok(facts),
     }

@@ -92,7 +92,7 @@ impl LoadTracker {
         users.add(cut(origin.user_name().as_bytes()), weight, add);
         addresses.add(buckets::address(&origin.address).as_bytes(), weight, add);
         methods.add(origin.method_name().as_bytes(), weight, add);
-        if !origin.is_stranger() {
+        if !origin.is_unauthenticated() {
             for prefix in prefixes_of(key) {
                 prefixes.add(prefix, weight, add);
             }

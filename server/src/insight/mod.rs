@@ -32,7 +32,7 @@ pub(crate) struct Insight {
     pub load: LoadTracker,
     pub slow_requests: slow::SlowRequests,
     pub latency: latency::LatencyTracker,
-    pub clients: clients::ShownCertificates,
+    pub clients: clients::ClientCertificates,
     /// `None` without `--pki-dir`. Otherwise the error of the last renewal, which is empty after a success.
     renewal_error: Mutex<Option<String>>,
     audit: OnceLock<Arc<AuditLog>>,

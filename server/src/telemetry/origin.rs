@@ -26,7 +26,7 @@ impl CallOrigin {
         self.user.as_deref().unwrap_or_default()
     }
 
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_unauthenticated(&self) -> bool {
         self.user.as_deref() == Some("")
     }
 

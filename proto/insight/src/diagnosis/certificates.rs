@@ -92,20 +92,21 @@ fn ending_clients(facts: &ClusterFacts) -> Vec<ClientEnd<'_>> {
         };
         ends.insert(key.id.as_str(), end);
     }
-    let is_due = |shown: &ShownCertificate| {
-        let is_late = shown.not_after_s - now_s < (shown.not_after_s - shown.not_before_s) / LIFETIME_PARTS;
-        days_left(shown.not_after_s) < CERTIFICATE_DAYS_MIN && (is_late || facts.is_from_init())
+    let is_due = |certificate: &ShownCertificate| {
+        let is_late = certificate.not_after_s - now_s
+            < (certificate.not_after_s - certificate.not_before_s) / LIFETIME_PARTS;
+        days_left(certificate.not_after_s) < CERTIFICATE_DAYS_MIN && (is_late || facts.is_from_init())
     };
-    for shown in facts.newest_client_certificates() {
-        if shown.connections > 0 && !shown.is_of_machine && is_due(shown) {
-            let days_left = days_left(shown.not_after_s);
+    for certificate in facts.newest_client_certificates() {
+        if certificate.connections > 0 && !certificate.is_of_machine && is_due(certificate) {
+            let days_left = days_left(certificate.not_after_s);
             let end = ClientEnd {
-                user: &shown.user,
+                user: &certificate.user,
                 days_left,
-                key_id: &shown.key_id,
-                address: Some(&shown.address),
+                key_id: &certificate.key_id,
+                address: Some(&certificate.address),
             };
-            ends.insert(&shown.key_id, end);
+            ends.insert(&certificate.key_id, end);
         }
     }
     let mut ends = Vec::from_iter(ends.into_values());

@@ -12,7 +12,7 @@ mod peers;
 
 pub(crate) use certificate::CallerCertificate;
 pub(crate) use peers::AUTHORITY_PATH;
-pub(super) use peers::{is_key_question, is_peer_path, serve_peer};
+pub(super) use peers::{is_key_query, is_peer_path, serve_peer};
 
 use super::{ApiState, wait_until_true};
 use crate::{
@@ -66,7 +66,7 @@ pub(super) struct GatedConnection<'a> {
 enum Review {
     Keep,
     /// Its member is removed, and still takes part for a moment.
-    AskAgain,
+    Recheck,
     Reconnect,
     Refuse(RpcError, Duration),
 }
@@ -122,7 +122,7 @@ impl GatedConnection<'_> {
             let registry = changes.borrow_and_update().clone();
             match self.review(member, &registry, reconnects) {
                 Review::Keep => {}
-                Review::AskAgain => {
+                Review::Recheck => {
                     sleep(DURABILITY_POLL).await;
                     continue;
                 }
@@ -177,17 +177,17 @@ impl GatedConnection<'_> {
                 // A machine may have asked for its own removal, and waits for the answer.
                 Some(refusal) if record.is_of_machine() => Review::Refuse(refusal, REFUSAL_TIME),
                 Some(refusal) => Review::Refuse(refusal, Duration::ZERO),
-                None => Review::AskAgain,
+                None => Review::Recheck,
             },
             // A member's connection outlives a rotation, because a broken one loses the requests that it forwards.
             _ if self.is_at_peer_port => Review::Keep,
             KeyStatus::Dropped => Review::Refuse(DROPPED, Duration::ZERO),
-            _ if self.is_asked_to_reconnect(registry, reconnects) => Review::Reconnect,
+            _ if self.must_reconnect(registry, reconnects) => Review::Reconnect,
             _ => Review::Keep,
         }
     }
 
-    fn is_asked_to_reconnect(&self, registry: &Registry, reconnects: u64) -> bool {
+    fn must_reconnect(&self, registry: &Registry, reconnects: u64) -> bool {
         let Some(authority) = &registry.authority else { return false };
         let Some(next) = &authority.next else { return false };
         // A Go client reads its certificate for each connection, and its authorities only once. Without a cross

@@ -27,15 +27,15 @@ use tracing::info;
 const KEY_PATH: &str = "/members/keys/";
 pub(crate) const AUTHORITY_PATH: &str = "/members/authority";
 const CONFIRMED_MAX: usize = 64;
-const QUESTIONS_MAX: usize = 8;
+const QUERIES_MAX: usize = 8;
 /// The others are asked about one key at most this often.
-const QUESTION_PAUSE: Duration = Duration::from_millis(300);
+const QUERY_PAUSE: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
-pub(super) struct PeerKeys(Arc<Mutex<KeyQuestions>>);
+pub(super) struct PeerKeys(Arc<Mutex<KeyQueries>>);
 
 #[derive(Default)]
-struct KeyQuestions {
+struct KeyQueries {
     confirmed: VecDeque<String>,
     open: BTreeSet<String>,
 }
@@ -43,43 +43,43 @@ struct KeyQuestions {
 impl PeerKeys {
     /// Returns whether a member has vouched for this key. Otherwise asks the members, for the caller's next try.
     pub fn confirm(&self, api: &ApiState, id: &str) -> bool {
-        let mut questions = self.0.lock();
-        if questions.confirmed.iter().any(|confirmed| confirmed == id) {
+        let mut queries = self.0.lock();
+        if queries.confirmed.iter().any(|confirmed| confirmed == id) {
             return true;
         }
-        let may_request = questions.open.len() < QUESTIONS_MAX && !questions.open.contains(id);
+        let may_request = queries.open.len() < QUERIES_MAX && !queries.open.contains(id);
         if may_request && let Some(member) = api.running() {
-            questions.open.insert(id.to_owned());
-            tokio::spawn(ask_members(self.0.clone(), member.clone(), id.to_owned()));
+            queries.open.insert(id.to_owned());
+            tokio::spawn(query_members(self.0.clone(), member.clone(), id.to_owned()));
         }
         false
     }
 }
 
-async fn ask_members(questions: Arc<Mutex<KeyQuestions>>, member: Member, id: String) {
+async fn query_members(queries: Arc<Mutex<KeyQueries>>, member: Member, id: String) {
     let path = format!("{KEY_PATH}{id}");
     let urls = member.other_peer_urls();
-    let mut answers = FuturesUnordered::from_iter(urls.iter().map(|url| member.ask_peer_url(url, &path)));
-    while let Some(answer) = answers.next().await {
-        if answer.is_ok_and(|answer| answer.status == StatusCode::OK) {
+    let mut responses = FuturesUnordered::from_iter(urls.iter().map(|url| member.ask_peer_url(url, &path)));
+    while let Some(response) = responses.next().await {
+        if response.is_ok_and(|response| response.status == StatusCode::OK) {
             info!(key = id, "a member vouches for a key that is not applied here yet");
-            let confirmed = &mut questions.lock().confirmed;
+            let confirmed = &mut queries.lock().confirmed;
             confirmed.push_front(id.clone());
             confirmed.truncate(CONFIRMED_MAX);
             break;
         }
     }
-    drop(answers);
-    tokio::time::sleep(QUESTION_PAUSE).await;
-    questions.lock().open.remove(&id);
+    drop(responses);
+    tokio::time::sleep(QUERY_PAUSE).await;
+    queries.lock().open.remove(&id);
 }
 
-pub(in crate::api) fn is_key_question(path: &str) -> bool {
+pub(in crate::api) fn is_key_query(path: &str) -> bool {
     path.starts_with(KEY_PATH)
 }
 
 pub(in crate::api) fn is_peer_path(path: &str) -> bool {
-    is_key_question(path) || path == AUTHORITY_PATH
+    is_key_query(path) || path == AUTHORITY_PATH
 }
 
 pub(in crate::api) async fn serve_peer(

@@ -489,7 +489,7 @@ async fn serve_stream(
         if let Some(gated) = &gated {
             Box::pin(gated.admit_client()).await;
         }
-        _counted = api.insight.clients.count(shown(&api, certificate, &remote));
+        _counted = api.insight.clients.count(describe_certificate(&api, certificate, &remote));
     }
     let supervised = gated.as_ref().map(|gated| Box::pin(gated.supervise()));
     let served = async {
@@ -519,7 +519,11 @@ fn count_abuse(api: &ApiState, remote: &RemoteClient) {
     }
 }
 
-fn shown(api: &ApiState, certificate: &CallerCertificate, remote: &RemoteClient) -> ShownCertificate {
+fn describe_certificate(
+    api: &ApiState,
+    certificate: &CallerCertificate,
+    remote: &RemoteClient,
+) -> ShownCertificate {
     let registry = api.running().map(|member| member.registry()).unwrap_or_default();
     message!(ShownCertificate {
         user: printable(&certificate.name),

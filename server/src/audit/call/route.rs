@@ -39,8 +39,8 @@ impl AuditLog {
     /// Writes the line of a request, if the policy of its route asks for one.
     pub fn record_route(&self, request: &RouteRequest<'_>) {
         let Some(rule) = request.route.policy().audit else { return };
-        let is_refused_stranger = request.code != 0 && request.user == Some("");
-        let is_always_logged = rule == Audit::Always && !is_refused_stranger;
+        let is_unauthenticated_failure = request.code != 0 && request.user == Some("");
+        let is_always_logged = rule == Audit::Always && !is_unauthenticated_failure;
         if !is_always_logged && self.levels().default < AuditLevel::All {
             return;
         }

@@ -48,7 +48,7 @@ pub fn find_host() -> Result<String, SetupError> {
         [] => return Err(SetupError::Address("this machine has only its loopback".into())),
         [only] => Some(only.ip()),
         _ if io::stdin().is_terminal() => {
-            ask(&listed).and_then(|at| found.get(at)).map(if_addrs::Interface::ip)
+            prompt_for_address(&listed).and_then(|at| found.get(at)).map(if_addrs::Interface::ip)
         }
         _ => None,
     };
@@ -58,7 +58,7 @@ pub fn find_host() -> Result<String, SetupError> {
         .ok_or_else(|| SetupError::Address(format!("this machine has {}", listed.join(", "))))
 }
 
-fn ask(addresses: &[String]) -> Option<usize> {
+fn prompt_for_address(addresses: &[String]) -> Option<usize> {
     eprintln!("This machine has several addresses:");
     addresses.iter().zip(1..).for_each(|(address, number)| eprintln!("  {number}  {address}"));
     eprint!("At which do the other machines reach it? Type its number: ");

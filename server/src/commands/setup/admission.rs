@@ -102,13 +102,15 @@ impl Applicant<'_> {
         let has_keys = OwnCertificate::CALLING.into_iter().all(|own| pki.key_id(own).is_some());
         let mut new_keys =
             if has_keys && self.machine.has_secured_store()? { None } else { Some(make_keys()?) };
-        let mut answer = self.ask(&server, new_keys.as_ref()).await;
-        if matches!(answer, Err(SetupError::Join { error: JoinError::Refused(JoinRefusal::KeysRevoked), .. }))
-        {
+        let mut response = self.exchange(&server, new_keys.as_ref()).await;
+        if matches!(
+            response,
+            Err(SetupError::Join { error: JoinError::Refused(JoinRefusal::KeysRevoked), .. })
+        ) {
             new_keys = Some(make_keys()?);
-            answer = self.ask(&server, new_keys.as_ref()).await;
+            response = self.exchange(&server, new_keys.as_ref()).await;
         }
-        let (member, grant) = answer?;
+        let (member, grant) = response?;
         if pki.has_authority() && !grant.knows_authority && !pki.is_pinned_by(self.token) {
             return Err(SetupError::OtherCluster(pki.0.clone()));
         }
@@ -131,7 +133,7 @@ impl Applicant<'_> {
     }
 
     /// Makes one exchange. Returns the member's address too, which may be the one from which this machine calls.
-    async fn ask(
+    async fn exchange(
         &self,
         server: &str,
         new_keys: Option<&[KeyPair; 2]>,
@@ -184,7 +186,7 @@ impl Applicant<'_> {
             }
         }
         self.machine.service.stop().await?;
-        self.machine.move_store_aside()
+        self.machine.archive_store()
     }
 }
 

@@ -116,7 +116,7 @@ impl ClusterClient {
         call: impl AsyncFn() -> Result<T, Status>,
     ) -> Result<T, SetupError> {
         let began = Instant::now();
-        let mut has_told = false;
+        let mut has_reported = false;
         loop {
             let reason = match self.attempt(call()).await {
                 Ok(response) => return Ok(response),
@@ -130,9 +130,9 @@ impl ClusterClient {
             if began.elapsed() > STEP_TIMEOUT {
                 return Err(SetupError::Stalled { what, reason });
             }
-            if began.elapsed() > QUIET_TIME && !has_told {
+            if began.elapsed() > QUIET_TIME && !has_reported {
                 eprintln!("Still trying to {what}: {reason}");
-                has_told = true;
+                has_reported = true;
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -152,16 +152,16 @@ impl ClusterClient {
 
     /// Asks once. Returns whether a member has a quorum, or belongs to a cluster that has shut this machine out.
     pub async fn finds_live_cluster(&self) -> bool {
-        let ask = async |endpoint: &Endpoint| {
+        let is_live = async |endpoint: &Endpoint| {
             let mut cluster = cluster_client::ClusterClient::new(self.channel.to_endpoint(endpoint));
-            let answer =
-                timeout(CALL_TIMEOUT, cluster.member_list(pb::MemberListRequest { linearizable: true }))
-                    .await;
-            answer.is_ok_and(|answer| {
-                answer.map_or_else(|status| is_certificate_refusal(status.message()), |_| true)
-            })
+            let request = pb::MemberListRequest { linearizable: true };
+            match timeout(CALL_TIMEOUT, cluster.member_list(request)).await {
+                Ok(Ok(_)) => true,
+                Ok(Err(status)) => is_certificate_refusal(status.message()),
+                Err(_) => false,
+            }
         };
-        join_all(self.channel.endpoints().iter().map(ask)).await.contains(&true)
+        join_all(self.channel.endpoints().iter().map(is_live)).await.contains(&true)
     }
 
     /// Returns all settings of the cluster afterwards.

@@ -123,19 +123,19 @@ pub struct SourceFlags {
     from_user: Option<String>,
 }
 
-fn given<'a>(flags: &[(&'static str, &'a Option<String>)]) -> Vec<(&'static str, &'a str)> {
+fn with_values<'a>(flags: &[(&'static str, &'a Option<String>)]) -> Vec<(&'static str, &'a str)> {
     flags.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?))).collect()
 }
 
 impl SourceFlags {
     /// Returns the flags that `cairnctl restore` takes, with their values.
     pub fn of_backup(&self) -> Vec<(&'static str, &str)> {
-        given(&[("to", &self.to), ("identity-file", &self.identity_file), ("line", &self.line)])
+        with_values(&[("to", &self.to), ("identity-file", &self.identity_file), ("line", &self.line)])
     }
 
     /// Returns the flags that `cairnctl migrate live` takes, with their values.
     pub fn of_etcd(&self) -> Vec<(&'static str, &str)> {
-        given(&[
+        with_values(&[
             ("from-cacert", &self.from_cacert),
             ("from-cert", &self.from_cert),
             ("from-key", &self.from_key),

@@ -192,14 +192,14 @@ impl Founder<'_> {
     fn follow(&self, urls: &str, endpoints: &[String]) -> SetupError {
         let mut source = vec![format!("--from={urls}")];
         source.extend(source::arguments(&self.flags.source.of_etcd()));
-        let shown = source.iter().map(|word| match word.strip_prefix("--from-user=") {
+        let printable_words = source.iter().map(|word| match word.strip_prefix("--from-user=") {
             Some(user) => shell_word(&format!("--from-user={}", user.split(':').next().unwrap_or_default())),
             None => shell_word(word),
         });
         eprintln!(
             "\nThis command now copies etcd, and follows it. Add the other machines meanwhile.\n\
              To end the migration, run this in another terminal:\n\n  cairnctl migrate live {} --cut-over\n",
-            Vec::from_iter(shown).join(" ")
+            Vec::from_iter(printable_words).join(" ")
         );
         let work_dir = match self.machine.data_dir() {
             Ok(dir) => dir,

@@ -46,7 +46,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A process that a killed command has just forked shares the command's lock until it executes its program.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of a store that is moved aside has the first free second from now on.
-const ASIDE_NAMES_MAX: usize = 1000;
+const ARCHIVE_NAMES_MAX: usize = 1000;
 
 pub struct Machine {
     pub service: MemberService,
@@ -197,7 +197,7 @@ impl Machine {
             return self.check_stray_store(keeps_data);
         };
         self.service.start().await?;
-        let result = self.ask_old_member(&old, keeps_data).await;
+        let result = self.inspect_old_member(&old, keeps_data).await;
         if !was_running {
             self.service.stop().await?;
         }
@@ -222,7 +222,7 @@ impl Machine {
         }
     }
 
-    async fn ask_old_member(&self, old: &Config, keeps_data: bool) -> Result<(), SetupError> {
+    async fn inspect_old_member(&self, old: &Config, keeps_data: bool) -> Result<(), SetupError> {
         let dialer = PeerDialer { tls: old.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new) };
         let client = ClusterClient::new(&old.advertise_client, PeerDialer::default());
         let url = old.advertise_peer.first().map_or("", String::as_str);
@@ -252,22 +252,22 @@ impl Machine {
         self.check_old_member(keeps_data).await?;
         self.service.enable()?;
         self.service.stop().await?;
-        if keeps_data || self.is_set_up()? { Ok(()) } else { self.move_store_aside() }
+        if keeps_data || self.is_set_up()? { Ok(()) } else { self.archive_store() }
     }
 
     /// The member must not run.
-    pub fn move_store_aside(&self) -> Result<(), SetupError> {
+    pub fn archive_store(&self) -> Result<(), SetupError> {
         let data_dir = self.data_dir()?;
         if !data_dir.join("member").exists() {
             return Ok(());
         }
         let names = (unix_seconds(SystemTime::now())..)
             .map(|second| data_dir.join(format!("member.before-{second}")));
-        let aside = names.take(ASIDE_NAMES_MAX).find(|name| !name.exists()).unwrap_or(data_dir.clone());
-        fs::rename(data_dir.join("member"), &aside)
+        let archive = names.take(ARCHIVE_NAMES_MAX).find(|name| !name.exists()).unwrap_or(data_dir.clone());
+        fs::rename(data_dir.join("member"), &archive)
             .and_then(|()| File::open(&data_dir)?.sync_all())
-            .map_err(SetupError::io(format_args!("make {}", aside.display())))?;
-        eprintln!("Moved the store from before to {}. You can remove it later.", aside.display());
+            .map_err(SetupError::io(format_args!("make {}", archive.display())))?;
+        eprintln!("Moved the store from before to {}. You can remove it later.", archive.display());
         self.forget_member_id()
     }
 

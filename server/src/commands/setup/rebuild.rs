@@ -105,7 +105,7 @@ impl StoreRebuild<'_> {
     pub fn install(&self) -> Result<(), SetupError> {
         let data_dir = self.machine.data_dir()?;
         let stage = self.stage()?;
-        self.machine.move_store_aside()?;
+        self.machine.archive_store()?;
         let install = || {
             fs::rename(stage.join("member"), data_dir.join("member"))?;
             File::open(&data_dir)?.sync_all()?;

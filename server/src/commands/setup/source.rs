@@ -33,11 +33,11 @@ pub enum Source {
 pub fn cairnctl() -> Command {
     let beside = std::env::current_exe().map(|own| own.with_file_name("cairnctl"));
     let mut command = Command::new(beside.ok().filter(|beside| beside.exists()).unwrap_or("cairnctl".into()));
-    let is_kept = |name: &OsString| {
+    let is_inherited = |name: &OsString| {
         !name.as_encoded_bytes().starts_with(b"ETCDCTL_")
-            || SOURCE_LOGIN_VARIABLES.iter().any(|kept| name == kept)
+            || SOURCE_LOGIN_VARIABLES.iter().any(|login| name == login)
     };
-    command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_kept(name)));
+    command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_inherited(name)));
     command
 }
 

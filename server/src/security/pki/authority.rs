@@ -105,7 +105,7 @@ impl Authority {
     }
 
     /// Returns `next` as certified by this authority, so that a client which trusts only this one accepts the members.
-    pub fn vouch_for(&self, next: &Authority) -> Result<Option<String>, TlsError> {
+    pub fn cross_sign(&self, next: &Authority) -> Result<Option<String>, TlsError> {
         if !self.may_certify_authorities() {
             return Ok(None);
         }
@@ -123,8 +123,8 @@ impl Authority {
         // The members of other machines still have the first certificate, which may certify no authority.
         let mut params = params::authority(&x509::common_name(&self.parsed()));
         params::valid_always(&mut params);
-        let again = params.self_signed(&self.key).map_err(params::unusable)?;
-        Ok((id_of(again.der()).as_ref() == Some(&self.id)).then(|| again.pem()))
+        let reissued = params.self_signed(&self.key).map_err(params::unusable)?;
+        Ok((id_of(reissued.der()).as_ref() == Some(&self.id)).then(|| reissued.pem()))
     }
 }
 

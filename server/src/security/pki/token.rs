@@ -26,7 +26,7 @@ const RECORD_PREFIX: &str = "token-";
 const PIN_BYTES: usize = 16;
 const SECRET_BYTES: usize = 16;
 /// A record stays this long after its end, so that a late caller hears why it is refused.
-const RECORD_KEPT_S: i64 = DAY_S as i64;
+const RECORD_RETENTION_S: i64 = DAY_S as i64;
 /// The id of a token is this much of the hash of its secret.
 const ID_CHARS: usize = 8;
 /// A token that was made later than now, by more than this, was made by a wrong clock.
@@ -158,7 +158,7 @@ impl PkiDir {
     pub fn create_token(&self, ttl: Duration) -> Result<JoinToken, TlsError> {
         let now_s = unix_seconds(SystemTime::now());
         // A record that cannot be removed does no harm, and the next call tries again.
-        drop(self.withdraw_tokens(|token| token.expires_s < now_s - RECORD_KEPT_S));
+        drop(self.withdraw_tokens(|token| token.expires_s < now_s - RECORD_RETENTION_S));
         let authority = self.authorities()?.remove(0);
         let pin = *Sha256::digest(authority.certificate).first_chunk().expect("a hash is longer");
         let token = JoinToken { pin, secret: random_secret() };

@@ -50,7 +50,7 @@ struct KeyPage {
     /// The link to this page, without revision and format.
     href: String,
     changes: Vec<KeyChange>,
-    shown: KeyChange,
+    selected: KeyChange,
     /// The revision before it, unless that is a deletion.
     older: Option<i64>,
     facts: Vec<(&'static str, String)>,
@@ -120,13 +120,13 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
             "This key or revision does not exist, or a compaction has removed it.",
         ));
     };
-    let shown = changes[at];
+    let selected = changes[at];
     let older = changes.get(at + 1).filter(|older| !older.is_deletion).map(|older| older.revision);
     let masked_prefixes = page.client.api.console.iter().flat_map(|console| &console.masked_prefixes);
     let is_masked = masked_prefixes.into_iter().any(|prefix| key.starts_with(prefix.as_bytes()));
     // A compaction keeps a value that is older than itself, but only a read at or after it finds that.
     let compact_revision = page.client.api.member().map_or(0, |member| member.status().compact_revision);
-    let pair = read(page, &key, shown.revision.max(compact_revision), is_masked).await?;
+    let pair = read(page, &key, selected.revision.max(compact_revision), is_masked).await?;
     let shows_value = !is_masked && pair.is_some();
     let older_pair = match older {
         Some(revision) if shows_value => read(page, &key, revision.max(compact_revision), false).await?,
@@ -138,14 +138,14 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
     // The thread goes on if the client leaves, so it takes the reservation along.
     let view = move || {
         let older = older_pair.as_ref().map(|pair| &pair.value);
-        let shown_pair = if is_masked { None } else { pair };
-        (shown_pair.map(|pair| ValueView::new(&pair.value, older, &format)), memory)
+        let visible_pair = if is_masked { None } else { pair };
+        (visible_pair.map(|pair| ValueView::new(&pair.value, older, &format)), memory)
     };
     let (value, memory) = tokio::task::spawn_blocking(view).await.map_err(internal)?;
     let frame = page.frame.clone();
     let crumbs = crumbs(&key);
     let href = key_href(&key);
-    Ok(data_page(memory, &KeyPage { frame, crumbs, href, changes, shown, older, facts, value }))
+    Ok(data_page(memory, &KeyPage { frame, crumbs, href, changes, selected, older, facts, value }))
 }
 
 async fn read(

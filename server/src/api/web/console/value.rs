@@ -13,7 +13,7 @@ use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops
 use std::time::{Duration, Instant};
 
 /// A page has this much of a value, and this many lines.
-const SHOWN_BYTES_MAX: usize = 64 << 10;
+const VISIBLE_BYTES_MAX: usize = 64 << 10;
 const LINES_MAX: usize = 4096;
 /// A larger value is not read as JSON.
 const JSON_BYTES_MAX: usize = 256 << 10;
@@ -94,12 +94,12 @@ fn parse_json(value: &[u8]) -> Option<serde_json::Value> {
 fn lines_of(value: &[u8], format: ValueFormat) -> (Vec<Vec<u8>>, bool) {
     let indented = (format == ValueFormat::Json && parse_json(value).is_some()).then(|| indent_json(value));
     let whole = indented.as_deref().unwrap_or(value);
-    let shown = &whole[..whole.len().min(SHOWN_BYTES_MAX)];
+    let visible = &whole[..whole.len().min(VISIBLE_BYTES_MAX)];
     let mut lines: Vec<Vec<u8>> = match format {
-        ValueFormat::Hex => shown.chunks(HEX_ROW_BYTES).enumerate().map(hex_row).collect(),
-        _ => shown.split(|byte| *byte == b'\n').take(LINES_MAX + 1).map(Vec::from).collect(),
+        ValueFormat::Hex => visible.chunks(HEX_ROW_BYTES).enumerate().map(hex_row).collect(),
+        _ => visible.split(|byte| *byte == b'\n').take(LINES_MAX + 1).map(Vec::from).collect(),
     };
-    let is_cut = shown.len() < whole.len() || lines.len() > LINES_MAX;
+    let is_cut = visible.len() < whole.len() || lines.len() > LINES_MAX;
     lines.truncate(LINES_MAX);
     (lines, is_cut)
 }
@@ -185,7 +185,7 @@ fn marked(class: &'static str, line: &[u8]) -> ValueLine {
 mod tests {
     use super::*;
 
-    fn shown(lines: &[ValueLine]) -> Vec<String> {
+    fn visible(lines: &[ValueLine]) -> Vec<String> {
         let part =
             |(text, is_escape): &(String, bool)| if *is_escape { format!("<{text}>") } else { text.clone() };
         lines
@@ -206,7 +206,7 @@ mod tests {
         let view = ValueView::new(&"a\nb\u{202e}\x1b".into(), Some(&"a\nc".into()), "JSON");
         assert_eq!(view.format, ValueFormat::Text);
         let expected = ["same a", "removed c", r"added b<\u{202e}\x1b>"];
-        assert_eq!(shown(&view.difference.expect("there is an older value")), expected);
+        assert_eq!(visible(&view.difference.expect("there is an older value")), expected);
     }
 
     #[test]
