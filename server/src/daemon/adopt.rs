@@ -67,13 +67,16 @@ fn take_over(config: &MemberConfig) -> Result<(), Box<dyn Error>> {
             return Err(format!("{} is in the way", etcd_files.display()).into());
         }
         info!("kept-as" = %etcd_files.display(), "converting a data directory that etcdutl restored");
+        // A conversion that was interrupted may have left any part of a store.
         if converting.exists() {
             fs::remove_dir_all(&converting)?;
         }
         convert(&source, &tail, &converting, config)?;
+        // The new store is whole and synced by now. So a later start can trust it once `member` is gone.
         rename(&member, &etcd_files)?;
     }
-    if !member.exists() && etcd_files.exists() && converting.exists() {
+    let is_between_renames = !member.exists() && etcd_files.exists() && converting.exists();
+    if is_between_renames {
         rename(&converting, &member)?;
     }
     Ok(())
@@ -87,6 +90,7 @@ fn open_unused(member: &Path) -> Option<(EtcdDatabase<File>, LogTail)> {
     reader.segment(BufReader::new(File::open(member.join(SEGMENT)).ok()?), false).ok()?;
     let snapshot_index = reader.snapshot_index();
     let tail = reader.finish().ok()?;
+    // A restore writes term 1, and a snapshot that covers all its entries. An election would raise the term.
     let is_fresh =
         tail.hard_state.term == 1 && snapshot_index > 0 && tail.entries.len() as u64 == snapshot_index;
     is_fresh.then_some((EtcdDatabase::open(file).ok()?, tail))

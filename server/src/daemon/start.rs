@@ -118,6 +118,7 @@ pub(super) async fn start(
             if listener.role == ListenerRole::Peer { "serving peer traffic" } else { "serving metrics" };
         info!(address = listener.address, "{message}");
     }
+    // The member needs its peers before it is ready: for an election, and for a store if its own is damaged.
     listeners.start(early);
     let mut tasks = JoinSet::new();
     let receiver = api.clone();

@@ -34,6 +34,7 @@ impl ClientCertificates {
             certificate.address.clone(),
         );
         let mut entries = self.lock();
+        assert!(entries.len() <= ENTRIES_MAX, "an entry gives way before another is added");
         if entries.len() == ENTRIES_MAX && !entries.contains_key(&key) {
             let idle = entries.iter().filter(|(_, (_, certificate))| certificate.connections == 0);
             let oldest = idle.min_by_key(|(_, (seen, _))| *seen)?.0.clone();

@@ -100,10 +100,16 @@ impl WatchSession {
     async fn wait(&mut self) -> Result<WatchResponse, RpcStatus> {
         loop {
             match self.next_event().await {
-                SessionEvent::Received(request) => match request? {
-                    Some(request) => self.request = Some(self.admit(request)),
-                    None => self.messages = None,
-                },
+                SessionEvent::Received(request) => {
+                    assert!(
+                        self.request.is_none(),
+                        "a request is read only after the watchers have taken the last"
+                    );
+                    match request? {
+                        Some(request) => self.request = Some(self.admit(request)),
+                        None => self.messages = None,
+                    }
+                }
                 SessionEvent::Taken => {
                     self.request = None;
                     self.taken += 1;

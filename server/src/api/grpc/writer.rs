@@ -166,12 +166,15 @@ impl<M: StreamMessage> MessageWriter<M> {
 
     fn encode(&mut self, mut message: M, len: usize, batch: &mut Vec<u8>) -> Result<(), Status> {
         let WriterSettings { account, encoding, metrics, method, load, .. } = &self.settings;
+        assert!(self.tail.is_none(), "no message is encoded between another one and its tail");
         let head = frame_header(len as u64)?;
         if *encoding == MessageEncoding::Identity {
             self.tail = message
                 .take_tail()
                 .map(|tail| account.charge(MemoryPool::Responses, tail.len()).attach(tail));
-            batch.reserve(HEAD_BYTES + len - self.tail.as_ref().map_or(0, Bytes::len));
+            let copied_bytes = len - self.tail.as_ref().map_or(0, Bytes::len);
+            debug_assert_eq!(message.encoded_len(), copied_bytes, "a message and its tail fill their frame");
+            batch.reserve(HEAD_BYTES + copied_bytes);
             batch.extend_from_slice(&head);
             message.encode_raw(batch);
         } else {
@@ -219,6 +222,7 @@ impl<M: StreamMessage> http_body::Body for MessageWriter<M> {
             if !batch.is_empty() {
                 return Poll::Ready(Some(Ok(Frame::data(self.counted(batch, reservation)))));
             }
+            // A large message that was left over gets its reservation in the next turn.
             if self.large.is_none() {
                 break;
             }
@@ -226,6 +230,7 @@ impl<M: StreamMessage> http_body::Body for MessageWriter<M> {
         if self.messages.is_some() {
             return Poll::Pending;
         }
+        assert!(self.tail.is_none(), "the trailers follow the last byte of the last message");
         Poll::Ready(self.outcome.take().map(|outcome| {
             let Err(status) = outcome else { return Ok(reply::success()) };
             let mut trailers = HeaderMap::new();

@@ -45,9 +45,11 @@ impl StoreRebuild<'_> {
     pub async fn build(&self, member: &MemberAddress) -> Result<bool, SetupError> {
         let stage = self.stage()?;
         if self.machine.pki.read(MARK_FILE).is_ok_and(|mark| *mark == self.mark()) {
+            // `install` moves this directory away, so it is here only until then.
             return Ok(stage.join("member").exists());
         }
         self.check_place().await?;
+        // The member's own directory may be among the sources.
         let was_running = self.machine.service.is_running();
         self.machine.service.stop().await?;
         let built = self.run_builder(member, &stage);
@@ -55,6 +57,7 @@ impl StoreRebuild<'_> {
             self.machine.service.start().await?;
         }
         built?;
+        // A later run takes the mark as proof that the staged store is whole, so it comes last.
         self.machine.pki.write(MARK_FILE, &self.mark())?;
         Ok(true)
     }

@@ -123,6 +123,7 @@ async fn attempt(
     check_capacity(&entries, size, &keys.own)?;
     registry.put(&keys.own, value).await?;
     let (mut entries, revision) = registry.entries(&keys.members).await?;
+    // Another member may have taken the last place since the first check.
     check_capacity(&entries, size, &keys.own)?;
     if entries.len() < size {
         info!(
@@ -132,6 +133,7 @@ async fn attempt(
         );
         registry.wait(&keys.members, revision + 1, size, &mut entries).await?;
     }
+    assert!(entries.len() >= size, "a cluster begins only with all its members");
     let members = members(&entries, size)?;
     info!(members, "found all members at the discovery service");
     Ok(members)

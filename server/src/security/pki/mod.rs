@@ -80,6 +80,7 @@ impl PkiDir {
                 fchown(&new, Some(owner.uid()), Some(owner.gid()))?;
             }
             new.write_all(text.as_bytes())?;
+            // The content is durable before it gets the name, so a crash leaves the old file or the whole new one.
             new.as_file().sync_all()?;
             new.persist(self.file(name))?;
             dir.sync_all()
