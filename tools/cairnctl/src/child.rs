@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Programs that a command runs: for each event of a watch, or while a lock is held.
 
+use rustix::process::Signal;
 use std::{
     ffi::OsString,
     io,
@@ -26,13 +27,14 @@ pub async fn run(
 
 /// Says how a program has ended, in Go's words.
 pub fn describe(status: ExitStatus) -> String {
-    use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
-    match status.signal() {
-        None => format!("exit status {}", status.code().unwrap_or(-1)),
-        Some(SIGHUP) => "signal: hangup".to_owned(),
-        Some(SIGINT) => "signal: interrupt".to_owned(),
-        Some(SIGKILL) => "signal: killed".to_owned(),
-        Some(SIGTERM) => "signal: terminated".to_owned(),
-        Some(_) => status.to_string(),
+    let Some(number) = status.signal() else {
+        return format!("exit status {}", status.code().unwrap_or(-1));
+    };
+    match Signal::from_named_raw(number) {
+        Some(Signal::HUP) => "signal: hangup".to_owned(),
+        Some(Signal::INT) => "signal: interrupt".to_owned(),
+        Some(Signal::KILL) => "signal: killed".to_owned(),
+        Some(Signal::TERM) => "signal: terminated".to_owned(),
+        _ => status.to_string(),
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::{connect::diagnosis, log, program::stands_in};
 use cairn_backup::{BackupError, ErrorKind};
+use cairn_cli::signals::StopSignal;
 use cairn_client::TransportError;
 use cairn_core::etcd::LoadError;
 use cairn_engine_tool::tasks::TaskError;
@@ -29,6 +30,15 @@ pub enum FailureCode {
     BadArguments = 128,
     Sigint = 130,
     Sigterm = 143,
+}
+
+impl From<StopSignal> for FailureCode {
+    fn from(signal: StopSignal) -> FailureCode {
+        match signal {
+            StopSignal::Interrupt => FailureCode::Sigint,
+            StopSignal::Terminate => FailureCode::Sigterm,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,6 +6,7 @@
 //!           2. with `--escaped`, a printed key can be typed in again.
 //! Never     guesses an encoding: bytes are UTF-8 or they are not.
 
+pub use cairn_cli::numbers::{counted, grouped};
 pub use cairn_syntax::is_hidden;
 
 use std::fmt::Write as _;
@@ -115,27 +116,9 @@ pub fn size(bytes: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// Prints a number with a comma at each thousand.
-pub fn grouped(n: u64) -> String {
-    let digits = n.to_string();
-    let mut out = String::new();
-    for (i, digit) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
-}
-
 /// Prints a share in percent, or `-` if the whole is zero.
 pub fn percent(part: u64, whole: u64) -> String {
     if whole == 0 { "-".into() } else { format!("{:.1} %", part as f64 * 100.0 / whole as f64) }
-}
-
-/// Prints `count` and `noun`, with an s unless the count is one.
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

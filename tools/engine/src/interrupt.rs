@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The last line of a command that makes a directory or a file, if a signal or a failure ends it.
 //!
-//! Owns      the stage that the command has reached, and the thread that waits for SIGINT and SIGTERM.
+//! Owns      the stage that the command has reached, and what SIGINT and SIGTERM do at each stage.
 //! Holds     1. the last line says what state the files are in, and which command continues;
 //!           2. the line is true, because a command holds the stage's lock while it names its result;
 //!           3. after a signal the exit status is 128 plus its number.
@@ -11,8 +11,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use cairn_cli::signals::{self, StopSignal};
 
 use crate::outcome::{Failure, Outcome};
 use crate::shell;
@@ -45,11 +44,7 @@ pub fn stage() -> MutexGuard<'static, OutputStage> {
 pub fn handle_signals() -> Outcome<()> {
     static STARTED: OnceLock<std::io::Result<()>> = OnceLock::new();
     *stage() = OutputStage::Nothing;
-    let started = STARTED.get_or_init(|| {
-        let mut signals = Signals::new([SIGINT, SIGTERM])?;
-        let wait = move || signals.forever().for_each(exit_on);
-        std::thread::Builder::new().name("signals".into()).spawn(wait).map(drop)
-    });
+    let started = STARTED.get_or_init(|| signals::spawn_handler(exit_on));
     started.as_ref().map_err(|error| Failure::Unable(format!("cannot handle signals: {error}"))).copied()
 }
 
@@ -58,7 +53,7 @@ pub fn line_after_failure() -> String {
     stage().describe("remove the cause, and run the same command again")
 }
 
-fn exit_on(signal: i32) {
+fn exit_on(signal: StopSignal) {
     let stage = stage();
     let mut stderr = std::io::stderr().lock();
     // The process ends next, and has no other place to report a failure of these steps.
@@ -68,9 +63,7 @@ fn exit_on(signal: i32) {
     {
         writeln!(stderr, "cannot remove {}: {error}", temp.display()).ok();
     }
-    let erase_progress = if std::io::IsTerminal::is_terminal(&stderr) { "\r\x1b[K" } else { "" };
-    writeln!(stderr, "{erase_progress}interrupted; {}", stage.describe("run the same command again")).ok();
-    signal_hook::low_level::exit(128 + signal)
+    signal.exit_with(&format!("interrupted; {}", stage.describe("run the same command again")))
 }
 
 impl OutputStage {

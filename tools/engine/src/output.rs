@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Standard output: lines, aligned tables, JSON, and colour on a terminal.
 //!
-//! Owns      the one buffered writer, the widths of columns, the choice of colour.
+//! Owns      the one buffered writer, the rows that decide the widths of columns, the choice of colour.
 //! Holds     1. colour is only used on a terminal, and not if NO_COLOR is set;
 //!           2. a table of any length needs only the memory of its first rows;
 //!           3. the last column is not padded, so long values belong there.
@@ -9,6 +9,7 @@
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
+use cairn_cli::table::{Align, TableLayout, WidthUnit};
 use cairn_syntax::escape_hidden_in_json;
 use serde::Serialize;
 
@@ -121,16 +122,15 @@ pub fn write_failure(error: &io::Error) -> Failure {
 #[derive(Clone, Copy, Debug)]
 pub struct Column {
     pub name: &'static str,
-    /// Aligned to the right, as numbers are.
-    pub right: bool,
+    pub align: Align,
 }
 
 pub const fn left(name: &'static str) -> Column {
-    Column { name, right: false }
+    Column { name, align: Align::Left }
 }
 
 pub const fn right(name: &'static str) -> Column {
-    Column { name, right: true }
+    Column { name, align: Align::Right }
 }
 
 /// A table that prints its rows as they come.
@@ -138,18 +138,18 @@ pub struct StreamingTable {
     columns: &'static [Column],
     waiting: Vec<Vec<String>>,
     /// Set once the head is printed.
-    widths: Option<Vec<usize>>,
+    layout: Option<TableLayout>,
 }
 
 impl StreamingTable {
     pub fn new(columns: &'static [Column]) -> StreamingTable {
-        StreamingTable { columns, waiting: Vec::new(), widths: None }
+        StreamingTable { columns, waiting: Vec::new(), layout: None }
     }
 
     pub fn row(&mut self, output: &mut Output, cells: Vec<String>) -> Outcome<()> {
         assert_eq!(cells.len(), self.columns.len(), "a row has a cell for each column");
-        if let Some(widths) = &self.widths {
-            return output.line(&laid_out(self.columns, widths, &cells));
+        if let Some(layout) = &self.layout {
+            return output.line(&layout.line(&cells));
         }
         self.waiting.push(cells);
         if self.waiting.len() == MEASURED_ROWS { self.begin(output) } else { Ok(()) }
@@ -157,48 +157,29 @@ impl StreamingTable {
 
     /// Returns true if no row has come yet.
     pub fn is_empty(&self) -> bool {
-        self.widths.is_none() && self.waiting.is_empty()
+        self.layout.is_none() && self.waiting.is_empty()
     }
 
     pub fn end(&mut self, output: &mut Output) -> Outcome<()> {
-        if self.widths.is_none() { self.begin(output) } else { Ok(()) }
+        if self.layout.is_none() { self.begin(output) } else { Ok(()) }
     }
 
     fn begin(&mut self, output: &mut Output) -> Outcome<()> {
         let head: Vec<String> = self.columns.iter().map(|column| column.name.to_owned()).collect();
-        let width = |at: usize| {
-            let cells = self.waiting.iter().chain([&head]);
-            cells.map(|row| row[at].chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
-        let head = output.paint(TextStyle::Head, &laid_out(self.columns, &widths, &head));
+        let layout = measure(self.columns, self.waiting.iter().chain([&head]));
+        let head = output.paint(TextStyle::Head, &layout.line(&head));
         output.line(&head)?;
         for row in std::mem::take(&mut self.waiting) {
-            output.line(&laid_out(self.columns, &widths, &row))?;
+            output.line(&layout.line(&row))?;
         }
-        self.widths = Some(widths);
+        self.layout = Some(layout);
         Ok(())
     }
 }
 
-fn laid_out(columns: &[Column], widths: &[usize], cells: &[String]) -> String {
-    let mut line = String::new();
-    for (i, ((column, width), cell)) in columns.iter().zip(widths).zip(cells).enumerate() {
-        if i > 0 {
-            line.push_str("  ");
-        }
-        if column.right {
-            line.push_str(&format!("{cell:>width$}"));
-        } else if i + 1 == columns.len() {
-            line.push_str(cell);
-        } else {
-            line.push_str(&format!("{cell:<width$}"));
-        }
-    }
-    if cells.last().is_some_and(String::is_empty) {
-        line.truncate(line.trim_end().len());
-    }
-    line
+fn measure<'a>(columns: &[Column], rows: impl IntoIterator<Item = &'a Vec<String>>) -> TableLayout {
+    let aligns: Vec<Align> = columns.iter().map(|column| column.align).collect();
+    TableLayout::measure(WidthUnit::Chars, &aligns, rows)
 }
 
 /// Lines of `name   value`, aligned.
@@ -228,10 +209,10 @@ mod tests {
     fn columns_line_up_and_the_last_one_is_not_padded() {
         let columns = &[left("TREE"), right("PAGES"), left("KEY")];
         let rows = [["rev", "1,234", "a"], ["attach", "7", "a longer key"], ["idx", "12", ""]];
-        let widths = [6, 5, 12];
-        let head = columns.map(|column| column.name.to_owned());
-        let mut lines = vec![laid_out(columns, &widths, &head)];
-        lines.extend(rows.map(|row| laid_out(columns, &widths, &row.map(str::to_owned))));
+        let mut all_rows = vec![columns.map(|column| column.name.to_owned()).to_vec()];
+        all_rows.extend(rows.map(|row| row.map(str::to_owned).to_vec()));
+        let layout = measure(columns, &all_rows);
+        let lines: Vec<String> = all_rows.iter().map(|row| layout.line(row)).collect();
         expect![[r#"
             TREE    PAGES  KEY
             rev     1,234  a

@@ -117,7 +117,7 @@ async fn health(call: Invocation) -> Outcome {
                 vec![name.clone(), healthy.to_string(), took.clone(), error.clone()]
             };
             let rows: Vec<_> = rows.iter().map(cells).collect();
-            print::write(table::draw(&["endpoint", "health", "took", "error"], &rows).as_bytes())?;
+            print::write(table::boxed(&["endpoint", "health", "took", "error"], &rows).as_bytes())?;
         }
         OutputFormat::Protobuf => return Err(call.printer.unsupported()),
     }
@@ -284,7 +284,7 @@ async fn status(call: Invocation) -> Outcome {
         OutputFormat::Table if short => {
             print::write(short_status(&responses, members.get_or_init(Vec::new)).as_bytes())?
         }
-        OutputFormat::Table => print::write(table::draw(&STATUS_HEAD, &rows).as_bytes())?,
+        OutputFormat::Table => print::write(table::boxed(&STATUS_HEAD, &rows).as_bytes())?,
         OutputFormat::Json => {
             print::line(json::to_string(&array_or_null(responses.iter().map(|(name, status)| {
                 Object::new().field("Endpoint", name).field("Status", json_status(status))
@@ -347,7 +347,7 @@ async fn hash_kv(call: Invocation) -> Outcome {
             print::write(lines.as_bytes())?;
         }
         OutputFormat::Table => {
-            print::write(table::draw(&["endpoint", "hash", "hash_revision"], &rows).as_bytes())?;
+            print::write(table::boxed(&["endpoint", "hash", "hash_revision"], &rows).as_bytes())?;
         }
         OutputFormat::Json => {
             print::line(json::to_string(&array_or_null(responses.iter().map(|(name, hash)| {

@@ -14,12 +14,12 @@ use crate::{
     raw,
 };
 use bytes::Bytes;
+use cairn_cli::signals::StopSignals;
 use cairn_client::{
     ElectionObserver, LeaseSession, SessionEnd,
     queue::{self, QueueHead},
 };
 use cairn_proto::etcdserverpb as pb;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub const LOCK: &[FlagSpec] = &[number("ttl", "10", "timeout for session").in_seconds()];
 pub const ELECT: &[FlagSpec] = &[switch("listen", "observation mode").short('l')];
@@ -30,12 +30,9 @@ const KILLED_STATUS: i32 = 255;
 
 /// Catches signals from now on. The result waits until somebody wants the command to end.
 pub fn interrupted() -> Outcome<impl Future<Output = ()> + Unpin> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut signals = StopSignals::catch()?;
     Ok(Box::pin(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        signals.recv().await;
     }))
 }
 

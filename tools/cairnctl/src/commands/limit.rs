@@ -205,7 +205,7 @@ fn show(call: &Invocation, format: OutputFormat, list: &LimitList) -> Outcome {
     let rows: Vec<_> = list.limits.iter().map(|status| row(call, status)).collect();
     let head = ["limit", "mode", "count", "bytes", "exceeded"];
     match format {
-        OutputFormat::Table => print::write(table::draw(&head, &rows).as_bytes()),
+        OutputFormat::Table => print::write(table::boxed(&head, &rows).as_bytes()),
         _ if rows.is_empty() => print::line("No limits"),
         _ => print::write(table::fit(&head, &rows).as_bytes()),
     }

@@ -260,7 +260,7 @@ async fn members(call: Invocation) -> Outcome {
         }
         OutputFormat::Table => {
             let head = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
-            print::write(table::draw(&head, &rows).as_bytes())
+            print::write(table::boxed(&head, &rows).as_bytes())
         }
         OutputFormat::Json => print::line(json(&call.printer, response.header.as_ref(), &response.members)),
         OutputFormat::Fields => {

@@ -146,7 +146,7 @@ fn status(call: &Invocation) -> Outcome {
         OutputFormat::Simple => print::line(cells().join(", ")),
         OutputFormat::Table => {
             let head = ["hash", "revision", "total keys", "total size", "version"];
-            print::write(table::draw(&head, &[cells()]).as_bytes())
+            print::write(table::boxed(&head, &[cells()]).as_bytes())
         }
         OutputFormat::Json => print::line(
             Object::new()

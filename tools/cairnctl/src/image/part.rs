@@ -12,22 +12,17 @@ use crate::{
     failure::{Failure, FailureCode, Outcome},
     program::stands_in,
 };
+use cairn_cli::signals;
 use cairn_engine_tool::new_file::{self, CreateError, Leftover, PRIVATE_MODE};
-use signal_hook::{
-    consts::{SIGINT, SIGTERM},
-    iterator::Signals,
-};
 use std::{
     fs::{self, File},
-    io::{self, IsTerminal as _, Write as _},
+    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
 const RETRY_ADVICE: &str = "run the same command again";
-/// Shells report the end by a signal as this status plus the signal's number.
-const SIGNAL_STATUS: i32 = 128;
 
 /// How far the file of this process is. The lock keeps a signal from falling into a creation or a rename.
 enum FileStage {
@@ -131,19 +126,14 @@ pub async fn guarded<T>(unfinished: String, work: impl Future<Output = Outcome<T
 
 /// Waits for signals on a thread of its own, because the work on files does not yield.
 fn exit_on_signal(unfinished: String) -> io::Result<()> {
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let wait = move || {
-        let signal = signals.forever().next().expect("nothing closes the iterator");
+    signals::spawn_handler(move |signal| {
         // Both locks are held to the end, so the work can neither name its file nor print a later line.
-        let (stage, mut stderr) = (stage(), io::stderr().lock());
+        let stage = stage();
+        let _stderr = io::stderr().lock();
         if let FileStage::Writing(path) = &*stage {
             // The next run replaces a part that stays.
             fs::remove_file(path).ok();
         }
-        let erase_progress = if stderr.is_terminal() { "\r\x1b[K" } else { "" };
-        // The exit status tells of the signal even if nobody reads this line.
-        writeln!(stderr, "{erase_progress}interrupted: {}; {RETRY_ADVICE}", stage.describe(&unfinished)).ok();
-        std::process::exit(SIGNAL_STATUS + signal)
-    };
-    std::thread::Builder::new().name("signals".into()).spawn::<_, ()>(wait).map(drop)
+        signal.exit_with(&format!("interrupted: {}; {RETRY_ADVICE}", stage.describe(&unfinished)))
+    })
 }

@@ -6,10 +6,9 @@
 //! Never     escapes a character: the facts come escaped.
 
 use crate::print::{COLUMNS, Colour, paint};
+use cairn_cli::table::{Align, TableLayout, WidthUnit};
 use cairn_insight::diagnosis::Severity;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
-
-const GAP: &str = "  ";
 
 /// Returns the first characters that fit into `columns`.
 fn head(chars: impl Iterator<Item = char>, columns: usize) -> Vec<char> {
@@ -80,18 +79,15 @@ pub fn headline(severity: Severity, sentence: &str) -> String {
 
 /// Returns the lines of a table. `sides` has `<` or `>` for each column. The column `flexible` gives way to the others.
 pub fn table(rows: &[Vec<String>], sides: &str, flexible: usize) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or_default();
-    let mut widths: Vec<usize> = (0..sides.len()).map(width).collect();
-    let excess = (widths.iter().sum::<usize>() + GAP.len() * (sides.len() - 1)).saturating_sub(COLUMNS);
-    widths[flexible] = widths[flexible].saturating_sub(excess).max(1);
-    let cell = |((text, width), side): ((&String, &usize), char)| {
-        let text = fitted(text, *width);
-        let padding = " ".repeat(width.saturating_sub(text.width()));
-        if side == '<' { text + &padding } else { padding + &text }
-    };
-    let line =
-        |row: &Vec<String>| Vec::from_iter(row.iter().zip(&widths).zip(sides.chars()).map(cell)).join(GAP);
-    rows.iter().map(|row| format!("{}\n", line(row).trim_end())).collect()
+    let align = |side| if side == '<' { Align::Left } else { Align::Right };
+    let aligns: Vec<Align> = sides.chars().map(align).collect();
+    let mut layout = TableLayout::measure(WidthUnit::Screen, &aligns, rows);
+    layout.narrow(flexible, COLUMNS);
+    let mut rows = rows.to_vec();
+    for row in &mut rows {
+        row[flexible] = fitted(&row[flexible], layout.widths()[flexible]);
+    }
+    layout.lines(&rows)
 }
 
 #[cfg(test)]

@@ -16,12 +16,13 @@ use super::{
 use crate::{
     commands::Invocation,
     connect::Connector,
-    failure::{Failure, FailureCode, Outcome},
+    failure::{Failure, Outcome},
     json::Object,
     pairs::{PairPager, everything},
     report::EventReporter,
     source,
 };
+use cairn_cli::signals::StopSignals;
 use cairn_core::mirror::{FIRST_COPY_LEASE, LeasesStep, MirrorPhase, MirrorStep, OTHER_SOURCE, OUT_OF_TURN};
 use cairn_proto::errors;
 use std::{
@@ -29,16 +30,15 @@ use std::{
     path::Path,
     time::{Duration, Instant},
 };
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::sleep,
-};
+use tokio::time::sleep;
 
 /// The pause between two turns of the follower.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A command that only follows leaves the target to another one for this long.
 const YIELD_PAUSE: Duration = Duration::from_secs(2);
+/// This many more signals cut the ending short. A wrapper such as `timeout` may pass one Ctrl-C on twice.
+const SIGNALS_TO_GIVE_UP: u32 = 3;
 /// The TTL of a lease whose keys arrived, but not the lease itself.
 const UNKNOWN_TTL_S: i64 = 60;
 
@@ -75,13 +75,7 @@ pub async fn live(call: Invocation) -> Outcome {
     let values = &call.values;
     let (cut_over, report, sides) =
         (CutOver::new(values)?, EventReporter::new(values)?, ClusterPair::new(&call).await?);
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let mut signalled = async || {
-        tokio::select! {
-            _ = interrupt.recv() => FailureCode::Sigint,
-            _ = terminate.recv() => FailureCode::Sigterm,
-        }
-    };
+    let mut signals = StopSignals::catch()?;
     let work_dir = Path::new(values.text("work-dir"));
     let context = MigrationContext { sides, work_dir, report, snapshot_count: Cell::new(0) };
     let mut migration = LiveMigration {
@@ -96,12 +90,16 @@ pub async fn live(call: Invocation) -> Outcome {
             Ok(()) => return Ok(()),
             Err(failure) => failure,
         },
-        code = signalled() => Failure::new(code, "interrupted"),
+        signal = signals.recv() => Failure::new(signal.into(), "interrupted"),
+    };
+    let more_signals = async {
+        for _ in 0..SIGNALS_TO_GIVE_UP {
+            signals.recv().await;
+        }
     };
     let ending = tokio::select! {
         ending = migration.end() => ending,
-        // A wrapper such as `timeout` may pass one Ctrl-C on twice, so it takes three more to cut the ending short.
-        _ = async { (signalled().await, signalled().await, signalled().await) } => AbortState::UNKNOWN,
+        () = more_signals => AbortState::UNKNOWN,
     };
     Err(ending.explain(failure))
 }

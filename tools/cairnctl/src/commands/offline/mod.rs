@@ -170,7 +170,7 @@ async fn hash_kv(call: Invocation) -> Outcome {
     let head = ["Hash", "Hash revision", "Compact revision"];
     match call.printer.format {
         OutputFormat::Simple => print::line(cells.join(", ")),
-        OutputFormat::Table => print::write(table::draw(&head, &[cells.to_vec()]).as_bytes()),
+        OutputFormat::Table => print::write(table::boxed(&head, &[cells.to_vec()]).as_bytes()),
         OutputFormat::Json => print::line(
             Object::new()
                 .field("hash", done.hash)
