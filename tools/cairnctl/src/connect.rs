@@ -72,7 +72,8 @@ impl Connector {
     /// # Errors
     /// If a file of certificates cannot be used.
     pub fn new(values: &FlagValues) -> Outcome<Connector> {
-        let (endpoints, limits) = (Endpoint::list(values.text("endpoints")), limits(values)?);
+        let endpoints = Endpoint::list(values.text("endpoints"));
+        let limits = limits(values)?;
         let dialer = Arc::new(TlsDialer::new(values, &endpoints)?);
         Ok(Connector {
             endpoints,
@@ -221,7 +222,8 @@ impl Connector {
 
 fn limits(values: &FlagValues) -> Outcome<CallLimits> {
     let limit = |name: &str| usize::try_from(values.number(name)).ok().filter(|bytes| *bytes > 0);
-    let (send, receive) = (limit("max-request-bytes"), limit("max-recv-bytes"));
+    let send = limit("max-request-bytes");
+    let receive = limit("max-recv-bytes");
     if let Some((send, receive)) = send.zip(receive).filter(|(send, receive)| send > receive) {
         let reason = format!(
             "gRPC message recv limit ({receive} bytes) must be greater than send limit ({send} bytes)"

@@ -52,7 +52,9 @@ pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
         Ok(Response::new((stream.message().await?, stream)))
     };
     let (mut next, mut stream) = client.with_long_timeout().after_whole_store(begin).await?;
-    let (mut hash, mut last, mut progress) = (Sha256::new(), pb::SnapshotResponse::default(), None);
+    let mut hash = Sha256::new();
+    let mut last = pb::SnapshotResponse::default();
+    let mut progress = None;
     let silent = |_| Failure::transient("the member stopped sending its snapshot");
     while let Some(message) = next {
         // Only the next message tells that this one was not the checksum.
@@ -89,7 +91,9 @@ pub fn append_checksum(mut file: &File) -> Outcome {
 /// Compares a snapshot with the checksum at its end, and refuses it in the words of `etcdutl`.
 pub fn check_sum(path: &Path) -> Outcome {
     const SECTOR_BYTES: u64 = 512;
-    let (mut file, mut hash, mut expected) = (File::open(path)?, Sha256::new(), [0; 32]);
+    let mut file = File::open(path)?;
+    let mut hash = Sha256::new();
+    let mut expected = [0; 32];
     let bytes = file.metadata()?.len();
     if bytes % SECTOR_BYTES != expected.len() as u64 {
         return Err(Failure::error("snapshot missing hash but --skip-hash-check=false"));

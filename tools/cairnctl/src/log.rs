@@ -12,7 +12,8 @@ use crate::{
 
 #[track_caller]
 pub fn line(level: &str, message: &str, fields: &[(&str, &str)]) {
-    let (time, location) = (timestamp(), std::panic::Location::caller());
+    let time = timestamp();
+    let location = std::panic::Location::caller();
     let caller = format!("{}:{}", location.file().rsplit("src/").next().unwrap_or_default(), location.line());
     if ProgramName::called() == ProgramName::Etcdutl {
         let fields: Vec<String> =

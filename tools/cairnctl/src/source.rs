@@ -121,11 +121,14 @@ pub async fn last_write(client: &Client, floor: i64) -> Outcome<i64> {
         let lease = event.prev_kv.as_ref().map_or(0, |pair| pair.lease);
         event.r#type() == EventType::Delete && lease != 0 && !leases.contains(&lease)
     };
-    let (mut end, mut window) = (now, 1_i64);
+    let mut end = now;
+    let mut window = 1_i64;
     while end > floor {
         let start = end.saturating_sub(window).max(floor);
         let create = pb::WatchCreateRequest { start_revision: start + 1, prev_kv: true, ..all_keys() };
-        let (mut changes, mut seen, mut written) = (ChangeWatcher::open(client, create).await?, start, None);
+        let mut changes = ChangeWatcher::open(client, create).await?;
+        let mut seen = start;
+        let mut written = None;
         while seen < end {
             for event in in_time(&client.channel, changes.response()).await?.events {
                 seen = event.kv.as_ref().map_or(seen, |pair| pair.mod_revision);
@@ -137,7 +140,8 @@ pub async fn last_write(client: &Client, floor: i64) -> Outcome<i64> {
         if let Some(written) = written {
             return Ok(written);
         }
-        (end, window) = (start, window.saturating_mul(WINDOW_GROWTH));
+        end = start;
+        window = window.saturating_mul(WINDOW_GROWTH);
     }
     Ok(floor)
 }
@@ -201,7 +205,8 @@ impl ChangeWatcher {
     /// Waits for the next revision, and adds the others that have arrived, until they pass `bytes_max`.
     /// etcd never splits a revision unasked.
     pub async fn wait(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
-        let (mut changes, mut bytes) = (Vec::<MirrorChange>::new(), 0);
+        let mut changes = Vec::<MirrorChange>::new();
+        let mut bytes = 0;
         while bytes < bytes_max {
             let response = if changes.is_empty() {
                 self.response().await?
@@ -211,7 +216,8 @@ impl ChangeWatcher {
             };
             bytes += response.encoded_len();
             for event in response.events {
-                let (delete, kv) = (event.r#type() == EventType::Delete, event.kv.unwrap_or_default());
+                let delete = event.r#type() == EventType::Delete;
+                let kv = event.kv.unwrap_or_default();
                 let before = changes.last().filter(|before| before.kv.mod_revision == kv.mod_revision);
                 changes.push(MirrorChange { sub: before.map_or(0, |before| before.sub + 1), kv, delete });
             }

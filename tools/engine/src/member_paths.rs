@@ -73,7 +73,8 @@ impl MemberPaths {
     /// Finds the files in a backup.
     pub fn in_backup(file: &Path) -> Outcome<MemberPaths> {
         let files = BackupFiles::open(&*vfs(), file)?;
-        let (store, log) = (file.to_path_buf(), files.log_dir());
+        let store = file.to_path_buf();
+        let log = files.log_dir();
         Ok(MemberPaths { vfs: Arc::new(files), backup: Some(store.clone()), store, log })
     }
 

@@ -28,7 +28,8 @@ impl PartialFile {
         let mut temp = path.as_os_str().to_owned();
         temp.push(".tmp");
         let temp = PathBuf::from(temp);
-        let (mut stage, shown) = (interrupt::stage(), temp.display());
+        let mut stage = interrupt::stage();
+        let shown = temp.display();
         let created = new_file::create(&temp, PRIVATE_MODE, Leftover::BeginningLike(is_own));
         let file = created.map_err(|error| match error {
             CreateError::Busy => Failure::Unable(format!("another command is writing {shown}: wait for it")),

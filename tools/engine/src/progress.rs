@@ -145,7 +145,8 @@ mod tests {
 
     /// Returns the line on a terminal, which must be erased at the end.
     fn line(what: &'static str, unit: ProgressUnit, done: u64, total: u64) -> String {
-        let (terminal, progress) = (Terminal::default(), Progress::new(what, unit, total));
+        let terminal = Terminal::default();
+        let progress = Progress::new(what, unit, total);
         let contents = || terminal.0.lock().expect("no panic").trim_end().to_owned();
         progress.bar.set_draw_target(ProgressDrawTarget::term_like(Box::new(terminal.clone())));
         progress.bar.set_position(done);

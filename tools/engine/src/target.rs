@@ -109,7 +109,8 @@ impl NewDataDir {
         self.made_dirs.extend(missing_dirs(dir));
         vfs().create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
         let owner = fs::canonicalize(&self.dir).map_err(|e| Failure::io("find", &self.dir, &e))?;
-        let (owner, mark) = (owner.as_os_str().as_bytes(), dir.join(UNFINISHED_LOG));
+        let owner = owner.as_os_str().as_bytes();
+        let mark = dir.join(UNFINISHED_LOG);
         let files = fs::read_dir(dir).map_err(|e| Failure::io("list", dir, &e))?.count();
         // A command that was killed while it wrote the mark has left it empty.
         let is_leftover = fs::read(&mark).is_ok_and(|named| named == owner || named.is_empty() && files == 1);
@@ -134,7 +135,8 @@ impl NewDataDir {
 
     /// Renames the finished directory to `member`.
     pub fn finish(mut self) -> Outcome<()> {
-        let (vfs, member) = (vfs(), self.dir.join("member"));
+        let vfs = vfs();
+        let member = self.dir.join("member");
         let failed = |error: io::Error| Failure::io("name", &member, &error);
         fs::remove_file(self.partial.join(UNFINISHED_COMMAND)).map_err(failed)?;
         if let Err(error) = self.hand_over() {

@@ -425,7 +425,8 @@ fn format_range(key: &[u8], end: &[u8]) -> String {
 
 /// Key and end of a permission.
 fn permitted(call: &Invocation, key: &str, end: Option<&str>) -> Outcome<(Vec<u8>, Vec<u8>)> {
-    let (prefix, from) = (call.values.switch("prefix"), call.values.switch("from-key"));
+    let prefix = call.values.switch("prefix");
+    let from = call.values.switch("from-key");
     if prefix && from {
         return Err(Failure::arguments("--from-key and --prefix flags are mutually exclusive"));
     }
@@ -476,7 +477,8 @@ async fn role_revoke(call: Invocation) -> Outcome {
             ));
         }
     };
-    let (typed, (key, range_end)) = (key, permitted(&call, key, end)?);
+    let typed = key;
+    let (key, range_end) = permitted(&call, key, end)?;
     let what = match range_end.as_slice() {
         b"" => format!("key {typed}"),
         end => format!(

@@ -94,7 +94,8 @@ struct LoadResults {
 
 async fn perf(call: Invocation) -> Outcome {
     let check = CheckRun::begin(&call, "'").await?;
-    let (rate, since) = (check.size.puts_a_second, Instant::now());
+    let rate = check.size.puts_a_second;
+    let since = Instant::now();
     let time = Some(Duration::from_secs(PERF_S.into()));
     let results = check.put(PutLoad { puts: rate * PERF_S, time, key_bytes: 256, value_bytes: 1024 }).await?;
     let assessments = assessments(&results.latencies_s, since.elapsed(), rate);
@@ -107,7 +108,8 @@ async fn perf(call: Invocation) -> Outcome {
 
 fn assessments(latencies_s: &[f64], took: Duration, rate: u32) -> [String; 3] {
     let count = latencies_s.len() as f64;
-    let (reached, mean) = (count / took.as_secs_f64(), latencies_s.iter().sum::<f64>() / count);
+    let reached = count / took.as_secs_f64();
+    let mean = latencies_s.iter().sum::<f64>() / count;
     let deviation = (latencies_s.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count).sqrt();
     let slowest = latencies_s.iter().copied().fold(0.0, f64::max);
     let heads = [
@@ -128,7 +130,8 @@ fn assessments(latencies_s: &[f64], took: Duration, rate: u32) -> [String; 3] {
 
 async fn data_scale(call: Invocation) -> Outcome {
     let check = CheckRun::begin(&call, "").await?;
-    let (LoadSize { pairs, clients, .. }, before) = (check.size, check.memory("before").await?);
+    let LoadSize { pairs, clients, .. } = check.size;
+    let before = check.memory("before").await?;
     print::line(format!(
         "Start data scale check for work load [{pairs} key-value pairs, 1024 bytes per key-value, {clients} \
          concurrent clients]."
@@ -158,11 +161,13 @@ impl LoadResults {
 impl CheckRun {
     /// The refusals of the two commands differ by the `quote` around their advice.
     async fn begin(call: &Invocation, quote: &str) -> Outcome<CheckRun> {
-        let (load, typed) = (call.values.text("load"), call.values.text("prefix"));
+        let load = call.values.text("load");
+        let typed = call.values.text("prefix");
         let size = SIZES.iter().find(|size| size.names.contains(&load));
         let size =
             size.ok_or_else(|| Failure::new(FailureCode::BadFeature, format!("unknown load option {load}")))?;
-        let (connector, prefix) = (Connector::new(&call.values)?, Bytes::from(raw::bytes(typed)));
+        let connector = Connector::new(&call.values)?;
+        let prefix = Bytes::from(raw::bytes(typed));
         let client = connector.connect().await?.with_long_timeout();
         let request = pb::RangeRequest {
             key: prefix.clone(),
@@ -189,7 +194,9 @@ impl CheckRun {
     }
 
     async fn put(&self, load: PutLoad) -> Outcome<LoadResults> {
-        let (since, next, results) = (Instant::now(), Cell::new(0), RefCell::new(LoadResults::default()));
+        let since = Instant::now();
+        let next = Cell::new(0);
+        let results = RefCell::new(LoadResults::default());
         let progress = RefCell::new(Progress::new("writing", ProgressUnit::Things("keys"), load.puts.into()));
         let writers = join_all(self.clients.iter().map(async |client| {
             while next.get() < load.puts && load.time.is_none_or(|time| since.elapsed() < time) {

@@ -86,7 +86,9 @@ pub async fn candidates(line: &[String]) -> Outcome {
 
 async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
     let found = CommandMatch::find(&words);
-    let (flags, path, words) = (found.flags(), &found.path[1..], &found.rest);
+    let flags = found.flags();
+    let path = &found.path[1..];
+    let words = &found.rest;
     if begun.starts_with('-') {
         return Ok(flags
             .iter()
@@ -115,9 +117,12 @@ async fn keys(mut values: FlagValues, begun: &str) -> Outcome<Vec<String>> {
     }
     let client = Connector::new(&values)?.with_idle_timeout(KEYS_TIMEOUT).connect().await?;
     let deadline = Instant::now() + client.channel.allow_for_distance(KEYS_TIMEOUT);
-    let (mut from, mut found) = (if begun.is_empty() { vec![0] } else { begun.into() }, Vec::new());
+    let mut from = if begun.is_empty() { vec![0] } else { begun.into() };
+    let mut found = Vec::new();
     while found.len() < KEYS_MAX {
-        let (key, range_end, limit) = (from.into(), end_of_prefix(begun.as_bytes()).into(), KEYS_MAX as i64);
+        let key = from.into();
+        let range_end = end_of_prefix(begun.as_bytes()).into();
+        let limit = KEYS_MAX as i64;
         let request =
             RangeRequest { key, range_end, limit, keys_only: true, serializable: true, ..Default::default() };
         let response = timeout_at(deadline, client.soon(client.kv().range(request))).await;

@@ -154,7 +154,8 @@ async fn query_each<T>(
     query: impl AsyncFn(&Client) -> Outcome<T>,
 ) -> Outcome<(Vec<(String, T)>, Option<Failure>)> {
     let (connector, endpoints) = selected_endpoints(call).await?;
-    let (mut responses, mut failed) = (Vec::new(), None);
+    let mut responses = Vec::new();
+    let mut failed = None;
     for endpoint in &endpoints {
         let response = match connector.connect_to(endpoint).await {
             Ok(client) => query(&client).await,
@@ -240,7 +241,8 @@ fn json_status(status: &pb::StatusResponse) -> Object {
 
 /// The columns that an operator reads first, and then the errors. `--write-out=table` has all columns.
 fn short_status(responses: &[(String, pb::StatusResponse)], members: &[pb::Member]) -> String {
-    let (mut rows, mut errors) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut errors = String::new();
     for (endpoint, status) in responses {
         let id = status.header.map_or(0, |header| header.member_id);
         let member = members.iter().find(|member| member.id == id && !member.name.is_empty());
@@ -261,7 +263,8 @@ fn short_status(responses: &[(String, pb::StatusResponse)], members: &[pb::Membe
 }
 
 async fn status(call: Invocation) -> Outcome {
-    let (short, members) = (print::is_for_a_person(&call.values), OnceCell::new());
+    let short = print::is_for_a_person(&call.values);
+    let members = OnceCell::new();
     let query = async |client: &Client| {
         let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await?;
         // The names are a comfort: where no endpoint lists them, the ids stand in.
@@ -435,7 +438,8 @@ pub async fn defrag(call: Invocation) -> Outcome {
             }
             Err(failure) => Err(failure),
         };
-        let (name, took) = (endpoint.name(), duration(since.elapsed()));
+        let name = endpoint.name();
+        let took = duration(since.elapsed());
         match done {
             Ok(()) => print::line(format!("Finished defragmenting etcd member[{name}]. took {took}"))?,
             Err(failure) => {

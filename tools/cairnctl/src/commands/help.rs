@@ -33,7 +33,8 @@ pub const OPTIONS: CommandSpec = CommandSpec {
 };
 
 pub(super) fn page(found: &CommandMatch) -> String {
-    let (path, below) = (found.path.join(" "), found.below());
+    let path = found.path.join(" ");
+    let below = found.below();
     let width = below.iter().map(|command| command.name.len()).max().unwrap_or_default();
     let commands: String =
         below.iter().map(|command| format!("  {:width$}  {}\n", command.name, command.about)).collect();

@@ -60,7 +60,8 @@ struct HistoryPrinter<'c> {
 
 async fn history(call: Invocation) -> Outcome {
     let [key] = call.arguments.as_slice() else { return Err(Failure::arguments("history needs one key")) };
-    let (is_json, client) = (EventReporter::new(&call.values)?.json, call.client().await?);
+    let is_json = EventReporter::new(&call.values)?.json;
+    let client = call.client().await?;
     let keys = match (raw::bytes(key), call.values.switch("prefix")) {
         (key, true) if key.is_empty() => everything(0),
         (key, true) => {
@@ -77,7 +78,8 @@ async fn history(call: Invocation) -> Outcome {
     }
     let shows_times =
         marks.is_some() && (call.values.switch("times") || print::is_for_a_person(&call.values));
-    let (revision_columns, newest_lines) = (now.to_string().len(), VecDeque::new());
+    let revision_columns = now.to_string().len();
+    let newest_lines = VecDeque::new();
     let mut printer = HistoryPrinter {
         call: &call,
         is_json,
@@ -102,7 +104,8 @@ async fn of_key(client: &Client, read: RangeRequest, now: i64, printer: &mut His
             client.soon(client.kv().range(RangeRequest { revision, ..read.clone() })).await?.kvs.pop(),
         )
     };
-    let (mut revision, mut before) = (read.revision, at(read.revision).await?);
+    let mut revision = read.revision;
+    let mut before = at(read.revision).await?;
     if let Some(oldest) = &before {
         printer
             .show(oldest.mod_revision, &KeyChange { word: "oldest", before: None, after: Some(oldest) })?;
@@ -145,7 +148,8 @@ async fn of_prefix(
         ..Default::default()
     };
     let mut watcher = client.requiring_leader().watcher(create);
-    let (progress, mut ticks) = (watcher.progress_requests(), interval(PROGRESS_EVERY));
+    let progress = watcher.progress_requests();
+    let mut ticks = interval(PROGRESS_EVERY);
     let mut reached = read.revision;
     while reached < now {
         let mut next = pin!(in_time(&client.channel, async { Ok(watcher.next().await?) }));

@@ -87,7 +87,8 @@ pub fn range_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::R
     for (least, most, name) in
         [("min-create-rev", "max-create-rev", "CreateRev"), ("min-mod-rev", "max-mod-rev", "ModRev")]
     {
-        let (least, most) = (values.number(least), values.number(most));
+        let least = values.number(least);
+        let most = values.number(most);
         if most > 0 && least > most {
             return Err(bad(format!("getMin{name}(={least}) > getMax{name}(={most})")));
         }
@@ -120,7 +121,8 @@ pub fn is_serializable(values: &FlagValues) -> Outcome<bool> {
 
 fn sorting(values: &FlagValues) -> Outcome<(pb::range_request::SortOrder, pb::range_request::SortTarget)> {
     use pb::range_request::{SortOrder, SortTarget};
-    let (order, target) = (values.text("order"), values.text("sort-by"));
+    let order = values.text("order");
+    let target = values.text("sort-by");
     let sort_order = match order.to_uppercase().as_str() {
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
@@ -152,8 +154,8 @@ async fn range(
     if !in_parts {
         return client.kv().range(request).await;
     }
-    let (mut parts, mut whole) =
-        (client.kv().range_stream(request).await?.into_inner(), pb::RangeResponse::default());
+    let mut parts = client.kv().range_stream(request).await?.into_inner();
+    let mut whole = pb::RangeResponse::default();
     while let Some(part) = parts.message().await? {
         let mut part = part.range_response.unwrap_or_default();
         whole.kvs.append(&mut part.kvs);

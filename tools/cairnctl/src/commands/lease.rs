@@ -199,7 +199,8 @@ async fn leases(call: Invocation) -> Outcome {
 async fn keep_alive(call: Invocation) -> Outcome {
     let id = lease_id(&call, "keep-alive")?;
     let client = call.client().await.map_err(bad_connection)?;
-    let (once, mut left) = (call.values.switch("once"), LONG_CALL_TIMEOUT);
+    let once = call.values.switch("once");
+    let mut left = LONG_CALL_TIMEOUT;
     loop {
         let response = match renew_lease(&client.channel, id, left).await.map_err(Failure::from) {
             // Nobody answered while the lease lived.

@@ -75,7 +75,8 @@ const NO_SERVICE: &str =
     "cairn: this server has no limits: name a member of Cairn in this version, and not etcd or a gRPC proxy";
 
 async fn set(call: Invocation) -> Outcome {
-    let (subject, format) = (subject(&call)?, format(&call)?);
+    let subject = subject(&call)?;
+    let format = format(&call)?;
     let request = change_request(&call, subject)?;
     // A new limit answers after it has counted the keys under its prefix.
     let client = call.client().await?.with_long_timeout();
@@ -83,7 +84,8 @@ async fn set(call: Invocation) -> Outcome {
 }
 
 async fn get(call: Invocation) -> Outcome {
-    let (subject, format) = (subject(&call)?, format(&call)?);
+    let subject = subject(&call)?;
+    let format = format(&call)?;
     let mut list = fetch(&call).await?;
     list.limits.retain(|status| status.limit.subject == subject);
     if list.limits.is_empty() {
@@ -100,7 +102,8 @@ async fn list(call: Invocation) -> Outcome {
 }
 
 async fn remove(call: Invocation) -> Outcome {
-    let (subject, format) = (subject(&call)?, format(&call)?);
+    let subject = subject(&call)?;
+    let format = format(&call)?;
     let client = call.client().await?;
     client.soon(send(&client, &CHANGE_LIMIT, ChangeRequest::removal(subject.clone()))).await?;
     if format == OutputFormat::Json {
@@ -188,7 +191,8 @@ async fn send(
 ) -> Result<Response<LimitList>, Status> {
     let mut grpc = client.grpc();
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let (path, codec) = (PathAndQuery::from_static(method.path), tonic_prost::ProstCodec::default());
+    let path = PathAndQuery::from_static(method.path);
+    let codec = tonic_prost::ProstCodec::default();
     grpc.unary(Request::new(request), path, codec).await.map_err(|status| match status.code() {
         Code::Unimplemented => Status::unimplemented(NO_SERVICE),
         _ => status,

@@ -120,7 +120,8 @@ impl MirrorJob<'_> {
             start_revision,
             ..Default::default()
         };
-        let (mut changes, most) = (from.watcher(create), self.operations_max);
+        let mut changes = from.watcher(create);
+        let most = self.operations_max;
         let revision = |event: &Event| event.kv.as_ref().map(|pair| pair.mod_revision);
         loop {
             let response = changes.next().await?;

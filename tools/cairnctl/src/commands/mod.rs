@@ -506,7 +506,8 @@ fn hex_id(text: &str, what: &str) -> Outcome<u64> {
 
 /// Key and end of a range as `--prefix` and `--from-key` make them: an empty key is the first one.
 fn range_of(values: &FlagValues, key: &str, end: Option<&String>) -> (Vec<u8>, Vec<u8>) {
-    let (prefix, from) = (values.switch("prefix"), values.switch("from-key"));
+    let prefix = values.switch("prefix");
+    let from = values.switch("from-key");
     match (&raw::bytes(key)[..], end) {
         (key, Some(end)) => (key.to_vec(), raw::bytes(end)),
         (b"", None) if prefix || from => (vec![0], vec![0]),

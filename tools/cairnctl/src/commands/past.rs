@@ -104,7 +104,8 @@ fn excerpt(printer: &Printer, value: &[u8], from: usize, columns: usize) -> Stri
     let fits = |text: &String| text.chars().count() <= columns;
     let part = |end: usize| {
         let dots = |cut: bool| if cut { "…" } else { "" };
-        let (values, bytes) = (printer.display(&value[from..end]), size(value.len() as u64));
+        let values = printer.display(&value[from..end]);
+        let bytes = size(value.len() as u64);
         format!("{}{values}{} ({bytes})", dots(from > 0), dots(end < value.len()))
     };
     let whole = (value.len() <= columns).then(|| printer.display(value));
@@ -147,7 +148,8 @@ async fn diff(call: Invocation) -> Outcome {
         }
         (None, _) => return Err(usage()),
     };
-    let (json, client) = (EventReporter::new(&call.values)?.json, call.client().await?);
+    let json = EventReporter::new(&call.values)?.json;
+    let client = call.client().await?;
     let keys = match prefix.map(|prefix| crate::raw::bytes(prefix)).filter(|prefix| !prefix.is_empty()) {
         Some(prefix) => RangeRequest {
             range_end: end_of_prefix(&prefix).into(),
@@ -160,7 +162,8 @@ async fn diff(call: Invocation) -> Outcome {
         let revision = if let Some(moment) = side { moment::revision_of(moment, &client).await? } else { 0 };
         Ok(PairPager::new(&client, RangeRequest { revision, ..keys.clone() }))
     };
-    let (mut first, mut second) = (pager(sides[0]).await?, pager(sides[1]).await?);
+    let mut first = pager(sides[0]).await?;
+    let mut second = pager(sides[1]).await?;
     while let Some([before, after]) = first.next_difference(&mut second).await? {
         print::line(key_line(&call, json, &KeyChange::new(before.as_ref(), after.as_ref())))?;
     }

@@ -132,7 +132,8 @@ fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
     if let Some(log) = new.wal_dir.as_ref().filter(|log| is_new && log.exists()) {
         return Err(Failure::error(format!("wal-dir {log:?} exists")));
     }
-    let (file, dir) = (new.file.display().to_string(), new.dir.display().to_string());
+    let file = new.file.display().to_string();
+    let dir = new.dir.display().to_string();
     let paths = [("path", file.as_str()), ("data-dir", &dir)];
     log::line("info", "restoring snapshot", &paths);
     if !new.file.exists() {

@@ -121,7 +121,8 @@ async fn make_member(values: &FlagValues, address: &str, goal: Option<Moment>) -
         make.await.map_err(|failure| failure.and_line(tasks::state_of_new_member()))?;
     let mut report = PointReport::new(&restored.point);
     let cluster = restored.cluster();
-    let (id, dir) = (cluster["cluster_id"].as_str().unwrap_or_default(), args.dir.display().to_string());
+    let id = cluster["cluster_id"].as_str().unwrap_or_default();
+    let dir = args.dir.display().to_string();
     report.text += &format!("new cluster  {id}, at revision {}\n", cluster["revision"]);
     if let Some(by) = restored.bump_revision {
         report.text += &format!("             {} revisions are skipped and compacted\n", grouped(by.get()));

@@ -53,7 +53,8 @@ pub const COMMANDS: &[CommandSpec] = &[
 
 pub(super) fn storage_version(call: &Invocation) -> Outcome<Option<Version>> {
     let Some(text) = call.values.explicit("storage-version") else { return Ok(None) };
-    let (oldest, own) = (OLDEST.short(), Version::OWN.short());
+    let oldest = OLDEST.short();
+    let own = Version::OWN.short();
     match Version::parse(&text).filter(|version| (OLDEST..=Version::OWN).contains(version)) {
         None => Err(Failure::arguments(format!(
             "--storage-version is {text}: give a version from {oldest} to {own}"

@@ -41,7 +41,8 @@ pub async fn tree(mut call: Invocation) -> Outcome {
     let client = call.client().await?;
     request.revision = revision_at_flag(&call.values, &client).await?.unwrap_or(request.revision);
     let response = client.soon(client.kv().range(request)).await?;
-    let (mut root, mut out) = (TreeNode::default(), String::new());
+    let mut root = TreeNode::default();
+    let mut out = String::new();
     response.kvs.iter().for_each(|pair| root.insert(&pair.key, 1));
     for (name, node) in &root.children {
         node.draw(&call.printer, name, "", &mut out);

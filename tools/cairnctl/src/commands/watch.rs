@@ -221,7 +221,8 @@ async fn interactive(call: &Invocation, variables: (&str, &str)) -> Outcome {
         read.map_while(|line| typed.blocking_send(line).ok()).for_each(drop);
     });
     let client = call.client().await?.requiring_leader();
-    let (mut watches, mut progress) = (FuturesUnordered::new(), Vec::<Arc<Notify>>::new());
+    let mut watches = FuturesUnordered::new();
+    let mut progress = Vec::<Arc<Notify>>::new();
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,

@@ -20,7 +20,8 @@ pub async fn discover(values: &mut FlagValues) -> Outcome {
     let resolver = TokioResolver::builder_tokio().and_then(|builder| builder.build());
     let resolver = resolver.map_err(|error| lookup_error(error.to_string()))?;
     let suffix = values.explicit("discovery-srv-name").map(|name| format!("-{name}")).unwrap_or_default();
-    let (mut found, mut failed) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut failed = Vec::new();
     for (scheme, service) in SERVICES {
         let name = format!("_{service}{suffix}._tcp.{domain}");
         let url = |data: &RData| match data {

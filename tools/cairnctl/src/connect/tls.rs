@@ -123,7 +123,8 @@ fn config(values: &FlagValues) -> Outcome<ClientConfig> {
         .with_safe_default_protocol_versions()
         .map_err(|error| Failure::arguments(error.to_string()))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier(values, provider.clone())?);
-    let (cert, key) = (values.text("cert"), values.text("key"));
+    let cert = values.text("cert");
+    let key = values.text("key");
     let mut config = match (cert.is_empty(), key.is_empty()) {
         (true, true) => builder.with_no_client_auth(),
         (false, false) => builder

@@ -66,7 +66,8 @@ impl PartialFile {
     }
 
     pub fn begin(to: &Path) -> Outcome<PartialFile> {
-        let (path, mut stage) = (PartialFile::path_of(to), stage());
+        let path = PartialFile::path_of(to);
+        let mut stage = stage();
         let file = new_file::create(&path, PRIVATE_MODE, Leftover::Any).map_err(|error| match error {
             CreateError::Busy => {
                 let reason = format!(
@@ -87,7 +88,8 @@ impl PartialFile {
         new_file::rename(&self.file, &self.path, to).map_err(|error| {
             failed(&format!("could not rename {} to {}", self.path.display(), to.display()), &error)
         })?;
-        (self.named, *stage) = (true, FileStage::Named(to.to_owned()));
+        self.named = true;
+        *stage = FileStage::Named(to.to_owned());
         File::open(dir_of(to))
             .and_then(|dir| dir.sync_all())
             .map_err(|error| failed("could not fsync the directory", &error))
@@ -118,8 +120,8 @@ pub async fn guarded<T>(unfinished: String, work: impl Future<Output = Outcome<T
         if stands_in() || failure.text.contains(RETRY_ADVICE) || failure.text.contains("run `") {
             return failure;
         }
-        let (state, step) =
-            (stage().describe(&unfinished), failure.next_step().unwrap_or("remove the cause"));
+        let state = stage().describe(&unfinished);
+        let step = failure.next_step().unwrap_or("remove the cause");
         Failure { text: format!("{}\n{state}: {step}, and {RETRY_ADVICE}", failure.text), ..failure }
     })
 }

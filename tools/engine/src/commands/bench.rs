@@ -140,7 +140,8 @@ impl BenchLoad {
     }
 
     fn batches(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
-        let (keys, batch) = (self.keys, self.batch);
+        let keys = self.keys;
+        let batch = self.batch;
         (0..keys).step_by(batch as usize).map(move |from| from..keys.min(from + batch))
     }
 }
@@ -222,7 +223,8 @@ fn floor(dir: &Path, load: &BenchLoad) -> Outcome<PhaseStats> {
 }
 
 fn make(dir: &Path) -> Outcome<(Wal, Db, Store)> {
-    let (install, options) = (InstallId(1), WalOptions::new(vfs(), MEMBER_ID, 1));
+    let install = InstallId(1);
+    let options = WalOptions::new(vfs(), MEMBER_ID, 1);
     let wal = Wal::create(&dir.join("wal"), options, LogBase { index: 0, term: 1, install })?;
     let db = Db::create(dir, SCHEMA, install, Options::default())?;
     let store = Store::open(db.clone())?;
@@ -319,7 +321,8 @@ fn scan(db: &Db, load: &BenchLoad) -> Outcome<PhaseStats> {
     let all = KeyRange { key: Bytes::from_static(b"bench/"), end: RangeEnd::FromKey };
     let mut progress = Progress::new("scanning", ProgressUnit::Things("keys"), load.keys);
     let mut clock = PhaseTimer::new();
-    let (mut keys, mut bytes) = (0, 0);
+    let mut keys = 0;
+    let mut bytes = 0;
     let scanned = stored.keys::<OpError>(&all, 0, |kv| {
         keys += 1;
         bytes += (kv.key.len() + kv.value.len()) as u64;

@@ -116,7 +116,8 @@ fn keys(
     output: &mut Output,
 ) -> Outcome<()> {
     let mut table = StreamingTable::new(if args.values { KEY_VALUE_COLUMNS } else { KEY_COLUMNS });
-    let (mut lines, mut progress) = (0, None);
+    let mut lines = 0;
+    let mut progress = None;
     if limited(args, lines).is_continue() {
         let listed = each_key(contents, args.at, prefix, |kv| {
             if output.json {
@@ -149,7 +150,8 @@ fn changes(
     output: &mut Output,
 ) -> Outcome<()> {
     let mut table = StreamingTable::new(if args.values { CHANGE_VALUE_COLUMNS } else { CHANGE_COLUMNS });
-    let (mut lines, mut progress) = (0, None);
+    let mut lines = 0;
+    let mut progress = None;
     if limited(args, lines).is_continue() {
         let listed = each_change(contents, args.since.unwrap_or(0), |change| {
             let kv = change.kv;

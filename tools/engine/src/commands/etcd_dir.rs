@@ -116,7 +116,8 @@ pub fn run(
 
 impl DirComparison {
     fn from_dirs(member_dirs: &[cli::MemberArgs]) -> Outcome<DirComparison> {
-        let (mut members, mut damaged) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut damaged = Vec::new();
         for member_dir in member_dirs {
             match EtcdMember::read(member_dir) {
                 Ok(member) => members.push(member),
@@ -161,7 +162,8 @@ impl DirComparison {
     }
 
     fn print_table(&self, output: &mut Output) -> Outcome<()> {
-        let (newest, mut table) = (&self.directories[0], StreamingTable::new(COLUMNS));
+        let newest = &self.directories[0];
+        let mut table = StreamingTable::new(COLUMNS);
         for EtcdMember { dir, etcd_member_id, term, last_index, .. } in &self.directories {
             let state =
                 if (*term, *last_index) == (newest.term, newest.last_index) { "newest" } else { "behind" };
@@ -207,7 +209,8 @@ impl EtcdMember {
 
 /// Takes the lock that a running etcd holds (BF-18).
 fn lock(dir: &Path) -> Outcome<File> {
-    let (database, dir) = (&dir.join("member/snap/db"), dir.display());
+    let database = &dir.join("member/snap/db");
+    let dir = dir.display();
     if matches!(database.try_exists(), Ok(false)) {
         return Err(Failure::Unable(format!(
             "{dir} has no member/snap/db: name the --data-dir of an etcd member"
@@ -226,7 +229,8 @@ fn lock(dir: &Path) -> Outcome<File> {
 /// Reads the log. Returns the index of the database, and the reader with the entries after it.
 fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
     let index = open(database)?.consistent_index().map_err(|error| refused(database, error))?;
-    let (mut reader, segments) = (LogReader::after(index), segments(log)?);
+    let mut reader = LogReader::after(index);
+    let segments = segments(log)?;
     let mut progress = Progress::new("reading etcd's log", ProgressUnit::Bytes, 0);
     for (n, (_, path)) in segments.iter().enumerate() {
         let file = File::open(path).map_err(|e| Failure::io("open", path, &e))?;
@@ -242,7 +246,8 @@ fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
 
 /// Lists the segments of a log in order, with their sequence numbers.
 fn segments(log: &Path) -> Outcome<Vec<(u64, PathBuf)>> {
-    let (mut segments, shown) = (Vec::new(), log.display());
+    let mut segments = Vec::new();
+    let shown = log.display();
     if log.exists() {
         for entry in std::fs::read_dir(log).map_err(|e| Failure::io("list", log, &e))? {
             let entry = entry.map_err(|e| Failure::io("list", log, &e))?;
@@ -263,7 +268,8 @@ fn segments(log: &Path) -> Outcome<Vec<(u64, PathBuf)>> {
 
 impl ConversionReport<'_> {
     fn facts(&self) -> FactList {
-        let (newest, mut facts) = (self.newest, FactList::default());
+        let newest = self.newest;
+        let mut facts = FactList::default();
         facts.add(
             "etcd member",
             format!("{}, at term {} and index {}", newest.etcd_member_id, newest.term, newest.last_index),

@@ -137,7 +137,8 @@ fn lines(
 ) -> Outcome<(ExportHeader, AuthSummary, ExportTotals)> {
     let moved = Cell::new(0);
     let mut head: Option<ExportHeader> = None;
-    let (mut summary, mut end) = (AuthSummary::default(), ExportTotals::default());
+    let mut summary = AuthSummary::default();
+    let mut end = ExportTotals::default();
     let mut from = Revision::default();
     let mut progress = Progress::new("exporting", ProgressUnit::Things("changes"), 0);
     contents.follow(&moved, |stored: &InspectedStore| {

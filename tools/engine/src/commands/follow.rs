@@ -74,7 +74,8 @@ impl From<FatalError> for StepError {
 
 /// Checks that the store has `revision`: it is neither compacted nor in the future.
 pub fn readable(stored: &InspectedStore, revision: i64) -> Result<(), StepError> {
-    let (oldest, newest) = (stored.compact_revision().max(1), stored.revision());
+    let oldest = stored.compact_revision().max(1);
+    let newest = stored.revision();
     if (oldest..=newest).contains(&revision) {
         return Ok(());
     }
@@ -197,7 +198,8 @@ impl MemberContents {
         moved: &Cell<u64>,
         mut step: impl FnMut(&InspectedStore) -> Result<T, StepError>,
     ) -> Outcome<T> {
-        let (mut idle, mut at) = (0, moved.get());
+        let mut idle = 0;
+        let mut at = moved.get();
         loop {
             let opened = self.opened.take().map_or_else(|| self.open_newest(), Ok);
             let done = opened.and_then(|opened| {

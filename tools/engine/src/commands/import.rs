@@ -245,7 +245,8 @@ impl LineReader {
         let head: ExportHeader = serde_json::from_value(Value::Object(line))
             .map_err(|e| self.wrong(&format!("an export begins with its revision: this is none ({e})")))?;
         if head.cairn_export != FORMAT {
-            let (name, found) = (&self.name, head.cairn_export);
+            let name = &self.name;
+            let found = head.cairn_export;
             return Err(Failure::Unable(format!(
                 "{name}: the form of the export is {found}, this build reads {FORMAT}"
             )));

@@ -74,7 +74,8 @@ pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspec
 /// Returns what the newest checkpoint proves about the log.
 pub fn evidence(paths: &MemberPaths) -> Result<Evidence, Error> {
     let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
-    let (meta, install) = (&store.slot().meta, store.superblock().install);
+    let meta = &store.slot().meta;
+    let install = store.superblock().install;
     Ok(Evidence { applied_index: meta.applied_index, applied_term: meta.applied_term, install })
 }
 

@@ -72,7 +72,8 @@ pub fn cells(map: &FileMap, width: u64, lines: u64) -> (Vec<PageState>, u64) {
     let mut cells = Vec::new();
     let mut runs = map.runs.iter().peekable();
     for cell in 0..count {
-        let (from, to) = (cell * pages_a_cell, ((cell + 1) * pages_a_cell).min(map.file_pages));
+        let from = cell * pages_a_cell;
+        let to = ((cell + 1) * pages_a_cell).min(map.file_pages);
         let mut most: Vec<(u64, PageState)> = Vec::new();
         while let Some(run) = runs.peek() {
             let end = run.page + run.pages;
@@ -98,7 +99,8 @@ pub fn svg(map: &FileMap) -> String {
     let (cells, pages_a_cell) = cells(map, SVG_CELLS, SVG_CELLS);
     let rows = (cells.len() as u64).div_ceil(SVG_CELLS);
     let sums = map.sums();
-    let (width, top) = (SVG_CELLS * SVG_CELL, 2 * LEGEND_LINE);
+    let width = SVG_CELLS * SVG_CELL;
+    let top = 2 * LEGEND_LINE;
     let legend = top + rows * SVG_CELL + LEGEND_LINE;
     let height = legend + sums.len() as u64 * LEGEND_LINE;
     let mut out = format!(
@@ -120,10 +122,13 @@ pub fn svg(map: &FileMap) -> String {
         while at < line.len() {
             let state = line[at];
             let same = line[at..].iter().take_while(|other| **other == state).count();
-            let (x, y) = (at as u64 * SVG_CELL, top + row as u64 * SVG_CELL);
+            let x = at as u64 * SVG_CELL;
+            let y = top + row as u64 * SVG_CELL;
             let first = (row as u64 * SVG_CELLS + at as u64) * pages_a_cell;
             let last = (first + same as u64 * pages_a_cell).min(map.file_pages) - 1;
-            let (colour, name, wide) = (colours(state).1, name(state), same as u64 * SVG_CELL);
+            let colour = colours(state).1;
+            let name = name(state);
+            let wide = same as u64 * SVG_CELL;
             add(format_args!(
                 "<rect x=\"{x}\" y=\"{y}\" width=\"{wide}\" height=\"{SVG_CELL}\" fill=\"{colour}\">\
                  <title>pages {first} to {last}: {name}</title></rect>"
@@ -133,9 +138,11 @@ pub fn svg(map: &FileMap) -> String {
     }
     for (line, (state, pages)) in sums.iter().enumerate() {
         let y = legend + line as u64 * LEGEND_LINE;
-        let (colour, name) = (colours(*state).1, name(*state));
+        let colour = colours(*state).1;
+        let name = name(*state);
         add(format_args!("<rect x=\"4\" y=\"{}\" width=\"12\" height=\"12\" fill=\"{colour}\"/>", y - 10));
-        let (bytes, share) = (size(pages * PAGE), percent(*pages, map.file_pages));
+        let bytes = size(pages * PAGE);
+        let share = percent(*pages, map.file_pages);
         add(format_args!("<text x=\"22\" y=\"{y}\">{name}: {bytes}, {share}</text>"));
     }
     out.push_str("</svg>\n");

@@ -100,9 +100,12 @@ pub fn run(
     output: &mut Output,
 ) -> Outcome {
     new.map(|args| target::refuse_member(&args.dir)).transpose()?;
-    let (mut survivors, mut damaged, mut locks) = (Vec::new(), Vec::new(), Vec::new());
+    let mut survivors = Vec::new();
+    let mut damaged = Vec::new();
+    let mut locks = Vec::new();
     for member in dirs {
-        let (paths, dir) = (MemberPaths::find(member)?, member.dir.display().to_string());
+        let paths = MemberPaths::find(member)?;
+        let dir = member.dir.display().to_string();
         locks.push(StoppedMemberLock::acquire(&paths.store)?);
         match Survivor::read(paths, dir.clone()) {
             Ok(survivor) => survivors.push(survivor),
@@ -141,7 +144,8 @@ impl Survivor {
         let undecided = part.entries.split_off(committed);
         let (voters, _) = replay(&db, part.entries, &mut tick)?.cluster().members.voters_and_learners();
         let state = replay(&db, undecided, &mut tick)?;
-        let (cluster, last) = (state.cluster(), state.last_applied());
+        let cluster = state.cluster();
+        let last = state.last_applied();
         let stored = InspectedStore::new(db.view())?;
         Ok(Survivor {
             dir,
@@ -167,7 +171,8 @@ impl Survivor {
         let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
         let (store, mut part) = read_newest(&self.place)?;
         let snapshot = Snapshot::of_store(store)?;
-        let (dir, install) = (target.store().to_path_buf(), target::install()?);
+        let dir = target.store().to_path_buf();
+        let install = target::install()?;
         let to = RestoreTo { dir, schema: SCHEMA, options: Options::default(), install, log: None };
         let mut progress = CopyReporter::new("copying", snapshot.header().pages);
         clone_store(&snapshot, &to, &mut |step| progress.step(step))?;
@@ -269,7 +274,8 @@ impl RecoveryReport {
     }
 
     fn facts(&self, lacks_bump: bool) -> FactList {
-        let (newest, mut facts) = (&self.survivors[0], FactList::default());
+        let newest = &self.survivors[0];
+        let mut facts = FactList::default();
         facts.add("newest", &newest.dir);
         for DamagedDir { dir, damage } in &self.damaged {
             facts.add("damaged", format!("{dir}: {damage}"));

@@ -208,7 +208,8 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     };
     let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
-    let (dir, options) = (target.store().to_path_buf(), Options::default());
+    let dir = target.store().to_path_buf();
+    let options = Options::default();
     let to = RestoreTo { dir, schema: SCHEMA, options, install, log: None };
     let mut progress = CopyReporter::new("restoring", head.checkpoint.pages);
     let installed = restore(file, &to, &mut |step| progress.step(step))?;
@@ -303,7 +304,8 @@ pub(super) fn found(
     load::settle(&db)?;
     db.confirm()?;
     let stored = InspectedStore::new(db.view())?;
-    let (revision, compact_revision) = (stored.revision(), stored.compact_revision());
+    let revision = stored.revision();
+    let compact_revision = stored.compact_revision();
     drop((stored, db));
     let member_id = founding.member_id();
     let base = LogBase { index, term, install };

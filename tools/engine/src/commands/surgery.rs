@@ -188,7 +188,8 @@ pub fn rebuild_map(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
         )),
         other => other.into(),
     })?;
-    let (used_pages_before, used_pages) = (rebuilt.used_before, Some(rebuilt.used));
+    let used_pages_before = rebuilt.used_before;
+    let used_pages = Some(rebuilt.used);
     case.finish(
         "rebuild-space-map",
         SurgeryResult { used_pages_before, used_pages, ..SurgeryResult::default() },

@@ -146,8 +146,8 @@ impl UserJson {
 impl RoleJson {
     fn from_role(role: &authpb::Role) -> RoleJson {
         let permissions = role.key_permission.iter().map(|permission| {
-            let ((key, key_base64), (range_end, range_end_base64)) =
-                (encode(&permission.key), encode(&permission.range_end));
+            let (key, key_base64) = encode(&permission.key);
+            let (range_end, range_end_base64) = encode(&permission.range_end);
             PermissionJson { perm_type: permission.perm_type, key, key_base64, range_end, range_end_base64 }
         });
         RoleJson {

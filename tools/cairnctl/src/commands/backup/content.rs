@@ -34,8 +34,8 @@ impl BackupContent {
     pub fn read(file: &File) -> Outcome<BackupContent> {
         let source = EtcdDatabase::open(file)?;
         source.users()?;
-        let (mut live, mut progress) =
-            (HashMap::new(), Progress::new("reading", ProgressUnit::Things("changes"), 0));
+        let mut live = HashMap::new();
+        let mut progress = Progress::new("reading", ProgressUnit::Things("changes"), 0);
         let revision = source.changes::<Failure>(|change| {
             if change.delete {
                 live.remove(change.kv.key);

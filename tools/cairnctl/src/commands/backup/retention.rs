@@ -52,7 +52,8 @@ impl RetentionPolicy {
         self.contents.insert(newest.to_owned(), Some(content));
         let mut decision = RetentionDecision::default();
         let released = take_holds(backup_dir, newest, &earlier, &mut decision)?;
-        let (mut retained, mut behind_hold) = (1, false);
+        let mut retained = 1;
+        let mut behind_hold = false;
         for (at, backup) in earlier.iter().enumerate() {
             if decision.held.contains_key(&backup.name) {
                 behind_hold = true;

@@ -66,8 +66,9 @@ impl<'a> BackupJob<'a> {
                 "--listen-metrics needs --every; a single run can write --metrics-file",
             ));
         }
-        let (report, connector, backup_dir) =
-            (EventReporter::new(values)?, Connector::new(values)?, BackupDir::open(Path::new(dir))?);
+        let report = EventReporter::new(values)?;
+        let connector = Connector::new(values)?;
+        let backup_dir = BackupDir::open(Path::new(dir))?;
         let (metrics, text) =
             watch::channel(BackupMetrics { backups: backup_dir.list()?, ..BackupMetrics::default() });
         if let Some(address) = values.explicit("listen-metrics") {
@@ -107,7 +108,8 @@ impl<'a> BackupJob<'a> {
         }
         let (name, content, bytes) = saved?;
         self.has_saved = true;
-        let (file, BackupContent { revision, keys, .. }) = (self.path_of(&name), content);
+        let file = self.path_of(&name);
+        let BackupContent { revision, keys, .. } = content;
         let fields = Object::new()
             .optional("file", &file)
             .field("revision", revision)
@@ -124,7 +126,8 @@ impl<'a> BackupJob<'a> {
         let now = client.now().await?;
         let part = PartialFile::begin(&self.backup_dir.dir.join(directory::UNCHECKED))?;
         image::fetch(&client, &part.file).await?;
-        let (name, path) = (folder::name(now.cluster_id), part.path.clone());
+        let name = folder::name(now.cluster_id);
+        let path = part.path.clone();
         // The listener for metrics and the signals need this thread. It keeps `part`, so a signal removes the file.
         let checked = tokio::task::spawn_blocking(move || check(&path, now.revision)).await;
         let (content, bytes) = checked.map_err(|error| Failure::error(error.to_string()))??;
@@ -174,7 +177,8 @@ fn check(path: &Path, revision_min: i64) -> Outcome<(BackupContent, u64)> {
     let file = File::open(path)?;
     file.sync_all()?;
     tasks::verify_snapshot(path).map_err(|error| Failure::error(error.to_string()))?;
-    let (bytes, content) = (image::inspect(path)?.bytes, BackupContent::read(&file)?);
+    let bytes = image::inspect(path)?.bytes;
+    let content = BackupContent::read(&file)?;
     let revision = content.revision;
     if revision < revision_min {
         return Err(Failure::error(format!(

@@ -96,7 +96,8 @@ impl StateComparison {
 }
 
 pub async fn run(call: &Invocation, address: &str) -> Outcome {
-    let (report, goal) = (EventReporter::new(&call.values)?, moment::of_flag(&call.values, "to")?);
+    let report = EventReporter::new(&call.values)?;
+    let goal = moment::of_flag(&call.values, "to")?;
     let parent = call.values.explicit("work-dir").map_or_else(std::env::temp_dir, PathBuf::from);
     let work_dir = tempfile::Builder::new().prefix("cairn-verify-").tempdir_in(&parent);
     let work_dir = work_dir.map_err(|error| Failure::from(error).at(parent.display()))?;

@@ -43,7 +43,8 @@ pub async fn add_user(call: &Invocation, client: &Client, user: pb::AuthUserAddR
     if !matches!(call.printer.format, OutputFormat::Simple | OutputFormat::Json) {
         return Err(call.printer.unsupported());
     }
-    let (name, has_password) = (user.name.clone(), !user.password.is_empty());
+    let name = user.name.clone();
+    let has_password = !user.password.is_empty();
     let dir = PathBuf::from(
         call.values.explicit(DIR.name).unwrap_or_else(|| format!("{}.certs", name.replace('/', "_"))),
     );

@@ -84,12 +84,14 @@ pub fn run(call: &Invocation) -> Outcome {
 
 /// Overwrites one block after another of a file that is already synced, and syncs each.
 fn measure(dir: &Path) -> io::Result<DiskFigures> {
-    let (space, file) = (rustix::fs::statfs(dir)?, tempfile::tempfile_in(dir)?);
+    let space = rustix::fs::statfs(dir)?;
+    let file = tempfile::tempfile_in(dir)?;
     let mut progress = Progress::new("syncing", ProgressUnit::Things("blocks"), 0);
     // A larger write would be cached as one piece, and each sync would then write all of that.
     (0..SYNCS_MAX).try_for_each(|at| file.write_all_at(&[0; BLOCK_BYTES], (at * BLOCK_BYTES) as u64))?;
     file.sync_all()?;
-    let (began, mut times_ms) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut times_ms = Vec::new();
     while times_ms.is_empty() || times_ms.len() < SYNCS_MAX && began.elapsed() < TEST_TIME {
         let since = Instant::now();
         file.write_all_at(&[0xca; BLOCK_BYTES], (times_ms.len() * BLOCK_BYTES) as u64)?;
@@ -123,7 +125,8 @@ fn diagnose(disk: &DiskFigures) -> Diagnosis {
     let named = |kinds: &[(u32, &'static str)]| {
         kinds.iter().find(|(kind, _)| *kind == disk.file_system).map(|(_, name)| *name)
     };
-    let ([times, space], mut findings) = (measurements(disk), Vec::new());
+    let [times, space] = measurements(disk);
+    let mut findings = Vec::new();
     let local = "Choose a directory on a local SSD.";
     if let Some(name) = named(&VOLATILE) {
         let cause = "this will not do: the directory is in memory, so a restart loses it.";

@@ -51,8 +51,8 @@ async fn fetch(call: &Invocation, request: UsageRequest) -> Outcome<(UsageNode, 
     let client = call.client().await?.with_long_timeout();
     let opened = async { Ok(Response::new(client.insight().usage(request).await)) };
     let mut responses = client.soon(opened).await?.map_err(explain)?.into_inner();
-    let (mut progress, mut counted) =
-        (Progress::new("counting", ProgressUnit::Things("keys and changes"), 0), 0);
+    let mut progress = Progress::new("counting", ProgressUnit::Things("keys and changes"), 0);
+    let mut counted = 0;
     loop {
         let next = client.soon(async { responses.message().await.map(Response::new) }).await?;
         match next.ok_or_else(|| Failure::error("the member ended its answer early"))? {

@@ -24,10 +24,8 @@ pub fn fitted(text: &str, columns: usize) -> String {
     if text.width() <= columns {
         return text.to_owned();
     }
-    let (start, end) = (
-        head(text.chars(), (columns - columns / 2).saturating_sub(1)),
-        head(text.chars().rev(), columns / 2),
-    );
+    let start = head(text.chars(), (columns - columns / 2).saturating_sub(1));
+    let end = head(text.chars().rev(), columns / 2);
     start.into_iter().chain(['…']).chain(end.into_iter().rev()).collect()
 }
 
@@ -42,24 +40,30 @@ pub fn fitted_prefix(prefix: &str, columns: usize) -> String {
 
 /// Returns whole lines. The first begins with `label`, and the others are indented as far.
 pub fn wrapped(label: &str, text: &str) -> String {
-    let (indent, mut lines, mut width) = (label.width(), label.to_owned(), 0);
+    let indent = label.width();
+    let mut lines = label.to_owned();
+    let mut width = 0;
     let shown = |word: &str| {
         if word.starts_with("`cairn") { word.to_owned() } else { fitted(word, COLUMNS - indent) }
     };
     for word in words(text).map(shown) {
         if width > 0 && indent + width + 1 + word.width() > COLUMNS {
-            (lines, width) = (format!("{lines}\n{:indent$}", ""), 0);
+            lines = format!("{lines}\n{:indent$}", "");
+            width = 0;
         } else if width > 0 {
-            (lines, width) = (lines + " ", width + 1);
+            lines = lines + " ";
+            width = width + 1;
         }
-        (width, lines) = (width + word.width(), lines + &word);
+        width = width + word.width();
+        lines = lines + &word;
     }
     lines + "\n"
 }
 
 /// A command between backticks counts as one word, so that it can be copied.
 fn words(text: &str) -> impl Iterator<Item = &str> {
-    let (mut in_command, has_pairs) = (false, text.matches('`').count().is_multiple_of(2));
+    let mut in_command = false;
+    let has_pairs = text.matches('`').count().is_multiple_of(2);
     text.split(move |c| {
         in_command ^= c == '`' && has_pairs;
         c == ' ' && !in_command

@@ -53,7 +53,8 @@ impl FactsSource {
     pub async fn report(&self) -> Outcome<ClusterReport> {
         let mut answers: FuturesUnordered<_> =
             (0..self.clients.len()).map(async |at| (at, self.ask(at).await)).collect();
-        let (mut best, mut failures) = (None::<(ClusterFacts, _)>, Vec::new());
+        let mut best = None::<(ClusterFacts, _)>;
+        let mut failures = Vec::new();
         // A member that is cut off takes the others for lost. So an answer with a leader counts, then the most voters.
         let rank = |facts: &ClusterFacts| (facts.leader().is_some(), facts.spare_voters);
         while best.as_ref().is_none_or(|(facts, _)| rank(facts) < (true, 0))
@@ -125,7 +126,8 @@ impl FactsSource {
                 .then("Check --endpoints, and start the members. One that starts without a quorum waits, and its log says for whom.")
         };
         failures.iter().zip(leaderless).fold(finding, |finding, ((endpoint, failure), is_leaderless)| {
-            let (name, reason) = (endpoint.name(), failure.text.trim_end_matches(": is the member running?"));
+            let name = endpoint.name();
+            let reason = failure.text.trim_end_matches(": is the member running?");
             let reason = reason.strip_prefix(&format!("connect to {name}: ")).unwrap_or(reason);
             let state = if is_leaderless { "it runs, and has no leader" } else { reason };
             finding.measured(escape_bytes(format!("{name}: {state}").as_bytes()))

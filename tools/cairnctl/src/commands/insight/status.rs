@@ -93,12 +93,14 @@ fn store(facts: &ClusterFacts) -> String {
         0 => String::new(),
         quota => format!(" of {} ({} %)", size(quota), percent(store.used_bytes as f64, quota as f64)),
     };
-    let (used, revision) = (size(store.used_bytes), grouped(member.revision as u64));
+    let used = size(store.used_bytes);
+    let revision = grouped(member.revision as u64);
     let Some((live, history)) = store.live_bytes.map(size).zip(store.history_bytes.map(size)) else {
         return labelled("Store", &format!("{used}{quota} at revision {revision}"));
     };
     let watchers = counted(facts.members.iter().map(|member| member.watchers).sum(), "watcher");
-    let (keys, leases) = (counted(store.keys, "key"), counted(member.leases, "lease"));
+    let keys = counted(store.keys, "key");
+    let leases = counted(member.leases, "lease");
     labelled("Store", &format!("{used}{quota}: {live} live, {history} history"))
         + &labelled("", &format!("{keys} at revision {revision}, {leases}, {watchers}"))
 }
@@ -111,7 +113,8 @@ fn backup(facts: &ClusterFacts) -> String {
         0 if backup.is_unheard => labelled("Backup", "has not called since the members started"),
         0 => labelled("Backup", "no point can be restored yet"),
         point_ms => {
-            let (revision, age) = (grouped(backup.revision as u64), ago(now_ms - point_ms));
+            let revision = grouped(backup.revision as u64);
+            let age = ago(now_ms - point_ms);
             labelled("Backup", &format!("newest point {age}, at revision {revision}"))
         }
     }

@@ -32,7 +32,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const EVENTS_WAITING_MAX: usize = 16;
 
 pub async fn run(call: Invocation) -> Outcome {
-    let (is_json, interval) = (check_usage(&call, 0)?, call.values.duration("interval"));
+    let is_json = check_usage(&call, 0)?;
+    let interval = call.values.duration("interval");
     if interval < INTERVAL_MIN {
         return Err(Failure::arguments("--interval must be at least 100ms"));
     }
@@ -73,7 +74,8 @@ async fn follow(
         sleep(interval).await;
         source.report().await
     }));
-    let (mut view, has_colour) = (TopView::All, print::has_colour());
+    let mut view = TopView::All;
+    let has_colour = print::has_colour();
     loop {
         terminal.draw(|frame| {
             frame.render_widget(TopScreen { report: &report, view, has_colour }, frame.area())

@@ -102,7 +102,8 @@ impl TopScreen<'_> {
         let mut buffer = Buffer::empty(Rect::new(0, 0, COLUMNS as u16, ROWS));
         TopScreen { ..*self }.render(buffer.area, &mut buffer);
         let line = |cells: &[ratatui::buffer::Cell]| {
-            let (mut line, mut at) = (String::new(), 0);
+            let mut line = String::new();
+            let mut at = 0;
             // A wide character also takes the cell after it.
             while let Some(cell) = cells.get(at) {
                 line += cell.symbol();
@@ -147,8 +148,10 @@ fn members_line(facts: &ClusterFacts) -> String {
 
 fn totals_line(load: &Load) -> String {
     let total = load.total.clone().unwrap_or_default();
-    let (requests, bytes) = (rounded(total.requests_per_second), size(total.bytes_per_second as u64));
-    let (in_flight, time) = (rounded(total.in_flight), span(load.seconds * 1000.0));
+    let requests = rounded(total.requests_per_second);
+    let bytes = size(total.bytes_per_second as u64);
+    let in_flight = rounded(total.in_flight);
+    let time = span(load.seconds * 1000.0);
     format!("{requests} requests and {bytes} a second, {in_flight} at a time, over the last {time}")
 }
 
@@ -163,7 +166,8 @@ fn ranking(load: &Load, at: usize, area: Rect, buffer: &mut Buffer) {
     let columns = [(title, 0), ("REQ/S", -7), ("BYTES/S", -7), ("%", -3), ("AT A TIME", -9)];
     let cells = |row: &LoadRow| {
         let name = if row.name.is_empty() { "(no login)" } else { &row.name };
-        let (bytes, share) = (size(row.bytes_per_second as u64), load.percent_of(row).to_string());
+        let bytes = size(row.bytes_per_second as u64);
+        let share = load.percent_of(row).to_string();
         vec![name.to_owned(), rounded(row.requests_per_second), bytes, share, rounded(row.in_flight)]
     };
     let shown = if area.width < WIDE_COLUMNS { &columns[..4] } else { &columns };

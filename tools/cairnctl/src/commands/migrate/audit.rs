@@ -120,8 +120,8 @@ pub async fn compare(
         Err(failure) if failure.is(errors::COMPACTED) => {}
         Err(failure) => return Err(failure),
     }
-    let (mut from, mut to) =
-        (PairPager::new(source, everything(revision)), PairPager::new(target, everything(0)));
+    let mut from = PairPager::new(source, everything(revision));
+    let mut to = PairPager::new(target, everything(0));
     let mut others = 0;
     while let Some([from, to]) = from.next_difference(&mut to).await? {
         if to.is_some_and(|pair| pair.mod_revision <= revision) {

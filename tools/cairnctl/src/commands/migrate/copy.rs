@@ -78,7 +78,8 @@ pub async fn send(
     let cutting = tokio::task::spawn_blocking(move || cutter.cut(&snapshot, keys));
     while let Some(step) = made.recv().await {
         target.step(step).await?;
-        let (revision, goal) = (target.mirror_status.revision, goal.max(target.mirror_status.revision));
+        let revision = target.mirror_status.revision;
+        let goal = goal.max(target.mirror_status.revision);
         let fields = Object::new().field("revision", revision).field("lag", goal - revision);
         report.status("copying", fields, &format!("copying: revision {revision} of {goal}"))?;
     }
@@ -87,7 +88,8 @@ pub async fn send(
 
 async fn keys(target: &TargetCluster) -> Outcome<BTreeSet<Bytes>> {
     let request = RangeRequest { keys_only: true, ..everything(target.mirror_status.revision) };
-    let (mut pairs, mut keys) = (PairPager::new(&target.client, request), BTreeSet::new());
+    let mut pairs = PairPager::new(&target.client, request);
+    let mut keys = BTreeSet::new();
     while let Some(pair) = pairs.next().await.map_err(at_target)? {
         keys.insert(pair.key);
     }
@@ -152,7 +154,8 @@ impl StepSplitter {
         } else {
             MirrorStep::Repeat(RepeatStep { changes })
         };
-        (self.at, self.bytes) = (to, 0);
+        self.at = to;
+        self.bytes = 0;
         self.steps.blocking_send(step).map_err(|_| Failure::transient("the copy was given up"))
     }
 }

@@ -156,7 +156,8 @@ impl CutOver {
         if self.fence_count > FENCES_MAX {
             return Err(Failure::error(format!("the cut-over failed under the fence {FENCES_MAX} times")));
         }
-        let (context, source) = (follower.context, follower.source.clone());
+        let context = follower.context;
+        let source = follower.source.clone();
         let others = OtherMembers::connect(&context.sides.source, &source).await.map_err(at_source)?;
         let id = fence_id(follower.target.cluster_id().await?);
         follower.catch_up().await?;
@@ -230,13 +231,15 @@ impl CutOver {
             );
             return Err(Failure::new(FailureCode::Different, text));
         }
-        (self.equal_at, self.took) = (equal.map(|_| revision), began.elapsed());
+        self.equal_at = equal.map(|_| revision);
+        self.took = began.elapsed();
         Ok(())
     }
 
     /// Makes a postponed comparison, and checks that the source has taken no write since the opening.
     async fn confirm(&mut self, follower: &SourceFollower<'_>, opening: &StateAtOpen) -> Outcome {
-        let (context, revision) = (follower.context, opening.revision);
+        let context = follower.context;
+        let revision = opening.revision;
         let mut equality = if self.by_keys { EqualityProof::Keys } else { EqualityProof::Hashes };
         if self.equal_at != Some(revision) {
             let began = Instant::now();
@@ -245,7 +248,8 @@ impl CutOver {
             self.took = began.elapsed();
         }
         check_late_writes(context, opening).await?;
-        let (by, compare_ms) = (equality.subject(), self.took.as_millis());
+        let by = equality.subject();
+        let compare_ms = self.took.as_millis();
         let next = if self.fences { "the source stays fenced" } else { "stop the source now" };
         let fields = Object::new().field("revision", revision).field("compare_ms", compare_ms);
         context.report.event(
@@ -301,7 +305,8 @@ pub async fn repeat(
 
 /// Probes the other members of a fenced source, and says how many refuse writes.
 async fn report_fenced(context: &MigrationContext<'_>, others: &OtherMembers) -> Outcome {
-    let (checked, voters) = (1 + others.check().await.map_err(at_source)?, others.voters);
+    let checked = 1 + others.check().await.map_err(at_source)?;
+    let voters = others.voters;
     let rest = if checked < voters { "; the others get the fence by their log" } else { "" };
     let fields = Object::new().field("checked", checked).field("members", voters);
     context.report.event(
@@ -324,7 +329,8 @@ async fn same_hash(follower: &mut SourceFollower<'_>, requested: i64) -> Outcome
         source::hash(&follower.source, requested),
         source::hash(&follower.target.client, requested)
     );
-    let (from, mut to) = (from.map_err(at_source)?, to.map_err(at_target)?);
+    let from = from.map_err(at_source)?;
+    let mut to = to.map_err(at_target)?;
     if requested == 0 && follower.source_revision().await? != follower.revision() {
         return Ok(None);
     }

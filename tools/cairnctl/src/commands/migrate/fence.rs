@@ -143,7 +143,8 @@ pub struct OtherMembers {
 impl OtherMembers {
     /// Connects through the endpoints of `--from`, and then through the URLs that the remaining members advertise.
     pub async fn connect(connector: &Connector, source: &Client) -> Outcome<OtherMembers> {
-        let (own, mut members) = (source.now().await?, member_list(source).await?.members);
+        let own = source.now().await?;
+        let mut members = member_list(source).await?.members;
         members.retain(|member| !member.is_learner);
         let mut others = OtherMembers { clients: BTreeMap::new(), voters: members.len() };
         members.retain(|member| member.id != own.member_id);

@@ -117,7 +117,8 @@ impl<'a> SourceFollower<'a> {
     }
 
     fn show_lag(&mut self, follows: bool, goal: i64) -> Outcome {
-        let (revision, lag) = (self.revision(), goal - self.revision());
+        let revision = self.revision();
+        let lag = goal - self.revision();
         let (name, words) = if follows { ("following", "following") } else { ("behind", "catching up") };
         let fields =
             Object::new().field("revision", revision).field("lag", lag).field("leases", self.leases.len());
@@ -139,7 +140,8 @@ impl<'a> SourceFollower<'a> {
 
     /// Copies the revisions that the source has now.
     pub async fn catch_up(&mut self) -> Outcome {
-        let (goal, revision) = (self.source_revision().await?, self.revision());
+        let goal = self.source_revision().await?;
+        let revision = self.revision();
         if goal < revision {
             return Err(Failure::error(format!(
                 "the source is at revision {goal} and the target at {revision}: if the source was\n\
@@ -174,7 +176,8 @@ impl<'a> SourceFollower<'a> {
 
     /// Begins to watch the source. Also copies a snapshot if a watch cannot close the gap.
     async fn watch(&mut self, goal: i64) -> Outcome<ChangeSpool> {
-        let (revision, dir) = (self.revision(), self.context.work_dir);
+        let revision = self.revision();
+        let dir = self.context.work_dir;
         let reason = if revision == 1 {
             Some("")
         } else if source::is_compacted(&self.source, FIRST_KEY, revision).await.map_err(at_source)? {

@@ -73,8 +73,9 @@ struct LiveMigration<'a> {
 
 pub async fn live(call: Invocation) -> Outcome {
     let values = &call.values;
-    let (cut_over, report, sides) =
-        (CutOver::new(values)?, EventReporter::new(values)?, ClusterPair::new(&call).await?);
+    let cut_over = CutOver::new(values)?;
+    let report = EventReporter::new(values)?;
+    let sides = ClusterPair::new(&call).await?;
     let mut signals = StopSignals::catch()?;
     let work_dir = Path::new(values.text("work-dir"));
     let context = MigrationContext { sides, work_dir, report, snapshot_count: Cell::new(0) };
@@ -194,8 +195,8 @@ pub async fn force_open(call: Invocation) -> Outcome {
     }
     // Leases arrive up to a second after their keys. A key without its lease would never expire.
     let revision = target.mirror_status.revision;
-    let (mut pairs, mut leases) =
-        (PairPager::new(&target.client, everything(revision)), LeasesStep::default());
+    let mut pairs = PairPager::new(&target.client, everything(revision));
+    let mut leases = LeasesStep::default();
     while let Some(pair) = pairs.next().await? {
         if pair.lease != 0 && !known.contains(&pair.lease) {
             leases.granted.insert(pair.lease, UNKNOWN_TTL_S);

@@ -40,7 +40,8 @@ impl ClusterPair {
                 "name the source with --from and the target with --to, and give no arguments",
             ));
         }
-        let (mut from, mut to) = (call.values.clone(), call.values.clone());
+        let mut from = call.values.clone();
+        let mut to = call.values.clone();
         from.replace("endpoints", "from");
         ACCESS_FLAGS.iter().for_each(|name| from.replace(name, &format!("from-{name}")));
         if to.is_set("to") {

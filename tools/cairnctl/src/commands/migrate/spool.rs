@@ -85,7 +85,8 @@ impl ChangeSpool {
             let record = in_time(&self.channel, received).await.map_err(at_source)?;
             self.unsent = record.unwrap_or_else(|| Err(Failure::transient("the watch ended")))?.read()?;
         }
-        let (mut changes, mut bytes) = (Vec::<MirrorChange>::new(), 0);
+        let mut changes = Vec::<MirrorChange>::new();
+        let mut bytes = 0;
         while let Some(change) = self.unsent.pop_front() {
             let revision = change.kv.mod_revision;
             if bytes >= STEP_BYTES && changes.last().is_some_and(|last| last.kv.mod_revision < revision) {
@@ -130,7 +131,8 @@ async fn fill(
 ) -> Outcome<Infallible> {
     let space = Arc::new(Semaphore::new(SPOOL_BYTES_MAX));
     loop {
-        let (file, mut offset) = (Arc::new(work_file(&dir)?), 0);
+        let file = Arc::new(work_file(&dir)?);
+        let mut offset = 0;
         while offset < FILE_BYTES {
             let encoded =
                 RepeatStep { changes: changes.wait(STEP_BYTES).await.map_err(at_source)? }.encode_to_vec();

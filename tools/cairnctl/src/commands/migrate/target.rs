@@ -110,7 +110,8 @@ async fn call(client: &Client, request: StepRequest) -> Outcome<MirrorStatus> {
     let response = async {
         let mut grpc = client.grpc();
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (path, codec) = (PathAndQuery::from_static(MIRROR.path), tonic_prost::ProstCodec::default());
+        let path = PathAndQuery::from_static(MIRROR.path);
+        let codec = tonic_prost::ProstCodec::default();
         grpc.unary(Request::new(request), path, codec).await.map_err(|status| match status.code() {
             Code::Unimplemented => Status::unimplemented(NOT_CAIRN),
             _ => status,

@@ -45,7 +45,8 @@ struct DifferenceReport {
 }
 
 pub async fn verify(call: Invocation) -> Outcome {
-    let (requested, named_max) = (call.values.number("rev"), call.values.number("limit"));
+    let requested = call.values.number("rev");
+    let named_max = call.values.number("limit");
     if requested < 0 || named_max < 0 {
         return Err(Failure::arguments("--rev and --limit cannot be negative"));
     }
@@ -53,7 +54,8 @@ pub async fn verify(call: Invocation) -> Outcome {
     let (source, target) = ClusterPair::new(&call).await?.connect().await?;
     let (from, to) =
         tokio::join!(ClusterSummary::read(&source, requested), ClusterSummary::read(&target, requested));
-    let (mut from, mut to) = (from.map_err(at_source)?, to.map_err(at_target)?);
+    let mut from = from.map_err(at_source)?;
+    let mut to = to.map_err(at_target)?;
     if from.revision != to.revision {
         found.add("revision", &both(from.revision, to.revision))?;
     }
@@ -157,7 +159,8 @@ fn auth_words(enabled: bool, revision: u64) -> String {
 /// Returns the source's alarms without the fence of a cut-over, and whether there is such a fence.
 async fn source_alarms(source: &Client, target: &Client) -> Outcome<(Vec<pb::AlarmMember>, bool)> {
     let mut alarms = fence::alarms(source).await?;
-    let (count, id) = (alarms.len(), source.now().await?.cluster_id);
+    let count = alarms.len();
+    let id = source.now().await?.cluster_id;
     // At a source that is Cairn, and from the first release of this program, a fence names the lowest member.
     // A target that does not tell its standing is no mirror.
     let is_cut_over = count > 0

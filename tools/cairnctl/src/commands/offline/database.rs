@@ -37,7 +37,8 @@ pub fn version(path: &Path) -> Outcome<Version> {
 }
 
 pub fn rewrite(path: &Path, version: Option<Version>) -> Outcome {
-    let (old, part) = (File::open(path)?, PartialFile::begin(path)?);
+    let old = File::open(path)?;
+    let part = PartialFile::begin(path)?;
     let metadata = old.metadata()?;
     fchown(&part.file, Some(metadata.uid()), Some(metadata.gid()))?;
     part.file.set_permissions(metadata.permissions())?;

@@ -88,7 +88,8 @@ impl StoppedMember {
         let cairn = path.parent().filter(|_| is_store).map(Path::to_owned);
         let at = |error| Failure::from(error).at(path.display());
         let lock = File::open(cairn.as_ref().map_or(path.clone(), |dir| dir.join("CAIRN"))).map_err(at)?;
-        let (since, timeout) = (Instant::now(), call.values.duration(TIMEOUT.name));
+        let since = Instant::now();
+        let timeout = call.values.duration(TIMEOUT.name);
         loop {
             match lock.try_lock() {
                 Ok(()) => return Ok(StoppedMember { path, cairn, _lock: lock }),
@@ -147,7 +148,8 @@ pub async fn defrag(call: Invocation) -> Outcome {
         Ok(member)
     };
     let member = image::guarded(format!("no data in {dir} has changed"), work).await?;
-    let (path, bytes) = (member.path.display().to_string(), member.path.metadata()?.len());
+    let path = member.path.display().to_string();
+    let bytes = member.path.metadata()?.len();
     log_event(
         &call,
         "info",
@@ -160,7 +162,8 @@ async fn hash_kv(call: Invocation) -> Outcome {
     let [path] = call.arguments.as_slice() else {
         return Err(Failure::usage(format!("accepts 1 arg(s), received {}", call.arguments.len())));
     };
-    let (member, revision) = (StoppedMember::at(&call, Path::new(path)).await?, call.values.number("rev"));
+    let member = StoppedMember::at(&call, Path::new(path)).await?;
+    let revision = call.values.number("rev");
     let done = match &member.cairn {
         Some(store) => tasks::hash_member(store, revision)?,
         None => tasks::hash_database(&member.path, tempfile::tempdir()?.path(), revision)?,
@@ -212,7 +215,8 @@ async fn migrate(call: Invocation) -> Outcome {
 }
 
 async fn set_version(call: &Invocation, dir: &Path, target: Version) -> Outcome {
-    let (member, short) = (StoppedMember::at(call, &dir.join(DATABASE)).await?, target.short());
+    let member = StoppedMember::at(call, &dir.join(DATABASE)).await?;
+    let short = target.short();
     let present = if member.cairn.is_some() { Version::OWN } else { database::version(&member.path)? };
     if present == target {
         return log_event(call, "info", "storage version up-to-date", &[("storage-version", &short)]);

@@ -139,7 +139,8 @@ impl Replacement {
         if matches!(step, ReplaceStep::Promote(_) | ReplaceStep::Remove(_)) {
             self.record(&client).await?;
         }
-        let (old, new) = (old.map(MemberProbe::label).unwrap_or_default(), self.request.new_name.clone());
+        let old = old.map(MemberProbe::label).unwrap_or_default();
+        let new = self.request.new_name.clone();
         match step {
             ReplaceStep::AddLearner => self.add(&client, &members).await?,
             ReplaceStep::AwaitStart if self.last == Some(step) => {

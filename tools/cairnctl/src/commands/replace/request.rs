@@ -36,7 +36,8 @@ impl ReplaceError {
 
     /// Names a learner that takes the place which the new member needs.
     pub fn of_learner(learner: &MemberProbe) -> ReplaceError {
-        let (label, urls) = (learner.label(), learner.member.peer_urls.join(","));
+        let label = learner.label();
+        let urls = learner.member.peer_urls.join(",");
         ReplaceError {
             reason: format!("the learner {label} at {urls} is in the way"),
             advice: format!("run `cairnctl member remove {:x}` first", learner.member.id),
@@ -54,7 +55,8 @@ impl ReplaceRequest {
             };
             call.values.list(flag).iter().map(checked).collect()
         };
-        let (peer_urls, client_urls) = (urls("peer-urls")?, urls("client-urls")?);
+        let peer_urls = urls("peer-urls")?;
+        let client_urls = urls("client-urls")?;
         match call.arguments.as_slice() {
             [old, new] if !old.is_empty() && !new.is_empty() && !peer_urls.is_empty() => Ok(ReplaceRequest {
                 old: old.clone(),
@@ -138,7 +140,8 @@ impl ReplaceRequest {
         let (holders, others): (Vec<&MemberProbe>, Vec<&MemberProbe>) =
             members.iter().partition(|seen| self.has_new_urls(seen));
         if let [first, second, ..] = holders[..] {
-            let (first, second) = (first.label(), second.label());
+            let first = first.label();
+            let second = second.label();
             return Err(ReplaceError::new(format!(
                 "{first} and {second} have these peer URLs: give other ones"
             )));

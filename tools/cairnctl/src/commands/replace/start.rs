@@ -19,7 +19,9 @@ pub fn join_flags(request: &ReplaceRequest, members: &[MemberProbe]) -> String {
         let name = if request.has_new_urls(seen) { request.new_name.clone() } else { seen.label() };
         cluster.extend(seen.member.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
-    let (name, cluster, urls) = (&request.new_name, cluster.join(","), request.peer_urls.join(","));
+    let name = &request.new_name;
+    let cluster = cluster.join(",");
+    let urls = request.peer_urls.join(",");
     format!(
         "--name={name} --initial-cluster-state=existing --initial-cluster={cluster} --initial-advertise-peer-urls={urls}"
     )

@@ -40,8 +40,8 @@ impl MemberSurvey {
         let mut members = Vec::new();
         for (member, response) in listed.into_iter().zip(responses) {
             let status = response.as_ref().map(|(_, status)| status);
-            let (responses, leads) =
-                (response.is_some(), status.is_some_and(|status| status.leader == member.id));
+            let responses = response.is_some();
+            let leads = status.is_some_and(|status| status.leader == member.id);
             let applied_index = status.map_or(0, |status| status.raft_applied_index);
             if let Some((client, _)) = response.filter(|_| !member.is_learner) {
                 self.clients.insert(member.id, client);

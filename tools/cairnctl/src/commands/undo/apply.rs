@@ -221,8 +221,8 @@ impl<'p> UndoWriter<'p> {
 
     /// Returns the transaction for some steps. If a guard fails, it reads their keys instead.
     fn transaction(&self, steps: &[&UndoStep]) -> pb::TxnRequest {
-        let (mut txn, operation) =
-            (pb::TxnRequest::default(), |request| pb::RequestOp { request: Some(request) });
+        let mut txn = pb::TxnRequest::default();
+        let operation = |request| pb::RequestOp { request: Some(request) };
         for step in steps {
             let key = step.key.clone();
             txn.compare.push(pb::Compare {

@@ -85,7 +85,8 @@ pub fn command_line(call: &Invocation, more: &str) -> String {
 }
 
 async fn undo(call: Invocation) -> Outcome {
-    let (values, report) = (&call.values, EventReporter::new(&call.values)?);
+    let values = &call.values;
+    let report = EventReporter::new(&call.values)?;
     let keys = kv::interval(values, &call.arguments, "undo")?;
     let to = moment::of_flag(values, "to")?;
     if let Some(flag) = READ_FLAGS.iter().find(|flag| values.is_set(flag.name) && !values.is_set("from")) {
@@ -174,7 +175,8 @@ fn finish(call: &Invocation, report: &EventReporter, plan: &UndoPlan, writer: &U
         .field("keys", writer.done)
         .field("left", writer.changed.len())
         .field("revision", writer.revision);
-    let (done, revision) = (counted(writer.done as u64, "key"), writer.revision);
+    let done = counted(writer.done as u64, "key");
+    let revision = writer.revision;
     if writer.changed.is_empty() {
         return report.event(
             "undone",
@@ -183,8 +185,8 @@ fn finish(call: &Invocation, report: &EventReporter, plan: &UndoPlan, writer: &U
         );
     }
     report.event("incomplete", fields, &format!("Done for {done}."))?;
-    let (changed, anew) =
-        (counted(writer.changed.len() as u64, "key"), command_line(call, &format!("--to={}", plan.to)));
+    let changed = counted(writer.changed.len() as u64, "key");
+    let anew = command_line(call, &format!("--to={}", plan.to));
     Err(Failure::new(
         FailureCode::Different,
         format!("{changed} changed after the plan was made: for a new plan, run `{anew}`"),

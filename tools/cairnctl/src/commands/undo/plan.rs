@@ -134,8 +134,8 @@ async fn differences(
     mut old: PairPager,
     only_deleted: bool,
 ) -> Outcome<Vec<UndoStep>> {
-    let (mut steps, mut progress) =
-        (Vec::new(), Progress::new("comparing", ProgressUnit::Things("differences"), 0));
+    let mut steps = Vec::new();
+    let mut progress = Progress::new("comparing", ProgressUnit::Things("differences"), 0);
     while let Some([present, wanted]) = present.next_difference(&mut old).await? {
         progress.tick(1);
         if !is_same(present.as_ref(), wanted.as_ref()) && (present.is_none() || !only_deleted) {

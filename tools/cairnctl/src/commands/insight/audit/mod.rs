@@ -90,14 +90,16 @@ fn since_ms(call: &Invocation, now_ms: i64) -> Outcome<Option<i64>> {
 }
 
 fn query(call: &Invocation) -> Outcome<AuditQuery> {
-    let (key, is_prefix) = (call.arguments.first().map(|key| raw::bytes(key)), call.values.switch("prefix"));
+    let key = call.arguments.first().map(|key| raw::bytes(key));
+    let is_prefix = call.values.switch("prefix");
     let (key, range_end) = match key {
         Some(key) if is_prefix && key.is_empty() => (vec![0], vec![0]),
         Some(key) if is_prefix => (key.clone(), end_of_prefix(&key)),
         Some(key) if !key.is_empty() => (key, Vec::new()),
         _ => return Err(Failure::arguments("audit needs a key, or a prefix with --prefix")),
     };
-    let (only_deletions, limit) = (call.values.switch("deleted"), bounded_flag(call, "limit", LIMIT_MAX)?);
+    let only_deletions = call.values.switch("deleted");
+    let limit = bounded_flag(call, "limit", LIMIT_MAX)?;
     Ok(message!(AuditQuery { key: key.into(), range_end: range_end.into(), only_deletions, limit }))
 }
 
@@ -229,8 +231,8 @@ fn describe(FoundLine { source, line }: &FoundLine<'_>) -> String {
 
 fn keys(line: &AuditLine<'_>) -> String {
     let (key, range_end) = line.keys();
-    let (count, start) =
-        (line.count.map_or("the keys".to_owned(), |count| counted(count, "key")), escape_bytes(&key));
+    let count = line.count.map_or("the keys".to_owned(), |count| counted(count, "key"));
+    let start = escape_bytes(&key);
     match &range_end[..] {
         [] if line.count == Some(0) => format!("{start}, which did not exist"),
         [] => start,
