@@ -128,9 +128,9 @@ pub fn overruled(context: &ContextValues, variable: impl Fn(&str) -> Option<Stri
 /// Fills the flags that were not given from the context that counts. In some commands `--to` names a cluster.
 pub fn apply(values: &mut FlagValues, command: &str) -> Outcome {
     let selected_context = values.explicit("context");
-    let names_cluster = values.is_set("endpoints")
-        || values.is_set("discovery-srv")
-        || values.is_set("to") && !matches!(command, "undo" | "backup" | "restore");
+    // For these three commands, --to is a revision or a time.
+    let names_target = values.is_set("to") && !matches!(command, "undo" | "backup" | "restore");
+    let names_cluster = values.is_set("endpoints") || values.is_set("discovery-srv") || names_target;
     if selected_context.is_none() && names_cluster {
         return Ok(());
     }

@@ -185,7 +185,7 @@ impl From<tonic::Status> for Failure {
             code => format!("rpc error: code = {code:?} desc = {}", status.message()),
         };
         // A member that stops may end a call as Unknown, Internal or Cancelled. An expired token is Unauthenticated.
-        let transient = matches!(
+        let code_may_pass = matches!(
             status.code(),
             Grpc::Unavailable
                 | Grpc::DeadlineExceeded
@@ -194,9 +194,9 @@ impl From<tonic::Status> for Failure {
                 | Grpc::Internal
                 | Grpc::Cancelled
                 | Grpc::Unauthenticated
-        ) || [errors::REQUEST_TOO_MANY_REQUESTS, errors::AUTH_OLD_REVISION]
-            .iter()
-            .any(|error| error.text == text);
+        );
+        let passing_errors = [errors::REQUEST_TOO_MANY_REQUESTS, errors::AUTH_OLD_REVISION];
+        let transient = code_may_pass || passing_errors.iter().any(|error| error.text == text);
         Failure { transient, ..Failure::error(text) }
     }
 }
@@ -209,7 +209,8 @@ impl From<TransportError> for Failure {
                 return Failure::new(FailureCode::BadConnection, format!("{reason}: give --endpoints"));
             }
             TransportError::Connect { .. } => diagnosis(&reason).or(Some("is the member running?")),
-            _ => diagnosis(&reason).filter(|_| !stands_in()),
+            _ if stands_in() => None,
+            _ => diagnosis(&reason),
         };
         Failure::transient(step.map_or(reason.clone(), |step| format!("{reason}: {step}"))).unreachable()
     }

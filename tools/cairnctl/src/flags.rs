@@ -267,12 +267,13 @@ impl FlagValues {
                 quoted(name.as_bytes())
             )));
         }
-        match self.explicit.get_mut(flag.name).filter(|_| flag.kind == FlagKind::List) {
-            Some(list) => {
-                list.push(',');
-                list.push_str(&value);
-            }
-            None => drop(self.explicit.insert(flag.name, value)),
+        if flag.kind == FlagKind::List
+            && let Some(list) = self.explicit.get_mut(flag.name)
+        {
+            list.push(',');
+            list.push_str(&value);
+        } else {
+            self.explicit.insert(flag.name, value);
         }
         Ok(())
     }
@@ -368,7 +369,10 @@ fn time_units() -> TimeUnits {
 
 /// Reads a time such as `7d` where etcd's tools take only a number of seconds. Under their names it reads nothing.
 pub fn parse_time_as_seconds(text: &str) -> Option<i64> {
-    parse_periods(text, Duration::from_secs(1)).filter(|_| !stands_in())?.try_into().ok()
+    if stands_in() {
+        return None;
+    }
+    parse_periods(text, Duration::from_secs(1))?.try_into().ok()
 }
 
 #[cfg(test)]

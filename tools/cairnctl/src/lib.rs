@@ -52,9 +52,8 @@ pub fn main() -> ExitCode {
                 eprintln!("Error: {failure}");
             }
             // Scripts compare the line above with etcdctl's, so only a person gets a second one.
-            if let Some(step) =
-                failure.next_step().filter(|_| !program::stands_in() && std::io::stderr().is_terminal())
-            {
+            let is_for_a_person = !program::stands_in() && std::io::stderr().is_terminal();
+            if is_for_a_person && let Some(step) = failure.next_step() {
                 eprintln!("Hint: {step}");
             }
             ExitCode::from(failure.code as u8)

@@ -62,9 +62,14 @@ impl PairPager {
     }
 
     async fn fill(&mut self) -> Outcome {
-        let Some(mut request) = self.request.take_if(|_| self.page.is_empty()) else { return Ok(()) };
+        if !self.page.is_empty() {
+            return Ok(());
+        }
+        let Some(mut request) = self.request.take() else { return Ok(()) };
         let response = self.client.soon(self.client.kv().range(request.clone())).await?;
-        if let Some(last) = response.kvs.last().filter(|_| response.more) {
+        if response.more
+            && let Some(last) = response.kvs.last()
+        {
             let limit =
                 if response.encoded_len() < PAGE_BYTES { request.limit * 2 } else { request.limit / 2 };
             request.limit = limit.clamp(PAGE_PAIRS_MIN, PAGE_PAIRS_MAX);

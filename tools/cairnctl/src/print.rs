@@ -176,7 +176,7 @@ pub fn line(text: impl Display) -> Outcome {
 
 /// Returns a line with its end, as YAML if the user has asked for that.
 pub fn formatted_line(text: &str) -> String {
-    let yaml = YAML.load(Ordering::Relaxed).then(|| yaml(text)).flatten();
+    let yaml = if YAML.load(Ordering::Relaxed) { yaml(text) } else { None };
     format!("{}\n", yaml.as_deref().unwrap_or(text))
 }
 

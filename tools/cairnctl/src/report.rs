@@ -79,7 +79,8 @@ impl EventReporter {
     }
 
     fn erase(&self) -> Outcome {
-        if self.status_at.take().is_some() && self.redraws() { print::write(b"\r\x1b[K") } else { Ok(()) }
+        let had_status = self.status_at.take().is_some();
+        if had_status && self.redraws() { print::write(b"\r\x1b[K") } else { Ok(()) }
     }
 }
 

@@ -113,7 +113,8 @@ impl NewDataDir {
         let mark = dir.join(UNFINISHED_LOG);
         let files = fs::read_dir(dir).map_err(|e| Failure::io("list", dir, &e))?.count();
         // A command that was killed while it wrote the mark has left it empty.
-        let is_leftover = fs::read(&mark).is_ok_and(|named| named == owner || named.is_empty() && files == 1);
+        let is_leftover =
+            fs::read(&mark).is_ok_and(|named| named == owner || (named.is_empty() && files == 1));
         if files > 0 && !is_leftover {
             return Err(Failure::Unable(format!("{} is not empty: name an empty --wal-dir", dir.display())));
         }
@@ -194,7 +195,9 @@ impl Drop for NewDataDir {
 
 /// Returns true if `dir` is the data directory or the log directory of an interrupted or running command.
 pub fn is_unfinished(dir: &Path) -> bool {
-    dir.join(UNFINISHED_LOG).exists() || dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists()
+    let is_unfinished_log = dir.join(UNFINISHED_LOG).exists();
+    let is_unfinished_data = dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists();
+    is_unfinished_log || is_unfinished_data
 }
 
 /// Refuses a directory that has a member.

@@ -207,7 +207,7 @@ async fn user_add(call: Invocation) -> Outcome {
     let argument = one_argument(&call, "user add command requires user name as its argument")?;
     let with_certificate = certificate::user::is_wanted(&call.values)?;
     let has_password = call.values.is_set("new-user-password") || argument.contains(':');
-    let no_password = call.values.switch("no-password") || with_certificate && !has_password;
+    let no_password = call.values.switch("no-password") || (with_certificate && !has_password);
     let (name, password) = if no_password {
         (argument, String::new())
     } else if call.values.is_set("new-user-password") {
@@ -430,7 +430,8 @@ fn permitted(call: &Invocation, key: &str, end: Option<&str>) -> Outcome<(Vec<u8
     if prefix && from {
         return Err(Failure::arguments("--from-key and --prefix flags are mutually exclusive"));
     }
-    if let (Some(_), true) = (end.filter(|end| !end.is_empty()), prefix || from) {
+    let has_end = end.is_some_and(|end| !end.is_empty());
+    if has_end && (prefix || from) {
         let flag = if prefix { "--prefix" } else { "--from-key" };
         return Err(Failure::arguments(format!("unexpected endkey argument with {flag} flag")));
     }

@@ -185,9 +185,10 @@ impl CheckRun {
         // A client connects to every endpoint, so as many writers share it.
         let mut clients = vec![client];
         while clients.len() < size.clients {
-            clients.push(match clients.last().filter(|_| clients.len() % connector.endpoints.len() != 0) {
-                Some(shared) => shared.clone(),
-                None => connector.connect().await?.with_long_timeout(),
+            let shares_connection = !clients.len().is_multiple_of(connector.endpoints.len());
+            clients.push(match clients.last() {
+                Some(shared) if shares_connection => shared.clone(),
+                _ => connector.connect().await?.with_long_timeout(),
             });
         }
         Ok(CheckRun { size, connector, clients, prefix })
@@ -254,7 +255,10 @@ impl CheckRun {
             client.soon(client.kv().compact(pb::CompactionRequest { revision, physical: true })).await?;
             print::line(format!("Compacted with revision {revision}"))?;
         }
-        for endpoint in self.connector.endpoints.iter().filter(|_| call.values.switch("auto-defrag")) {
+        if !call.values.switch("auto-defrag") {
+            return Ok(());
+        }
+        for endpoint in &self.connector.endpoints {
             print::line(format!("Defragmenting {:?}", endpoint.name()))?;
             let member = self.connector.connect_to(endpoint).await?.with_long_timeout();
             member.soon(member.maintenance().defragment(pb::DefragmentRequest {})).await?;

@@ -120,11 +120,14 @@ async fn keys(mut values: FlagValues, begun: &str) -> Outcome<Vec<String>> {
     let mut from = if begun.is_empty() { vec![0] } else { begun.into() };
     let mut found = Vec::new();
     while found.len() < KEYS_MAX {
-        let key = from.into();
-        let range_end = end_of_prefix(begun.as_bytes()).into();
-        let limit = KEYS_MAX as i64;
-        let request =
-            RangeRequest { key, range_end, limit, keys_only: true, serializable: true, ..Default::default() };
+        let request = RangeRequest {
+            key: from.into(),
+            range_end: end_of_prefix(begun.as_bytes()).into(),
+            limit: KEYS_MAX as i64,
+            keys_only: true,
+            serializable: true,
+            ..Default::default()
+        };
         let response = timeout_at(deadline, client.soon(client.kv().range(request))).await;
         let response = response.map_err(|_| Failure::deadline())??;
         let cut = |key: &[u8]| {
@@ -135,7 +138,10 @@ async fn keys(mut values: FlagValues, begun: &str) -> Outcome<Vec<String>> {
         };
         found.extend(response.kvs.iter().map(|pair| cut(&pair.key).unwrap_or_else(|| pair.key.to_vec())));
         found.dedup();
-        let Some(last) = response.kvs.last().filter(|_| response.more) else { break };
+        if !response.more {
+            break;
+        }
+        let Some(last) = response.kvs.last() else { break };
         from = cut(&last.key).map_or_else(|| [&last.key[..], &[0]].concat(), |prefix| end_of_prefix(&prefix));
     }
     // A key such as `--from-key` would become a flag of the command.

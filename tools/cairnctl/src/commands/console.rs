@@ -149,8 +149,8 @@ impl ConsoleProxy {
 
     async fn answer(&self, request: Request<Incoming>) -> Page {
         let (head, body) = request.into_parts();
-        let Some(page) = self.page_in(head.uri.path()).filter(|_| !is_from_other_origin(&head.headers))
-        else {
+        let page = if is_from_other_origin(&head.headers) { None } else { self.page_in(head.uri.path()) };
+        let Some(page) = page else {
             return plain_page(
                 StatusCode::NOT_FOUND,
                 "Open the whole address that `cairnctl console` has printed.",

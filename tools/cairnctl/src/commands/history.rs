@@ -78,15 +78,13 @@ async fn history(call: Invocation) -> Outcome {
     }
     let shows_times =
         marks.is_some() && (call.values.switch("times") || print::is_for_a_person(&call.values));
-    let revision_columns = now.to_string().len();
-    let newest_lines = VecDeque::new();
     let mut printer = HistoryPrinter {
         call: &call,
         is_json,
         marks,
         shows_times,
-        revision_columns,
-        newest_lines,
+        revision_columns: now.to_string().len(),
+        newest_lines: VecDeque::new(),
         left_out: 0,
     };
     let keys = RangeRequest { revision: oldest, ..keys };

@@ -82,7 +82,9 @@ async fn named_member(call: &Invocation) -> Outcome<(Client, u64)> {
 /// If it is no id, and not the name of exactly one member.
 pub async fn resolve(client: &Client, name: &str) -> Outcome<u64> {
     let id = u64::from_str_radix(name, 16).ok();
-    if let Some(id) = id.filter(|_| name.len() >= ID_DIGITS) {
+    if name.len() >= ID_DIGITS
+        && let Some(id) = id
+    {
         return Ok(id);
     }
     let request = pb::MemberListRequest { linearizable: true };
@@ -114,7 +116,10 @@ fn json_member(printer: &Printer, member: &pb::Member) -> Object {
 
 /// A header whose ids are texts with `--hex` (OF-8).
 fn json_header(printer: &Printer, head: Option<&pb::ResponseHeader>) -> Object {
-    let Some(head) = head.filter(|_| printer.hex) else { return Object::new().field("header", header(head)) };
+    let head = match head {
+        Some(head) if printer.hex => head,
+        _ => return Object::new().field("header", header(head)),
+    };
     let head = Object::new()
         .field("cluster_id", format!("{:x}", head.cluster_id))
         .field("member_id", format!("{:x}", head.member_id))
@@ -225,7 +230,9 @@ async fn remove(call: Invocation) -> Outcome {
 
 async fn update(call: Invocation) -> Outcome {
     let peer_urls = call.values.list("peer-urls");
-    if let ([name], true) = (call.arguments.as_slice(), peer_urls.is_empty()) {
+    if peer_urls.is_empty()
+        && let [name] = call.arguments.as_slice()
+    {
         // etcdctl complains about the id first.
         if stands_in() {
             hex_id(name, "member ID arg")?;

@@ -60,7 +60,8 @@ struct MirrorJob<'a> {
 }
 
 async fn run(call: Invocation) -> Outcome {
-    let ([endpoint], values) = (call.arguments.as_slice(), &call.values) else {
+    let values = &call.values;
+    let [endpoint] = call.arguments.as_slice() else {
         return Err(Failure::arguments("make-mirror takes one destination argument"));
     };
     let start = Some(values.number("rev")).filter(|revision| *revision > 1);

@@ -413,8 +413,9 @@ pub async fn run(arguments: &[String]) -> Outcome {
 
 async fn execute(found: &CommandMatch) -> Outcome {
     // etcd's tools answer an unknown name within a group with the group's help.
-    let needs_name = found.command.is_none() || !stands_in() && !found.below().is_empty();
-    if let Some((_, name)) = next_name(&found.rest).filter(|_| needs_name) {
+    let is_group = !found.below().is_empty();
+    let needs_name = found.command.is_none() || (is_group && !stands_in());
+    if needs_name && let Some((_, name)) = next_name(&found.rest) {
         return Err(unknown(&name, found));
     }
     let mut values = FlagValues::new(&[global(), found.flags(), &[help::FLAG]]);
@@ -422,10 +423,9 @@ async fn execute(found: &CommandMatch) -> Outcome {
     if found.command.is_none() && values.switch("version") {
         return version();
     }
-    let Some(CommandSpec { run: CommandAction::Leaf(run), .. }) =
-        found.command.filter(|_| !values.switch("help"))
-    else {
-        return print::write(help::page(found).as_bytes());
+    let run = match found.command.map(|command| &command.run) {
+        Some(CommandAction::Leaf(run)) if !values.switch("help") => *run,
+        _ => return print::write(help::page(found).as_bytes()),
     };
     settings::complete(&mut values, found.path[1]).await?;
     let printer = printer(&values, &found.path)?;
@@ -463,13 +463,16 @@ fn next_name(words: &[String]) -> Option<(usize, String)> {
 }
 
 fn find(commands: &[&'static CommandSpec], name: &str, is_top: bool) -> Option<&'static CommandSpec> {
-    let exact = commands.iter().copied().find(|command| command.name == name);
-    exact.or_else(|| {
-        let abbreviated =
-            commands.iter().copied().filter(|command| !is_top || !UNABBREVIATED.contains(&command.name));
-        let mut close = abbreviated.filter(|command| command.name.starts_with(name));
-        close.next().filter(|_| close.next().is_none())
-    })
+    if let Some(exact) = commands.iter().copied().find(|command| command.name == name) {
+        return Some(exact);
+    }
+    let abbreviated =
+        commands.iter().copied().filter(|command| !is_top || !UNABBREVIATED.contains(&command.name));
+    let candidates: Vec<_> = abbreviated.filter(|command| command.name.starts_with(name)).collect();
+    match candidates[..] {
+        [only] => Some(only),
+        _ => None,
+    }
 }
 
 fn unknown(name: &str, found: &CommandMatch) -> Failure {

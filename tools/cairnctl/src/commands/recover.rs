@@ -56,11 +56,11 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     if !logs.is_empty() && logs.len() != arguments.len() {
         return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
     }
-    let new = values.is_set("data-dir").then(|| new_member(values, first)).transpose()?;
-    if let Some(flag) = NEW_MEMBER
-        .iter()
-        .chain([&TOKEN, &RESET_ROOT_PASSWORD])
-        .find(|flag| new.is_none() && values.is_set(flag.name))
+    let new = if values.is_set("data-dir") { Some(new_member(values, first)?) } else { None };
+    let member_flag =
+        NEW_MEMBER.iter().chain([&TOKEN, &RESET_ROOT_PASSWORD]).find(|flag| values.is_set(flag.name));
+    if new.is_none()
+        && let Some(flag) = member_flag
     {
         return Err(Failure::arguments(format!(
             "--{} describes a new member: give its --data-dir",
@@ -74,7 +74,7 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let survivors: Vec<_> = arguments.iter().enumerate().map(member).collect();
     let json = json(values)?;
     let resets_password = new.is_some() && values.switch(RESET_ROOT_PASSWORD.name);
-    let password = resets_password.then(new_password).transpose()?;
+    let password = if resets_password { Some(new_password()?) } else { None };
     Ok(tasks::recover_cluster(&survivors, new.as_ref(), password.as_deref(), json)?)
 }
 

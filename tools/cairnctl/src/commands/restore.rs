@@ -126,10 +126,14 @@ fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
 /// Restores with the refusals and the log of `etcdutl` (UT-3).
 fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
     let is_new = !tasks::is_unfinished(&new.dir);
-    if is_new && new.dir.exists() && !new.dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+    let is_empty = new.dir.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    if is_new && new.dir.exists() && !is_empty {
         return Err(Failure::error(format!("data-dir {:?} not empty or could not be read", new.dir)));
     }
-    if let Some(log) = new.wal_dir.as_ref().filter(|log| is_new && log.exists()) {
+    if is_new
+        && let Some(log) = &new.wal_dir
+        && log.exists()
+    {
         return Err(Failure::error(format!("wal-dir {log:?} exists")));
     }
     let file = new.file.display().to_string();

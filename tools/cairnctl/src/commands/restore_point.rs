@@ -181,7 +181,9 @@ impl PointReport {
     fn new(point: &RebuiltPoint) -> PointReport {
         let RebuiltPoint { revision, keys, .. } = *point;
         let line = point.line.to_string();
-        let [leases, users, roles] = [point.leases.len(), point.users.users.len(), point.users.roles.len()];
+        let leases = point.leases.len();
+        let users = point.users.users.len();
+        let roles = point.users.roles.len();
         let word = if point.as_of.is_some() { "as of" } else { "written" };
         let second = point.as_of.or(point.written);
         let time = second.map(|second| format!(", {word} {}", local_time(second))).unwrap_or_default();

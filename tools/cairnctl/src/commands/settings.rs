@@ -30,7 +30,10 @@ pub async fn complete(values: &mut FlagValues, command: &str) -> Outcome {
         return Ok(());
     }
     let ignored = if stands_in() || command == "ctx" { Vec::new() } else { overruled_variables(values)? };
-    if let Some(context) = values.explicit("context").filter(|_| !ignored.is_empty() && !command.is_empty()) {
+    if !ignored.is_empty()
+        && !command.is_empty()
+        && let Some(context) = values.explicit("context")
+    {
         eprintln!("Note: --context {context} overrules {}", ignored.join(", "));
     }
     variables(values, command, &ignored)?;
@@ -98,7 +101,8 @@ fn variables(values: &mut FlagValues, command: &str, ignored: &[String]) -> Outc
             log::line("fatal", reason, &field);
             return Err(Failure::error(""));
         }
-        if flag.is_some() || !stands_in() && OTHER_LOGINS.contains(&name.as_str()) {
+        let is_other_login = !stands_in() && OTHER_LOGINS.contains(&name.as_str());
+        if flag.is_some() || is_other_login {
             values.take_variables(PREFIX, [(name, value)].into_iter())?;
         } else if stands_in()
             && !command.is_empty()

@@ -114,11 +114,9 @@ async fn save(call: Invocation) -> Outcome {
 }
 
 async fn convert(call: Invocation) -> Outcome {
-    let ([from, to], Some(version)) = (call.arguments.as_slice(), storage_version(&call)?) else {
-        return Err(Failure::arguments(
-            "snapshot convert needs a snapshot, a new file, and --storage-version",
-        ));
-    };
+    let usage = || Failure::arguments("snapshot convert needs a snapshot, a new file, and --storage-version");
+    let version = storage_version(&call)?.ok_or_else(usage)?;
+    let [from, to] = call.arguments.as_slice() else { return Err(usage()) };
     let to_path = Path::new(to);
     if PartialFile::would_overwrite(to_path, Path::new(from)) {
         return Err(Failure::arguments(format!(

@@ -59,7 +59,7 @@ impl<'a> TreeNode<'a> {
             self.is_key = true;
             return;
         }
-        let slash = key.iter().position(|byte| *byte == b'/').filter(|_| depth < DEPTH_MAX);
+        let slash = if depth < DEPTH_MAX { key.iter().position(|byte| *byte == b'/') } else { None };
         let (name, rest) = key.split_at(slash.map_or(key.len(), |at| at + 1));
         self.children.entry(name).or_default().insert(rest, depth + 1);
     }

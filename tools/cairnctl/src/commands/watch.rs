@@ -133,8 +133,10 @@ async fn run(printer: Printer, mut watcher: ResumingWatcher, command: Vec<String
             print::line(format!("progress notify: {}", response.header.map_or(0, |header| header.revision)))?;
         }
         show(&printer, &response)?;
-        for event in response.events.iter().filter(|_| !command.is_empty()) {
-            execute(&command, event).await?;
+        if !command.is_empty() {
+            for event in &response.events {
+                execute(&command, event).await?;
+            }
         }
         if response.canceled {
             return Ok(());

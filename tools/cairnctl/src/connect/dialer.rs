@@ -33,13 +33,14 @@ impl TlsDialer {
     /// # Errors
     /// If a file of certificates cannot be used.
     pub fn new(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
-        let server_name = values.explicit("discovery-srv").filter(|_| !values.switch("insecure-discovery"));
+        let server_name =
+            if values.switch("insecure-discovery") { None } else { values.explicit("discovery-srv") };
         let tls_by_default = !values.switch("insecure-transport")
             || values.switch("insecure-skip-tls-verify")
             || server_name.is_some()
             || ["cert", "key", "cacert"].iter().any(|name| values.is_set(name));
         let needs_tls = tls_by_default || endpoints.iter().any(|endpoint| endpoint.uses_tls(false));
-        let credentials = needs_tls.then(|| TlsCredentials::load(values)).transpose()?;
+        let credentials = if needs_tls { Some(TlsCredentials::load(values)?) } else { None };
         let step_timeout = step_timeout(values);
         Ok(TlsDialer {
             credentials,
@@ -62,8 +63,9 @@ impl TlsDialer {
         http2: bool,
     ) -> io::Result<Box<dyn Io>> {
         let socket = self.step(open_socket(endpoint, address)).await?;
-        let Some(credentials) = self.credentials.as_ref().filter(|_| self.uses_tls(endpoint)) else {
-            return Ok(socket);
+        let credentials = match &self.credentials {
+            Some(credentials) if self.uses_tls(endpoint) => credentials,
+            _ => return Ok(socket),
         };
         let mut config = credentials.current();
         if !http2 {

@@ -192,7 +192,8 @@ impl Importer {
         let lease: LeaseLine = serde_json::from_value(Value::Object(line))
             .map_err(|_| lines.wrong("a lease has lease, ttl_s and remaining_s"))?;
         let LeaseLine { lease: id, ttl_s, remaining_s } = lease;
-        if !self.leases.insert(id) || id == 0 || ttl_s <= 0 {
+        let is_new = self.leases.insert(id);
+        if !is_new || id == 0 || ttl_s <= 0 {
             return Err(lines.wrong("a lease has an id of its own and a time to live"));
         }
         let (key, value) = lease_entry(StoredLease { id, ttl_s, remaining_s, granted_index: GRANTED_INDEX });

@@ -99,7 +99,9 @@ pub fn run(
     root_password: Option<&str>,
     output: &mut Output,
 ) -> Outcome {
-    new.map(|args| target::refuse_member(&args.dir)).transpose()?;
+    if let Some(args) = new {
+        target::refuse_member(&args.dir)?;
+    }
     let mut survivors = Vec::new();
     let mut damaged = Vec::new();
     let mut locks = Vec::new();
@@ -142,7 +144,9 @@ impl Survivor {
         let db = store.in_memory()?;
         let committed = part.entries.partition_point(|entry| entry.index <= part.hard_state.commit);
         let undecided = part.entries.split_off(committed);
-        let (voters, _) = replay(&db, part.entries, &mut tick)?.cluster().members.voters_and_learners();
+        let at_commit = replay(&db, part.entries, &mut tick)?;
+        let (voters, _) = at_commit.cluster().members.voters_and_learners();
+        drop(at_commit);
         let state = replay(&db, undecided, &mut tick)?;
         let cluster = state.cluster();
         let last = state.last_applied();
@@ -181,7 +185,9 @@ impl Survivor {
             part.append(REQUEST, Command::Skip { by: by.get() }.encode(0));
         }
         let new = found(&target, part, &founding, install)?;
-        reset.map(|reset| reset.apply(target.store())).transpose()?;
+        if let Some(reset) = reset {
+            reset.apply(target.store())?;
+        }
         target.finish()?;
         Ok(new)
     }
@@ -309,7 +315,7 @@ impl RecoveryReport {
         if output.json {
             return output.json(self);
         }
-        let (Some(args), Some(cluster)) = (new, &self.new_cluster) else {
+        let Some((args, cluster)) = new.zip(self.new_cluster.as_ref()) else {
             return output.line(
                 "nothing was written: add --data-dir to make a member of a new cluster from the newest",
             );

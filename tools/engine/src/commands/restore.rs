@@ -306,7 +306,8 @@ pub(super) fn found(
     let stored = InspectedStore::new(db.view())?;
     let revision = stored.revision();
     let compact_revision = stored.compact_revision();
-    drop((stored, db));
+    drop(stored);
+    drop(db);
     let member_id = founding.member_id();
     let base = LogBase { index, term, install };
     let hard_state = HardState { term, vote: 0, commit: index };

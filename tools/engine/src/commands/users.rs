@@ -168,12 +168,15 @@ impl RoleJson {
     }
 }
 
-fn check_names<'n>(kind: &'static str, mut names: impl Iterator<Item = &'n String>) -> Result<(), AuthError> {
+fn check_names<'n>(kind: &'static str, names: impl Iterator<Item = &'n String>) -> Result<(), AuthError> {
     let mut seen = BTreeSet::new();
-    match names.find(|name| name.is_empty() || !seen.insert(*name)) {
-        Some(name) => Err(AuthError::Name { kind, name: name.clone() }),
-        None => Ok(()),
+    for name in names {
+        let is_new = seen.insert(name);
+        if name.is_empty() || !is_new {
+            return Err(AuthError::Name { kind, name: name.clone() });
+        }
     }
+    Ok(())
 }
 
 /// Returns the bytes as text if they are UTF-8, and otherwise as base64.

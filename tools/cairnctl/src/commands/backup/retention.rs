@@ -82,7 +82,8 @@ impl RetentionPolicy {
     fn is_expired(&self, backup: &BackupFile, newer: usize) -> bool {
         let too_old =
             !self.age_max.is_zero() && backup.created_at.elapsed().is_ok_and(|age| age > self.age_max);
-        too_old || self.count_max > 0 && newer >= self.count_max
+        let too_many = self.count_max > 0 && newer >= self.count_max;
+        too_old || too_many
     }
 
     /// Compares a backup with the next sound one among the `newer` ones, or else with the newest.

@@ -33,10 +33,10 @@ pub const TTL: FlagSpec = duration("certificate-ttl", "365d", "How long the cert
 
 pub fn is_wanted(values: &FlagValues) -> Outcome<bool> {
     let is_wanted = values.switch(WITH_CERTIFICATE.name);
-    match [DIR.name, TTL.name].into_iter().find(|flag| values.is_set(flag) && !is_wanted) {
-        Some(flag) => Err(Failure::arguments(format!("--{flag} needs --with-certificate"))),
-        None => Ok(is_wanted),
+    if !is_wanted && let Some(flag) = [DIR.name, TTL.name].into_iter().find(|flag| values.is_set(flag)) {
+        return Err(Failure::arguments(format!("--{flag} needs --with-certificate")));
     }
+    Ok(is_wanted)
 }
 
 pub async fn add_user(call: &Invocation, client: &Client, user: pb::AuthUserAddRequest) -> Outcome {

@@ -92,7 +92,7 @@ fn measure(dir: &Path) -> io::Result<DiskFigures> {
     file.sync_all()?;
     let began = Instant::now();
     let mut times_ms = Vec::new();
-    while times_ms.is_empty() || times_ms.len() < SYNCS_MAX && began.elapsed() < TEST_TIME {
+    while times_ms.is_empty() || (times_ms.len() < SYNCS_MAX && began.elapsed() < TEST_TIME) {
         let since = Instant::now();
         file.write_all_at(&[0xca; BLOCK_BYTES], (times_ms.len() * BLOCK_BYTES) as u64)?;
         file.sync_data()?;

@@ -57,7 +57,10 @@ async fn fetch(call: &Invocation, request: UsageRequest) -> Outcome<(UsageNode, 
         let next = client.soon(async { responses.message().await.map(Response::new) }).await?;
         match next.ok_or_else(|| Failure::error("the member ended its answer early"))? {
             UsageResponse { root: Some(root), is_approximate, .. } => return Ok((root, is_approximate)),
-            step => progress.tick(step.counted - std::mem::replace(&mut counted, step.counted)),
+            step => {
+                progress.tick(step.counted - counted);
+                counted = step.counted;
+            }
         }
     }
 }

@@ -48,14 +48,14 @@ pub fn wrapped(label: &str, text: &str) -> String {
     };
     for word in words(text).map(shown) {
         if width > 0 && indent + width + 1 + word.width() > COLUMNS {
-            lines = format!("{lines}\n{:indent$}", "");
+            lines += &format!("\n{:indent$}", "");
             width = 0;
         } else if width > 0 {
-            lines = lines + " ";
-            width = width + 1;
+            lines.push(' ');
+            width += 1;
         }
-        width = width + word.width();
-        lines = lines + &word;
+        lines += &word;
+        width += word.width();
     }
     lines + "\n"
 }
@@ -65,7 +65,9 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     let mut in_command = false;
     let has_pairs = text.matches('`').count().is_multiple_of(2);
     text.split(move |c| {
-        in_command ^= c == '`' && has_pairs;
+        if c == '`' && has_pairs {
+            in_command = !in_command;
+        }
         c == ' ' && !in_command
     })
 }

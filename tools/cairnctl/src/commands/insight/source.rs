@@ -57,9 +57,8 @@ impl FactsSource {
         let mut failures = Vec::new();
         // A member that is cut off takes the others for lost. So an answer with a leader counts, then the most voters.
         let rank = |facts: &ClusterFacts| (facts.leader().is_some(), facts.spare_voters);
-        while best.as_ref().is_none_or(|(facts, _)| rank(facts) < (true, 0))
-            && let Some((at, answer)) = answers.next().await
-        {
+        while best.as_ref().is_none_or(|(facts, _)| rank(facts) < (true, 0)) {
+            let Some((at, answer)) = answers.next().await else { break };
             match answer {
                 Ok(response) if best.as_ref().is_none_or(|(best, _)| rank(best) < rank(&response.0)) => {
                     best = Some(response)

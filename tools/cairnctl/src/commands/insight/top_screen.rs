@@ -220,7 +220,9 @@ fn table(columns: &[(&str, i16)], rows: Vec<Vec<String>>, if_empty: &str, area: 
         .style(Style::new().reversed());
     let widths = columns.iter().map(|(_, signed)| Constraint::Length(width(*signed)));
     Table::new(rows.iter().map(|cells| row(cells)), widths).header(head).render(area, buffer);
-    if let Some(second) = area.rows().nth(1).filter(|_| rows.is_empty()) {
+    if rows.is_empty()
+        && let Some(second) = area.rows().nth(1)
+    {
         Line::styled(if_empty, Style::new().dim()).render(second, buffer);
     }
 }

@@ -106,14 +106,18 @@ pub async fn compare(
     if !by_keys {
         let (from, to) =
             tokio::join!(source::readable_hash(source, revision), source::readable_hash(target, revision));
+        let from = from.map_err(at_source)?;
+        let to = to.map_err(at_target)?;
         // Hashes with different compact revisions cover different changes (HASH-17).
-        if let Some((from, to)) = from.map_err(at_source)?.zip(to.map_err(at_target)?)
-            && from.1 == to.1
+        if let Some((from_hash, from_compacted)) = from
+            && let Some((to_hash, to_compacted)) = to
+            && from_compacted == to_compacted
         {
-            return if from == to { Ok(EqualityProof::Hashes) } else { Err(differ()) };
+            return if from_hash == to_hash { Ok(EqualityProof::Hashes) } else { Err(differ()) };
         }
     }
-    let [mut from, mut to] = [source, target].map(|side| PairPager::new(side, everything(revision)));
+    let mut from = PairPager::new(source, everything(revision));
+    let mut to = PairPager::new(target, everything(revision));
     match from.next_difference(&mut to).await {
         Ok(None) => return Ok(EqualityProof::Keys),
         Ok(Some(_)) => return Err(differ()),
@@ -184,7 +188,8 @@ async fn compare_users(
         return Ok((false, 1));
     };
     // Switching authentication on does not raise the revision.
-    if revision > own.auth_revision || revision == own.auth_revision && enabled && !own.auth_enabled {
+    let was_switched_on = revision == own.auth_revision && enabled && !own.auth_enabled;
+    if revision > own.auth_revision || was_switched_on {
         return Err(late_users());
     }
     if revision < own.auth_revision {

@@ -79,7 +79,7 @@ pub async fn send(
     while let Some(step) = made.recv().await {
         target.step(step).await?;
         let revision = target.mirror_status.revision;
-        let goal = goal.max(target.mirror_status.revision);
+        let goal = goal.max(revision);
         let fields = Object::new().field("revision", revision).field("lag", goal - revision);
         report.status("copying", fields, &format!("copying: revision {revision} of {goal}"))?;
     }

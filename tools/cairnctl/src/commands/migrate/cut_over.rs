@@ -62,15 +62,17 @@ impl CutOver {
             let idle = ["quiet-for", "fence", "writers-stopped", "compare-keys", "compare-after"]
                 .into_iter()
                 .find(|name| values.is_set(name));
-            return idle
-                .map_or(Ok(None), |name| Err(Failure::arguments(format!("--{name} needs --cut-over"))));
+            return match idle {
+                Some(name) => Err(Failure::arguments(format!("--{name} needs --cut-over"))),
+                None => Ok(None),
+            };
         }
         let fences = !values.switch("writers-stopped");
         if !fences && values.switch("fence") {
             return Err(Failure::arguments("--writers-stopped raises no fence: leave out --fence"));
         }
-        let waits =
-            !fences || values.is_set("quiet-for") || values.is_set("fence") && !values.switch("fence");
+        let is_fence_false = values.is_set("fence") && !values.switch("fence");
+        let waits = !fences || values.is_set("quiet-for") || is_fence_false;
         Ok(Some(CutOver {
             quiet_for: if waits { values.duration("quiet-for") } else { Duration::ZERO },
             fences,
@@ -93,7 +95,10 @@ impl CutOver {
         if follower.is_gaining() {
             return Ok(false);
         }
-        let Some(ready_at) = self.ready_at else { return self.rehearse(follower).await.map(|()| false) };
+        let Some(ready_at) = self.ready_at else {
+            self.rehearse(follower).await?;
+            return Ok(false);
+        };
         let paused_at = if self.fences {
             self.settle_fenced(follower, actions).await?
         } else {
@@ -107,17 +112,20 @@ impl CutOver {
             leases: follower.lease_ids(),
             fenced: self.fences,
         };
-        let requested_before = std::mem::replace(&mut actions.opening, true);
+        let requested_before = actions.opening;
+        actions.opening = true;
         let opened = follower.target.step(MirrorStep::Open(())).await;
         // A refusal, such as for an alarm at the target, is certain. A missing answer is not.
-        if opened.as_ref().is_err_and(|failure| !failure.transient && !failure.is(OTHER_SOURCE)) {
+        let is_refused =
+            opened.as_ref().is_err_and(|failure| !failure.transient && !failure.is(OTHER_SOURCE));
+        if is_refused {
             actions.opening = requested_before;
         }
         opened?;
         report_open(follower.context, opening.revision, paused_at.elapsed())?;
         // The operator may have stopped the source by now, so another attempt could wait for long.
-        let confirmed = self.confirm(follower, &opening).await;
-        confirmed.map(|()| true).map_err(|failure| Failure { transient: false, ..failure })
+        self.confirm(follower, &opening).await.map_err(|failure| Failure { transient: false, ..failure })?;
+        Ok(true)
     }
 
     async fn rehearse(&mut self, follower: &mut SourceFollower<'_>) -> Outcome {
@@ -166,7 +174,12 @@ impl CutOver {
         report_fenced(context, &others).await?;
         for _ in 0..LAST_COPIES_MAX {
             follower.catch_up().await?;
-            if self.compare_last(follower).await? && follower.copy_last().await? {
+            let is_compared = self.compare_last(follower).await?;
+            if !is_compared {
+                continue;
+            }
+            let is_unchanged = follower.copy_last().await?;
+            if is_unchanged {
                 fence::check(&source).await.map_err(at_source)?;
                 return Ok(Some(paused_at));
             }
@@ -193,11 +206,15 @@ impl CutOver {
             // Only leases have ended.
             self.ready_at = Some(follower.revision());
         }
-        let settled = follower.written_at.elapsed() >= self.quiet_for / QUIET_SHARE
-            && self.compare_last(follower).await?
-            && follower.written_at.elapsed() >= self.quiet_for
-            && follower.copy_last().await?;
-        Ok(settled.then_some(follower.written_at))
+        if follower.written_at.elapsed() < self.quiet_for / QUIET_SHARE {
+            return Ok(None);
+        }
+        let is_compared = self.compare_last(follower).await?;
+        if !is_compared || follower.written_at.elapsed() < self.quiet_for {
+            return Ok(None);
+        }
+        let is_unchanged = follower.copy_last().await?;
+        Ok(is_unchanged.then_some(follower.written_at))
     }
 
     /// Makes the last comparison, unless it is postponed. Returns false if the source has moved on.
@@ -218,8 +235,8 @@ impl CutOver {
         let revision = if requested == 0 { follower.revision() } else { requested };
         let began = Instant::now();
         let equal = if self.by_keys {
-            let [mut from, mut to] = [&follower.source, &follower.target.client]
-                .map(|side| PairPager::new(side, everything(revision)));
+            let mut from = PairPager::new(&follower.source, everything(revision));
+            let mut to = PairPager::new(&follower.target.client, everything(revision));
             Some(from.next_difference(&mut to).await?.is_none())
         } else {
             same_hash(follower, requested).await?
@@ -231,7 +248,7 @@ impl CutOver {
             );
             return Err(Failure::new(FailureCode::Different, text));
         }
-        self.equal_at = equal.map(|_| revision);
+        self.equal_at = if equal == Some(true) { Some(revision) } else { None };
         self.took = began.elapsed();
         Ok(())
     }

@@ -118,16 +118,18 @@ impl<'a> SourceFollower<'a> {
 
     fn show_lag(&mut self, follows: bool, goal: i64) -> Outcome {
         let revision = self.revision();
-        let lag = goal - self.revision();
+        let lag = goal - revision;
         let (name, words) = if follows { ("following", "following") } else { ("behind", "catching up") };
         let fields =
             Object::new().field("revision", revision).field("lag", lag).field("leases", self.leases.len());
         let text = format!("{words}: revision {revision}, lag {lag}");
+        let has_changed = follows != self.reported_following;
+        self.reported_following = follows;
         // A status may be left out, and a change of the state must not be.
-        if std::mem::replace(&mut self.reported_following, follows) == follows {
-            self.context.report.status(name, fields, &text)
-        } else {
+        if has_changed {
             self.context.report.event(name, fields, &text)
+        } else {
+            self.context.report.status(name, fields, &text)
         }
     }
 
@@ -152,7 +154,10 @@ impl<'a> SourceFollower<'a> {
             self.written_at = Instant::now();
         }
         let is_outrun = self.watches_history && goal - revision > WATCHED_LAG_MAX;
-        let mut spool = match self.spool.take().filter(|spool| !(is_outrun && spool.is_empty())) {
+        if is_outrun && self.spool.as_ref().is_some_and(ChangeSpool::is_empty) {
+            self.spool = None;
+        }
+        let mut spool = match self.spool.take() {
             Some(spool) => spool,
             None => self.watch(goal).await?,
         };
@@ -182,8 +187,10 @@ impl<'a> SourceFollower<'a> {
             Some("")
         } else if source::is_compacted(&self.source, FIRST_KEY, revision).await.map_err(at_source)? {
             Some(": it has compacted revisions that Cairn lacks")
+        } else if goal - revision > WATCHED_LAG_MAX {
+            Some(": Cairn is far behind")
         } else {
-            (goal - revision > WATCHED_LAG_MAX).then_some(": Cairn is far behind")
+            None
         };
         self.watches_history = reason.is_none();
         let Some(reason) = reason else {
@@ -230,9 +237,11 @@ impl<'a> SourceFollower<'a> {
         let (auth, leases) =
             tokio::try_join!(source::auth_state(&self.source), source::lease_ids(&self.source))
                 .map_err(at_source)?;
-        Ok(revision == mirror_status.revision
-            && auth.is_none_or(|auth| auth == (mirror_status.auth_enabled, mirror_status.auth_revision))
-            && leases == self.lease_ids())
+        let same_revision = revision == mirror_status.revision;
+        let same_auth =
+            auth.is_none_or(|auth| auth == (mirror_status.auth_enabled, mirror_status.auth_revision));
+        let same_leases = leases == self.lease_ids();
+        Ok(same_revision && same_auth && same_leases)
     }
 
     /// Copies what has no revision: users, leases and the compact revision. etcd 3.4 does not tell whether its users
@@ -240,7 +249,11 @@ impl<'a> SourceFollower<'a> {
     async fn copy_rest(&mut self, last: bool) -> Outcome {
         let mirror_status = self.target.mirror_status;
         let auth = source::auth_state(&self.source).await.map_err(at_source)?;
-        if auth.map_or(last, |auth| auth != (mirror_status.auth_enabled, mirror_status.auth_revision)) {
+        let needs_users = match auth {
+            Some(auth) => auth != (mirror_status.auth_enabled, mirror_status.auth_revision),
+            None => last,
+        };
+        if needs_users {
             self.copy_users().await?;
         }
         self.copy_leases(last).await?;
@@ -273,7 +286,8 @@ impl<'a> SourceFollower<'a> {
         self.leases.retain(|id, _| wanted.contains(id) && present.contains(id));
         let ids = wanted.into_iter().filter(|id| last || !self.leases.contains_key(id));
         let mut granted = source::lease_ttls(&self.source, ids).await.map_err(at_source)?;
-        granted.retain(|id, ttl_s| self.leases.insert(*id, *ttl_s) != Some(*ttl_s));
+        granted.retain(|id, ttl_s| self.leases.get(id).copied() != Some(*ttl_s));
+        self.leases.extend(&granted);
         let ended: Vec<i64> = present.into_iter().filter(|id| !self.leases.contains_key(id)).collect();
         if granted.is_empty() && ended.is_empty() {
             return Ok(());

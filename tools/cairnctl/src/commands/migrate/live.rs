@@ -110,14 +110,22 @@ impl LiveMigration<'_> {
     async fn run(&mut self, retry_for: Duration) -> Outcome {
         // Before the migration has begun, each endpoint gets one attempt: the first may be frozen.
         let ClusterPair { source, target } = &self.context.sides;
-        let mut first_attempts = 1..source.endpoints.len().max(target.endpoints.len());
+        let endpoint_count = source.endpoints.len().max(target.endpoints.len());
+        let mut first_attempts = 0;
         while let Err(failure) = self.attempt().await {
             // The mirror refuses a step with OTHER_SOURCE after another command has opened it.
             let may_pass = failure.transient || failure.is(errors::COMPACTED) || failure.is(OTHER_SOURCE);
-            if !may_pass || !self.begun && first_attempts.next().is_none() {
+            if !may_pass {
                 return Err(failure);
             }
-            if self.failing_since.get_or_insert_with(Instant::now).elapsed() >= retry_for {
+            if !self.begun {
+                first_attempts += 1;
+                if first_attempts >= endpoint_count {
+                    return Err(failure);
+                }
+            }
+            let failing_since = *self.failing_since.get_or_insert_with(Instant::now);
+            if failing_since.elapsed() >= retry_for {
                 return Err(Failure::error(failure.text));
             }
             self.context.report.status("retry", Object::new(), &format!("trying again: {failure}"))?;
@@ -166,10 +174,11 @@ impl LiveMigration<'_> {
         let mut follower = SourceFollower::new(&self.context, source, target);
         loop {
             follower.advance().await?;
-            if let Some(cut_over) = &mut self.cut_over
-                && cut_over.advance(&mut follower, &mut self.actions).await?
-            {
-                return Ok(());
+            if let Some(cut_over) = &mut self.cut_over {
+                let is_open = cut_over.advance(&mut follower, &mut self.actions).await?;
+                if is_open {
+                    return Ok(());
+                }
             }
             self.failing_since = None;
             sleep(STEP_PAUSE).await;

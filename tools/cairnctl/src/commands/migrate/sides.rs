@@ -49,7 +49,8 @@ impl ClusterPair {
         }
         let source = Connector::new(&from).map_err(at_source)?;
         let mut target = Connector::new(&to).map_err(at_target)?;
-        if !(source.has_login() && to.is_set("cert") && is_from_init(&target).await) {
+        let certificate_counts = source.has_login() && to.is_set("cert") && is_from_init(&target).await;
+        if !certificate_counts {
             target = target.or_login_of(&source);
         }
         Ok(ClusterPair { source, target })
@@ -57,10 +58,9 @@ impl ClusterPair {
 
     /// Connects to the source and the target.
     pub async fn connect(&self) -> Outcome<(Client, Client)> {
-        Ok((
-            self.source.connect_to_one().await.map_err(at_source)?,
-            self.target.connect_to_one().await.map_err(at_target)?,
-        ))
+        let source = self.source.connect_to_one().await.map_err(at_source)?;
+        let target = self.target.connect_to_one().await.map_err(at_target)?;
+        Ok((source, target))
     }
 }
 

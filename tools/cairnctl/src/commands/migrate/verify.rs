@@ -60,13 +60,18 @@ pub async fn verify(call: Invocation) -> Outcome {
         found.add("revision", &both(from.revision, to.revision))?;
     }
     // Hashes with different compact revisions cover different changes (HASH-17).
-    let same_hash = from.hash.zip(to.hash).filter(|(a, b)| a.1 == b.1).map(|(a, b)| a.0 == b.0);
+    let same_hash = match (from.hash, to.hash) {
+        (Some((from_hash, from_compacted)), Some((to_hash, to_compacted)))
+            if from_compacted == to_compacted =>
+        {
+            Some(from_hash == to_hash)
+        }
+        _ => None,
+    };
     if same_hash != Some(true) {
-        let mut pairs = (
-            PairPager::new(&source, everything(from.revision)),
-            PairPager::new(&target, everything(to.revision)),
-        );
-        while let Some(pairs) = pairs.0.next_difference(&mut pairs.1).await? {
+        let mut source_pairs = PairPager::new(&source, everything(from.revision));
+        let mut target_pairs = PairPager::new(&target, everything(to.revision));
+        while let Some(pairs) = source_pairs.next_difference(&mut target_pairs).await? {
             found.key(&pairs)?;
         }
     }
@@ -210,7 +215,8 @@ async fn facts(client: &Client) -> Outcome<BTreeMap<String, String>> {
     for name in client.soon(auth.role_list(pb::AuthRoleListRequest {})).await?.roles {
         let role = client.soon(auth.role_get(pb::AuthRoleGetRequest { role: name.clone() })).await?;
         // The role root may do everything, and versions of etcd describe that differently.
-        let rights = role.perm.iter().filter(|_| name != "root").map(|right| {
+        let listed = if name == "root" { &[] } else { role.perm.as_slice() };
+        let rights = listed.iter().map(|right| {
             format!(
                 "{} {} to {}",
                 right.perm_type().as_str_name(),
@@ -290,7 +296,8 @@ impl DifferenceReport {
                 "the source has the fence of a cut-over, which is no difference",
             )?;
         }
-        let [from, to] = [from, fence::alarms(target).await.map_err(at_target)?]
+        let to = fence::alarms(target).await.map_err(at_target)?;
+        let [from, to] = [from, to]
             .map(|alarms| alarms.iter().map(|alarm| alarm.alarm().as_str_name()).collect::<BTreeSet<_>>());
         for kind in from.symmetric_difference(&to) {
             self.add(&format!("alarm {kind}"), only(from.contains(kind)))?;

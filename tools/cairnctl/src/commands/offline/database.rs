@@ -55,13 +55,15 @@ fn copy(file: &File, version: Option<Version>, pairs: &mut PairSink<'_>) -> Resu
     for name in database.buckets()? {
         let Some(bucket) = database.bucket(&name)? else { continue };
         pairs.bucket(&name)?;
-        let version = version.filter(|_| name == b"meta");
+        let version = if name == b"meta" { version } else { None };
         let mut record = version.filter(|version| *version > UNNAMED).map(|version| version.to_string());
         let mut cursor = bucket.cursor();
         loop {
             let pair = cursor.next()?;
-            if let Some(text) = record.take_if(|_| pair.is_none_or(|(key, _)| key >= RECORD)) {
+            let is_place_of_record = pair.is_none_or(|(key, _)| key >= RECORD);
+            if is_place_of_record && let Some(text) = &record {
                 pairs.pair(RECORD, text.as_bytes())?;
+                record = None;
             }
             match pair {
                 None => break,

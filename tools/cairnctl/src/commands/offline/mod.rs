@@ -76,8 +76,8 @@ impl StoppedMember {
     /// Takes a data directory or a database. Scripts name `member/snap/db`, which also stands for Cairn's store.
     async fn at(call: &Invocation, path: &Path) -> Outcome<StoppedMember> {
         let path = if path.is_dir() { path.join(DATABASE) } else { path.to_owned() };
-        let store =
-            path.ancestors().nth(2).filter(|_| path.ends_with(DATABASE)).map(|dir| dir.join("engine.db"));
+        let member_dir = if path.ends_with(DATABASE) { path.ancestors().nth(2) } else { None };
+        let store = member_dir.map(|dir| dir.join("engine.db"));
         let is_in_member = store.is_some();
         let path = store.filter(|store| store.exists()).unwrap_or(path);
         if matches!(path.try_exists(), Ok(false)) {
@@ -85,7 +85,7 @@ impl StoppedMember {
         }
         // A copy of `engine.db` outside of a member's directory is a file like any other.
         let is_store = path.ends_with("engine.db") && (is_in_member || path.with_file_name("CAIRN").exists());
-        let cairn = path.parent().filter(|_| is_store).map(Path::to_owned);
+        let cairn = if is_store { path.parent().map(Path::to_owned) } else { None };
         let at = |error| Failure::from(error).at(path.display());
         let lock = File::open(cairn.as_ref().map_or(path.clone(), |dir| dir.join("CAIRN"))).map_err(at)?;
         let since = Instant::now();

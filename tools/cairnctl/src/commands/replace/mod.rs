@@ -182,7 +182,10 @@ impl Replacement {
 
     /// Writes the [`ReplaceIntent`] before a step after which the membership alone would mislead the next run.
     async fn record(&mut self, client: &Client) -> Outcome {
-        let Some(old_id) = self.old_id.filter(|_| !self.recorded) else { return Ok(()) };
+        if self.recorded {
+            return Ok(());
+        }
+        let Some(old_id) = self.old_id else { return Ok(()) };
         match ReplaceIntent::to_replace(old_id).write(client, &self.request.new_name).await {
             // An alarm may be the very reason for the replacement.
             Err(failure) if failure.is(errors::NO_SPACE) || failure.is(errors::CORRUPT) => self.event(

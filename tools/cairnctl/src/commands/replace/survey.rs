@@ -40,14 +40,16 @@ impl MemberSurvey {
         let mut members = Vec::new();
         for (member, response) in listed.into_iter().zip(responses) {
             let status = response.as_ref().map(|(_, status)| status);
-            let responses = response.is_some();
+            let responds = response.is_some();
             let leads = status.is_some_and(|status| status.leader == member.id);
             let applied_index = status.map_or(0, |status| status.raft_applied_index);
-            if let Some((client, _)) = response.filter(|_| !member.is_learner) {
+            if !member.is_learner
+                && let Some((client, _)) = response
+            {
                 self.clients.insert(member.id, client);
                 self.remember(&member);
             }
-            members.push(MemberProbe { member, responds: responses, leads, applied_index });
+            members.push(MemberProbe { member, responds, leads, applied_index });
         }
         Ok((staying(&self.clients).unwrap_or(lister), members))
     }

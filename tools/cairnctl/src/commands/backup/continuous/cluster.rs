@@ -106,7 +106,8 @@ impl RemoteCluster {
 
 /// A rotation changes the cluster's records after the files, so each new authority reaches the backup.
 fn add_authority(dir: Option<&PkiDir>, batch: Option<&mut ChangeBatch>) -> Outcome {
-    let (Some(dir), Some(batch)) = (dir, batch) else { return Ok(()) };
+    let Some(dir) = dir else { return Ok(()) };
+    let Some(batch) = batch else { return Ok(()) };
     let updates = batch.steps.iter_mut().chain(&mut batch.state);
     for access in updates.filter_map(|update| update.access.as_mut()) {
         (access.authority_certificates, access.authority_keys) = dir.read_authority()?;

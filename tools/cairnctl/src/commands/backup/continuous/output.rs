@@ -52,7 +52,7 @@ impl BackupOutput {
             self.report.redraw(&summary(&progress.borrow()))?;
             sleep(SHOW_EVERY).await;
             let written = write();
-            if let (Err(failure), false) = (&written, has_failed) {
+            if !has_failed && let Err(failure) = &written {
                 self.line("failed", Object::new(), format!("failed to write the metrics: {failure}"))?;
             }
             has_failed = written.is_err();

@@ -147,7 +147,10 @@ fn merged_lines(logs: &[AuditResult]) -> Vec<FoundLine<'_>> {
     let mut lease_ends = HashSet::new();
     found.retain(|FoundLine { line, .. }| {
         let is_lease_end = line.op == AuditOperation::Delete && line.method.starts_with("Lease/");
-        !is_lease_end || lease_ends.insert((line.target.clone(), line.revision, line.keys()))
+        if !is_lease_end {
+            return true;
+        }
+        lease_ends.insert((line.target.clone(), line.revision, line.keys()))
     });
     found
 }
