@@ -293,32 +293,34 @@ async fn status(call: Invocation) -> Outcome {
                 Object::new().field("Endpoint", name).field("Status", json_status(status))
             }))))?
         }
-        OutputFormat::Fields => {
-            let mut fields = FieldLines::default();
-            for (name, status) in &responses {
-                fields.header(&call.printer, status.header.as_ref());
-                fields.add("Version", quoted(status.version.as_bytes()));
-                fields.add("StorageVersion", quoted(status.storage_version.as_bytes()));
-                fields.add("DBSize", status.db_size);
-                fields.add("DBSizeInUse", status.db_size_in_use);
-                fields.add("DBSizeQuota", status.db_size_quota);
-                fields.add("Leader", status.leader);
-                fields.add("IsLearner", status.is_learner);
-                fields.add("RaftIndex", status.raft_index);
-                fields.add("RaftTerm", status.raft_term);
-                fields.add("RaftAppliedIndex", status.raft_applied_index);
-                fields.add("Errors", format_args!("[{}]", status.errors.join(" ")));
-                fields.add("Endpoint", quoted(name.as_bytes()));
-                let downgrade = status.downgrade_info.clone().unwrap_or_default();
-                fields.add("DowngradeTargetVersion", quoted(downgrade.target_version.as_bytes()));
-                fields.add("DowngradeEnabled", downgrade.enabled);
-                fields.0.push('\n');
-            }
-            fields.print()?;
-        }
+        OutputFormat::Fields => print_status_fields(&call, &responses)?,
         OutputFormat::Protobuf => return Err(call.printer.unsupported()),
     }
     ended(failed.is_some())
+}
+
+fn print_status_fields(call: &Invocation, responses: &[(String, pb::StatusResponse)]) -> Outcome {
+    let mut fields = FieldLines::default();
+    for (name, status) in responses {
+        fields.header(&call.printer, status.header.as_ref());
+        fields.add("Version", quoted(status.version.as_bytes()));
+        fields.add("StorageVersion", quoted(status.storage_version.as_bytes()));
+        fields.add("DBSize", status.db_size);
+        fields.add("DBSizeInUse", status.db_size_in_use);
+        fields.add("DBSizeQuota", status.db_size_quota);
+        fields.add("Leader", status.leader);
+        fields.add("IsLearner", status.is_learner);
+        fields.add("RaftIndex", status.raft_index);
+        fields.add("RaftTerm", status.raft_term);
+        fields.add("RaftAppliedIndex", status.raft_applied_index);
+        fields.add("Errors", format_args!("[{}]", status.errors.join(" ")));
+        fields.add("Endpoint", quoted(name.as_bytes()));
+        let downgrade = status.downgrade_info.clone().unwrap_or_default();
+        fields.add("DowngradeTargetVersion", quoted(downgrade.target_version.as_bytes()));
+        fields.add("DowngradeEnabled", downgrade.enabled);
+        fields.0.push('\n');
+    }
+    fields.print()
 }
 
 /// Waits for a call whose time grows with the store. A `--command-timeout` that the user has set does not grow.

@@ -229,8 +229,16 @@ fn print(report: &InfoReport, damages: u64, output: &mut Output) -> Outcome<()> 
     }
     facts.print(output)?;
     output.line("")?;
+    print_trees(&report.trees, output)?;
+    if damages > 0 {
+        output.line("")?;
+    }
+    damage::print(output, &report.damage, damages)
+}
+
+fn print_trees(trees: &[TreeInfo], output: &mut Output) -> Outcome<()> {
     let mut table = StreamingTable::new(TREE_COLUMNS);
-    for tree in &report.trees {
+    for tree in trees {
         let cells = vec![
             tree.id.to_string(),
             tree.name.into(),
@@ -241,9 +249,5 @@ fn print(report: &InfoReport, damages: u64, output: &mut Output) -> Outcome<()> 
         ];
         table.row(output, cells)?;
     }
-    table.end(output)?;
-    if damages > 0 {
-        output.line("")?;
-    }
-    damage::print(output, &report.damage, damages)
+    table.end(output)
 }

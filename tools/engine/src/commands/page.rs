@@ -278,20 +278,7 @@ fn print(report: &PageReport, output: &mut Output) -> Outcome<()> {
         facts.add("in use", if in_use { "yes" } else { "no" });
     }
     if let Some(extent) = &report.extent {
-        let last = extent.first_page + u64::from(extent.pages) - 1;
-        facts.add("tree", format!("{}, level {}", extent.tree, extent.level));
-        facts.add(
-            "extent",
-            format!("pages {} to {last}, written by checkpoint {}", extent.first_page, extent.birth),
-        );
-        let capacity_bytes = u64::from(extent.pages) * PAGE;
-        let fill = percent(extent.used_bytes.into(), capacity_bytes);
-        facts.add("fill", format!("{} of {capacity_bytes} bytes, {fill}", extent.used_bytes));
-        if let Some(bytes) = extent.blob_bytes {
-            let next =
-                extent.next_page.map_or("ends here".to_owned(), |page| format!("goes on at page {page}"));
-            facts.add("blob", format!("{bytes} bytes; {next}"));
-        }
+        add_extent_facts(extent, &mut facts);
     }
     if let Some(fault) = &report.fault {
         facts.add("fault", output.paint(TextStyle::Bad, fault));
@@ -302,34 +289,58 @@ fn print(report: &PageReport, output: &mut Output) -> Outcome<()> {
     let Some(extent) = &report.extent else { return Ok(()) };
     if !extent.entries.is_empty() {
         output.line("")?;
-        let mut table = StreamingTable::new(LEAF_COLUMNS);
-        for (at, entry) in extent.entries.iter().enumerate() {
-            let value = entry.value_blob.map_or("here".to_owned(), |page| format!("page {page}"));
-            let mut key = entry.key.describe();
-            if let Some(page) = entry.key_blob {
-                key += &format!(" and on at page {page}");
-            }
-            table.row(output, vec![at.to_string(), entry.value_bytes.to_string(), value, key])?;
-        }
-        table.end(output)?;
+        print_entries(&extent.entries, output)?;
     }
     if !extent.children.is_empty() {
         output.line("")?;
-        let mut table = StreamingTable::new(BRANCH_COLUMNS);
-        for (at, child) in extent.children.iter().enumerate() {
-            let cells = vec![
-                at.to_string(),
-                child.page.to_string(),
-                child.pages.to_string(),
-                child.birth.to_string(),
-                child.weight.to_string(),
-                child.from.as_ref().map_or("the start".to_owned(), TreeKey::describe),
-            ];
-            table.row(output, cells)?;
-        }
-        table.end(output)?;
+        print_children(&extent.children, output)?;
     }
     Ok(())
+}
+
+fn add_extent_facts(extent: &ExtentReport, facts: &mut FactList) {
+    let last = extent.first_page + u64::from(extent.pages) - 1;
+    facts.add("tree", format!("{}, level {}", extent.tree, extent.level));
+    facts.add(
+        "extent",
+        format!("pages {} to {last}, written by checkpoint {}", extent.first_page, extent.birth),
+    );
+    let capacity_bytes = u64::from(extent.pages) * PAGE;
+    let fill = percent(extent.used_bytes.into(), capacity_bytes);
+    facts.add("fill", format!("{} of {capacity_bytes} bytes, {fill}", extent.used_bytes));
+    if let Some(bytes) = extent.blob_bytes {
+        let next = extent.next_page.map_or("ends here".to_owned(), |page| format!("goes on at page {page}"));
+        facts.add("blob", format!("{bytes} bytes; {next}"));
+    }
+}
+
+fn print_entries(entries: &[EntryReport], output: &mut Output) -> Outcome<()> {
+    let mut table = StreamingTable::new(LEAF_COLUMNS);
+    for (at, entry) in entries.iter().enumerate() {
+        let value = entry.value_blob.map_or("here".to_owned(), |page| format!("page {page}"));
+        let mut key = entry.key.describe();
+        if let Some(page) = entry.key_blob {
+            key += &format!(" and on at page {page}");
+        }
+        table.row(output, vec![at.to_string(), entry.value_bytes.to_string(), value, key])?;
+    }
+    table.end(output)
+}
+
+fn print_children(children: &[ChildReport], output: &mut Output) -> Outcome<()> {
+    let mut table = StreamingTable::new(BRANCH_COLUMNS);
+    for (at, child) in children.iter().enumerate() {
+        let cells = vec![
+            at.to_string(),
+            child.page.to_string(),
+            child.pages.to_string(),
+            child.birth.to_string(),
+            child.weight.to_string(),
+            child.from.as_ref().map_or("the start".to_owned(), TreeKey::describe),
+        ];
+        table.row(output, cells)?;
+    }
+    table.end(output)
 }
 
 fn hex(bytes: &[u8], output: &mut Output) -> Outcome<()> {

@@ -101,32 +101,47 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
     let parent = call.values.explicit("work-dir").map_or_else(std::env::temp_dir, PathBuf::from);
     let work_dir = tempfile::Builder::new().prefix("cairn-verify-").tempdir_in(&parent);
     let work_dir = work_dir.map_err(|error| Failure::from(error).at(parent.display()))?;
-    let is_offline = call.values.switch("offline");
-    let (Verification { revision, keys, hash, expected, has_authority, state }, faults) =
-        until_signal(async {
-            let advice = "name the cluster to compare with, or give --offline";
-            let client = if is_offline {
-                None
-            } else {
-                Some(call.client().await.map_err(|failure| failure.and_line(advice))?)
-            };
-            if let Some(file) = file_of(address)? {
-                refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
-                return Ok((verify_file(&file, client.as_ref(), work_dir.path()).await?, 0));
-            }
-            let mut reader = open_reader(address, &call.values, goal, client.as_ref()).await?;
-            let verified = reader
-                .with_point(async |reader, point| {
-                    verify(reader, &point, client.as_ref(), work_dir.path()).await
-                })
-                .await?;
-            warn_of_faults(&reader);
-            Ok((verified, reader.warnings().len()))
-        })
+    let (verification, faults) = until_signal(verify_at(call, address, goal, work_dir.path())).await?;
+    report_result(&report, verification, faults, call.values.switch("offline"))
+}
+
+/// Verifies the backup at `address`. Also returns the number of its faulty objects.
+async fn verify_at(
+    call: &Invocation,
+    address: &str,
+    goal: Option<Moment>,
+    work_dir: &Path,
+) -> Outcome<(Verification, usize)> {
+    let advice = "name the cluster to compare with, or give --offline";
+    let client = if call.values.switch("offline") {
+        None
+    } else {
+        Some(call.client().await.map_err(|failure| failure.and_line(advice))?)
+    };
+    if let Some(file) = file_of(address)? {
+        refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
+        let verification = verify_file(&file, client.as_ref(), work_dir).await?;
+        return Ok((verification, 0));
+    }
+    let mut reader = open_reader(address, &call.values, goal, client.as_ref()).await?;
+    let verification = reader
+        .with_point(async |reader, point| verify(reader, &point, client.as_ref(), work_dir).await)
         .await?;
+    warn_of_faults(&reader);
+    Ok((verification, reader.warnings().len()))
+}
+
+/// Prints the result, and fails with the exit status that belongs to it.
+fn report_result(
+    report: &EventReporter,
+    verification: Verification,
+    faults: usize,
+    is_offline: bool,
+) -> Outcome {
+    let Verification { revision, keys, hash, expected, has_authority, state } = verification;
     let with_keys = keys.map(|keys| counted(keys, "key") + " and ").unwrap_or_default();
     let restored = format!("revision {revision} restores with {with_keys}the hash {hash}");
-    let (verdict, sentence, code) = match expected {
+    let (event, sentence, code) = match expected {
         Ok(expected) if expected != hash => {
             ("different", format!("{restored}, but the cluster has {expected}"), Some(FailureCode::Different))
         }
@@ -147,7 +162,7 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
         .field("faulty_objects", faults)
         .optional("has_authority", has_authority)
         .field("changed_since", &state.changed_since);
-    report.event(verdict, fields, &sentence)?;
+    report.event(event, fields, &sentence)?;
     if has_authority {
         eprintln!("The backup has the authority too.");
     }
@@ -157,7 +172,8 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
             listed(&state.changed_since)
         );
     }
-    match if faults > 0 { Some(FailureCode::Different) } else { code } {
+    let code = if faults > 0 { Some(FailureCode::Different) } else { code };
+    match code {
         Some(code) => Err(Failure::new(code, "")),
         None => Ok(()),
     }
