@@ -24,7 +24,7 @@ pub fn confirm(question: &str) -> Outcome<Option<bool>> {
         return Ok(None);
     }
     eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
+    let mut reply = String::new();
+    io::stdin().read_line(&mut reply)?;
+    Ok(Some(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")))
 }

@@ -48,7 +48,7 @@ pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let done = ready.and_then(|()| command(&cli.command, &mut output));
     // Flush first, so that earlier output comes before an error.
     let failure = match (done, output.flush()) {
-        (Ok(verdict), Ok(())) => return verdict.exit_code(),
+        (Ok(soundness), Ok(())) => return soundness.exit_code(),
         (_, Err(Failure::OutputClosed)) => Failure::OutputClosed,
         (Err(failure), _) | (Ok(_), Err(failure)) => failure,
     };

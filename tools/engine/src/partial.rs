@@ -29,12 +29,14 @@ impl PartialFile {
         temp.push(".tmp");
         let temp = PathBuf::from(temp);
         let mut stage = interrupt::stage();
-        let shown = temp.display();
+        let temp_name = temp.display();
         let created = new_file::create(&temp, PRIVATE_MODE, Leftover::BeginningLike(is_own));
         let file = created.map_err(|error| match error {
-            CreateError::Busy => Failure::Unable(format!("another command is writing {shown}: wait for it")),
+            CreateError::Busy => {
+                Failure::Unable(format!("another command is writing {temp_name}: wait for it"))
+            }
             CreateError::InTheWay => {
-                Failure::Unable(format!("{shown} is in the way: move it, or name another file"))
+                Failure::Unable(format!("{temp_name} is in the way: move it, or name another file"))
             }
             CreateError::Io(error) => Failure::io("make", &temp, &error),
         })?;

@@ -127,7 +127,7 @@ impl ConsoleProxy {
     }
 
     async fn serve(&self, socket: TcpStream) {
-        let service = service_fn(async |request| Ok::<_, Infallible>(self.answer(request).await));
+        let service = service_fn(async |request| Ok::<_, Infallible>(self.respond(request).await));
         // The timer ends a connection that sends no request. A browser that leaves is no failure.
         drop(
             http1::Builder::new()
@@ -147,7 +147,7 @@ impl ConsoleProxy {
         (has_secret && is_name).then_some(page)
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Page {
+    async fn respond(&self, request: Request<Incoming>) -> Page {
         let (head, body) = request.into_parts();
         let page = if is_from_other_origin(&head.headers) { None } else { self.page_in(head.uri.path()) };
         let Some(page) = page else {

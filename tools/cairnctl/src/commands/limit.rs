@@ -163,15 +163,15 @@ async fn fetch(call: &Invocation) -> Outcome<LimitList> {
 
 /// Each member throttles by itself. So a user gets its highest rate at any endpoint, and the sums of their counts.
 async fn with_all_members(client: &Client, mut list: LimitList) -> LimitList {
-    let ask = async |endpoint: &Endpoint| {
+    let fetch_usage = async |endpoint: &Endpoint| {
         let member = client.at_endpoint(endpoint).with_idle_timeout(MEMBER_TIMEOUT);
-        let answer = member.soon(send(&member, &LIST_LIMITS, ListRequest::default())).await;
-        answer
+        let response = member.soon(send(&member, &LIST_LIMITS, ListRequest::default())).await;
+        response
             .inspect_err(|_| eprintln!("Warning: {endpoint} does not answer, so its users' usage is missing"))
             .ok()
     };
-    let answers = join_all(client.channel.endpoints().iter().map(ask)).await;
-    let all = Vec::from_iter(answers.into_iter().flatten().flat_map(|answer| answer.limits));
+    let responses = join_all(client.channel.endpoints().iter().map(fetch_usage)).await;
+    let all = Vec::from_iter(responses.into_iter().flatten().flat_map(|response| response.limits));
     for status in list.limits.iter_mut().filter(|status| !status.limit.subject.is_prefix()) {
         let same = Vec::from_iter(all.iter().filter(|other| other.limit.subject == status.limit.subject));
         status.count = same.iter().map(|other| other.count).max().unwrap_or_default();

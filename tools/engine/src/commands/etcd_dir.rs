@@ -247,7 +247,7 @@ fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
 /// Lists the segments of a log in order, with their sequence numbers.
 fn segments(log: &Path) -> Outcome<Vec<(u64, PathBuf)>> {
     let mut segments = Vec::new();
-    let shown = log.display();
+    let log_name = log.display();
     if log.exists() {
         for entry in std::fs::read_dir(log).map_err(|e| Failure::io("list", log, &e))? {
             let entry = entry.map_err(|e| Failure::io("list", log, &e))?;
@@ -257,7 +257,7 @@ fn segments(log: &Path) -> Outcome<Vec<(u64, PathBuf)>> {
     segments.sort();
     if segments.is_empty() {
         return Err(Failure::Unable(format!(
-            "there is no log in {shown}: say where it is with --from-wal-dir"
+            "there is no log in {log_name}: say where it is with --from-wal-dir"
         )));
     }
     match segments.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {

@@ -132,11 +132,11 @@ impl ClusterPlan {
         check_own(&named, name, own)?;
         let token = args.initial_cluster_token.as_deref().unwrap_or(token);
         let founders = Founders::new(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
-        let mut founding = ClusterPlan { name: name.to_owned(), founders };
+        let mut plan = ClusterPlan { name: name.to_owned(), founders };
         if let Some(by) = args.bump_revision {
-            founding.bind_to_state(&format!("bump={by}"));
+            plan.bind_to_state(&format!("bump={by}"));
         }
-        Ok(founding)
+        Ok(plan)
     }
 
     /// Makes the cluster's id depend on the state from which this member is made. Members that were made from
@@ -226,21 +226,21 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     };
     let store = Store::open(&vfs(), target.store(), SCHEMA)?;
     let backup = BackupReport::new(file, &copied, &part, &InspectedStore::new(store.view())?);
-    let founding = match from_flags {
+    let plan = match from_flags {
         None => keep_or_found(&store, &mut part, args)?,
-        given => given,
+        plan => plan,
     };
     drop(store);
     // The skip follows the whole log as one more entry, so that the member itself assigns the revisions.
     if let Some(by) = args.bump_revision {
         part.append(REQUEST, Command::Skip { by: by.get() }.encode(0));
     }
-    let new_cluster = match founding {
+    let new_cluster = match plan {
         None => {
             part.make_log(&target.log(), target::wal_options(part.member_id)?, install)?;
             None
         }
-        Some(founding) => Some(found(&target, part, &founding, install)?),
+        Some(plan) => Some(found(&target, part, &plan, install)?),
     };
     target.finish()?;
     done(&RestoreReport { backup, bump_revision: args.bump_revision, new_cluster }, &args.dir, output)
@@ -266,7 +266,7 @@ pub(super) fn found_on_loaded(
     install: InstallId,
     index: u64,
     args: &cli::RestoreArgs,
-    founding: &ClusterPlan,
+    plan: &ClusterPlan,
 ) -> Outcome<NewCluster> {
     load::settle(&db)?;
     db.confirm()?;
@@ -277,7 +277,7 @@ pub(super) fn found_on_loaded(
     let mut part = LogPart { member_id: 0, base, hard_state, entries: Vec::new() };
     let first = args.bump_revision.map(|by| Command::Skip { by: by.get() }.encode(0));
     part.append(REQUEST, first.unwrap_or_default());
-    let new_cluster = found(&target, part, founding, install)?;
+    let new_cluster = found(&target, part, plan, install)?;
     target.finish()?;
     Ok(new_cluster)
 }
@@ -287,7 +287,7 @@ pub(super) fn found_on_loaded(
 pub(super) fn found(
     target: &NewDataDir,
     part: LogPart,
-    founding: &ClusterPlan,
+    plan: &ClusterPlan,
     install: InstallId,
 ) -> Outcome<NewCluster> {
     let (db, _) = Db::open(target.store(), SCHEMA, Options::default())?;
@@ -298,7 +298,7 @@ pub(super) fn found(
         load::fold(&db)
     })?;
     drop(progress);
-    state.refound(&founding.founders)?;
+    state.refound(&plan.founders)?;
     let EntryId { index: LogIndex(index), term: Term(term) } = state.last_applied();
     drop(state);
     load::settle(&db)?;
@@ -308,19 +308,19 @@ pub(super) fn found(
     let compact_revision = stored.compact_revision();
     drop(stored);
     drop(db);
-    let member_id = founding.member_id();
+    let member_id = plan.member_id();
     let base = LogBase { index, term, install };
     let hard_state = HardState { term, vote: 0, commit: index };
     let nothing = LogPart { member_id, base, hard_state, entries: Vec::new() };
     nothing.make_log(&target.log(), target::wal_options(member_id)?, install)?;
-    let members = founding.founders.members.iter().map(|member| NewMember {
+    let members = plan.founders.members.iter().map(|member| NewMember {
         name: name_of(member).to_owned(),
         member_id: format!("{:x}", member.id),
         peer_urls: member.raft_attributes.as_ref().map(|known| known.peer_urls.clone()).unwrap_or_default(),
     });
     Ok(NewCluster {
-        cluster_id: founding.founders.cluster_id.to_string(),
-        name: founding.name.clone(),
+        cluster_id: plan.founders.cluster_id.to_string(),
+        name: plan.name.clone(),
         member_id: format!("{member_id:x}"),
         revision,
         compact_revision,

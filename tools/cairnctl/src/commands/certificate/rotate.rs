@@ -180,15 +180,18 @@ fn is_of_user(key: &CertifiedKey) -> bool {
 
 /// Returns the clients whose open connections have a certificate of this authority.
 fn connected_with(authority_id: &str, facts: &ClusterFacts, keys: &[CertifiedKey]) -> Vec<OldClient> {
-    let shown = facts.members.iter().flat_map(|member| &member.client_certificates);
+    let certificates = facts.members.iter().flat_map(|member| &member.client_certificates);
     let mut clients = Vec::new();
-    for shown in shown.filter(|shown| shown.authority_id == authority_id && shown.connections > 0) {
-        let record = keys.iter().find(|key| key.id == shown.key_id);
-        let has_new_files = |key: &CertifiedKey| key.name == shown.user && key.authority_id != authority_id;
-        let is_renewed = shown.is_of_machine || keys.iter().any(has_new_files);
-        if shown.is_of_machine || record.is_none_or(|key| key.revocation.is_empty()) {
-            let reason = format!("is connected from {}", shown.address);
-            clients.push(OldClient { user: shown.user.clone(), reason, is_renewed });
+    for certificate in certificates
+        .filter(|certificate| certificate.authority_id == authority_id && certificate.connections > 0)
+    {
+        let record = keys.iter().find(|key| key.id == certificate.key_id);
+        let has_new_files =
+            |key: &CertifiedKey| key.name == certificate.user && key.authority_id != authority_id;
+        let is_renewed = certificate.is_of_machine || keys.iter().any(has_new_files);
+        if certificate.is_of_machine || record.is_none_or(|key| key.revocation.is_empty()) {
+            let reason = format!("is connected from {}", certificate.address);
+            clients.push(OldClient { user: certificate.user.clone(), reason, is_renewed });
         }
     }
     clients

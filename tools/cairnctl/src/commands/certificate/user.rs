@@ -111,7 +111,7 @@ async fn sign(call: &Invocation, client: &Client, user: &str, key: &KeyPair) -> 
 
 /// Returns the client URLs of all voters. Endpoints that are not those of members, such as a balancer, stay.
 async fn endpoints_for_clients(client: &Client) -> String {
-    let given = Vec::from_iter(client.channel.endpoints().iter().map(ToString::to_string));
+    let endpoints = Vec::from_iter(client.channel.endpoints().iter().map(ToString::to_string));
     let list = client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable: true })).await;
     let members = list.map(|list| list.members).unwrap_or_default();
     let voters = members.into_iter().filter(|member| !member.is_learner);
@@ -119,8 +119,9 @@ async fn endpoints_for_clients(client: &Client) -> String {
     urls.sort();
     let is_local =
         |url: &String| ["//localhost:", "//127.0.0.1:"].iter().any(|host| format!("//{url}").contains(host));
-    let names_members = given.iter().any(|url| is_local(url) || urls.iter().any(|own| own.ends_with(url)));
-    if names_members && !urls.is_empty() { urls.join(",") } else { given.join(",") }
+    let names_members =
+        endpoints.iter().any(|url| is_local(url) || urls.iter().any(|own| own.ends_with(url)));
+    if names_members && !urls.is_empty() { urls.join(",") } else { endpoints.join(",") }
 }
 
 fn print_result(

@@ -41,7 +41,7 @@ const REMOTE: [(u32, &str); 4] =
     [(0x6969, "NFS"), (0xff53_4d42, "CIFS"), (0xfe53_4d42, "SMB"), (0x0102_1997, "9P")];
 
 #[derive(Serialize)]
-struct DiskFigures {
+struct DiskStats {
     /// The directory, or the nearest one above it that exists.
     path: String,
     #[serde(skip)]
@@ -57,7 +57,7 @@ struct DiskFigures {
 struct DiskReport {
     #[serde(flatten)]
     diagnosis: Diagnosis,
-    disk: DiskFigures,
+    disk: DiskStats,
 }
 
 pub fn run(call: &Invocation) -> Outcome {
@@ -83,7 +83,7 @@ pub fn run(call: &Invocation) -> Outcome {
 }
 
 /// Overwrites one block after another of a file that is already synced, and syncs each.
-fn measure(dir: &Path) -> io::Result<DiskFigures> {
+fn measure(dir: &Path) -> io::Result<DiskStats> {
     let space = rustix::fs::statfs(dir)?;
     let file = tempfile::tempfile_in(dir)?;
     let mut progress = Progress::new("syncing", ProgressUnit::Things("blocks"), 0);
@@ -101,7 +101,7 @@ fn measure(dir: &Path) -> io::Result<DiskFigures> {
     }
     times_ms.sort_by(f64::total_cmp);
     let percentile = |percent: usize| times_ms[(times_ms.len() * percent).div_ceil(100) - 1];
-    Ok(DiskFigures {
+    Ok(DiskStats {
         path: escape_bytes(dir.as_os_str().as_encoded_bytes()),
         file_system: space.f_type as u32,
         free_bytes: space.f_bavail * space.f_bsize as u64,
@@ -112,7 +112,7 @@ fn measure(dir: &Path) -> io::Result<DiskFigures> {
     })
 }
 
-fn measurements(disk: &DiskFigures) -> [String; 2] {
+fn measurements(disk: &DiskStats) -> [String; 2] {
     let [median, p99, longest] = [disk.median_ms, disk.p99_ms, disk.longest_ms].map(span);
     let syncs = grouped(disk.syncs as u64);
     [
@@ -121,7 +121,7 @@ fn measurements(disk: &DiskFigures) -> [String; 2] {
     ]
 }
 
-fn diagnose(disk: &DiskFigures) -> Diagnosis {
+fn diagnose(disk: &DiskStats) -> Diagnosis {
     let named = |kinds: &[(u32, &'static str)]| {
         kinds.iter().find(|(kind, _)| *kind == disk.file_system).map(|(_, name)| *name)
     };

@@ -43,10 +43,10 @@ pub fn wrapped(label: &str, text: &str) -> String {
     let indent = label.width();
     let mut lines = label.to_owned();
     let mut width = 0;
-    let shown = |word: &str| {
+    let shorten = |word: &str| {
         if word.starts_with("`cairn") { word.to_owned() } else { fitted(word, COLUMNS - indent) }
     };
-    for word in words(text).map(shown) {
+    for word in words(text).map(shorten) {
         if width > 0 && indent + width + 1 + word.width() > COLUMNS {
             lines += &format!("\n{:indent$}", "");
             width = 0;

@@ -51,15 +51,15 @@ impl FactsSource {
     /// # Errors
     /// If the cluster refuses the user.
     pub async fn report(&self) -> Outcome<ClusterReport> {
-        let mut answers: FuturesUnordered<_> =
-            (0..self.clients.len()).map(async |at| (at, self.ask(at).await)).collect();
+        let mut responses: FuturesUnordered<_> =
+            (0..self.clients.len()).map(async |at| (at, self.fetch_facts(at).await)).collect();
         let mut best = None::<(ClusterFacts, _)>;
         let mut failures = Vec::new();
         // A member that is cut off takes the others for lost. So an answer with a leader counts, then the most voters.
         let rank = |facts: &ClusterFacts| (facts.leader().is_some(), facts.spare_voters);
         while best.as_ref().is_none_or(|(facts, _)| rank(facts) < (true, 0)) {
-            let Some((at, answer)) = answers.next().await else { break };
-            match answer {
+            let Some((at, outcome)) = responses.next().await else { break };
+            match outcome {
                 Ok(response) if best.as_ref().is_none_or(|(best, _)| rank(best) < rank(&response.0)) => {
                     best = Some(response)
                 }
@@ -70,14 +70,14 @@ impl FactsSource {
         if let Some((facts, note)) = best {
             return Ok(ClusterReport { diagnosis: Diagnosis::of(&facts), note, cluster: Some(facts) });
         }
-        if let Some((_, refusal)) = failures.iter().find(|(_, failure)| is_refusal(failure)) {
-            return Err(refusal.clone());
+        if let Some((_, failure)) = failures.iter().find(|(_, failure)| is_rejection(failure)) {
+            return Err(failure.clone());
         }
         let diagnosis = Diagnosis::new(vec![self.explain_silence(&failures).await], String::new());
         Ok(ClusterReport { diagnosis, note: None, cluster: None })
     }
 
-    async fn ask(&self, at: usize) -> Outcome<(ClusterFacts, Option<&'static str>)> {
+    async fn fetch_facts(&self, at: usize) -> Outcome<(ClusterFacts, Option<&'static str>)> {
         let client = match self.clients[at].get() {
             Some(client) => client,
             None => {
@@ -86,23 +86,23 @@ impl FactsSource {
             }
         };
         let facts = async { Ok(tonic::Response::new(client.insight().facts(FactsRequest::default()).await)) };
-        let asked_ms = jiff::Timestamp::now().as_millisecond();
+        let sent_ms = jiff::Timestamp::now().as_millisecond();
         match client.soon(facts).await? {
             Ok(response) => {
                 let mut facts = response.into_inner();
                 // The member has read its clock at some time during the call, which is long over a far link.
-                let answered_ms = jiff::Timestamp::now().as_millisecond().max(asked_ms);
+                let received_ms = jiff::Timestamp::now().as_millisecond().max(sent_ms);
                 facts.client_clock_offset_ms =
-                    Some(facts.time_ms.clamp(asked_ms, answered_ms) - facts.time_ms);
+                    Some(facts.time_ms.clamp(sent_ms, received_ms) - facts.time_ms);
                 Ok((facts, None))
             }
             Err(status) if status.code() == Code::Unimplemented => {
                 let note = "This is what etcd's API tells. A current Cairn also tells disks, load, certificates and events.";
-                Ok((ask_as_etcd(client, |status| status.db_size).await?, Some(note)))
+                Ok((facts_by_etcd_api(client, |status| status.db_size).await?, Some(note)))
             }
             Err(status) if status.code() == Code::PermissionDenied => {
                 let note = "Only the role root sees disks, load, certificates and events.";
-                Ok((ask_as_etcd(client, |status| status.db_size_in_use).await?, Some(note)))
+                Ok((facts_by_etcd_api(client, |status| status.db_size_in_use).await?, Some(note)))
             }
             Err(status) => Err(status.into()),
         }
@@ -134,13 +134,16 @@ impl FactsSource {
     }
 }
 
-fn is_refusal(failure: &Failure) -> bool {
+fn is_rejection(failure: &Failure) -> bool {
     let refuses_certificate = failure.text.contains("received fatal alert");
     !failure.transient || refuses_certificate || failure.is(errors::INVALID_AUTH_TOKEN)
 }
 
 /// Asks each member for its status. `quota_bytes` returns what its quota counts.
-async fn ask_as_etcd(client: &Client, quota_bytes: fn(&pb::StatusResponse) -> i64) -> Outcome<ClusterFacts> {
+async fn facts_by_etcd_api(
+    client: &Client,
+    quota_bytes: fn(&pb::StatusResponse) -> i64,
+) -> Outcome<ClusterFacts> {
     let list =
         client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable: false })).await?;
     let header = list.header.unwrap_or_default();

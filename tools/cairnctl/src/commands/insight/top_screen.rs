@@ -170,8 +170,8 @@ fn ranking(load: &Load, at: usize, area: Rect, buffer: &mut Buffer) {
         let share = load.percent_of(row).to_string();
         vec![name.to_owned(), rounded(row.requests_per_second), bytes, share, rounded(row.in_flight)]
     };
-    let shown = if area.width < WIDE_COLUMNS { &columns[..4] } else { &columns };
-    table(shown, rows.iter().map(cells).collect(), "no requests", area, buffer);
+    let visible = if area.width < WIDE_COLUMNS { &columns[..4] } else { &columns };
+    table(visible, rows.iter().map(cells).collect(), "no requests", area, buffer);
 }
 
 fn slow_requests(facts: &ClusterFacts, area: Rect, buffer: &mut Buffer) {

@@ -143,9 +143,9 @@ pub async fn repeat_comparison(
     target: &TargetCluster,
     by_keys: bool,
 ) -> Outcome<(StateAtOpen, EqualityProof)> {
-    let mirror_status = fence::corrupt_ids(source).await.map_err(at_source)?;
+    let alarm_ids = fence::corrupt_ids(source).await.map_err(at_source)?;
     // This id is raised only before the opening. While its fence holds, the source cannot have newer keys or leases.
-    let fenced = mirror_status.contains(&fence_id(target.cluster_id().await?))
+    let fenced = alarm_ids.contains(&fence_id(target.cluster_id().await?))
         && fence::holds(source).await.map_err(at_source)?;
     let revision = source::last_write(source, 1).await.map_err(at_source)?;
     if revision > target.mirror_status.revision {

@@ -51,20 +51,20 @@ pub struct Fence {
 impl Fence {
     /// Raises the alarm under this member id, and checks that the source refuses writes.
     pub async fn raise(&mut self, source: &Client, id: u64) -> Outcome {
-        let mirror_status = corrupt_ids(source).await?;
+        let alarm_ids = corrupt_ids(source).await?;
         self.in_use = true;
-        match self.activate(source, id, &mirror_status).await {
+        match self.activate(source, id, &alarm_ids).await {
             // If the source is Cairn, it takes only the ids of its members.
             Err(failure) if failure.is(errors::MEMBER_NOT_FOUND) => {
-                self.activate(source, lowest_member_id(source).await?, &mirror_status).await?;
+                self.activate(source, lowest_member_id(source).await?, &alarm_ids).await?;
             }
             other => other?,
         }
         check(source).await
     }
 
-    async fn activate(&mut self, source: &Client, id: u64, mirror_status: &BTreeSet<u64>) -> Outcome {
-        if !mirror_status.contains(&id) {
+    async fn activate(&mut self, source: &Client, id: u64, alarm_ids: &BTreeSet<u64>) -> Outcome {
+        if !alarm_ids.contains(&id) {
             self.raised.insert(id);
         }
         self.request = Some(tokio::spawn(set_alarm(source.clone(), AlarmAction::Activate, id)));

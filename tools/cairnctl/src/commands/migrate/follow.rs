@@ -5,7 +5,7 @@
 //! Holds     1. the users arrive before the keys, so the target never shows protected data without a login;
 //!           2. the watch begins before the snapshot, so one snapshot is enough however fast the source compacts;
 //!           3. the target has the lease `FIRST_COPY_LEASE` until it has all keys and leases for the first time.
-//! Never     outlives a failure: `live` makes a new one, which continues from the target's standing.
+//! Never     outlives a failure: `live` makes a new one, which continues from the target's status.
 
 use super::{
     copy::{self, SourceSnapshot},

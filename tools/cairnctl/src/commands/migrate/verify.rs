@@ -167,7 +167,7 @@ async fn source_alarms(source: &Client, target: &Client) -> Outcome<(Vec<pb::Ala
     let count = alarms.len();
     let id = source.now().await?.cluster_id;
     // At a source that is Cairn, and from the first release of this program, a fence names the lowest member.
-    // A target that does not tell its standing is no mirror.
+    // A target that does not report its status is no mirror.
     let is_cut_over = count > 0
         && TargetCluster::new(target.clone()).await.is_ok_and(|target| {
             target.mirror_status.mirror.phase() == MirrorPhase::Open

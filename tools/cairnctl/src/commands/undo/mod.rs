@@ -45,7 +45,7 @@ pub const COMMAND: CommandSpec = CommandSpec {
 };
 
 /// How many steps, and how many leases, a terminal gets.
-const SHOWN_MAX: usize = 20;
+const LINES_MAX: usize = 20;
 /// The flags that say which cluster and which keys a command means. No secret is among them.
 const REPEATED_FLAGS: [&str; 16] = [
     "context",
@@ -99,29 +99,30 @@ async fn undo(call: Invocation) -> Outcome {
     if plan.steps.is_empty() || values.switch("dry-run") {
         return Ok(());
     }
-    let again = command_line(&call, &format!("--to={} --planned-at={} --yes", plan.to, plan.planned_at));
-    confirm(values, &again)?;
+    let resume_command =
+        command_line(&call, &format!("--to={} --planned-at={} --yes", plan.to, plan.planned_at));
+    confirm(values, &resume_command)?;
     if !writer.is_atomic() {
-        let sentence = format!("After an interruption, this continues:\n  {again}");
-        report.event("writing", Object::new().optional("continue_with", &again), &sentence)?;
+        let sentence = format!("After an interruption, this continues:\n  {resume_command}");
+        report.event("writing", Object::new().optional("continue_with", &resume_command), &sentence)?;
     }
     let written = until_signal(writer.run()).await;
     let done = format!("{} of {}", writer.done, counted(plan.steps.len() as u64, "key"));
     written.map_err(|failure| {
-        failure.and_line(format!("{done} are known to be back: continue with `{again}`"))
+        failure.and_line(format!("{done} are known to be back: continue with `{resume_command}`"))
     })?;
     finish(&call, &report, &plan, &writer)
 }
 
 fn show(call: &Invocation, report: &EventReporter, plan: &UndoPlan, is_atomic: bool) -> Outcome {
-    let shown_max = if past::line_columns(call).is_some() { SHOWN_MAX } else { usize::MAX };
-    for step in plan.steps.iter().take(shown_max) {
+    let lines_max = if past::line_columns(call).is_some() { LINES_MAX } else { usize::MAX };
+    for step in plan.steps.iter().take(lines_max) {
         let line = past::key_line(call, report.json, &step.change());
         print::write_or_fail(print::formatted_line(&line).as_bytes())?;
     }
     let mut lines = Vec::new();
-    if plan.steps.len() > shown_max {
-        lines.push(format!("… and {} more: --full shows them", plan.steps.len() - shown_max));
+    if plan.steps.len() > lines_max {
+        lines.push(format!("… and {} more: --full shows them", plan.steps.len() - lines_max));
     }
     let count = |word: &str| plan.steps.iter().filter(|step| step.word() == word).count();
     let [restore, revert, delete] = ["restore", "revert", "delete"].map(count);
@@ -132,11 +133,11 @@ fn show(call: &Invocation, report: &EventReporter, plan: &UndoPlan, is_atomic: b
             plan.to
         ),
     });
-    for (lease, keys) in plan.gone_leases.iter().take(shown_max) {
+    for (lease, keys) in plan.gone_leases.iter().take(lines_max) {
         lines.push(format!("Lease {lease:016x} is gone: {} without a lease.", counted(*keys, "key")));
     }
-    if plan.gone_leases.len() > shown_max {
-        lines.push(format!("… and {} more leases are gone.", plan.gone_leases.len() - shown_max));
+    if plan.gone_leases.len() > lines_max {
+        lines.push(format!("… and {} more leases are gone.", plan.gone_leases.len() - lines_max));
     }
     if !plan.steps.is_empty() {
         lines.push(match is_atomic {
@@ -151,12 +152,12 @@ fn show(call: &Invocation, report: &EventReporter, plan: &UndoPlan, is_atomic: b
     report.event("planned", fields.optional("gone_leases", Array(gone)), &lines.join("\n"))
 }
 
-fn confirm(values: &FlagValues, again: &str) -> Outcome {
+fn confirm(values: &FlagValues, resume_command: &str) -> Outcome {
     match if values.switch("yes") { Some(true) } else { prompt::confirm("Go on?")? } {
         Some(true) => Ok(()),
         Some(false) => Err(Failure::error("nothing was changed")),
         None => Err(Failure::arguments(format!(
-            "nothing was changed, because there is no terminal to ask at: run `{again}`"
+            "nothing was changed, because there is no terminal to ask at: run `{resume_command}`"
         ))),
     }
 }

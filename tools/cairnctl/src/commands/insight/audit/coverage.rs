@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 /// A member's times mislead if its clock differs from this machine's by more than this.
 const CLOCK_OFFSET_MS_MAX: i64 = 60_000;
 
-pub(super) struct AnswerCoverage {
+pub(super) struct SearchCoverage {
     /// The time that all searched logs cover, apart from their gaps. `None` if there is none, or if no log tells.
     pub time_ms: Option<RangeInclusive<i64>>,
     /// Why the answer may be incomplete.
@@ -28,24 +28,24 @@ pub(super) struct AnswerCoverage {
     since_ms: Option<i64>,
 }
 
-impl AnswerCoverage {
+impl SearchCoverage {
     /// `search_ms` is the time of the search by this machine's clock.
     pub fn new(
         logs: &[AuditResult],
         since_ms: Option<i64>,
         search_ms: &RangeInclusive<i64>,
-    ) -> AnswerCoverage {
-        let mut answer = AnswerCoverage {
+    ) -> SearchCoverage {
+        let mut coverage = SearchCoverage {
             time_ms: None,
             doubts: Vec::new(),
             notes: Vec::new(),
             gaps_end_ms: None,
             since_ms,
         };
-        logs.iter().for_each(|log| answer.check_log(log));
+        logs.iter().for_each(|log| coverage.check_log(log));
         let covered: Vec<_> = logs.iter().flat_map(|log| &log.coverage).collect();
         let Some(newest) = covered.iter().max_by_key(|log| (log.is_live, log.until_ms)) else {
-            return answer;
+            return coverage;
         };
         let members = members_named_by(&covered);
         let mut until_ms = newest.until_ms;
@@ -53,9 +53,9 @@ impl AnswerCoverage {
             let member = members.get(log.member_id.as_str());
             let name = member.map_or(&log.member_id, |member| &member.name);
             for gap in &log.gaps {
-                answer.add_gap(name, gap.from_ms, gap.to_ms, &gap.cause);
+                coverage.add_gap(name, gap.from_ms, gap.to_ms, &gap.cause);
             }
-            answer.check_clock(name, log, search_ms);
+            coverage.check_clock(name, log, search_ms);
             let is_member =
                 |member: &AuditedMember| member.id == log.member_id && member.removed_ms.is_none();
             if log.is_live || newest.members.iter().any(is_member) {
@@ -63,19 +63,19 @@ impl AnswerCoverage {
             } else if !log.has_stopped {
                 // The log of a former member ends early. That hides nothing only if the member has ended there too.
                 let to_ms = member.and_then(|member| member.removed_ms).unwrap_or(log.until_ms);
-                answer.add_gap(name, log.until_ms, to_ms, "the log of this former member has no clean end");
+                coverage.add_gap(name, log.until_ms, to_ms, "the log of this former member has no clean end");
             }
         }
         for member in members.values() {
             let has_log = covered.iter().any(|log| log.member_id == member.id);
             let has_doubt = logs.iter().any(|log| log.source == member.name && log.coverage.is_empty());
             if !has_log && !has_doubt {
-                answer.add_unsearched(member);
+                coverage.add_unsearched(member);
             }
         }
         let begin_ms = covered.iter().map(|log| log.since_ms).fold(i64::MIN, i64::max);
-        answer.set_time(begin_ms, until_ms);
-        answer
+        coverage.set_time(begin_ms, until_ms);
+        coverage
     }
 
     fn check_log(&mut self, log: &AuditResult) {

@@ -22,7 +22,7 @@ use cairn_insight::{
 };
 use cairn_proto::keys::end_of_prefix;
 use cairn_syntax::escape_bytes;
-use coverage::{AnswerCoverage, next_second};
+use coverage::{SearchCoverage, next_second};
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
 use std::{collections::HashSet, fs::File, io::BufReader, ops::RangeInclusive, pin::pin, time::Duration};
@@ -50,7 +50,7 @@ pub async fn run(call: Invocation) -> Outcome {
     } else {
         vec![search_files(&files, &query)?]
     };
-    let coverage = AnswerCoverage::new(&logs, since_ms, &(began_ms..=Timestamp::now().as_millisecond()));
+    let coverage = SearchCoverage::new(&logs, since_ms, &(began_ms..=Timestamp::now().as_millisecond()));
     if logs.iter().all(|log| !log.error.is_empty()) {
         return Err(Failure::error(format!("no audit log was searched:{}", indented(&coverage.doubts))));
     }
@@ -155,7 +155,7 @@ fn merged_lines(logs: &[AuditResult]) -> Vec<FoundLine<'_>> {
     found
 }
 
-fn check_complete(coverage: &AnswerCoverage) -> Outcome {
+fn check_complete(coverage: &SearchCoverage) -> Outcome {
     if !coverage.notes.is_empty() {
         eprintln!("These files were not searched:{}", indented(&coverage.notes));
     }
