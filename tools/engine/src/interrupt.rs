@@ -9,9 +9,10 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use cairn_cli::signals::{self, StopSignal};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::outcome::{Failure, Outcome};
 use crate::shell;
@@ -37,7 +38,7 @@ static STAGE: Mutex<OutputStage> = Mutex::new(OutputStage::Nothing);
 
 /// Locks the stage. A signal takes effect only after the guard is dropped.
 pub fn stage() -> MutexGuard<'static, OutputStage> {
-    STAGE.lock().unwrap_or_else(PoisonError::into_inner)
+    STAGE.lock()
 }
 
 /// Begins a command. From now on SIGINT and SIGTERM end the process with a last line.

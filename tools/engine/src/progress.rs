@@ -121,8 +121,9 @@ fn style(unit: ProgressUnit, total: u64) -> ProgressStyle {
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
     use std::io;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use super::*;
 
@@ -138,8 +139,8 @@ mod tests {
         fn move_cursor_right(&self, _: usize) -> io::Result<()> { Ok(()) }
         fn move_cursor_left(&self, _: usize) -> io::Result<()> { Ok(()) }
         fn write_line(&self, _: &str) -> io::Result<()> { panic!("a second line") }
-        fn write_str(&self, text: &str) -> io::Result<()> { self.0.lock().expect("no panic").push_str(text); Ok(()) }
-        fn clear_line(&self) -> io::Result<()> { self.0.lock().expect("no panic").clear(); Ok(()) }
+        fn write_str(&self, text: &str) -> io::Result<()> { self.0.lock().push_str(text); Ok(()) }
+        fn clear_line(&self) -> io::Result<()> { self.0.lock().clear(); Ok(()) }
         fn flush(&self) -> io::Result<()> { Ok(()) }
     }
 
@@ -147,7 +148,7 @@ mod tests {
     fn line(what: &'static str, unit: ProgressUnit, done: u64, total: u64) -> String {
         let terminal = Terminal::default();
         let progress = Progress::new(what, unit, total);
-        let contents = || terminal.0.lock().expect("no panic").trim_end().to_owned();
+        let contents = || terminal.0.lock().trim_end().to_owned();
         progress.bar.set_draw_target(ProgressDrawTarget::term_like(Box::new(terminal.clone())));
         progress.bar.set_position(done);
         let line = contents();

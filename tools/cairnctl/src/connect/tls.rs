@@ -12,6 +12,7 @@ use crate::{
     program::stands_in,
 };
 use cairn_tls::{AcceptAnyServer, IdentityError, TrustStore, certified_key};
+use parking_lot::Mutex;
 use rustls::{
     ClientConfig,
     client::{Resumption, danger::ServerCertVerifier},
@@ -23,7 +24,7 @@ use std::{
     fs,
     os::unix::fs::MetadataExt as _,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use zeroize::Zeroizing;
@@ -70,7 +71,7 @@ impl TlsCredentials {
 
     /// Returns the settings for a new connection.
     pub fn current(&self) -> Arc<ClientConfig> {
-        let mut loaded = self.loaded.lock().expect("nothing panics under this lock");
+        let mut loaded = self.loaded.lock();
         let versions = file_versions(&self.values);
         let aged = !self.values.is_set("cacert") && loaded.at.elapsed() > SYSTEM_TRUST_AGE_MAX;
         if loaded.versions.is_some() && (aged || versions != loaded.versions) {

@@ -14,12 +14,12 @@ use crate::{
 };
 use cairn_cli::signals;
 use cairn_engine_tool::new_file::{self, CreateError, Leftover, PRIVATE_MODE};
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     fs::{self, File},
     io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 const RETRY_ADVICE: &str = "run the same command again";
@@ -33,7 +33,7 @@ enum FileStage {
 
 fn stage() -> MutexGuard<'static, FileStage> {
     static STAGE: Mutex<FileStage> = Mutex::new(FileStage::NoFile);
-    STAGE.lock().unwrap_or_else(PoisonError::into_inner)
+    STAGE.lock()
 }
 
 impl FileStage {

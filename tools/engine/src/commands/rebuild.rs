@@ -77,8 +77,11 @@ impl NewStore {
     }
 
     pub fn write_database(&self, version: Version, out: &mut dyn Write) -> Outcome<()> {
-        let progress = std::sync::Mutex::new(Progress::waiting("writing the snapshot"));
-        let goes_on = move || progress.lock().map(|mut progress| progress.tick(0)).is_ok();
+        let progress = parking_lot::Mutex::new(Progress::waiting("writing the snapshot"));
+        let goes_on = move || {
+            progress.lock().tick(0);
+            true
+        };
         let image = DatabaseImage::of(InspectedStore::new(self.db.view())?, version, Box::new(goes_on));
         image.and_then(|image| image.write(out)).map_err(refused)
     }
