@@ -144,9 +144,11 @@ impl NewDataDir {
             // A file system may forbid that to root. The data is whole all the same.
             eprintln!("Warning: cannot give {} to the owner of its place: {error}", self.dir.display());
         }
+        // The names of the files must be durable before `member` is.
         vfs.sync_dir(&self.partial).map_err(failed)?;
         let mut stage = interrupt::stage();
         vfs.rename(&self.partial, &member).map_err(failed)?;
+        // From here on a failure must not remove the log of the finished member.
         self.done = true;
         *stage = OutputStage::CompleteDir(self.dir.clone());
         vfs.sync_dir(&self.dir).map_err(failed)?;

@@ -104,6 +104,7 @@ pub fn run(
     }
     let mut survivors = Vec::new();
     let mut damaged = Vec::new();
+    // The locks last to the end, so no member starts between the comparison and the copy.
     let mut locks = Vec::new();
     for member in dirs {
         let paths = MemberPaths::find(member)?;
@@ -119,6 +120,11 @@ pub fn run(
     report.print_comparison(new, output)?;
     if let Some(args) = new {
         let newest = &report.survivors[0];
+        let position = |survivor: &Survivor| (survivor.term, survivor.index);
+        assert!(
+            report.survivors.iter().all(|other| position(other) <= position(newest)),
+            "the new cluster begins with the log that Raft would elect"
+        );
         report.start_flags = start_flags(args, &newest.members)?;
         report.new_cluster = Some(newest.refound(args, root_password)?);
         report.root_password_reset = root_password.is_some();
@@ -142,6 +148,7 @@ impl Survivor {
             Ok(())
         };
         let db = store.in_memory()?;
+        // A change of the members may be undecided, so the voters before and after it both count.
         let committed = part.entries.partition_point(|entry| entry.index <= part.hard_state.commit);
         let undecided = part.entries.split_off(committed);
         let at_commit = replay(&db, part.entries, &mut tick)?;
@@ -185,6 +192,7 @@ impl Survivor {
             part.append(REQUEST, Command::Skip { by: by.get() }.encode(0));
         }
         let new = found(&target, part, &founding, install)?;
+        // The password changes before the directory gets its name, so no member starts with the old one.
         if let Some(reset) = reset {
             reset.apply(target.store())?;
         }
@@ -241,6 +249,7 @@ impl RecoveryReport {
             ids.filter(|id| survivors.iter().all(|survivor| survivor.member_id != *id || survivor.index == 0))
                 .collect()
         };
+        // A write is acknowledged by a majority. It can be lost only if the missing voters are one.
         let may_have_lost_writes =
             newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
         let missing_voters = newest.voters.iter().flat_map(missing).collect();

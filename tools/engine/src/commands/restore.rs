@@ -250,6 +250,7 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
 /// its log gets an entry that ends the history.
 fn keep_or_found(store: &Store, part: &mut LogPart, args: &cli::RestoreArgs) -> Outcome<Option<ClusterPlan>> {
     let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
+    // One member of several may have voted and acknowledged entries since the backup, so it cannot return.
     if state.cluster().members.iter().count() > 1 {
         return ClusterPlan::from_args(args).map(Some);
     }
@@ -277,6 +278,7 @@ pub(super) fn found_on_loaded(
     let mut part = LogPart { member_id: 0, base, hard_state, entries: Vec::new() };
     let first = args.bump_revision.map(|by| Command::Skip { by: by.get() }.encode(0));
     part.append(REQUEST, first.unwrap_or_default());
+    assert_eq!(part.last_index(), part.hard_state.commit, "the one entry of the new log is committed");
     let new_cluster = found(&target, part, plan, install)?;
     target.finish()?;
     Ok(new_cluster)

@@ -57,10 +57,13 @@ impl AbortState {
         // The fence remembers a request without an answer, and the list of alarms shows the result of any other.
         actions.fence.await_request().await.ok();
         let (target, id) = query_target(sides).await.unwrap_or((TargetState::Unknown, 0));
+        // The target may still execute a request to open that got no response.
         let target =
             if actions.opening && target == TargetState::Closed { TargetState::Unknown } else { target };
         let lifts = !actions.opening && target != TargetState::Open;
-        let left = (adopts && target == TargetState::Closed).then(|| fence::fence_id(id));
+        // An earlier run may have opened Cairn, so its fence goes only if the target reports that it is closed.
+        let adopts = adopts && target == TargetState::Closed;
+        let left = if adopts { Some(fence::fence_id(id)) } else { None };
         let mut source = query_source(sides, &mut actions.fence, lifts, left).await;
         for _ in 1..LIFT_ATTEMPTS_MAX {
             if source.is_ok() || !lifts || !actions.fence.in_use {

@@ -129,9 +129,12 @@ impl StepSplitter {
                 return Ok(());
             }
             let before = self.changes.last().map_or(revision, |before| before.kv.mod_revision);
-            if self.at < self.compact && revision > self.compact {
+            // No step is both a leap and a repeat, and no step ends inside a revision.
+            let passes_compaction = self.at < self.compact && revision > self.compact;
+            let is_full = self.bytes >= STEP_BYTES && before < revision;
+            if passes_compaction {
                 self.end_step(self.compact)?;
-            } else if self.bytes >= STEP_BYTES && before < revision {
+            } else if is_full {
                 self.end_step(before)?;
             }
             let change = MirrorChange::of(change);
@@ -143,6 +146,7 @@ impl StepSplitter {
     }
 
     fn end_step(&mut self, to: i64) -> Outcome {
+        assert!(to > self.at, "a step must advance the target: from {} to {to}", self.at);
         let changes = take(&mut self.changes);
         let step = if to <= self.compact {
             MirrorStep::Leap(LeapStep {

@@ -105,6 +105,8 @@ impl CutOver {
             self.settle_unfenced(follower, ready_at).await?
         };
         let Some(paused_at) = paused_at else { return Ok(false) };
+        assert!(!self.fences || actions.fence.in_use, "Cairn opens only under the fence");
+        assert!(self.equal_at.is_some(), "Cairn opens only after a comparison");
         let mirror_status = follower.target.mirror_status;
         let opening = StateAtOpen {
             revision: mirror_status.revision,
@@ -113,6 +115,7 @@ impl CutOver {
             fenced: self.fences,
         };
         let requested_before = actions.opening;
+        // This comes before the request, so that an interruption during it leaves the fence in place.
         actions.opening = true;
         let opened = follower.target.step(MirrorStep::Open(())).await;
         // A refusal, such as for an alarm at the target, is certain. A missing answer is not.
@@ -168,6 +171,7 @@ impl CutOver {
         let source = follower.source.clone();
         let others = OtherMembers::connect(&context.sides.source, &source).await.map_err(at_source)?;
         let id = fence_id(follower.target.cluster_id().await?);
+        // The writers do not have to wait for what is copied before the fence.
         follower.catch_up().await?;
         let paused_at = Instant::now();
         actions.fence.raise(&source, id).await.map_err(at_source)?;
@@ -180,6 +184,7 @@ impl CutOver {
             }
             let is_unchanged = follower.copy_last().await?;
             if is_unchanged {
+                // An alarm NOSPACE may have broken the fence since it was raised.
                 fence::check(&source).await.map_err(at_source)?;
                 return Ok(Some(paused_at));
             }

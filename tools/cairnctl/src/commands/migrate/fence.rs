@@ -64,6 +64,9 @@ impl Fence {
     }
 
     async fn activate(&mut self, source: &Client, id: u64, alarm_ids: &BTreeSet<u64>) -> Outcome {
+        assert!(self.request.is_none(), "one request at a time raises the alarm");
+        // The id is recorded before the request, which may succeed without a response. An alarm that stood before is
+        // not this run's to lift.
         if !alarm_ids.contains(&id) {
             self.raised.insert(id);
         }
@@ -82,6 +85,10 @@ impl Fence {
 
     /// Ends the alarms that this run has raised, and the one that a killed run has `left`. Returns whether any stood.
     pub async fn lift(&mut self, source: &Client, left: Option<u64>) -> Outcome<bool> {
+        assert!(
+            self.request.is_none(),
+            "the request to lift the fence must not overtake the one to raise it"
+        );
         let mut own = corrupt_ids(source).await?;
         own.retain(|id| self.raised.contains(id) || left == Some(*id));
         for id in &own {

@@ -157,11 +157,13 @@ impl<'a> SourceFollower<'a> {
         if is_outrun && self.spool.as_ref().is_some_and(ChangeSpool::is_empty) {
             self.spool = None;
         }
+        // After a failure the spool is gone, together with the changes that it had handed out.
         let mut spool = match self.spool.take() {
             Some(spool) => spool,
             None => self.watch(goal).await?,
         };
         let began = Instant::now();
+        // A watch that has ended is read to its end, because its failure comes last.
         while self.revision() < goal || spool.has_ended() {
             let changes = spool.next(self.revision()).await?;
             let Some(first) = changes.first() else { continue };
@@ -215,6 +217,7 @@ impl<'a> SourceFollower<'a> {
         let fields = Object::new().field("revision", self.revision());
         report.event("snapshot", fields, &format!("copying a snapshot of the source{reason}"))?;
         if self.revision() == 1 {
+            // While this lease exists, `migrate force-open` refuses the half-copied cluster.
             let granted = BTreeMap::from([(FIRST_COPY_LEASE, 1)]);
             self.target.step(MirrorStep::Leases(LeasesStep { granted, ended: Vec::new() })).await?;
         }

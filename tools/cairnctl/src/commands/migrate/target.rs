@@ -70,6 +70,7 @@ impl TargetCluster {
                 sent => return sent,
             }
             self.mirror_status = call(&self.client, StepRequest::default()).await?;
+            // The other command has copied some of these changes meanwhile.
             if let MirrorStep::Repeat(repeat) = &mut step {
                 repeat.changes.retain(|change| change.kv.mod_revision > self.mirror_status.revision);
                 if repeat.changes.is_empty() {
