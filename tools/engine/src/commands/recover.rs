@@ -249,7 +249,7 @@ impl RecoveryReport {
             ids.filter(|id| survivors.iter().all(|survivor| survivor.member_id != *id || survivor.index == 0))
                 .collect()
         };
-        // A write is acknowledged by a majority. It can be lost only if the missing voters are one.
+        // An acknowledged write is on a majority. So it can be lost only if a majority is missing.
         let may_have_lost_writes =
             newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
         let missing_voters = newest.voters.iter().flat_map(missing).collect();

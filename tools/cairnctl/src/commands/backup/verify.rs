@@ -24,6 +24,7 @@ use cairn_backup::archive::{
     reader::{BackupReader, ReadError},
     rebuild::RebuiltPoint,
 };
+use cairn_backup::moment::Moment;
 use cairn_engine_tool::{
     cli::RestoreArgs,
     tasks::{self, StoreBuilder},

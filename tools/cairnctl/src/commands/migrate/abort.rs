@@ -126,7 +126,7 @@ async fn query_source(
     left: Option<u64>,
 ) -> Outcome<SourceState> {
     let (source, _) = any_member(&sides.source).await?;
-    let lifted = lifts && fence.lift(&source, left).await?;
+    let lifted = if lifts { fence.lift(&source, left).await? } else { false };
     Ok(if !fence::corrupt_ids(&source).await?.is_empty() {
         SourceState::Fenced
     } else if fence.unanswered {
