@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How a command fails: its exit status and its line.
 //!
-//! Owns      the exit statuses, which are etcdctl's (CV-1).
+//! Owns      the table of exit statuses, which `--help` prints. Those that etcdctl has are the same (CV-1).
 
 use crate::{connect::diagnosis, log, program::stands_in};
 use cairn_backup::{BackupError, ErrorKind};
@@ -12,6 +12,7 @@ use cairn_engine_tool::tasks::TaskError;
 use cairn_proto::errors::{self, WireError};
 use std::{error::Error, fmt, io};
 
+/// The exit status of a command that fails. [`FailureCode::meaning`] describes each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureCode {
     Error = 1,
@@ -20,16 +21,53 @@ pub enum FailureCode {
     BadFeature = 4,
     Interrupted = 5,
     Io = 6,
-    /// A comparison found differences, `undo` left keys that had changed, or a backup has a fault. etcdctl has no such status.
     Different = 7,
-    /// `status` or `doctor` has found something that needs an operator, `audit` could not search every log,
-    /// or a rotation waits for clients.
     Warning = 8,
-    /// They have found that clients get errors.
     Critical = 9,
     BadArguments = 128,
     Sigint = 130,
     Sigterm = 143,
+}
+
+impl FailureCode {
+    pub const ALL: [FailureCode; 12] = [
+        FailureCode::Error,
+        FailureCode::BadConnection,
+        FailureCode::InvalidInput,
+        FailureCode::BadFeature,
+        FailureCode::Interrupted,
+        FailureCode::Io,
+        FailureCode::Different,
+        FailureCode::Warning,
+        FailureCode::Critical,
+        FailureCode::BadArguments,
+        FailureCode::Sigint,
+        FailureCode::Sigterm,
+    ];
+
+    /// Returns the words of the help. etcdctl has no statuses 7 to 9.
+    pub const fn meaning(self) -> &'static str {
+        match self {
+            FailureCode::Error => "a refusal, no answer, an unknown command or flag, or any other failure",
+            FailureCode::BadConnection => {
+                "no endpoint, a failed login, a lease call that fails, or a locked file"
+            }
+            FailureCode::InvalidInput => "wrong input for txn or watch, or check finds keys under its prefix",
+            FailureCode::BadFeature => "an output format, order, filter or load that the command lacks",
+            FailureCode::Interrupted => {
+                "a snapshot broke off or was not written, or the server ended a watch"
+            }
+            FailureCode::Io => "a file cannot be read or written",
+            FailureCode::Different => {
+                "a comparison found differences, undo left keys, or a backup has a fault"
+            }
+            FailureCode::Warning => "a warning: something needs an operator, or could not be checked",
+            FailureCode::Critical => "status or doctor found that clients get errors",
+            FailureCode::BadArguments => "arguments are missing, wrong or in conflict",
+            FailureCode::Sigint => "SIGINT ended the command",
+            FailureCode::Sigterm => "SIGTERM ended the command",
+        }
+    }
 }
 
 impl From<StopSignal> for FailureCode {

@@ -331,6 +331,23 @@ const COMMANDS: &[CommandSpec] = &[
     help::HELP,
 ];
 
+/// The sections of `cairnctl --help`. The manual page and the tests find commands below headings that end like these.
+const SECTIONS: &[(&str, &[&str])] = &[
+    ("Key commands:", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect"]),
+    ("History commands:", &["history", "diff", "undo", "compaction"]),
+    (
+        "Diagnosis commands:",
+        &["status", "doctor", "top", "du", "audit", "console", "endpoint", "check", "hashkv"],
+    ),
+    ("Cluster commands:", &["member", "move-leader", "setting", "alarm", "defrag", "downgrade"]),
+    ("Access commands:", &["auth", "user", "role", "certificate", "limit"]),
+    (
+        "Backup and migration commands:",
+        &["backup", "restore", "snapshot", "recover", "migrate", "make-mirror"],
+    ),
+    ("Other commands:", &["ctx", "completion", "version", "options", "help"]),
+];
+
 const VERSION: CommandSpec = CommandSpec {
     name: "version",
     arguments: "",
@@ -541,6 +558,15 @@ mod tests {
         );
         assert_eq!((found("end"), found("mem")), (Some("endpoint"), Some("member")));
         assert_eq!((found("a"), found("xyz")), (None, None), "alarm and auth");
+    }
+
+    #[test]
+    fn each_command_stands_in_one_section_of_the_help() {
+        let mut listed: Vec<&str> = SECTIONS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut all: Vec<&str> = COMMANDS.iter().map(|command| command.name).collect();
+        listed.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(listed, all);
     }
 
     #[test]

@@ -55,8 +55,10 @@ pub fn make(release: &Release, engine_docs: &Path) -> Outcome<()> {
 fn collect(program: &Path, command: &str, helps: &mut Vec<(String, String)>) -> Outcome<()> {
     let help = output(Command::new(program).args(command.split_whitespace()).arg("--help"))?;
     helps.push((command.trim().to_owned(), help.clone()));
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for name in listed.map_while(|line| line.split_whitespace().next()).filter(|name| *name != "help") {
+    let sections = help.split("\n\n").filter_map(|section| section.split_once(":\n"));
+    let lists = sections.filter(|(heading, _)| *heading == "Commands" || heading.ends_with(" commands"));
+    let names = lists.flat_map(|(_, list)| list.lines().filter_map(|line| line.split_whitespace().next()));
+    for name in names.filter(|name| *name != "help") {
         collect(program, &format!("{command} {name}"), helps)?;
     }
     Ok(())
