@@ -21,7 +21,7 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use std::{
-    fs,
+    fs::{self, File, TryLockError},
     os::unix::fs::MetadataExt as _,
     path::Path,
     sync::Arc,
@@ -33,8 +33,9 @@ const FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 /// The system's authorities lie in many files, so they are loaded again after this time.
 const SYSTEM_TRUST_AGE_MAX: Duration = Duration::from_secs(60);
 const NOT_THE_KEY: &str = "is not the key of";
-/// A renewal replaces a key and its certificate one after the other, within this time.
-const RENEWAL_PAUSE: Duration = Duration::from_millis(300);
+/// How long a command waits for the lock of its key's directory. The holder may be frozen, or another program.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The certificates that the flags name, as their files hold them now.
 pub struct TlsCredentials {
@@ -60,8 +61,10 @@ impl TlsCredentials {
     pub fn load(values: &FlagValues) -> Outcome<TlsCredentials> {
         let mut versions = file_versions(values);
         let mut first = config(values);
-        if versions.is_some() && first.as_ref().is_err_and(|failure| failure.text.contains(NOT_THE_KEY)) {
-            std::thread::sleep(RENEWAL_PAUSE);
+        let is_mismatch = first.as_ref().is_err_and(|failure| failure.text.contains(NOT_THE_KEY));
+        if is_mismatch && versions.is_some() {
+            // A member holds this lock while it replaces a key and then its certificate.
+            let _lock = lock_directory_of(Path::new(values.text("key")));
             versions = file_versions(values);
             first = config(values);
         }
@@ -94,6 +97,22 @@ impl TlsCredentials {
             }
         }
         loaded.config.clone()
+    }
+}
+
+/// Takes a shared lock on the directory that really holds a file. Returns `None` if that fails, or takes too long.
+fn lock_directory_of(file: &Path) -> Option<File> {
+    let file = fs::canonicalize(file).ok()?;
+    let dir = File::open(file.parent()?).ok()?;
+    let began = Instant::now();
+    loop {
+        match dir.try_lock_shared() {
+            Ok(()) => return Some(dir),
+            Err(TryLockError::WouldBlock) if began.elapsed() < LOCK_TIMEOUT => {
+                std::thread::sleep(LOCK_RETRY_PAUSE);
+            }
+            Err(_) => return None,
+        }
     }
 }
 
@@ -175,4 +194,21 @@ fn identity(cert: &str, key: &str, provider: &CryptoProvider) -> Outcome<Certifi
         IdentityError::Certificate => unusable(cert, &error),
         IdentityError::Mismatch => Failure::arguments(format!("{error}: {key} {NOT_THE_KEY} {cert}")),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_of_a_key_keeps_out_a_renewal_and_no_other_reader() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let key = dir.path().join("root.key");
+        fs::write(&key, "").expect("a file");
+        let renewal = File::open(dir.path()).expect("the directory opens");
+
+        let _reader = lock_directory_of(&key).expect("nobody holds the lock");
+        assert!(lock_directory_of(&key).is_some());
+        assert!(matches!(renewal.try_lock(), Err(TryLockError::WouldBlock)));
+    }
 }
