@@ -3,7 +3,7 @@
 //!
 //! Owns      the calls of `cairnpb.Mirror/Step`, and the last status that the cluster reported.
 //! Holds     a command that only follows cannot keep a cut-over from its steps.
-//! Never     repeats a step that the cluster may have taken: the migration asks for the status, and continues from there.
+//! Never     repeats a step that the cluster may have taken: the migration reads the status, and continues from there.
 
 use super::sides::at_target;
 use crate::{
