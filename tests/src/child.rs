@@ -33,8 +33,8 @@ impl ChildGuard {
 
     /// Reads the standard output, which must be a pipe, on a thread of its own.
     pub fn stdout_lines(&mut self) -> Receiver<String> {
-        let (output, (sender, lines)) =
-            (BufReader::new(self.0.stdout.take().expect("a pipe")), mpsc::channel());
+        let output = BufReader::new(self.0.stdout.take().expect("a pipe"));
+        let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });

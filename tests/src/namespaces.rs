@@ -50,7 +50,8 @@ impl Namespaces {
         ip(&["link", "set", &net.own_link(), "up"])?;
         ip(&["route", "add", &net.prefix(), "via", &net.address(0, 1), "dev", &net.own_link()])?;
         for member in 0..members {
-            let (namespace, link) = (net.namespace(member), format!("l{}", member + 1));
+            let namespace = net.namespace(member);
+            let link = format!("l{}", member + 1);
             ip(&["netns", "add", &namespace])?;
             ip(&[
                 "-n", &router, "link", "add", &link, "type", "veth", "peer", "name", "eth0", "netns",
@@ -107,7 +108,8 @@ impl Namespaces {
     }
 
     fn rule(&self, what: &str, from: usize, to: usize) -> Result<(), SetupError> {
-        let (from, to) = (self.host(from), self.host(to));
+        let from = self.host(from);
+        let to = self.host(to);
         ip(&["-n", &self.router(), "rule", what, "from", &from, "to", &to, "type", "blackhole"]).map(drop)
     }
 
@@ -117,7 +119,8 @@ impl Namespaces {
 
     /// Sets up the router's end of a link.
     fn raise_router(&self, link: usize) -> Result<(), SetupError> {
-        let (router, name) = (self.router(), format!("l{link}"));
+        let router = self.router();
+        let name = format!("l{link}");
         ip(&["-n", &router, "address", "add", &format!("{}/30", self.address(link, 1)), "dev", &name])?;
         ip(&["-n", &router, "link", "set", &name, "up"]).map(drop)
     }

@@ -79,8 +79,9 @@ impl ServerProcess {
         // The order matters: a server that has ended before the read adds nothing after it.
         let has_ended = self.try_wait().is_some();
         self.log.read_until(b'\n', &mut self.line).expect("the log is ours");
-        let is_whole =
-            self.line.pop_if(|last| *last == b'\n').is_some() || has_ended && !self.line.is_empty();
+        let newline = self.line.pop_if(|last| *last == b'\n');
+        let is_last_line = has_ended && !self.line.is_empty();
+        let is_whole = newline.is_some() || is_last_line;
         is_whole.then(|| String::from_utf8(std::mem::take(&mut self.line)).expect("the log is text"))
     }
 

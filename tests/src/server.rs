@@ -199,7 +199,8 @@ impl Server {
     /// `within`.
     pub fn idle_within(program: Program, host: String, within: Vec<String>) -> Server {
         let mut server = Server::idle(program);
-        (server.host, server.within) = (host, within);
+        server.host = host;
+        server.within = within;
         server
     }
 
@@ -416,7 +417,8 @@ impl Server {
     }
 
     fn spawn(&mut self) {
-        let (mut client, peer) = (self.url(), self.peer_url());
+        let mut client = self.url();
+        let peer = self.peer_url();
         let listen = format!("http://{}:{}", self.host, self.peer_port);
         if self.program.secure {
             client = format!("{client},{}", self.secure_url());

@@ -32,10 +32,11 @@ const MET: &[errors::WireError] = &[
 async fn cairn_gives_the_same_answers_as_etcd() {
     let Some(etcd) = tools::etcd() else { return };
     let requests = scale::count(20_000, 100_000);
-    let (mut summary, mut known) = (Summary::default(), KnownDifferences::of_etcd_3_5_1());
+    let mut summary = Summary::default();
+    let mut known = KnownDifferences::of_etcd_3_5_1();
     for seed in scale::seeds(requests / OF_A_SEED) {
-        let (reference, cairn) =
-            (Server::start(Program::etcd(&etcd)).await, Server::start(Program::cairn()).await);
+        let reference = Server::start(Program::etcd(&etcd)).await;
+        let cairn = Server::start(Program::cairn()).await;
         known.fresh_stores();
         let outcome =
             run(seed, OF_A_SEED, &reference.client().await, &cairn.client().await, &mut known, &mut summary)
@@ -64,9 +65,10 @@ async fn etcd_gives_the_same_answers_as_etcd() {
     let Some(etcd) = tools::etcd() else { return };
     let mut summary = Summary::default();
     for (seed, runs) in scale::seeds(1).zip(1..) {
-        let (one, two) =
-            (Server::start(Program::etcd(&etcd)).await, Server::start(Program::etcd(&etcd)).await);
-        let (one, two) = (one.client().await, two.client().await);
+        let one = Server::start(Program::etcd(&etcd)).await;
+        let two = Server::start(Program::etcd(&etcd)).await;
+        let one = one.client().await;
+        let two = two.client().await;
         let outcome = run(seed, OF_A_SEED, &one, &two, &mut KnownDifferences::nothing(), &mut summary).await;
         if let Err(mismatch) = outcome {
             panic!("{summary}{mismatch}");
@@ -85,8 +87,10 @@ async fn etcd_gives_the_same_answers_as_etcd() {
 async fn etcd_3_5_1_is_not_taken_for_a_server_of_these_rules() {
     let Some(etcd) = tools::etcd() else { return };
     let seed = scale::seed();
-    let (one, two) = (Server::start(Program::etcd(&etcd)).await, Server::start(Program::etcd(&etcd)).await);
-    let (one, two) = (one.client().await, two.client().await);
+    let one = Server::start(Program::etcd(&etcd)).await;
+    let two = Server::start(Program::etcd(&etcd)).await;
+    let one = one.client().await;
+    let two = two.client().await;
     let outcome =
         run(seed, OF_A_SEED, &one, &two, &mut KnownDifferences::of_etcd_3_5_1(), &mut Summary::default())
             .await;

@@ -38,13 +38,15 @@ fn etcd(etcd: &tools::Etcd) -> Program {
 async fn cairn_refuses_as_etcd_does() {
     let Some(reference) = tools::etcd() else { return };
     let requests = scale::count(5_000, 50_000);
-    let (mut summary, mut differences) = (Summary::default(), Differences::default());
+    let mut summary = Summary::default();
+    let mut differences = Differences::default();
     for seed in scale::seeds(requests / OF_A_SEED) {
         let theirs = Server::start(etcd(&reference)).await;
         // Failed logins are part of the sequence, so they must not be delayed.
         let cairn = Program::cairn().arg("--bcrypt-cost=4").arg("--auth-failure-rate=0");
         let ours = Server::start(cairn).await;
-        let (mut theirs, mut ours) = (Side::new(theirs.client().await), Side::new(ours.client().await));
+        let mut theirs = Side::new(theirs.client().await);
+        let mut ours = Side::new(ours.client().await);
         if let Err(mismatch) =
             run(seed, OF_A_SEED, &mut theirs, &mut ours, &mut differences, &mut summary).await
         {
@@ -68,10 +70,13 @@ async fn cairn_refuses_as_etcd_does() {
 #[tokio::test]
 async fn etcd_refuses_as_etcd_does() {
     let Some(reference) = tools::etcd() else { return };
-    let (mut summary, mut differences) = (Summary::default(), Differences::default());
+    let mut summary = Summary::default();
+    let mut differences = Differences::default();
     for seed in scale::seeds(1) {
-        let (one, two) = (Server::start(etcd(&reference)).await, Server::start(etcd(&reference)).await);
-        let (mut one, mut two) = (Side::new(one.client().await), Side::new(two.client().await));
+        let one = Server::start(etcd(&reference)).await;
+        let two = Server::start(etcd(&reference)).await;
+        let mut one = Side::new(one.client().await);
+        let mut two = Side::new(two.client().await);
         if let Err(mismatch) = run(seed, OF_A_SEED, &mut one, &mut two, &mut differences, &mut summary).await
         {
             panic!("{summary}{mismatch}");

@@ -83,8 +83,10 @@ fn puts_beside_a_compaction_have_a_figure_for_each_goal() {
     let cairn = tools::cairn();
     let program = cairn.to_str().expect("a path in the build directory");
     let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let (revisions, keys) = (number(40_000, 1_000_000), number(4000, 100_000));
-    let (rounds, seconds) = (number(1, 3), number(5, 20));
+    let revisions = number(40_000, 1_000_000);
+    let keys = number(4000, 100_000);
+    let rounds = number(1, 3);
+    let seconds = number(5, 20);
     let sizes = ["--revisions", &revisions, "--keys", &keys, "--rounds", &rounds, "--seconds", &seconds];
     // The exit status says whether each compaction finished in its window.
     let goals = run_row(&[["compaction", "--server", program].as_slice(), &sizes].concat());
@@ -108,10 +110,12 @@ fn names(goals: &[(String, f64, String)]) -> Vec<&str> {
 #[test]
 fn guards_are_measured_against_plain_and_each_has_a_figure() {
     let Some(etcd) = tools::etcd() else { return };
-    let (left, right) =
-        (format!("etcd={}", etcd.etcd.display()), format!("cairn={}", tools::cairn().display()));
+    let left = format!("etcd={}", etcd.etcd.display());
+    let right = format!("cairn={}", tools::cairn().display());
     let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let (rounds, seconds, keys) = (number(1, 5), number(1, 3), number(1000, 10_000));
+    let rounds = number(1, 5);
+    let seconds = number(1, 3);
+    let keys = number(1000, 10_000);
     let sides = ["guards", "--left", &left, "--right", &right];
     let sizes = ["--rounds", &rounds, "--seconds", &seconds, "--warmup", "0.2", "--keys", &keys];
     // If the client deciphers on the server's CPUs, it takes their time from the server, so use separate CPUs. CI may
@@ -131,11 +135,14 @@ fn guards_are_measured_against_plain_and_each_has_a_figure() {
 #[test]
 fn three_members_are_measured_and_lose_their_leader() {
     let Some(etcd) = tools::etcd() else { return };
-    let (left, right) =
-        (format!("etcd={}", etcd.etcd.display()), format!("cairn={}", tools::cairn().display()));
+    let left = format!("etcd={}", etcd.etcd.display());
+    let right = format!("cairn={}", tools::cairn().display());
     let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let (rounds, strikes) = (number(1, 3), number(1, 3));
-    let (seconds, after, clients) = (number(1, 10), number(1, 5), number(16, 64));
+    let rounds = number(1, 3);
+    let strikes = number(1, 3);
+    let seconds = number(1, 10);
+    let after = number(1, 5);
+    let clients = number(16, 64);
     let sides = ["cluster", "--left", &left, "--right", &right, "--rounds", &rounds, "--strikes", &strikes];
     let sizes = ["--seconds", &seconds, "--after", &after, "--clients", &clients, "--connections", &clients];
     let goals = run_row(&[sides.as_slice(), &sizes].concat());
@@ -148,7 +155,9 @@ fn a_follower_that_missed_much_catches_up_under_load() {
     let cairn = tools::cairn();
     let program = cairn.to_str().expect("a path in the build directory");
     let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let (mib, seconds, in_flight) = (number(48, 2048), number(1, 20), number(8, 64));
+    let mib = number(48, 2048);
+    let seconds = number(1, 20);
+    let in_flight = number(8, 64);
     let sizes = ["--mib", &mib, "--seconds", &seconds, "--in-flight", &in_flight];
     let goals = run_row(&[["catch-up", "--server", program].as_slice(), &sizes].concat());
     assert_eq!(names(&goals), ["catch-up.memory-mib"]);
@@ -156,7 +165,8 @@ fn a_follower_that_missed_much_catches_up_under_load() {
 
 /// Runs the quick matrix, and checks that each row has a figure of each server, and a plot. Returns the rows.
 fn quick_matrix(args: &[&str]) -> Vec<serde_json::Value> {
-    let (cairn, page) = (tools::cairn(), tempfile::NamedTempFile::new().expect("a temporary file"));
+    let cairn = tools::cairn();
+    let page = tempfile::NamedTempFile::new().expect("a temporary file");
     let [server, html] = [cairn.as_path(), page.path()].map(|path| path.to_str().expect("a plain path"));
     let (output, text) =
         run(&[&["matrix", "--quick", "--json", "--server", server, "--html", html], args].concat());
@@ -236,7 +246,8 @@ fn kubernetes(server: &std::path::Path, flags: &str) -> serde_json::Value {
 fn each_write_of_kubernetes_reaches_three_watchers_and_three_members() {
     let flags = "--members 3 --nodes 300 --objects 250 --history-bytes 1MB --seconds 1 --compact-every 500ms --verify";
     let report = kubernetes(&tools::cairn(), flags);
-    let (load, verify) = (&report["load"], &report["load"]["verify"]);
+    let load = &report["load"];
+    let verify = &report["load"]["verify"];
     assert_eq!(report["fill"]["written"], 250);
     assert!(verify["ok"] == true && verify["members"] == 3, "{verify}");
     let writes = verify["acknowledged"].as_u64().expect("a count");

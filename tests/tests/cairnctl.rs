@@ -132,12 +132,13 @@ async fn cairnctl_prints_what_etcdctl_prints() {
     let server = Server::start(Program::cairn()).await;
     fill(&cairnctl, &server.url());
     for question in QUESTIONS {
-        let (ours, theirs) =
-            (run(&cairnctl, &server.url(), question), run(&etcdctl, &server.url(), question));
+        let ours = run(&cairnctl, &server.url(), question);
+        let theirs = run(&etcdctl, &server.url(), question);
         assert_eq!(ours, theirs, "{question}");
     }
     // Under its own name, the program takes this for the name of a member.
-    let (link, question) = (server.data_dir().with_file_name("etcdctl"), "member remove xyz");
+    let link = server.data_dir().with_file_name("etcdctl");
+    let question = "member remove xyz";
     std::os::unix::fs::symlink(&cairnctl, &link).expect("a link");
     assert_eq!(run(&link, &server.url(), question), run(&etcdctl, &server.url(), question));
     // Both tools follow these errors with their own usage.
@@ -165,7 +166,8 @@ async fn a_real_etcd_serves_what_cairn_saved() {
     must(&etcd.etcdctl, &server.url(), &format!("snapshot save {file}"));
 
     let mut restored = Server::idle(Program::etcd(&etcd));
-    let (data, peer) = (restored.data_dir().display().to_string(), restored.peer_url());
+    let data = restored.data_dir().display().to_string();
+    let peer = restored.peer_url();
     let restore = format!(
         "snapshot restore {file} --data-dir={data} --initial-cluster=default={peer} \
          --initial-advertise-peer-urls={peer}"
@@ -182,7 +184,8 @@ async fn a_real_etcd_serves_what_cairn_saved() {
 #[tokio::test]
 async fn cairn_serves_what_a_real_etcd_saved() {
     let Some(etcd) = tools::etcd() else { return };
-    let (cairnctl, engine) = (tools::cairnctl(), tools::engine());
+    let cairnctl = tools::cairnctl();
+    let engine = tools::engine();
     let server = Server::start(Program::etcd(&etcd)).await;
     fill(&etcd.etcdctl, &server.url());
     let dir = tempfile::tempdir().expect("a directory");
@@ -190,7 +193,8 @@ async fn cairn_serves_what_a_real_etcd_saved() {
     must(&cairnctl, &server.url(), &format!("snapshot save {file}"));
 
     let mut restored = Server::idle(Program::cairn());
-    let (data, peer) = (restored.data_dir().display().to_string(), restored.peer_url());
+    let data = restored.data_dir().display().to_string();
+    let peer = restored.peer_url();
     let flags =
         [format!("--initial-cluster=default={peer}"), format!("--initial-advertise-peer-urls={peer}")];
     let output =

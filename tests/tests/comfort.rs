@@ -14,7 +14,8 @@ const LINK: &str = "mkdir -p ~/bin; ln -s $(command -v cairnctl) ~/bin/etcdctl; 
 
 /// Runs a line in bash with an empty home. Returns its output, and then its errors.
 fn typed(server: &Server, line: &str) -> String {
-    let (program, home) = (tools::cairnctl(), server.data_dir().with_file_name("home"));
+    let program = tools::cairnctl();
+    let home = server.data_dir().with_file_name("home");
     let path = format!(
         "{}:{}",
         program.parent().unwrap_or(Path::new(".")).display(),
@@ -116,7 +117,8 @@ async fn a_context_keeps_no_password_and_does_not_count_beside_other_endpoints()
 
 #[tokio::test]
 async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
-    let (staging, other) = (Server::start(Program::cairn()).await, Server::start(Program::cairn()).await);
+    let staging = Server::start(Program::cairn()).await;
+    let other = Server::start(Program::cairn()).await;
     let elsewhere = format!("ETCDCTL_ENDPOINTS={}", other.url());
     typed(&staging, "cairnctl ctx set staging --endpoints localhost:2379");
     typed(&staging, &format!("{elsewhere} cairnctl put k there; cairnctl --context staging put k here"));
@@ -222,7 +224,8 @@ async fn a_new_file_takes_neither_the_mode_nor_the_target_of_what_had_its_tempor
 #[tokio::test]
 async fn characters_that_a_reader_cannot_see_are_printed_as_escapes() {
     let server = Server::start(Program::cairn()).await;
-    let (name, escaped) = ("ä\u{202e}\u{9b}\u{e0001}", r"ä\u202e\u009b\U000e0001");
+    let name = "ä\u{202e}\u{9b}\u{e0001}";
+    let escaped = r"ä\u202e\u009b\U000e0001";
     let run = |line: &str| typed(&server, &format!("cairnctl --endpoints=localhost:2379 {line}"));
     run(&format!("put {name} {name}"));
     run(&format!("role add {name}"));

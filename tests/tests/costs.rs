@@ -94,7 +94,8 @@ fn kv() -> Vec<Row> {
     use pb::range_request::{SortOrder, SortTarget};
     let all = || pb::RangeRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
     let page = || pb::RangeRequest { limit: 10, ..all() };
-    let (order, target) = (SortOrder::Descend as i32, SortTarget::Version as i32);
+    let order = SortOrder::Descend as i32;
+    let target = SortTarget::Version as i32;
     let sorted = pb::RangeRequest { sort_order: order, sort_target: target, ..page() };
     let count = || pb::RangeRequest { count_only: true, ..all() };
     let one = pb::RangeRequest { key: "k/000005".into(), ..Default::default() };
@@ -125,7 +126,8 @@ fn streams_and_leases() -> Vec<Row> {
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     };
     let left = |keys| pb::LeaseTimeToLiveRequest { id: 1, keys };
-    let (lease, name) = (2, "k/e");
+    let lease = 2;
+    let name = "k/e";
     vec![
         row("Watch/Watch", "from now on", Not, watch(0)),
         row("Watch/Watch", "from the past", With("changes since"), watch(2)),
@@ -181,7 +183,9 @@ fn operators() -> Vec<Row> {
 }
 
 fn users() -> Vec<Row> {
-    let (name, role, user) = (|| "new".to_owned(), || "new".to_owned(), || "new".to_owned());
+    let name = || "new".to_owned();
+    let role = || "new".to_owned();
+    let user = || "new".to_owned();
     let add = pb::AuthUserAddRequest {
         name: name(),
         options: Some(UserAddOptions { no_password: true }),
@@ -190,7 +194,8 @@ fn users() -> Vec<Row> {
     let change = pb::AuthUserChangePasswordRequest { name: name(), ..Default::default() };
     let login = pb::AuthenticateRequest { name: "root".into(), password: PASSWORD.into() };
     let perm = Permission { perm_type: Type::Read as i32, key: "x".into(), range_end: "y".into() };
-    let (key, range_end) = (perm.key.clone(), perm.range_end.clone());
+    let key = perm.key.clone();
+    let range_end = perm.range_end.clone();
     let grant = pb::AuthRoleGrantPermissionRequest { name: name(), perm: Some(perm) };
     // After each change, the server publishes all users and roles again, for all threads that accept requests.
     let all = With("users and roles");
@@ -245,7 +250,8 @@ async fn secure(client: &mut Client, users: usize) {
         auth.user_add(add).await.expect("added");
         auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.expect("added");
         for (key, end) in permissions {
-            let (key, range_end) = ((*key).into(), (*end).into());
+            let key = (*key).into();
+            let range_end = (*end).into();
             let perm = Some(Permission { perm_type: Type::Readwrite as i32, key, range_end });
             let grant = pb::AuthRoleGrantPermissionRequest { name: name.into(), perm };
             auth.role_grant_permission(grant).await.expect("granted");
@@ -339,7 +345,8 @@ async fn the_cost_of_every_rpc_grows_with_no_more_than_its_row_says() {
         let has_row = known.iter().any(|row| method.path.ends_with(row.method));
         assert!(has_row, "{} has no row: say what its cost may grow with", method.path);
     }
-    let (few, many) = (costs(1).await, costs(TENFOLD).await);
+    let few = costs(1).await;
+    let many = costs(TENFOLD).await;
     let mut wrong = Vec::new();
     for ((row, few), many) in known.iter().zip(few).zip(many) {
         let with = if let With(what) = row.grows { what } else { "-" };

@@ -23,7 +23,8 @@ fn every_case_of_the_past_names_its_tests_or_what_is_missing() {
     let root = xtask::root();
     let tests = xtask::rules::test_names(&root).expect("the sources are read");
     let text = std::fs::read_to_string(root.join("tests/rules/cases.tsv")).expect("the table is there");
-    let (mut cases, mut open) = (Vec::new(), Vec::new());
+    let mut cases = Vec::new();
+    let mut open = Vec::new();
     for line in text.lines().skip(1) {
         let cells: Vec<&str> = line.split('\t').collect();
         let [case, named, what] = cells.as_slice() else { panic!("three cells, not {line:?}") };

@@ -31,7 +31,8 @@ const LEASE: i64 = 4242;
 /// Runs the tool, which must end with status `code`. Returns its output.
 fn engine(args: &[&str], code: i32) -> String {
     let ran = Command::new(tools::engine()).args(args).output().expect("the tool runs");
-    let (out, err) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let out = String::from_utf8_lossy(&ran.stdout);
+    let err = String::from_utf8_lossy(&ran.stderr);
     assert_eq!(ran.status.code(), Some(code), "engine {args:?}\n{out}{err}");
     out.into_owned()
 }
@@ -125,17 +126,20 @@ async fn a_daemon_starts_on_the_backup_of_one_that_ran() {
         for n in 0..20 {
             put(&mut client, format!("{round}/{n}"), "x".repeat(n), 0).await;
         }
-        let (now, then) = (all(&mut client, 0).await, all(&mut client, 600).await);
+        let now = all(&mut client, 0).await;
+        let then = all(&mut client, 600).await;
         let ids = identity(&mut client).await;
         let revision = now.header.as_ref().expect("a header").revision;
-        let (file, data) = (temp.path().join(round), temp.path().join(format!("{round}.data")));
+        let file = temp.path().join(round);
+        let data = temp.path().join(format!("{round}.data"));
         engine(&["backup", text(&server.data_dir()), text(&file)], 0);
         put(&mut client, "behind the backup".into(), String::new(), 0).await;
         engine(&["restore", text(&file), text(&data)], 0);
         engine(&["check", "--deep", text(&data)], 0);
 
         client = start_on(&mut server, &data).await;
-        let (restored, old) = (all(&mut client, 0).await, all(&mut client, 600).await);
+        let restored = all(&mut client, 0).await;
+        let old = all(&mut client, 600).await;
         assert_eq!((restored.kvs, restored.count), (now.kvs, now.count), "{round}");
         assert_eq!(old.kvs, then.kvs, "{round}");
         let header = restored.header.expect("a header");
@@ -193,7 +197,8 @@ async fn a_cluster_whose_directories_are_all_lost_comes_back_from_the_backup_of_
             put(&mut writer, format!("load/{}", n % 50), "x".repeat(n % 300), 0).await;
         }
     });
-    let (dir, to) = (members[1].1.data_dir(), file.clone());
+    let dir = members[1].1.data_dir();
+    let to = file.clone();
     let copy = tokio::task::spawn_blocking(move || engine(&["backup", text(&dir), text(&to)], 0));
     copy.await.expect("the tool runs");
     load.abort();
@@ -201,7 +206,8 @@ async fn a_cluster_whose_directories_are_all_lost_comes_back_from_the_backup_of_
     let with_log = info.split("\"with_log\":").nth(1).expect("it is sound");
     let revision = number(with_log, "revision") as i64;
     assert!(revision >= answered, "{revision} of {answered}");
-    let (before, old_cluster) = (ask(&mut client, revision).await, cluster_id(&mut client).await);
+    let before = ask(&mut client, revision).await;
+    let old_cluster = cluster_id(&mut client).await;
 
     let named: Vec<String> =
         members.iter().map(|(name, server)| format!("{name}={}", server.peer_url())).collect();
@@ -245,7 +251,8 @@ async fn a_restore_that_passes_over_revisions_gives_none_twice_and_tells_the_wat
     fill(&mut client).await;
     let kept = all(&mut client, 0).await;
     let at_backup = kept.header.expect("a header").revision;
-    let (file, data) = (temp.path().join("backup"), temp.path().join("data"));
+    let file = temp.path().join("backup");
+    let data = temp.path().join("data");
     engine(&["backup", text(&server.data_dir()), text(&file)], 0);
     put(&mut client, "lost".into(), "behind the backup".into(), 0).await;
     let remembered = all(&mut client, 0).await.header.expect("a header").revision;
@@ -386,8 +393,9 @@ async fn a_daemon_starts_on_a_store_that_was_loaded_anew() {
     fill(&mut client).await;
     client.maintenance.defragment(DefragmentRequest {}).await.expect("runs");
     let ids = identity(&mut client).await;
-    let (now, then, end) =
-        (all(&mut client, 0).await, all(&mut client, 600).await, hash(&mut client, 0).await);
+    let now = all(&mut client, 0).await;
+    let then = all(&mut client, 600).await;
+    let end = hash(&mut client, 0).await;
     let revision = now.header.as_ref().expect("a header").revision;
     let dir = server.data_dir();
     let peer = server.peer_url();
@@ -404,7 +412,8 @@ async fn a_daemon_starts_on_a_store_that_was_loaded_anew() {
             }
         };
         client = start_on(&mut server, &data).await;
-        let (again, old) = (all(&mut client, 0).await, all(&mut client, 600).await);
+        let again = all(&mut client, 0).await;
+        let old = all(&mut client, 600).await;
         assert_eq!((again.kvs, again.count), (now.kvs.clone(), now.count), "{round}");
         assert_eq!(old.kvs, then.kvs, "{round}");
         assert_eq!(again.header.expect("a header").revision, revision, "{round}");

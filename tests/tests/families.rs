@@ -112,7 +112,8 @@ fn members_and_clients_connect_within_a_second_whatever_family_works() {
     if let Err(reason) = in_namespace(probe.path(), veth, &[]) {
         return not_here(&format!("no network namespaces: {reason}"));
     }
-    let (daemon, etcdctl) = (cairn(), etcd.etcdctl);
+    let daemon = cairn();
+    let etcdctl = etcd.etcdctl;
     for Network { name, made, hosts, endpoints } in NETWORKS {
         let script = format!("ip link set lo up\n{made}\n{CLUSTER}");
         let mut fastest = Duration::MAX;

@@ -67,7 +67,8 @@ async fn undisturbed_wake_ups(members: &[Server], through: usize) -> Vec<u64> {
         assert!(watch.message().await.expect("it is open").expect("a response").created);
         watches.push(watch);
     }
-    let (mut kv, mut samples) = (members[through].client().await.kv, vec![Vec::new(); members.len()]);
+    let mut kv = members[through].client().await.kv;
+    let mut samples = vec![Vec::new(); members.len()];
     let mut before = sleeps_at_rest(members).await;
     for _ in 0..PUTS {
         kv.put(PutRequest { key: "k".into(), ..Default::default() }).await.expect("it is applied");

@@ -48,7 +48,8 @@ async fn try_one(
     let mut calls = JoinSet::new();
     for n in 0..inputs {
         let input = inputs::draw(n % KINDS.len(), descriptors, rpc, &mut rng);
-        let (connection, path) = (connection.clone(), rpc.path.clone());
+        let connection = connection.clone();
+        let path = rpc.path.clone();
         let permit = room.clone().acquire_owned().await.expect("it is never closed");
         calls.spawn(async move {
             let response = connection.call(&path, &input.headers, input.body.clone()).await;
@@ -83,7 +84,8 @@ async fn every_rpc_refuses_bad_requests_and_goes_on() {
     let descriptors = Descriptors::read();
     let rpcs = descriptors.rpcs();
     assert!(methods::ALL.iter().all(|method| rpcs.iter().any(|rpc| rpc.path == method.path)));
-    let (inputs, seed) = (scale::count(OF_AN_RPC, OF_AN_RPC_FULL), scale::seed());
+    let inputs = scale::count(OF_AN_RPC, OF_AN_RPC_FULL);
+    let seed = scale::seed();
     let address = server.url().trim_start_matches("http://").to_owned();
     let connection = Arc::new(Connection::open(&address).await);
     let mut client = server.client().await;
@@ -92,7 +94,8 @@ async fn every_rpc_refuses_bad_requests_and_goes_on() {
     }
     calm(&mut client).await;
     let before = anonymous_memory(server.pid());
-    let (mut sent, mut refused_by_kind) = (usize::MAX, BTreeMap::<usize, usize>::new());
+    let mut sent = usize::MAX;
+    let mut refused_by_kind = BTreeMap::<usize, usize>::new();
     for rpc in rpcs {
         let counts = try_one(&connection, &descriptors, rpc, seed + 1, inputs).await;
         calm(&mut client).await;

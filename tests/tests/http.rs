@@ -18,7 +18,8 @@ fn source(name: &str) -> PathBuf {
 
 fn output_of(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|e| format!("{command:?}: {e}"))?;
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(out.into_owned()) } else { Err(format!("{command:?}:\n{out}{err}")) }
 }
 
@@ -90,7 +91,8 @@ async fn the_json_gateway_answers_as_that_of_etcd() {
     let Some(etcd) = runs_in_full().then(newest_etcd).flatten() else { return };
     let start =
         |program: Program| Server::start(program.arg("--bcrypt-cost=4").arg("--strict-reconfig-check=false"));
-    let (etcd, cairn) = (start(etcd).await, start(Program::cairn()).await);
+    let etcd = start(etcd).await;
+    let cairn = start(Program::cairn()).await;
     check("compare.py", None, &[address(&etcd), address(&cairn)], &["compared"]);
 }
 
@@ -114,7 +116,8 @@ async fn a_page_in_chromium_writes_only_where_cors_names_its_origin() {
         .arg(format!("--cert-file={}", certs.path().join("server.pem").display()))
         .arg(format!("--key-file={}", certs.path().join("server.key").display()))
         .arg("--rest-prefix=/kv");
-    let (guarded, open) = (program.clone(), program.arg(format!("--cors=http://{page}")));
+    let guarded = program.clone();
+    let open = program.arg(format!("--cors=http://{page}"));
     let mut arguments = vec![page];
     let mut servers = Vec::new();
     for program in [guarded, open] {
@@ -189,7 +192,8 @@ async fn a_collector_gets_the_spans_of_sampled_calls() {
             flags.iter().fold(program, |program, flag| program.arg(format!("--distributed-tracing-{flag}"))),
         )
     };
-    let (all, none) = (sampling(1_000_000).await, sampling(0).await);
+    let all = sampling(1_000_000).await;
+    let none = sampling(0).await;
     check(
         "traces.py",
         Some("requirements-full.txt"),

@@ -81,7 +81,8 @@ async fn compact_until_the_end(
     acknowledged: Arc<AtomicU64>,
     done: Arc<AtomicBool>,
 ) -> i64 {
-    let (mut compacted, mut seen) = (0, 0);
+    let mut compacted = 0;
+    let mut seen = 0;
     while !done.load(Ordering::Relaxed) {
         if acknowledged.load(Ordering::Relaxed) < seen + 400 {
             tokio::task::yield_now().await;
@@ -111,13 +112,15 @@ fn value_of(kv: &cairn_proto::mvccpb::KeyValue) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_and_no_revision_is_given_twice_under_kill_9() {
-    let (rounds, seed) = (count(20, 100), seed());
+    let rounds = count(20, 100);
+    let seed = seed();
     let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
 
     let mut server = Server::start(Program::cairn()).await;
     let mut clients: Vec<Written> = (0..CLIENTS).map(|_| Written::default()).collect();
     let mut given: HashMap<i64, (String, u64)> = HashMap::new();
-    let (mut checked, mut restarts) = (0, Vec::new());
+    let mut checked = 0;
+    let mut restarts = Vec::new();
 
     // Compactions decide how many reads a round can check, so a run may need further rounds.
     for round in 0..rounds * 2 {
@@ -125,7 +128,8 @@ async fn nothing_acknowledged_is_lost_and_no_revision_is_given_twice_under_kill_
             break;
         }
         let target = random.random_range(800..3000);
-        let (acknowledged, reached) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
+        let acknowledged = Arc::new(AtomicU64::new(0));
+        let reached = Arc::new(Notify::new());
         let done = Arc::new(AtomicBool::new(false));
         let mut clients_kv = Vec::new();
         for _ in 0..4 {
@@ -189,7 +193,8 @@ async fn nothing_acknowledged_is_lost_and_no_revision_is_given_twice_under_kill_
                     let other = given.insert(found.mod_revision, (key.clone(), now));
                     assert!(other.is_none(), "round {round}: revision {} twice", found.mod_revision);
                 }
-                (*value, *revision) = (now, found.mod_revision);
+                *value = now;
+                *revision = found.mod_revision;
                 checked += 1;
             }
             written.under_way = None;

@@ -17,7 +17,8 @@ const WRITES: u64 = 300;
 const HUNG: Duration = Duration::from_secs(120);
 
 async fn add_learner(members: &mut Vec<Server>, program: &Program) {
-    let (mut learner, client) = (Server::idle(program.clone()), members[0].client().await);
+    let mut learner = Server::idle(program.clone());
+    let client = members[0].client().await;
     let request = MemberAddRequest { peer_urls: vec![learner.peer_url()], is_learner: true };
     accepted(async || client.cluster.clone().member_add(request.clone()).await).await;
     let all = members.iter().chain([&learner]).enumerate();
@@ -42,7 +43,8 @@ async fn clients_of_learners_see_one_order_while_leaders_die_and_learners_freeze
     let load = Load::start(&[members[3].url(), members[4].url()], scale::seed());
     for round in 0..scale::count(1, 20) {
         goes_on(&load, WRITES, "through learners").await;
-        let (killed, frozen) = (leader(&members[..3]).await, 3 + round % 2);
+        let killed = leader(&members[..3]).await;
+        let frozen = 3 + round % 2;
         members[killed].kill();
         goes_on(&load, WRITES, "after the leader's death").await;
         members[killed].restart().await;

@@ -314,7 +314,8 @@ async fn rounds(size: usize, rounds: usize, random: &mut ChaCha8Rng) -> Outcome 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_lose_nothing_and_show_one_order_whatever_is_done_to_their_processes() {
     let mut random = ChaCha8Rng::seed_from_u64(seed());
-    let (of_three, of_five) = (count(15, 40), count(5, 20));
+    let of_three = count(15, 40);
+    let of_five = count(5, 20);
     let three = rounds(3, of_three, &mut random).await;
     let five = rounds(5, of_five, &mut random).await;
 

@@ -63,7 +63,8 @@ fn check(program: &str, arguments: &[&Path]) {
 }
 
 fn output_of(program: &str, arguments: &[&Path]) -> String {
-    let (dir, program) = (tempdir().expect("a directory"), xtask::root().join("tests/shipped").join(program));
+    let dir = tempdir().expect("a directory");
+    let program = xtask::root().join("tests/shipped").join(program);
     let mut command = Command::new("timeout");
     command.args(["--signal=KILL", LIMIT_S, "unshare"]).args(APART).args(["/usr/bin/python3", "-uB"]);
     must(command.arg(program).args(arguments).current_dir(&dir))
@@ -111,7 +112,8 @@ fn debian() -> Option<PathBuf> {
     {
         return None;
     }
-    let (_alone, debian) = (MAKING.lock(), tools::target().join("debian.tar"));
+    let _alone = MAKING.lock();
+    let debian = tools::target().join("debian.tar");
     if !debian.exists() {
         // The package needs the C library of the machine that built it, so this is the same release.
         let line = r#". /etc/os-release; mmdebstrap --variant=apt --include=systemd,passwd --format=tar \

@@ -75,7 +75,8 @@ async fn all_are_of(servers: &[Server], version: &str) {
 
 /// Waits for `writes` more acknowledged writes.
 async fn more(count: &AtomicU64, writes: u64) {
-    let (begin, goal) = (Instant::now(), count.load(Ordering::Relaxed) + writes);
+    let begin = Instant::now();
+    let goal = count.load(Ordering::Relaxed) + writes;
     while count.load(Ordering::Relaxed) < goal {
         assert!(begin.elapsed() < WAIT_MAX, "writes stand still");
         tokio::time::sleep(POLL).await;
@@ -95,12 +96,14 @@ fn has_logged_since(server: &Server, log_bytes: usize, text: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_only_where_all_have_it() {
-    let (old, new) = (tools::cairn(), tools::cairn_next());
+    let old = tools::cairn();
+    let new = tools::cairn_next();
     let mut servers: Vec<Server> = (0..MEMBERS).map(|_| Server::idle(Program::cairn())).collect();
     Server::found_cluster(&mut servers).await;
     all_are_of(&servers, "3.7.0").await;
     let urls: Vec<String> = servers.iter().map(Server::url).collect();
-    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let count = Arc::new(AtomicU64::new(0));
     let writers: Vec<_> =
         (0..2).map(|writer| tokio::spawn(write(writer, urls.clone(), stop.clone(), count.clone()))).collect();
     more(&count, 50).await;
@@ -127,7 +130,8 @@ async fn a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_only
             tokio::time::sleep(POLL).await;
         }
         let log = server.log();
-        let (raised, used) = (log.find(r#""to":"3.8""#), log.find(LATER));
+        let raised = log.find(r#""to":"3.8""#);
+        let used = log.find(LATER);
         assert!(raised.expect("it says so") < used.expect("it says so"), "{log}");
         // Members of the two versions used the older protocol with each other, and now use the newer one.
         assert!(log.contains(r#""protocol":1"#) && log.contains(r#""protocol":2"#), "{log}");

@@ -136,7 +136,8 @@ struct Watcher {
 
 impl Watcher {
     fn wants(&self, event: &Event) -> bool {
-        let (kv, asked) = (event.kv.as_ref().expect("a kv"), &self.asked);
+        let kv = event.kv.as_ref().expect("a kv");
+        let asked = &self.asked;
         let inside = match &asked.range_end[..] {
             [] => kv.key == asked.key,
             [0] => kv.key >= asked.key,
@@ -173,7 +174,8 @@ fn random_range(random: &mut ChaCha8Rng) -> (Bytes, Bytes) {
         2 => (Bytes::new(), Bytes::from_static(b"\0")),
         3 => (random_key(random), Bytes::from_static(b"\0")),
         _ => {
-            let (one, two) = (random_key(random), random_key(random));
+            let one = random_key(random);
+            let two = random_key(random);
             if one < two { (one, two) } else { (two, one) }
         }
     }
@@ -197,7 +199,8 @@ fn random_write(random: &mut ChaCha8Rng) -> Write {
             Write::Delete(DeleteRangeRequest { key: random_key(random), ..DeleteRangeRequest::default() })
         }
         8 => {
-            let (key, range_end) = (random_key(random), random_key(random));
+            let key = random_key(random);
+            let range_end = random_key(random);
             Write::Delete(DeleteRangeRequest { key, range_end, prev_kv: false })
         }
         _ => {
@@ -267,7 +270,8 @@ async fn create(
             side.until("a watch below the compaction", |seen| seen[&id].end.is_some()).await;
         }
         let [left, right] = sides;
-        let (left, right) = (left.seen.remove(&id).expect("seen"), right.seen.remove(&id).expect("seen"));
+        let left = left.seen.remove(&id).expect("seen");
+        let right = right.seen.remove(&id).expect("seen");
         assert_eq!(left.end, right.end, "a watch below the compaction: {asked:?}");
         assert_eq!(right.end, Some((compacted, String::new())));
         assert!(left.events.is_empty() && right.events.is_empty(), "events below the compaction");
@@ -371,12 +375,16 @@ fn random_watcher(random: &mut ChaCha8Rng, watch_id: i64, now: i64, compacted: i
 #[tokio::test]
 async fn two_hundred_watchers_see_the_same_on_both_servers() {
     let Some(etcd) = tools::etcd() else { return };
-    let (goal, seed) = (count(100_000, 1_000_000), seed());
+    let goal = count(100_000, 1_000_000);
+    let seed = seed();
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut sides =
         [Side::start("etcd", Program::etcd(&etcd)).await, Side::start("cairn", Program::cairn()).await];
-    let (mut counts, mut history) = (Counts::default(), Vec::<Event>::new());
-    let (mut now, mut compacted, mut next_id) = (1, 0, 1);
+    let mut counts = Counts::default();
+    let mut history = Vec::<Event>::new();
+    let mut now = 1;
+    let mut compacted = 0;
+    let mut next_id = 1;
     let mut watchers: Vec<Watcher> = Vec::new();
 
     // The witness watches everything from the beginning, with previous values. Its events become the history.
@@ -402,7 +410,8 @@ async fn two_hundred_watchers_see_the_same_on_both_servers() {
         assert!(counts.events < goal * 3, "too few cases in so many events: {counts:?}");
         for _ in 0..random.random_range(20..60) {
             let next = random_write(&mut random);
-            let (left, right) = (write(&mut sides[0], &next).await, write(&mut sides[1], &next).await);
+            let left = write(&mut sides[0], &next).await;
+            let right = write(&mut sides[1], &next).await;
             assert_eq!(left, right, "the revision of a write");
             now = left;
         }
@@ -451,7 +460,8 @@ async fn two_hundred_watchers_see_the_same_on_both_servers() {
         let mut aims = counts.tombstone_at_compaction == 0 && compacted > 0;
         while watchers.len() < WATCHERS {
             next_id += 1;
-            let asked = if std::mem::take(&mut aims) {
+            let asked = if aims {
+                aims = false;
                 let range_end = Bytes::from_static(b"\0");
                 WatchCreateRequest {
                     range_end,

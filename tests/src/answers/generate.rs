@@ -90,7 +90,8 @@ impl RequestGenerator {
             940..955 => Request::Revoke(LeaseRevokeRequest { id: self.lease() }),
             955..970 => Request::KeepAlive(LeaseKeepAliveRequest { id: self.lease() }),
             970..990 => {
-                let (id, keys) = (self.lease(), self.chance(50));
+                let id = self.lease();
+                let keys = self.chance(50);
                 Request::TimeToLive(LeaseTimeToLiveRequest { id, keys })
             }
             _ => Request::Leases,
@@ -149,7 +150,8 @@ impl RequestGenerator {
     }
 
     fn revision(&mut self) -> i64 {
-        let (now, compacted) = (self.now, self.compacted);
+        let now = self.now;
+        let compacted = self.compacted;
         let near = [0, 0, -1, 1, compacted - 1, compacted, compacted + 1, now - 1, now, now + 1, now + 1000];
         if self.chance(60) {
             *near.choose(&mut self.rng).expect("there are some")

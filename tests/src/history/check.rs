@@ -383,7 +383,8 @@ mod tests {
             }),
         ];
         for (line, (what, change)) in table.iter().enumerate() {
-            let (mut ops, mut events) = (ops(), events());
+            let mut ops = ops();
+            let mut events = events();
             change(&mut ops, &mut events);
             // The change of an unanswered request must be complete too.
             if *what == "revision 3 has" {

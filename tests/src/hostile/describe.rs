@@ -61,7 +61,8 @@ impl Descriptors {
     /// If it is no descriptor set.
     pub fn read() -> Descriptors {
         let set = FileDescriptorSet::decode(cairn_proto::DESCRIPTOR_SET).expect("the build wrote this set");
-        let (mut messages, mut rpcs) = (BTreeMap::new(), Vec::new());
+        let mut messages = BTreeMap::new();
+        let mut rpcs = Vec::new();
         for file in &set.file {
             for message in &file.message_type {
                 take(file.package(), message, &mut messages);

@@ -106,9 +106,9 @@ fn is_listed(answer: &Answer) -> bool {
         let codes = [error.code, UNKNOWN];
         sent && error.code != NO_STATUS && codes.contains(code) && error.text == text
     };
-    *code == 0
-        || errors::ALL.iter().any(listed)
-        || *code == RESOURCE_EXHAUSTED && text.starts_with("grpc: received message larger than max")
+    let is_too_large =
+        *code == RESOURCE_EXHAUSTED && text.starts_with("grpc: received message larger than max");
+    *code == 0 || errors::ALL.iter().any(listed) || is_too_large
 }
 
 /// Puts gRPC's head of five bytes before a message.

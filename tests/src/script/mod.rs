@@ -141,7 +141,8 @@ async fn run(script: &Script, program: &Program, reference: bool, file: &str) {
             session = None;
         }
         let session = session.get_or_insert(Session::new(Server::start(program.clone()).await).await);
-        let (mut expected, mut actual) = (String::new(), String::new());
+        let mut expected = String::new();
+        let mut actual = String::new();
         for step in &section.steps {
             let Step::Command { line, answer } = step else { continue };
             let answered = section.answer(session, line).await;
@@ -161,7 +162,8 @@ async fn run(script: &Script, program: &Program, reference: bool, file: &str) {
 
 /// Shows both texts line by line, up to a few lines after the first difference.
 fn difference(expected: &str, actual: &str) -> String {
-    let (mut e, mut a) = (expected.lines(), actual.lines());
+    let mut e = expected.lines();
+    let mut a = actual.lines();
     let mut out = String::new();
     loop {
         match (e.next(), a.next()) {

@@ -79,7 +79,9 @@ impl Words {
     fn list(&mut self) -> Vec<Words> {
         let open = self.words.remove(0);
         assert!(open.mark && open.bytes == b"(", "{:?}: a ( is missing", self.line);
-        let (mut depth, mut items, mut item) = (1, Vec::new(), Vec::new());
+        let mut depth = 1;
+        let mut items = Vec::new();
+        let mut item = Vec::new();
         while depth > 0 {
             assert!(!self.words.is_empty(), "{:?}: a ) is missing", self.line);
             let word = self.words.remove(0);
@@ -177,8 +179,9 @@ pub fn range(words: &mut Words) -> RangeRequest {
 
 /// Parses `KEY VALUE [lease=] [prev] [ignore_value] [ignore_lease]`. `VALUE` may be `BYTE*COUNT`.
 pub fn put(words: &mut Words) -> PutRequest {
-    let (prev_kv, ignore_value, ignore_lease) =
-        (words.flag("prev"), words.flag("ignore_value"), words.flag("ignore_lease"));
+    let prev_kv = words.flag("prev");
+    let ignore_value = words.flag("ignore_value");
+    let ignore_lease = words.flag("ignore_lease");
     PutRequest {
         lease: words.number_or_0("lease"),
         key: words.bytes(),

@@ -107,7 +107,9 @@ impl Session {
             "observe" => self.observe(words).await,
             "restart" => self.restart(words).await,
             "bg" => {
-                let (id, mut rest, client) = (words.text(), words.clone(), self.client.clone());
+                let id = words.text();
+                let mut rest = words.clone();
+                let client = self.client.clone();
                 *words = Words::parse("");
                 let call = async move {
                     let command = rest.text();
@@ -285,7 +287,8 @@ async fn unary(client: &Client, name: &str, words: &mut Words) -> Lines {
             vec![format!("{} hash {} compacted {}", show::header(&r.header), r.hash, r.compact_revision)]
         }
         "grant" => {
-            let (id, ttl) = (words.number(), words.number());
+            let id = words.number();
+            let ttl = words.number();
             let r = client.lease.lease_grant(LeaseGrantRequest { ttl, id }).await?.into_inner();
             let id = if id == 0 {
                 if r.id > 0 { "some".into() } else { format!("bad {}", r.id) }
@@ -357,7 +360,7 @@ async fn now(client: &mut Client) -> Result<i64, Status> {
 fn time_left(ttl: i64, granted: i64) -> String {
     match ttl {
         -1 => "ttl -1".to_owned(),
-        ttl if (0..granted).contains(&ttl) || granted > 0 && ttl == granted => "ttl left".to_owned(),
+        ttl if (0..granted).contains(&ttl) || (granted > 0 && ttl == granted) => "ttl left".to_owned(),
         ttl => format!("ttl {ttl}"),
     }
 }
@@ -365,10 +368,12 @@ fn time_left(ttl: i64, granted: i64) -> String {
 /// Runs `stream …` like `get`. Joins the chunks, because their sizes are not specified (KV-30).
 async fn range_stream(client: &mut Client, words: &mut Words) -> Lines {
     let mut stream = client.kv.range_stream(parse::range(words)).await?.into_inner();
-    let (mut kvs, mut last) = (Vec::new(), None);
+    let mut kvs = Vec::new();
+    let mut last = None;
     while let Some(chunk) = stream.message().await? {
         let response = chunk.range_response.ok_or_else(|| Status::internal("a chunk without a response"))?;
-        if let Some(before) = last.replace(response.clone())
+        let before = last.replace(response.clone());
+        if let Some(before) = before
             && (before.header.is_some() || before.more || before.count != 0)
         {
             return Ok(vec![format!("a chunk before the last has more than pairs: {before:?}")]);
@@ -438,7 +443,8 @@ async fn election(client: &mut Client, command: &str, words: &mut Words) -> Line
             let request = CampaignRequest { name: words.bytes(), lease, value: words.bytes() };
             let r = client.election.campaign(request).await?.into_inner();
             let l = r.leader.unwrap_or_default();
-            let (name, key) = (show::bytes(&l.name), show::bytes(&l.key));
+            let name = show::bytes(&l.name);
+            let key = show::bytes(&l.key);
             vec![format!("{} {name} {key} {} {}", show::header(&r.header), l.rev, l.lease)]
         }
         "proclaim" => {

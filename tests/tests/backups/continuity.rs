@@ -51,7 +51,8 @@ async fn a_stop_saves_the_last_changes_and_the_next_run_goes_on_without_a_base()
     // One revision that is larger than a response of the member, and than an object.
     fill(&member, &"long/".repeat(200), 10_000, 0).await;
     tool.ok("del long/ --prefix").await;
-    let (end, _backup) = (tool.put("k after").await, tool.start_backup("b", "").await);
+    let end = tool.put("k after").await;
+    let _backup = tool.start_backup("b", "").await;
     assert_eq!(
         (spans(&tool).await, read(&backup.log).matches("saved a base").count()),
         (vec![vec![(1, end)]], 1)
@@ -75,7 +76,8 @@ async fn the_bases_of_an_idle_cluster_leave_no_time_that_cannot_be_restored() {
 #[tokio::test]
 async fn an_outage_is_bridged_by_the_buffer_and_beyond_it_leaves_a_gap_that_is_told() {
     let member = Server::start(Program::cairn()).await;
-    let (tool, port) = (Cairnctl::new([&member]), free_port());
+    let tool = Cairnctl::new([&member]);
+    let port = free_port();
     let flags =
         format!("--buffer=1MiB --interval=50ms --listen-metrics=127.0.0.1:{port} --metrics-file=metrics");
     let backup = tool.start_backup("b", &flags).await;

@@ -141,7 +141,9 @@ impl Site {
         );
         let mut revision = Value::Null;
         for (at, member) in members.iter().enumerate() {
-            let (dir, url, cluster) = (member.data_dir(), member.peer_url(), urls.join(","));
+            let dir = member.data_dir();
+            let url = member.peer_url();
+            let cluster = urls.join(",");
             let flags =
                 format!("--name=m{at} --initial-advertise-peer-urls={url} --initial-cluster={cluster}");
             let line =
@@ -158,7 +160,8 @@ async fn play(seed: u64, s3: &mut S3Server) {
     let members = Vec::from_iter(
         Server::start_cluster(&Program::cairn(), 3).await.into_iter().map(|(_, member)| member),
     );
-    let (workload, mut session) = (Workload::new(seed), Session::new(&members));
+    let workload = Workload::new(seed);
+    let mut session = Session::new(&members);
     workload.enable_auth(&mut session).await;
     workload.send_mixed(&mut session, 100).await;
     let mut tool = Cairnctl::new(&members);
@@ -194,12 +197,13 @@ async fn play(seed: u64, s3: &mut S3Server) {
     sleep(Duration::from_millis(rng.random_range(0..3000))).await;
     writer.abort();
     site.members.iter_mut().for_each(Server::kill);
-    let (destroyed_at, _) = (Instant::now(), site.backup.take());
+    let destroyed_at = Instant::now();
+    site.backup = None;
     println!("{}", read(&site.tool.path("backup.log")));
 
     let (restored, revision) = site.restore().await;
-    let (record, times) =
-        (site.load.workload.record.borrow().clone(), site.load.acknowledged_at.borrow().clone());
+    let record = site.load.workload.record.borrow().clone();
+    let times = site.load.acknowledged_at.borrow().clone();
     let required = times.partition_point(|at| destroyed_at - *at > LOSS_MAX);
     for member in &restored {
         let expectation = Expectation { record: &record, required, bump: 0, new_root_password: None };

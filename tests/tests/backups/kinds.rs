@@ -103,7 +103,8 @@ async fn takes(tool: &Cairnctl, command: &str, place: &str) -> bool {
 
 #[tokio::test]
 async fn each_command_takes_each_kind_of_backup() {
-    let (Some(s3), Some(etcd)) = (S3Server::start().await, tools::etcd()) else { return };
+    let Some(s3) = S3Server::start().await else { return };
+    let Some(etcd) = tools::etcd() else { return };
     let member = Server::start(Program::cairn()).await;
     put_keys(&member).await;
     let mut tool = Cairnctl::new([&member]);

@@ -70,7 +70,8 @@ async fn measure_clients(member: &Server, tool: &Cairnctl) {
 
 #[tokio::test]
 async fn a_large_backup_is_measured_beside_its_clients_and_restored_beside_etcd() {
-    let (Some(s3), Some(old)) = (S3Server::start().await, tools::etcd()) else { return };
+    let Some(s3) = S3Server::start().await else { return };
+    let Some(old) = tools::etcd() else { return };
     let newest = scale::is_full().then(|| tools::etcd_3_7().zip(tools::etcd_3_7_tools())).flatten();
     let (etcd, etcdutl, version) =
         newest.map_or((old.etcd, old.etcdutl, "3.5"), |(etcd, bin)| (etcd, bin.join("etcdutl"), "3.7"));
@@ -78,8 +79,8 @@ async fn a_large_backup_is_measured_beside_its_clients_and_restored_beside_etcd(
     load(&member, &["--seconds=0".to_owned(), format!("--objects={}", scale::count(3000, 1_000_000))]).await;
     let mut tool = Cairnctl::new([&member]);
     tool.variables = s3::variables(s3.port);
-    let (began, backup) =
-        (Instant::now(), tool.spawn(&format!("backup {TARGET} --continuous --base-rate=1GiB"), "backup.log"));
+    let began = Instant::now();
+    let backup = tool.spawn(&format!("backup {TARGET} --continuous --base-rate=1GiB"), "backup.log");
     backup.wait_for("saved a base").await;
     println!("score: backup.base-without-load {:.1?}", began.elapsed());
     drop(backup);
@@ -93,7 +94,8 @@ async fn a_large_backup_is_measured_beside_its_clients_and_restored_beside_etcd(
     drop(member);
 
     tool.ok(&format!("restore {TARGET} --snapshot=point.db --storage-version={version}")).await;
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..scale::count(1, 3) {
         let began = Instant::now();
         let (restored, report) = tool.restore(TARGET, "").await;
@@ -102,8 +104,9 @@ async fn a_large_backup_is_measured_beside_its_clients_and_restored_beside_etcd(
 
         let program =
             Program { path: etcd.clone(), args: vec![QUOTA.to_owned()], env: Vec::new(), secure: false };
-        let (mut member, mut restore, began) =
-            (Server::idle(program), Command::new(&etcdutl), Instant::now());
+        let mut member = Server::idle(program);
+        let mut restore = Command::new(&etcdutl);
+        let began = Instant::now();
         restore
             .args(["snapshot", "restore", "point.db"])
             .args(member_flags(&member).split(' '))

@@ -264,8 +264,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 /// Writes `count` keys below a prefix, each with its number as its value and this much padding.
 async fn fill(member: &Server, prefix: &str, count: usize, padding: usize) {
     let put = |number: usize| {
-        let (key, value) =
-            (format!("{prefix}{number:06}").into(), format!("{number}{}", " ".repeat(padding)).into());
+        let key = format!("{prefix}{number:06}").into();
+        let value = format!("{number}{}", " ".repeat(padding)).into();
         pb::RequestOp {
             request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
                 key,

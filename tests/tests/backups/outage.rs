@@ -30,12 +30,15 @@ fn value_of(revision: i64) -> String {
 
 /// Writes and compacts until the outage is over. Returns the last revision.
 async fn write(member: &Server) -> i64 {
-    let (mut kv, mut ticks) = (member.client().await.kv, tokio::time::interval(WRITE_PERIOD));
-    let (end, mut revision) = (Instant::now() + OUTAGE, 1);
+    let mut kv = member.client().await.kv;
+    let mut ticks = tokio::time::interval(WRITE_PERIOD);
+    let end = Instant::now() + OUTAGE;
+    let mut revision = 1;
     while Instant::now() < end {
         ticks.tick().await;
         revision += 1;
-        let (key, value) = (format!("k{}", revision % KEYS).into(), value_of(revision).into());
+        let key = format!("k{}", revision % KEYS).into();
+        let value = value_of(revision).into();
         kv.put(pb::PutRequest { key, value, ..Default::default() }).await.expect("no write fails");
         if revision % REVISIONS_PER_COMPACTION == 0 {
             kv.compact(pb::CompactionRequest { revision, physical: false }).await.expect("it compacts");

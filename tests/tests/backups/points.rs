@@ -31,9 +31,11 @@ async fn write(
     session: &mut Session,
     rng: &mut ChaCha8Rng,
 ) -> Vec<(i64, [Timestamp; 2])> {
-    let (mut times, end) = (Vec::new(), Timestamp::now().as_second() + scale::count(10, 60) as i64);
+    let mut times = Vec::new();
+    let end = Timestamp::now().as_second() + scale::count(10, 60) as i64;
     while Timestamp::now().as_second() < end {
-        let (operation, sent) = (workload.draw_mixed(), Timestamp::now());
+        let operation = workload.draw_mixed();
+        let sent = Timestamp::now();
         workload.send(session, operation).await;
         times.push((workload.record.borrow().state.revision, [sent, Timestamp::now()]));
         tokio::time::sleep(Duration::from_millis(if rng.random_ratio(1, 400) { 1500 } else { 5 })).await;
@@ -68,15 +70,18 @@ async fn compare(member: &Server, record: &Record, revision: i64, bump: i64) {
 #[test]
 fn restores_to_fifty_revisions_and_times_equal_the_record() {
     block_on(async {
-        let (seed, Some(s3)) = (scale::seed(), S3Server::start().await) else { return };
-        let (mut rng, member) = (ChaCha8Rng::seed_from_u64(seed), Server::start(Program::cairn()).await);
-        let (workload, mut session, mut tool) =
-            (Workload::new(seed), Session::new([&member]), Cairnctl::new([&member]));
+        let seed = scale::seed();
+        let Some(s3) = S3Server::start().await else { return };
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let member = Server::start(Program::cairn()).await;
+        let workload = Workload::new(seed);
+        let mut session = Session::new([&member]);
+        let mut tool = Cairnctl::new([&member]);
         tool.variables = s3::variables(s3.port);
         workload.send_mixed(&mut session, 100).await;
         let flags = format!("--base-every=3s --recipient={}", new_age_key(&tool.path("key")));
-        let (_backup, first) =
-            (tool.start_backup(TARGET, &flags).await, workload.record.borrow().state.revision);
+        let _backup = tool.start_backup(TARGET, &flags).await;
+        let first = workload.record.borrow().state.revision;
         let first_second = next_second().await.as_second();
         let times = write(&workload, &mut session, &mut rng).await;
         let last_second = next_second().await.as_second();
@@ -141,7 +146,8 @@ fn a_bucket_that_throttles_and_has_over_a_thousand_objects_serves_backup_and_res
     block_on(async {
         let Some(s3) = S3Server::start().await else { return };
         let member = Server::start(Program::cairn()).await;
-        let (mut tool, mut client) = (Cairnctl::new([&member]), member.client().await);
+        let mut tool = Cairnctl::new([&member]);
+        let mut client = member.client().await;
         tool.variables = s3::variables(s3.port);
         let backup = tool.start_backup(TARGET, "--interval=1ms").await;
         let writer = tokio::task::spawn_local(async move {

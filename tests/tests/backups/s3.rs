@@ -80,7 +80,8 @@ impl S3Server {
             tools::skip(&format!("it needs `{name}` of {program:?}"));
             return None;
         }
-        let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
+        let dir = tempfile::tempdir().expect("a directory");
+        let port = free_port();
         let identity = serde_json::json!({"identities": [{
             "name": "test",
             "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}],

@@ -24,7 +24,8 @@ async fn every_member_knows_the_revision_of_a_time_after_a_restart_and_another_l
         Cairnctl::new([member]).put(&format!("app/k v{number}")).await;
         times.push((before, Timestamp::now()));
     }
-    let (end, leader) = (next_second().await, cluster::leader(&members).await);
+    let end = next_second().await;
+    let leader = cluster::leader(&members).await;
     members[leader].kill();
     members[leader].restart().await;
     for member in &members {

@@ -25,7 +25,8 @@ async fn grant(tool: &Cairnctl) -> String {
 async fn a_prefix_goes_back_in_one_revision_with_the_leases_that_still_live() {
     let member = Server::start(Program::cairn()).await;
     let tool = Cairnctl::new([&member]);
-    let (living, gone) = (grant(&tool).await, grant(&tool).await);
+    let living = grant(&tool).await;
+    let gone = grant(&tool).await;
     for put in [
         "app/changed old",
         "app/same same",
@@ -114,7 +115,8 @@ async fn a_key_that_changed_after_the_plan_is_never_overwritten() {
 async fn an_undo_of_many_transactions_continues_after_a_kill() {
     const KEYS: usize = 4000;
     let member = Server::start(Program::cairn().arg("--max-txn-ops=100")).await;
-    let (tool, client) = (Cairnctl::new([&member]), member.client().await);
+    let tool = Cairnctl::new([&member]);
+    let client = member.client().await;
     fill(&member, "k/", KEYS, 0).await;
     tool.ok("del k/ --prefix").await;
     let count = async || {

@@ -25,8 +25,8 @@ fn params(name: &str, years: Range<i32>) -> CertificateParams {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("an address");
     params.distinguished_name = Default::default();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) =
-        (date_time_ymd(years.start, 1, 1), date_time_ymd(years.end, 1, 1));
+    params.not_before = date_time_ymd(years.start, 1, 1);
+    params.not_after = date_time_ymd(years.end, 1, 1);
     params
 }
 
@@ -53,7 +53,8 @@ impl Files {
 
     /// Makes a certificate that has signed itself and may sign others, as `openssl req -x509` does.
     fn authority(&self, name: &str, years: Range<i32>) -> Issuer<'static, KeyPair> {
-        let (mut params, key) = (params(name, years), KeyPair::generate().expect("a key"));
+        let mut params = params(name, years);
+        let key = KeyPair::generate().expect("a key");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         self.write(name, &params.self_signed(&key).expect("signed").pem(), &key);
         Issuer::new(params, key)
@@ -71,7 +72,8 @@ impl Files {
         let named = |name: &str| {
             der(0x30, &[&der(0x31, &[&der(0x30, &[COMMON_NAME, &der(0x0c, &[name.as_bytes()])])])])
         };
-        let (serial, key) = (der(0x02, &[&[1]]), KeyPair::generate().expect("a key"));
+        let serial = der(0x02, &[&[1]]);
+        let key = KeyPair::generate().expect("a key");
         let dates = der(0x30, &[&der(0x17, &[b"000101000000Z"]), &der(0x18, &[b"22000101000000Z"])]);
         let public = key.subject_public_key_info();
         let signed = der(0x30, &[&serial, ECDSA_WITH_SHA256, &named("ca"), &dates, &named(name), &public]);
@@ -157,7 +159,8 @@ async fn a_self_signed_certificate_in_the_store_of_the_system_is_trusted() {
     let files = Files::new();
     files.authority("own", VALID);
     files.authority("other", VALID);
-    let (server, store) = (files.serve("own", None).await, files.0.path().join("store"));
+    let server = files.serve("own", None).await;
+    let store = files.0.path().join("store");
     fs::create_dir(&store).expect("ours");
     fs::copy(files.0.path().join("own.pem"), store.join("own.pem")).expect("ours");
     fs::write(store.join("bad.pem"), "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")

@@ -30,7 +30,8 @@ static JAVA: LazyLock<Result<String, String>> = LazyLock::new(|| {
     copy("transports/pom.xml", &to.join("pom.xml"))?;
     step(&to, "mvn", &["--batch-mode", "--quiet", FETCH, "-DoutputDirectory=."])?;
     let classes = format!("{0}:{0}/*", to.display());
-    let (transports, restarts) = (source("transports/Main.java"), source("restarts/Restarts.java"));
+    let transports = source("transports/Main.java");
+    let restarts = source("restarts/Restarts.java");
     step(&to, "javac", &["-cp", &classes, "-d", ".", &transports, &restarts])?;
     Ok(classes)
 });
@@ -100,7 +101,8 @@ pub fn h2spec() -> Built {
 }
 
 pub fn rust() -> Built {
-    let (from, to) = (source("rust"), folder("rust"));
+    let from = source("rust");
+    let to = folder("rust");
     step(&from, "protoc", &["--version"])?;
     step(&from, env!("CARGO"), &["build", "--quiet", "--locked", "--target-dir", &text(&to)])?;
     Ok((to.join("debug/cairn-client-story"), Vec::new()))

@@ -34,7 +34,8 @@ impl Listening {
         let dir = tempfile::tempdir().expect("a directory");
         let file = |name| text(&dir.path().join(name));
         let mut server = Server::idle(program);
-        let (first, (second, third)) = (server.url(), free_ports());
+        let first = server.url();
+        let (second, third) = free_ports();
         let urls = match transport {
             Transport::Tcp => first.clone(),
             Transport::Tls => format!("https://127.0.0.1:{second}"),

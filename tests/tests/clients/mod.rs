@@ -39,7 +39,8 @@ async fn tell(name: &str, build: fn() -> Built, parts: &[&str]) {
         let endpoint = url.strip_prefix("http://").expect("an URL");
         let output = Command::new("timeout").arg("120").arg(&program).args(&args).arg(endpoint).output();
         let output = output.expect("the client starts");
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let out = String::from_utf8_lossy(&output.stdout);
+        let err = String::from_utf8_lossy(&output.stderr);
         let told: Vec<&str> = out.lines().filter_map(|line| line.strip_prefix("ok ")).collect();
         assert!(output.status.success(), "{name} against {side}: {}\n{out}{err}", output.status);
         assert_eq!(told, parts, "{name} against {side}: a part is missing");

@@ -31,7 +31,8 @@ async fn check(name: &str, built: Built, transports: &[Transport]) {
         let mut command = Command::new("timeout");
         command.arg(LIMIT_S.to_string()).arg(&program).args(&args).args([&daemon.urls, &daemon.authority]);
         let output = command.output().expect("the client starts");
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let out = String::from_utf8_lossy(&output.stdout);
+        let err = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{name} on {transport:?}: {}\n{out}{err}", output.status);
         assert_eq!(out, "ok puts\nok lists\nok watches\nok leases\n", "{name} on {transport:?}");
         println!("client {name} on {transport:?}: ok");

@@ -49,7 +49,8 @@ pub struct Expectation<'a> {
 
 /// Returns the state of the record that the member has, with its number of operations, or else the first difference.
 pub async fn check(member: &Server, expectation: Expectation<'_>) -> Result<(usize, State), String> {
-    let (start, mut session) = (Instant::now(), Session::new([member]));
+    let start = Instant::now();
+    let mut session = Session::new([member]);
     let recorded = expectation.record.state.passwords.get("root").map(String::as_str);
     session.root_password = expectation.new_root_password.or(recorded).unwrap_or("none").to_owned();
     loop {
@@ -132,7 +133,8 @@ async fn compare_pairs(
     revision: i64,
     pairs: &BTreeMap<Bytes, KeyValue>,
 ) -> Result<(), CheckError> {
-    let (mut expected, mut key) = (pairs.values(), Bytes::from_static(&[0]));
+    let mut expected = pairs.values();
+    let mut key = Bytes::from_static(&[0]);
     loop {
         let request = pb::RangeRequest {
             key,

@@ -151,7 +151,9 @@ impl Drill {
     /// Writes rounds of small and large operations, with a restart of some member after some rounds.
     pub async fn write_history(&mut self, members: &mut [Server]) {
         const ROUNDS: usize = 3;
-        let (mut session, workload, size) = (Session::new(&*members), self.workload.clone(), self.plan.size);
+        let mut session = Session::new(&*members);
+        let workload = self.workload.clone();
+        let size = self.plan.size;
         self.world.remove_distance();
         if self.plan.auth {
             workload.enable_auth(&mut session).await;
@@ -323,7 +325,8 @@ pub fn initial_cluster(members: &[Server]) -> String {
 
 /// Returns the flags that make the directory of the member `index` of a new cluster.
 pub fn restore_flags(members: &[Server], index: usize) -> String {
-    let (dir, peer) = (members[index].data_dir(), members[index].peer_url());
+    let dir = members[index].data_dir();
+    let peer = members[index].peer_url();
     let cluster = initial_cluster(members);
     format!("--data-dir={} --name=m{index} {cluster} --initial-advertise-peer-urls={peer}", dir.display())
 }

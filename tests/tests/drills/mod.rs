@@ -61,7 +61,8 @@ fn no_drill_loses_an_acknowledged_write() {
 /// `CAIRN_SEED` names the first seed, and `CAIRN_DRILLS` their number.
 fn choose_plans() -> Vec<Plan> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let (first, count) = (number("CAIRN_SEED"), number("CAIRN_DRILLS"));
+    let first = number("CAIRN_SEED");
+    let count = number("CAIRN_DRILLS");
     if first.is_some() || count.is_some() || scale::is_full() {
         let count = count.unwrap_or(if first.is_some() { 1 } else { FULL_SEEDS });
         return (first.unwrap_or(0)..).take(count as usize).map(Plan::from_seed).collect();
@@ -128,7 +129,8 @@ fn the_seeds_of_ci_meet_every_kind_of_surrounding() {
 
 /// Returns whether the trouble struck, or `None` if the drill failed.
 fn play_in_thread(plan: Plan, etcd: &Etcd) -> Option<bool> {
-    let (start, etcd) = (Instant::now(), etcd.clone());
+    let start = Instant::now();
+    let etcd = etcd.clone();
     let play = move || {
         let mut drill = Drill::new(plan, etcd);
         block_on(procedures::play(&mut drill));
@@ -186,7 +188,8 @@ fn print_table(results: &[(Plan, Option<bool>)]) {
 fn a_large_cluster_loses_two_members_recovers_and_goes_back_to_etcd() {
     let Some(etcd) = tools::etcd() else { return };
     let size = if scale::is_full() { Size::Huge } else { Size::Medium };
-    let (procedure, trouble) = (Procedure::Recover, Trouble::None);
+    let procedure = Procedure::Recover;
+    let trouble = Trouble::None;
     let surroundings = Surroundings::default();
     let plan =
         Plan { seed: 0, procedure, trouble, size, members: 3, auth: true, etcd_3_7: false, surroundings };
@@ -212,9 +215,11 @@ fn the_checker_finds_each_kind_of_loss() {
     let mut drill = Drill::new(plan, etcd);
     block_on(async {
         let members = drill.cluster_with_history(&drill.cairn_program()).await;
-        let (workload, mut session) = (drill.workload.clone(), session::Session::new(&members));
+        let workload = drill.workload.clone();
+        let mut session = session::Session::new(&members);
         let user = |password: &str| Operation::AddUser { name: "ann".into(), password: password.into() };
-        let (old_value, new_value) = (workload.draw_bulk(9, 9), workload.draw_bulk(9, 9));
+        let old_value = workload.draw_bulk(9, 9);
+        let new_value = workload.draw_bulk(9, 9);
         let delete = Operation::Write { delete_prefix: Some("k/".into()), puts: Vec::new() };
         for operation in [user("first"), old_value, delete] {
             workload.send(&mut session, operation).await;

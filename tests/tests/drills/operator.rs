@@ -144,7 +144,8 @@ impl Moment {
 impl Drill {
     /// Runs a step until it has succeeded, and returns what it printed. The trouble may strike one of `members`.
     pub async fn run(&mut self, mut step: Step<'_>, members: &mut [Server]) -> String {
-        let (mut stdout, mut failing_since) = (String::new(), None);
+        let mut stdout = String::new();
+        let mut failing_since = None;
         loop {
             let had_result = step.has_result();
             let output = self.run_once(&mut step, members).await;
@@ -199,9 +200,11 @@ impl Drill {
         step.has_run = true;
         let mut tool =
             Tool::spawn(self.world.command(&step.program), &step.line, step.input, self.dir.path());
-        let (start, mut frozen) = (Instant::now(), None);
+        let start = Instant::now();
+        let mut frozen = None;
         let status = loop {
-            let (status, stdout) = (tool.status(), tool.stdout());
+            let status = tool.status();
+            let stdout = tool.stdout();
             if let Some(on_output) = &mut step.on_output {
                 on_output(&stdout);
             }

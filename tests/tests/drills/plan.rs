@@ -184,7 +184,8 @@ impl Plan {
     pub fn from_seed(seed: u64) -> Plan {
         use Size::*;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let (round, index) = (seed as usize / Procedure::ALL.len(), seed as usize % Procedure::ALL.len());
+        let round = seed as usize / Procedure::ALL.len();
+        let index = seed as usize % Procedure::ALL.len();
         let procedure = Procedure::ALL[index];
         let troubles: Vec<Trouble> = Trouble::ALL
             .iter()

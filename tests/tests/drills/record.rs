@@ -211,7 +211,8 @@ impl Record {
 
     /// Returns each state at `revision` that contains the first `required` operations, with its number of operations.
     pub fn states_at(&self, revision: i64, required: usize) -> Vec<(usize, State)> {
-        let (mut state, mut found) = (State::default(), Vec::new());
+        let mut state = State::default();
+        let mut found = Vec::new();
         let mut operations = self.acknowledged.iter().chain(&self.pending);
         for count in 0.. {
             if count >= required && state.revision == revision {

@@ -131,7 +131,8 @@ impl Session {
             match operation {
                 Operation::Write { delete_prefix, puts } => {
                     let delete = delete_prefix.iter().map(|prefix| {
-                        let (key, range_end) = (prefix.clone(), prefix_end(prefix));
+                        let key = prefix.clone();
+                        let range_end = prefix_end(prefix);
                         let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
                         request_op::Request::RequestDeleteRange(delete)
                     });

@@ -25,7 +25,8 @@ pub struct Tool {
 impl Tool {
     /// Starts `command` in `dir`, with the words of `line` as its arguments and `input` on its standard input.
     pub fn spawn(mut command: Command, line: &str, input: &str, dir: &Path) -> Tool {
-        let (stdout, stderr) = (dir.join("stdout"), dir.join("stderr"));
+        let stdout = dir.join("stdout");
+        let stderr = dir.join("stderr");
         let create = |path| File::create(path).expect("a file for the output");
         let mut child = ChildGuard::spawn(
             command
@@ -70,7 +71,8 @@ impl Tool {
         if matches!(proc("comm").trim(), "sh" | "env") {
             return false;
         }
-        let (status, stat) = (proc("status"), proc("stat"));
+        let status = proc("status");
+        let stat = proc("stat");
         let caught = status
             .lines()
             .find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:")?.trim(), 16).ok());

@@ -105,15 +105,18 @@ impl Workload {
 
     /// Draws a write of about `total_bytes`, in values of about `value_bytes`, to keys that are mostly new.
     pub fn draw_bulk(&self, total_bytes: usize, value_bytes: usize) -> Operation {
-        let (rng, record) = (&mut *self.rng.borrow_mut(), self.record.borrow());
+        let rng = &mut *self.rng.borrow_mut();
+        let record = self.record.borrow();
         let count = (total_bytes / value_bytes).clamp(1, PUTS_MAX);
         let puts = draw_puts(rng, &record.state, count, u32::MAX, value_bytes);
         Operation::Write { delete_prefix: None, puts }
     }
 
     pub fn draw_mixed(&self) -> Operation {
-        let (rng, record) = (&mut *self.rng.borrow_mut(), self.record.borrow());
-        let (state, number) = (&record.state, record.acknowledged.len());
+        let rng = &mut *self.rng.borrow_mut();
+        let record = self.record.borrow();
+        let state = &record.state;
+        let number = record.acknowledged.len();
         let drawn = match rng.random_range(0..100) {
             0..12 => draw_catalog_change(rng, state, number).filter(|change| {
                 self.changes_users
@@ -130,7 +133,8 @@ impl Workload {
             _ => None,
         };
         drawn.unwrap_or_else(|| {
-            let (count, value_bytes) = (rng.random_range(1..6), (1 << rng.random_range(0..14)) - 1);
+            let count = rng.random_range(1..6);
+            let value_bytes = (1 << rng.random_range(0..14)) - 1;
             Operation::Write { delete_prefix: None, puts: draw_puts(rng, state, count, 400, value_bytes) }
         })
     }
@@ -146,13 +150,11 @@ fn draw_puts(rng: &mut ChaCha8Rng, state: &State, count: usize, keys: u32, value
             key.extend(&NOISE[..600]);
         }
         let start = rng.random_range(0..VALUE_BYTES_MAX);
-        let lease =
-            state.catalog.leases.keys().choose(rng).filter(|_| keys < u32::MAX && rng.random_ratio(1, 5));
-        let put = Put {
-            key: key.into(),
-            value: NOISE.slice(start..start + value_bytes),
-            lease: lease.map_or(0, |id| *id),
+        let lease = match state.catalog.leases.keys().choose(rng) {
+            Some(id) if keys < u32::MAX && rng.random_ratio(1, 5) => *id,
+            _ => 0,
         };
+        let put = Put { key: key.into(), value: NOISE.slice(start..start + value_bytes), lease };
         puts.insert(put.key.clone(), put);
     }
     puts.into_values().collect()
@@ -162,7 +164,8 @@ fn draw_puts(rng: &mut ChaCha8Rng, state: &State, count: usize, keys: u32, value
 fn draw_catalog_change(rng: &mut ChaCha8Rng, state: &State, number: usize) -> Option<Operation> {
     let catalog = &state.catalog;
     let user = catalog.users.keys().filter(|name| *name != "root").choose(rng).cloned();
-    let (role, password) = (catalog.roles.keys().choose(rng).cloned(), format!("password-{number}"));
+    let role = catalog.roles.keys().choose(rng).cloned();
+    let password = format!("password-{number}");
     Some(match rng.random_range(0..12) {
         0..4 => Operation::GrantLease { id: number as i64 + 1, ttl_s: TTL_MIN_S + number as i64 },
         4..6 => Operation::RevokeLease(*catalog.leases.keys().choose(rng)?),

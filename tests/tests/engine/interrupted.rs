@@ -50,7 +50,8 @@ async fn after_a_signal_no_member_starts_and_the_same_import_brings_back_keys_an
     let file = temp.path().join("export");
     std::fs::write(&file, &export).expect("writes");
     let mut new = Server::idle(Program::cairn());
-    let (dir, urls) = (new.data_dir(), format!("--initial-advertise-peer-urls={}", new.peer_url()));
+    let dir = new.data_dir();
+    let urls = format!("--initial-advertise-peer-urls={}", new.peer_url());
     let import = ["import", "-", text(&dir), &urls];
     for (signal, status) in [(Signal::INT, Some(130)), (Signal::TERM, Some(143)), (Signal::KILL, None)] {
         // The import gets its first line, and then waits for the next.
@@ -83,7 +84,8 @@ async fn after_a_signal_no_member_starts_and_the_same_import_brings_back_keys_an
 #[tokio::test]
 async fn a_killed_restore_with_its_own_log_directory_is_finished_by_the_same_command() {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    let (backup, log) = (temp.path().join("backup"), temp.path().join("log"));
+    let backup = temp.path().join("backup");
+    let log = temp.path().join("log");
     let mut server = Server::start(Program::cairn()).await;
     on(&server, "put kept 1");
     let dir = server.data_dir();

@@ -21,12 +21,16 @@ async fn members_that_begin_with_different_states_never_get_one_cluster_id() {
     let temp = tempfile::tempdir().expect("a temporary directory");
     let mut old = Server::start(Program::cairn()).await;
     on(&old, "user add root:old");
-    let (dir, backup, behind) = (old.data_dir(), temp.path().join("backup"), temp.path().join("behind"));
+    let dir = old.data_dir();
+    let backup = temp.path().join("backup");
+    let behind = temp.path().join("behind");
     engine(&["backup", text(&dir), text(&backup)], 0);
     engine(&["restore", text(&backup), text(&behind)], 0);
     on(&old, "put newer 1");
     old.kill();
-    let (dir, backup, behind) = (text(&dir), text(&backup), text(&behind));
+    let dir = text(&dir);
+    let backup = text(&backup);
+    let behind = text(&behind);
     let mut made = 0;
     let mut cluster_id = |line: &str, name: &str, input: &str| {
         made += 1;
@@ -69,7 +73,8 @@ async fn the_last_member_of_three_gives_a_cluster_with_a_new_root_password_and_a
 
     // The advice comes before anything is made.
     let refused = try_cairnctl(&recover(0), "\n");
-    let (out, err) = (String::from_utf8_lossy(&refused.stdout), String::from_utf8_lossy(&refused.stderr));
+    let out = String::from_utf8_lossy(&refused.stdout);
+    let err = String::from_utf8_lossy(&refused.stderr);
     assert!(out.contains("writes after revision 3") && out.contains("--bump-revision"), "{out}");
     assert!(err.contains("1 to 72 bytes") && err.ends_with("run the same command again\n"), "{err}");
     assert!(!refused.status.success() && !new[0].data_dir().join("member.partial").exists());

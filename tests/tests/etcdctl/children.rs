@@ -103,7 +103,8 @@ async fn a_command_under_watch_gets_the_revision_of_its_own_event() {
     for key in ["k1", "k2", "k3"] {
         revisions.insert(key, fixture.put(key).await);
     }
-    let (first, last) = (revisions["k1"], revisions["k3"]);
+    let first = revisions["k1"];
+    let last = revisions["k3"];
     let script = |from: i64| {
         let command = r#"echo $ETCD_WATCH_KEY $ETCD_WATCH_REVISION; [ $ETCD_WATCH_KEY != \"k3\" ]"#;
         format!("ctl watch --prefix k --rev={from} -- sh -c '{command}' | grep '^\"'")

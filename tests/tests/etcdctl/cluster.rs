@@ -281,7 +281,8 @@ async fn etcdctl_prints_the_same_about_three_members() {
     let mut cairn = Cluster::new(reference.etcdctl.clone(), &Program::cairn()).await;
     let mut differences = Vec::new();
     for (number, step) in STORY.iter().enumerate() {
-        let (expected, got) = (etcd.transcribe(step).await, cairn.transcribe(step).await);
+        let expected = etcd.transcribe(step).await;
+        let got = cairn.transcribe(step).await;
         let text = match step {
             Step::Tell(args) | Step::TellOne(_, args) | Step::Healthy(args) | Step::Done(args) => args,
             Step::Join(name) | Step::Kill(name) | Step::Ends(name) => name,

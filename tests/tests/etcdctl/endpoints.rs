@@ -35,7 +35,8 @@ fn forms(server: &Server) -> impl Iterator<Item = String> {
 #[tokio::test]
 async fn our_tool_takes_the_endpoints_that_etcds_takes() {
     let Some(etcd) = tools::etcd() else { return };
-    let (server, dir) = (Server::start(Program::cairn()).await, tempfile::tempdir().expect("a directory"));
+    let server = Server::start(Program::cairn()).await;
+    let dir = tempfile::tempdir().expect("a directory");
     let mut programs = vec![etcd.etcdctl, link_as_etcdctl(dir.path()), tools::cairnctl()];
     programs.extend(scale::is_full().then(tools::etcd_3_7_tools).flatten().map(|dir| dir.join("etcdctl")));
     let mut wrong = Vec::new();

@@ -117,7 +117,10 @@ fn parse(script: &str) -> Vec<(usize, Step, Option<String>)> {
 
 /// Splits a text into words as a shell does, but knows only `"…"`.
 fn words(text: &str) -> Vec<String> {
-    let (mut words, mut word, mut quoted, mut begun) = (Vec::new(), String::new(), false, false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quoted = false;
+    let mut begun = false;
     for c in text.chars() {
         match c {
             '"' => (quoted, begun) = (!quoted, true),
@@ -227,7 +230,8 @@ impl Teller {
             }
             Step::End { name, lines } => {
                 let running = self.running.remove(name).expect("it was started");
-                let (mut shown, deadline) = (String::new(), Instant::now() + HUNG);
+                let mut shown = String::new();
+                let deadline = Instant::now() + HUNG;
                 for _ in 0..*lines {
                     match running.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                         Ok(line) => shown.push_str(&format!("{line}\n")),
@@ -248,7 +252,8 @@ fn run(mut command: Command, input: &str) -> (i32, String, String) {
     if let Err(error) = written {
         assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe, "writing the input of etcdctl: {error}");
     }
-    let (mut out, mut err) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
+    let mut out = child.stdout.take().expect("piped");
+    let mut err = child.stderr.take().expect("piped");
     let reader = std::thread::spawn(move || {
         let mut text = String::new();
         out.read_to_string(&mut text).map(|_| text)
@@ -334,7 +339,8 @@ async fn transcribe_both(script: &str, certs: &str, flags: &[&str], of_cairn: &[
     let mut differences = Vec::new();
     let mut told = 0;
     for (number, step, rule) in &steps {
-        let (expected, got) = (etcd.transcribe(step), cairn.transcribe(step));
+        let expected = etcd.transcribe(step);
+        let got = cairn.transcribe(step);
         told += usize::from(!matches!(step, Step::Start { .. }));
         let text = match step {
             Step::Run { args, .. } | Step::Start { args, .. } => args,

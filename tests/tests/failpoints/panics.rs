@@ -131,7 +131,8 @@ impl Field {
             let mut kv = client.kv.clone();
             writers.push(tokio::spawn(async move {
                 for n in 0..GARBAGE / 8 {
-                    let (key, value) = (format!("garbage/{writer}"), format!("garbage {writer}.{n}"));
+                    let key = format!("garbage/{writer}");
+                    let value = format!("garbage {writer}.{n}");
                     let done = if n % 8 == 7 {
                         kv.delete_range(DeleteRangeRequest { key: key.into(), ..Default::default() })
                             .await
@@ -264,7 +265,10 @@ impl Field {
             let put = PutRequest { key: "big".into(), value: value.into(), ..PutRequest::default() };
             accepted(async || self.members[others[0]].client().await.kv.put(put.clone()).await).await;
             // Entries leave the log once a checkpoint before the newest one contains them.
-            for other in others.iter().filter(|_| n % 3 == 2) {
+            if n % 3 != 2 {
+                continue;
+            }
+            for other in &others {
                 let mut maintenance = self.members[*other].client().await.maintenance;
                 maintenance.defragment(DefragmentRequest {}).await.expect("folded");
             }

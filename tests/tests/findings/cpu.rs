@@ -76,7 +76,8 @@ async fn long_walks_leave_the_threads_that_take_in_heartbeats() {
     check("µs of CPU on the threads of connections, by keys", [2_500, 50_000], async |keys| {
         let server = filled(keys, 8).await;
         let mut kv = server.client().await.kv;
-        let (sort_order, sort_target) = (SortOrder::Descend as i32, SortTarget::Mod as i32);
+        let sort_order = SortOrder::Descend as i32;
+        let sort_target = SortTarget::Mod as i32;
         let newest = pb::RangeRequest { sort_order, sort_target, limit: 1, ..all() };
         let walks = async {
             for _ in 0..WALKS {
@@ -101,7 +102,8 @@ async fn a_login_does_not_scan_a_full_table_of_tokens() {
         let server = with_users(Program::cairn().arg("--auth-token-ttl=3600"), &users).await;
         let client = server.client().await;
         let logins = |user: &str, count| {
-            let (mut auth, request) = (client.auth.clone(), login(user, PASSWORD));
+            let mut auth = client.auth.clone();
+            let request = login(user, PASSWORD);
             async move {
                 for _ in 0..count {
                     auth.authenticate(request.clone()).await.expect("a token");

@@ -83,7 +83,8 @@ async fn guesses_wait_before_they_are_compared() {
     const BURST: u64 = 50;
     let early = measure("guesses compared before their turn, by guesses", [60, 100], async |guesses| {
         let server = with_users(Program::cairn().arg("--auth-failure-rate=1"), &[]).await;
-        let (client, begin) = (server.client().await, Instant::now());
+        let client = server.client().await;
+        let begin = Instant::now();
         let guess = |n| {
             let mut auth = client.auth.clone();
             async move { auth.authenticate(login("root", &format!("wrong{n}"))).await }
@@ -93,7 +94,8 @@ async fn guesses_wait_before_they_are_compared() {
         until(async || compared() >= BURST).await;
         rests(&server).await;
         // After the burst, each second that has begun allows one more guess.
-        let (compared, allowed) = (compared(), BURST + begin.elapsed().as_secs() + 1);
+        let compared = compared();
+        let allowed = BURST + begin.elapsed().as_secs() + 1;
         println!("{compared} of {guesses} guesses were compared, and the rate allows {allowed}");
         compared.saturating_sub(allowed)
     });

@@ -53,7 +53,8 @@ pub async fn filled(keys: u64, value_bytes: usize) -> Server {
     let server = Server::start(Program::cairn()).await;
     let mut kv = server.client().await.kv;
     let put = |n| {
-        let (key, value) = (format!("k/{n:06}").into(), vec![b'v'; value_bytes].into());
+        let key = format!("k/{n:06}").into();
+        let value = vec![b'v'; value_bytes].into();
         Op::RequestPut(pb::PutRequest { key, value, ..Default::default() })
     };
     for first in (0..keys).step_by(PUTS as usize) {

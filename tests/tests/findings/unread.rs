@@ -111,14 +111,15 @@ async fn lists_of_a_lease_wait_for_room_without_their_keys() {
         let key = format!("{number:020000}").into();
         client.kv.put(pb::PutRequest { key, lease, ..Default::default() }).await.expect("put");
     }
-    let (before, request) =
-        (anonymous_memory(server.pid()), pb::LeaseTimeToLiveRequest { id: lease, keys: true });
+    let before = anonymous_memory(server.pid());
+    let request = pb::LeaseTimeToLiveRequest { id: lease, keys: true };
     let unread =
         ask(&server, "/etcdserverpb.Lease/LeaseTimeToLive", GRPC, framed(&request.encode_to_vec()), 200)
             .await;
     // The share holds 21 answers. The daemon ends unread ones to make room for the next.
     let more_begin = async {
-        let (mut calls, mut begun) = (JoinSet::from_iter(unread), Vec::new());
+        let mut calls = JoinSet::from_iter(unread);
+        let mut begun = Vec::new();
         while begun.len() < 30 {
             begun.push(calls.join_next().await);
         }
@@ -156,7 +157,8 @@ async fn unread_snapshots_keep_a_backup_waiting_for_one_minute() {
     for response in ask(&server, "/etcdserverpb.Maintenance/Snapshot", GRPC, framed(&[]), 4).await {
         unread.push(response.await.expect("the snapshot begins"));
     }
-    let (began, mut maintenance) = (Instant::now(), server.client().await.maintenance);
+    let began = Instant::now();
+    let mut maintenance = server.client().await.maintenance;
     let fifth = tokio::time::timeout(TIMEOUT, maintenance.snapshot(pb::SnapshotRequest {})).await;
     fifth.expect("it gets its turn").expect("it begins");
     assert!(began.elapsed() > Duration::from_secs(30), "the unread ones did not hold the turns");

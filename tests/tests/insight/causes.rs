@@ -96,8 +96,8 @@ impl Drill {
 
 /// Builds the library that slows a process's syncs, or moves its clock.
 fn fault_library(dir: &Path, sync_delay_ms: u32, clock_offset_s: i32) -> PathBuf {
-    let (source, library) =
-        (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/insight/faults.c"), dir.join("faults.so"));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/insight/faults.c");
+    let library = dir.join("faults.so");
     let defines = [format!("-DSYNC_DELAY_MS={sync_delay_ms}"), format!("-DCLOCK_OFFSET_S={clock_offset_s}")];
     let built =
         Command::new("cc").args(defines).args(["-shared", "-fPIC", source, "-o"]).arg(&library).status();
@@ -108,7 +108,8 @@ fn fault_library(dir: &Path, sync_delay_ms: u32, clock_offset_s: i32) -> PathBuf
 async fn with_fault_on_m1(sync_delay_ms: u32, clock_offset_s: i32) -> Drill {
     let dir = tempfile::tempdir().expect("a directory");
     let library = fault_library(dir.path(), sync_delay_ms, clock_offset_s);
-    Drill::start(3, |at, server| server.set_env("LD_PRELOAD", library.to_str().filter(|_| at == 1))).await
+    Drill::start(3, |at, server| server.set_env("LD_PRELOAD", if at == 1 { library.to_str() } else { None }))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,7 +219,8 @@ async fn a_lost_quorum_is_named_and_so_is_a_cluster_that_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_quorum_is_named_although_nobody_can_log_in() {
     let mut drill = Drill::of_three().await;
-    let (stranger, root) = (drill.operator.clone(), drill.operator.enable_auth());
+    let stranger = drill.operator.clone();
+    let root = drill.operator.enable_auth();
     root.add_user("alice", "/a/");
     let (code, screen) = stranger.as_user("alice").screen(&["status"]);
     assert!(code == 0 && screen.contains("Only the role root") && !screen.contains("DISK"));
@@ -260,7 +262,8 @@ async fn a_flooding_client_is_named_with_its_prefix() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_that_is_not_read_is_named_until_it_has_caught_up() {
     let drill = Drill::start(1, |_, _| ()).await;
-    let (mut watcher, writer) = (drill.servers[0].client().await, drill.servers[0].client().await);
+    let mut watcher = drill.servers[0].client().await;
+    let writer = drill.servers[0].client().await;
     let watch = pb::WatchCreateRequest { key: HOSTILE.into(), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) };
     let mut events = watcher.watch.watch(tokio_stream::iter([request])).await.expect("a stream").into_inner();
@@ -289,8 +292,8 @@ async fn status_shows_what_etcd_tells() {
 
 #[test]
 fn the_test_of_a_disk_refuses_a_slow_one_and_one_in_memory_and_leaves_nothing() {
-    let (dir, tools_dir) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let tools_dir = tempfile::tempdir().expect("a directory");
     let test = |path: &Path, library: &Path| {
         let mut command = Operator(Vec::new()).command(&["doctor", "--json", "--data-dir"]);
         let output = command.arg(path).env("LD_PRELOAD", library).output().expect("cairnctl runs");

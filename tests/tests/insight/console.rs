@@ -14,10 +14,12 @@ use std::{
 fn request(server: &Server, method_and_path: &str, headers: &[&str]) -> String {
     let address = format!("127.0.0.1:{}", server.client_port());
     let host = format!("host: {address}");
-    let own_host = [&*host].into_iter().filter(|_| !headers.iter().any(|header| header.starts_with("host")));
+    let names_host = headers.iter().any(|header| header.starts_with("host"));
+    let own_host = if names_host { None } else { Some(&*host) };
     let headers: String =
-        own_host.chain(headers.iter().copied()).map(|header| format!("{header}\r\n")).collect();
-    let (mut stream, mut response) = (TcpStream::connect(address).expect("it listens"), String::new());
+        own_host.into_iter().chain(headers.iter().copied()).map(|header| format!("{header}\r\n")).collect();
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    let mut response = String::new();
     write!(stream, "{method_and_path} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n").expect("sent");
     stream.read_to_string(&mut response).expect("answered");
     response

@@ -29,14 +29,17 @@ fn sums(node: &Value) -> [u64; 4] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn top_and_du_find_one_heavy_user_and_prefix_among_many() {
-    let (keys, clients) = (scale::count(20_000, 1_000_000), scale::count(40, 1000));
+    let keys = scale::count(20_000, 1_000_000);
+    let clients = scale::count(40, 1000);
     let server = Server::start(Program::cairn().arg("--bcrypt-cost=4")).await;
-    let (operator, mut client) = (Operator::of([&server]), server.client().await);
+    let operator = Operator::of([&server]);
+    let mut client = server.client().await;
     fill(&client, (0..keys).map(|number| put(format!("/t/{number:07}/k"), 20))).await;
     fill(&client, (0..keys / 200).map(|number| put(format!("/t/z/{number}"), 400))).await;
     operator.add_user("heavy", "/t/");
     for number in 0..clients {
-        let (name, password) = (format!("light-{number}"), "user-password".to_owned());
+        let name = format!("light-{number}");
+        let password = "user-password".to_owned();
         client
             .auth
             .user_add(pb::AuthUserAddRequest { name: name.clone(), password, ..Default::default() })
@@ -48,7 +51,8 @@ async fn top_and_du_find_one_heavy_user_and_prefix_among_many() {
             .await
             .expect("granted");
     }
-    let (root, mut load) = (operator.enable_auth(), JoinSet::new());
+    let root = operator.enable_auth();
+    let mut load = JoinSet::new();
     for number in 0..=clients {
         // One client makes a tenth of all requests. The others each read another key every time.
         let is_heavy = number == clients;
@@ -134,7 +138,8 @@ async fn du_agrees_with_engine_stats_before_and_after_a_compaction() {
 #[tokio::test(flavor = "multi_thread")]
 async fn du_shows_a_user_only_what_the_user_may_read() {
     let server = Server::start(Program::cairn().arg("--bcrypt-cost=4")).await;
-    let (operator, client) = (Operator::of([&server]), server.client().await);
+    let operator = Operator::of([&server]);
+    let client = server.client().await;
     for value_bytes in [10, 20] {
         fill(
             &client,
@@ -143,8 +148,9 @@ async fn du_shows_a_user_only_what_the_user_may_read() {
         .await;
     }
     operator.add_user("alice", "/a/");
-    let (root, alice, key_bytes) =
-        (operator.enable_auth(), operator.as_user("alice"), 3 + HOSTILE.len() as u64);
+    let root = operator.enable_auth();
+    let alice = operator.as_user("alice");
+    let key_bytes = 3 + HOSTILE.len() as u64;
     assert_eq!(sums(&alice.json(&["du"])), [1, key_bytes + 20, 1, key_bytes + 10]);
     assert_eq!(
         (sums(&alice.json(&["du", "/b/"])), sums(&root.json(&["du", "/b/"]))),
@@ -169,8 +175,9 @@ async fn top_follows_its_keys_without_colour_and_restores_the_terminal() {
         .env("NO_COLOR", "1");
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("`script` of util-linux runs");
-    let (mut keys, mut terminal, mut drawn) =
-        (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"), String::new());
+    let mut keys = child.stdin.take().expect("a pipe");
+    let mut terminal = child.stdout.take().expect("a pipe");
+    let mut drawn = String::new();
     for (awaited, key) in [("PREFIX", "5"), ("TOOK", "q"), ("\x1b[?1049l", "")] {
         let mut part = [0; 4096];
         while !drawn.contains(awaited) {

@@ -120,7 +120,7 @@ impl Operator {
 }
 
 fn assert_harmless(text: &str) {
-    assert!(!text.contains(|c: char| c.is_control() && c != '\n' || c == '\u{202e}'), "{text:?}");
+    assert!(!text.contains(|c: char| (c.is_control() && c != '\n') || c == '\u{202e}'), "{text:?}");
 }
 
 type TokenAdder = Box<dyn Fn(Request<()>) -> Result<Request<()>, Status> + Send + Sync>;

@@ -89,7 +89,8 @@ async fn found_cluster(fixture: &mut Fixture) {
 async fn add_member(fixture: &mut Fixture, index: usize, name: &str, figure_name: &str) {
     let voters = fixture.clients[..index].to_vec();
     let id = add_learner(&voters, &mut fixture.members[index], name).await;
-    let (begin, learner) = (Instant::now(), fixture.clients[index].clone());
+    let begin = Instant::now();
+    let learner = fixture.clients[index].clone();
     fixture.members[index].begin();
     let joining = async {
         let wanted = requests::revision(&voters).await;
@@ -134,7 +135,8 @@ async fn plant_difference(fixture: &mut Fixture) {
     let compact_every =
         if scale::is_full() { fixture.settings.compact_every } else { fixture.settings.steady };
     let load = RunningLoad::start("difference", fixture, compact_every).await;
-    let (clients, id) = (fixture.clients.clone(), member_id(fixture, ODD).await);
+    let clients = fixture.clients.clone();
+    let id = member_id(fixture, ODD).await;
     assert_eq!(alarms(&clients).await, [], "the members are equal so far");
     // The file may also have copies that nothing uses.
     while read_marker(&clients[ODD]).await == MARKER {
@@ -143,7 +145,8 @@ async fn plant_difference(fixture: &mut Fixture) {
             None => requests::defragment(&clients[ODD]).await,
         }
     }
-    let (begin, compactions) = (Instant::now(), load.compactions(fixture));
+    let begin = Instant::now();
+    let compactions = load.compactions(fixture);
     assert_eq!(read_marker(&clients[0]).await, MARKER, "the others have the right value");
     let raised = loop {
         match alarms(&clients).await {
@@ -161,7 +164,8 @@ async fn plant_difference(fixture: &mut Fixture) {
 /// Removes the odd member, ends its alarm, and adds a new member in its place.
 async fn replace_member(fixture: &mut Fixture) {
     fixture.start_members().await;
-    let (id, others) = (member_id(fixture, ODD).await, fixture.clients[..ODD].to_vec());
+    let id = member_id(fixture, ODD).await;
+    let others = fixture.clients[..ODD].to_vec();
     let remove =
         |mut other: Client| async move { other.cluster.member_remove(pb::MemberRemoveRequest { id }).await };
     change("the removal", &others, errors::MEMBER_NOT_FOUND.text, remove).await;
@@ -217,7 +221,8 @@ async fn kill_leader(fixture: &mut Fixture) {
 /// Checks that all members have the same hash of all their data, and no alarm.
 async fn compare_hashes(fixture: &mut Fixture) {
     fixture.start_members().await;
-    let (begin, revision) = (Instant::now(), requests::revision(&fixture.clients).await);
+    let begin = Instant::now();
+    let revision = requests::revision(&fixture.clients).await;
     let hash = |member: &Client| {
         let member = [member.clone()];
         let ask = move |mut member: Client| async move {

@@ -58,7 +58,8 @@ impl Compactor {
             ticks.tick().await;
             let revision = requests::revision(members).await;
             let size = requests::status(members).await.db_size_in_use as u64;
-            let (least, most) = (self.history.bytes / SLICE_PARTS.0, self.history.bytes / SLICE_PARTS.1);
+            let least = self.history.bytes / SLICE_PARTS.0;
+            let most = self.history.bytes / SLICE_PARTS.1;
             let grown = size.saturating_sub(self.history.store_bytes).clamp(least, most);
             let target = self.next_slice(grown).map_or(previous, |slice| slice.end);
             self.compact(members, target).await;
@@ -68,21 +69,23 @@ impl Compactor {
 
     /// Returns the oldest revisions of the fill that hold about `bytes`, or `None` if none are left.
     pub fn next_slice(&self, bytes: u64) -> Option<Range<i64>> {
-        let (Range { start, end }, compacted) =
-            (self.history.revisions.clone(), self.compacted.load(Relaxed));
+        let Range { start, end } = self.history.revisions.clone();
+        let compacted = self.compacted.load(Relaxed);
         let revisions = (end - start) as f64 * bytes as f64 / self.history.bytes.max(1) as f64;
         (compacted < end).then(|| compacted..end.min(compacted + (revisions as i64).max(1)))
     }
 
     pub async fn compact(&self, members: &[Client], revision: i64) {
-        let (begin, before) = (Instant::now(), self.compacted.fetch_max(revision, Relaxed));
+        let begin = Instant::now();
+        let before = self.compacted.fetch_max(revision, Relaxed);
         if revision <= before {
             return;
         }
         requests::compact(members, revision).await;
         self.count.fetch_add(1, Relaxed);
         let size = requests::status(members).await.db_size_in_use as u64 / MB;
-        let (revisions, took) = (revision - before, begin.elapsed());
+        let revisions = revision - before;
+        let took = begin.elapsed();
         progress(format_args!("compacted {revisions} revisions of a store of {size} MB in {took:.1?}"));
     }
 }

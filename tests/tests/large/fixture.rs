@@ -56,8 +56,10 @@ impl Fixture {
     /// Prepares the members, and starts none.
     pub fn new(steps: &StepRunner, settings: Settings, count: usize) -> Fixture {
         let _runtime = steps.runtime.enter();
+        let program = Program::cairn();
         // A tool that must be built is built now, and not beside a measurement.
-        let (program, ..) = (Program::cairn(), tools::cairn_bench(), tools::engine());
+        tools::cairn_bench();
+        tools::engine();
         let quota = 2 * settings.store_bytes + QUOTA_SPARE_BYTES;
         let program = program.arg(format!("--quota-backend-bytes={quota}"));
         let cgroup = limit_memory(settings.memory_bytes).map(Arc::new);
@@ -85,12 +87,15 @@ impl Fixture {
 
     /// Starts the first member and fills it. `history_bytes` of its store are old values.
     pub async fn fill(&mut self, history_bytes: u64) {
-        let (wanted, free) = (self.settings.store_bytes * self.members.len() as u64 * 5 / 4, free_bytes());
+        let wanted = self.settings.store_bytes * self.members.len() as u64 * 5 / 4;
+        let free = free_bytes();
         assert!(free >= wanted, "TMPDIR has {} MB free, and {} MB are needed", free / MB, wanted / MB);
         self.start_member(0).await;
-        let (begin, first) = (Instant::now(), &self.clients[..1]);
+        let begin = Instant::now();
+        let first = &self.clients[..1];
         self.write_objects(history_bytes, 0).await;
-        let (start, live_bytes) = (requests::revision(first).await, self.size().await);
+        let start = requests::revision(first).await;
+        let live_bytes = self.size().await;
         if history_bytes > 0 {
             self.write_objects(history_bytes, live_bytes + history_bytes).await;
         }
@@ -98,7 +103,8 @@ impl Fixture {
         // defragmentation brings all into the file.
         requests::compact(first, start).await;
         requests::defragment(&first[0]).await;
-        let (end, store_bytes) = (requests::revision(first).await, self.size().await);
+        let end = requests::revision(first).await;
+        let store_bytes = self.size().await;
         seconds("fill.time", begin.elapsed());
         figure(
             "fill.store",
@@ -245,7 +251,8 @@ async fn monitor(members: Vec<Client>, ledger: Ledger, cgroup: Option<Arc<Memory
         let mut parts = Vec::new();
         for member in &members {
             parts.push(requests::try_status(member).await.map_or("no answer".to_owned(), |status| {
-                let (used, file) = (status.db_size_in_use as u64 / MB, status.db_size as u64 / MB);
+                let used = status.db_size_in_use as u64 / MB;
+                let file = status.db_size as u64 / MB;
                 let revision = status.header.unwrap_or_default().revision;
                 format!("{used} of {file} MB, revision {revision}, term {}", status.raft_term)
             }));

@@ -97,7 +97,8 @@ impl Ledger {
     pub async fn lost_writes(&self, member: &Client) -> Vec<String> {
         let entry = |write: &AcknowledgedWrite| (key_of(write.attempt).into_bytes(), write.revision);
         let mut missing: BTreeMap<Vec<u8>, i64> = self.state().writes.iter().map(entry).collect();
-        let (range_end, limit) = (PREFIX_END.into(), KEYS_PER_PAGE);
+        let range_end = PREFIX_END.into();
+        let limit = KEYS_PER_PAGE;
         let mut request = pb::RangeRequest { key: PREFIX.into(), range_end, limit, ..Default::default() };
         loop {
             let read = |mut member: Client| {
@@ -110,9 +111,9 @@ impl Ledger {
                     missing.remove(&pair.key[..]);
                 }
             }
-            match page.kvs.last().filter(|_| page.more) {
-                Some(last) => request.key = [&last.key[..], b"\0"].concat().into(),
-                None => return missing.keys().map(|key| String::from_utf8_lossy(key).into_owned()).collect(),
+            match page.kvs.last() {
+                Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
+                _ => return missing.keys().map(|key| String::from_utf8_lossy(key).into_owned()).collect(),
             }
         }
     }

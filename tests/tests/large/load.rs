@@ -54,9 +54,12 @@ impl RunningLoad {
         command.arg(format!("--pid={}", pids.join(","))).args(["--verify", "--warmup=0", "--interval=60s"]);
         let mut bench = ToolProcess::spawn(&mut command);
         bench.wait_for_load().await;
-        let (clients, compactor) = (fixture.clients[..members].to_vec(), fixture.compactor.clone());
-        let (term, compactions) = (requests::status(&clients).await.raft_term, compactor.count());
-        let (begin, mut tasks) = (Instant::now(), fixture.ledger.start_writers(&clients));
+        let clients = fixture.clients[..members].to_vec();
+        let compactor = fixture.compactor.clone();
+        let term = requests::status(&clients).await.raft_term;
+        let compactions = compactor.count();
+        let begin = Instant::now();
+        let mut tasks = fixture.ledger.start_writers(&clients);
         tasks.spawn(async move { compactor.keep_compacting(&clients, compact_every).await });
         fixture.ledger.wait_for_writes().await;
         RunningLoad { step, bench, tasks, begin, term, compactions }
@@ -92,9 +95,10 @@ impl RunningLoad {
             failed_requests: number(&load["failed"]),
             elections: (requests::status(&fixture.clients).await.raft_term - self.term) as f64,
         };
-        let (rate, longest) = (number(&load["per_second"]), number(&load["max_ms"]));
-        let (cores, anonymous) =
-            (number(&load["server"]["cpu_cores"]), number(&load["server"]["anonymous_mib"]));
+        let rate = number(&load["per_second"]);
+        let longest = number(&load["max_ms"]);
+        let cores = number(&load["server"]["cpu_cores"]);
+        let anonymous = number(&load["server"]["anonymous_mib"]);
         let LoadResult { p99_ms, failed_requests, elections } = result;
         figure(
             &format!("{step}.load"),

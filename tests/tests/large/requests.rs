@@ -24,7 +24,8 @@ pub async fn accepted<T, F>(what: &str, members: &[Client], request: impl Fn(Cli
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let (begin, mut complained) = (Instant::now(), Instant::now());
+    let begin = Instant::now();
+    let mut complained = Instant::now();
     for member in members.iter().cycle() {
         let refusal = match request(member.clone()).await {
             Ok(response) => return response.into_inner(),

@@ -77,9 +77,11 @@ struct WriteRate {
 impl WriteRate {
     /// Adds the writes of the time that `work` takes.
     async fn add<T>(&mut self, what: &str, fixture: &Fixture, work: impl Future<Output = T>) -> T {
-        let (first, begin) = (requests::revision(&fixture.clients).await, Instant::now());
+        let first = requests::revision(&fixture.clients).await;
+        let begin = Instant::now();
         let result = work.await;
-        let (writes, time) = (requests::revision(&fixture.clients).await - first, begin.elapsed());
+        let writes = requests::revision(&fixture.clients).await - first;
+        let time = begin.elapsed();
         progress(format_args!(
             "{what}: {:.0} writes/s for {time:.1?}",
             WriteRate { writes, time }.per_second()
@@ -100,12 +102,15 @@ async fn measure_compactions(fixture: &mut Fixture) {
     fixture.start_members().await;
     let window = WINDOW.min(fixture.settings.steady / 3);
     let mut writers = start_saturating_writers(fixture, window).await;
-    let (mut without, mut with) = (WriteRate::default(), WriteRate::default());
+    let mut without = WriteRate::default();
+    let mut with = WriteRate::default();
     without.add("without a purge", fixture, sleep(window)).await;
-    let (mut rounds, slice_bytes) = (0, fixture.compactor.history.bytes / SLICE_PART);
+    let mut rounds = 0;
+    let slice_bytes = fixture.compactor.history.bytes / SLICE_PART;
     while rounds < scale::count(1, 3) && with.time < PURGES_TIME_MAX / 2 {
         rounds += 1;
-        let (mut purging, time_left) = (pin!(purge(fixture, slice_bytes)), PURGES_TIME_MAX - with.time);
+        let mut purging = pin!(purge(fixture, slice_bytes));
+        let time_left = PURGES_TIME_MAX - with.time;
         if with.add("beside a purge", fixture, timeout(time_left, &mut purging)).await.is_err() {
             drop(writers);
             let begin = Instant::now();
@@ -116,7 +121,8 @@ async fn measure_compactions(fixture: &mut Fixture) {
         without.add("without a purge", fixture, sleep(window)).await;
     }
     assert_eq!(writers.exit_status(), None, "the writers have ended");
-    let (without_rate, with_rate) = (without.per_second(), with.per_second());
+    let without_rate = without.per_second();
+    let with_rate = with.per_second();
     figure(
         "compaction.writes-per-second",
         format_args!("{with_rate:.0} beside it, {without_rate:.0} without"),
@@ -178,7 +184,8 @@ async fn take_snapshot(fixture: &mut Fixture, steady_p99_ms: Option<f64>) {
     let mut last = stream.message().await.expect("the snapshot comes").expect("a first message");
     seconds("snapshot.first-byte", begin.elapsed());
     let announced = last.remaining_bytes + last.blob.len() as u64;
-    let (mut hash, mut bytes) = (Sha256::new(), 0);
+    let mut hash = Sha256::new();
+    let mut bytes = 0;
     // The last message is the checksum of the others.
     while let Some(next) = stream.message().await.expect("the snapshot goes on") {
         let before = bytes;

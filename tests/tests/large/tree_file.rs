@@ -47,7 +47,8 @@ pub fn unlisted_revisions(member: &Server) -> i64 {
 /// Changes five bytes of the last copy of [`MARKER`] in the file, and keeps the checksum of its page right. Returns
 /// their offset, or `None` if the file has no copy.
 pub fn change_marker(member: &Server) -> Option<u64> {
-    let (file, mut buffer) = (open(member), vec![0; READ_BYTES]);
+    let file = open(member);
+    let mut buffer = vec![0; READ_BYTES];
     let find = |read: u64| {
         let start = read * READ_BYTES as u64;
         let length = file.read_at(&mut buffer, start).expect("the file is read");

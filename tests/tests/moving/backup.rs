@@ -26,8 +26,8 @@ async fn backups_are_kept_by_count_and_age_and_a_failure_removes_none() {
     let Some(etcd) = tools::etcd() else { return };
     let mut server = Server::start(Program::cairn()).await;
     fill(&server, 500).await;
-    let (dir, metrics) =
-        (server.data_dir().with_file_name("backups"), server.data_dir().with_file_name("backup.prom"));
+    let dir = server.data_dir().with_file_name("backups");
+    let metrics = server.data_dir().with_file_name("backup.prom");
     let backup =
         format!("--endpoints={} backup {} --metrics-file={}", server.url(), dir.display(), metrics.display());
     (0..3).for_each(|_| drop(cairnctl(&backup)));
@@ -66,7 +66,8 @@ async fn a_schedule_outlives_its_member_and_counts_the_failures() {
         server.data_dir().with_file_name("backups").display()
     );
     let metric = |name: &str| -> u64 {
-        let (mut stream, mut text) = (TcpStream::connect(&address).expect("it listens"), String::new());
+        let mut stream = TcpStream::connect(&address).expect("it listens");
+        let mut text = String::new();
         stream
             .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
             .and_then(|()| stream.read_to_string(&mut text))
@@ -119,8 +120,8 @@ async fn a_store_that_shrinks_at_once_or_in_steps_leaves_one_large_backup() {
     for (steps, keep, reason) in [(&[90][..], 1, "100 to 10 keys"), (&[30, 55, 70][..], 2, "100 to 45 keys")]
     {
         let server = Server::start(Program::cairn()).await;
-        let (dir, at) =
-            (server.data_dir().with_file_name("backups"), format!("--endpoints={}", server.url()));
+        let dir = server.data_dir().with_file_name("backups");
+        let at = format!("--endpoints={}", server.url());
         let backup = format!("{at} backup {} --keep={keep}", dir.display());
         write(&server.client().await, 0..100, 10, 0).await;
         cairnctl(&backup);
@@ -140,7 +141,8 @@ async fn an_interrupted_backup_says_so_and_removes_what_a_killed_one_left() {
     let dir = tempfile::tempdir().expect("a directory");
     server.signal(Signal::STOP);
     for (signal, status) in [(Signal::INT, 130), (Signal::TERM, 143)] {
-        let (left_over, metrics) = (dir.path().join("cairn-backup.part"), dir.path().join("metrics"));
+        let left_over = dir.path().join("cairn-backup.part");
+        let metrics = dir.path().join("metrics");
         fs::write(&left_over, "half").expect("ours");
         let line = format!(
             "--endpoints={} --command-timeout=50ms backup {} --every=1h --metrics-file={}",

@@ -40,7 +40,8 @@ async fn writer(mut client: Client, n: usize, latencies: Latencies) {
 /// Returns the 99th percentile of the writes, and the peak of the server's memory, until `ended` holds for the number
 /// of writes.
 async fn measure(server: &Server, latencies: &Latencies, ended: impl Fn(usize) -> bool) -> (Duration, u64) {
-    let (all, mut peak) = (|| latencies.lock().expect("no panic"), 0);
+    let all = || latencies.lock().expect("no panic");
+    let mut peak = 0;
     all().clear();
     while !ended(all().len()) {
         assert!(Arc::strong_count(latencies) > WRITERS, "a writer has failed");
@@ -69,9 +70,10 @@ async fn a_snapshot_beside_64_writers_is_whole_and_costs_them_little() {
     measure(&server, &latencies, |done| done >= writes).await;
     let (p99_alone, memory_alone) = measure(&server, &latencies, |done| done >= writes).await;
 
-    let (file, before) =
-        (server.data_dir().with_file_name("saved.db").display().to_string(), revision(&client).await);
-    let (save, begin) = (format!("--endpoints={} snapshot save {file}", server.url()), Instant::now());
+    let file = server.data_dir().with_file_name("saved.db").display().to_string();
+    let before = revision(&client).await;
+    let save = format!("--endpoints={} snapshot save {file}", server.url());
+    let begin = Instant::now();
     let saving = std::thread::spawn(move || cairnctl(&save));
     let (p99, memory) = measure(&server, &latencies, |done| done > 0 && saving.is_finished()).await;
     saving.join().expect("it is saved");

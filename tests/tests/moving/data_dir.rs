@@ -21,7 +21,8 @@ async fn the_log_of_a_killed_etcd_is_replayed_onto_its_database() {
     for program in etcds(&etcd) {
         let mut old = Server::start(program).await;
         etcdctl(&old, "put first 1");
-        let (dir, early) = (old.data_dir(), old.data_dir().with_file_name("early.db"));
+        let dir = old.data_dir();
+        let early = old.data_dir().with_file_name("early.db");
         etcdctl(&old, &format!("snapshot save {}", early.display()));
         fill(&old, 1_000).await;
         protect(&old);
@@ -57,7 +58,8 @@ async fn a_torn_end_of_the_log_is_forgiven_and_other_damage_makes_nothing() {
     let mut old = Server::start(etcds(&etcd).remove(0)).await;
     write(&old.client().await, 0..1_000, 100, 0).await;
     old.kill();
-    let (dir, new) = (old.data_dir(), old.data_dir().with_file_name("new"));
+    let dir = old.data_dir();
+    let new = old.data_dir().with_file_name("new");
     let path = dir.join("member/wal/0000000000000000-0000000000000000.wal");
     let bytes = fs::read(&path).expect("a log");
     let end = bytes[..1 << 20].iter().rposition(|byte| *byte != 0).expect("records") + 1;
@@ -107,7 +109,8 @@ async fn the_newest_member_is_the_one_with_the_newest_last_entry() {
     until("the stale member has a higher term", async || stale.log().contains(&term)).await;
     stale.kill();
 
-    let (alone, both) = (report(&[stale], ""), report(&[stale, follower], ""));
+    let alone = report(&[stale], "");
+    let both = report(&[stale, follower], "");
     assert!(alone["term"].as_u64() <= newest["term"].as_u64(), "the term is that of the last entry");
     assert_eq!(
         (&alone["may_have_lost_writes"], &both["may_have_lost_writes"]),
@@ -151,7 +154,8 @@ async fn a_request_that_only_some_releases_accept_is_replayed_by_the_rules_of_th
     let mut client = old.client().await;
     client.lease.lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 900 }).await.expect("a lease");
     protect(&old);
-    let (dir, early) = (old.data_dir(), old.data_dir().with_file_name("early.db"));
+    let dir = old.data_dir();
+    let early = old.data_dir().with_file_name("early.db");
     etcdctl(&old, &format!("snapshot save {}", early.display()));
     let lines = "put other 1 --lease=5; role add app; role grant-permission app write app/ --prefix; \
                  user add app:secret; user grant-role app app; role grant-permission reader read z a";
@@ -187,7 +191,8 @@ async fn a_write_that_etcd_answered_under_nospace_is_kept_or_ends_the_conversion
     for has_users in [false, true] {
         let mut old = Server::start(etcds(&etcd).remove(0)).await;
         let mut client = old.client().await;
-        let (dir, early) = (old.data_dir(), old.data_dir().with_file_name("early.db"));
+        let dir = old.data_dir();
+        let early = old.data_dir().with_file_name("early.db");
         etcdctl(&old, "put k 1");
         if has_users {
             protect(&old);

@@ -55,8 +55,10 @@ async fn write_on(mut client: Client, rng: &mut ChaCha8Rng) -> Result<(), tonic:
         let lease =
             client.lease.lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 2_000 }).await?.into_inner().id;
         for _ in 0..rng.random_range(1..30) {
-            let (n, lease) = (rng.random_range(0..300), [0, lease, RENEWED][rng.random_range(0..3)]);
-            let (key, range_end) = (format!("k{:07}", n + 1).into(), format!("k{:07}", n + 4).into());
+            let n = rng.random_range(0..300);
+            let lease = [0, lease, RENEWED][rng.random_range(0..3)];
+            let key = format!("k{:07}", n + 1).into();
+            let range_end = format!("k{:07}", n + 4).into();
             let delete =
                 Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false });
             let put = Request::RequestPut(put(format!("k{n:07}"), rng.random_range(0..500), lease));
@@ -87,13 +89,16 @@ async fn watcher(mut client: Client, start_revision: i64, seen: Arc<Mutex<Vec<Ev
 #[tokio::test(flavor = "multi_thread")]
 async fn a_live_migration_under_load_loses_nothing_under_kill_9() {
     let Some(etcd) = tools::etcd() else { return };
-    let (seed, keys) = (scale::seed(), scale::count(10_000, 1_000_000));
+    let seed = scale::seed();
+    let keys = scale::count(10_000, 1_000_000);
     let old = Server::start(Program::etcd(&etcd)).await;
     fill(&old, keys).await;
     let mut new: Vec<Server> = (0..3).map(|_| Server::idle(Program::cairn())).collect();
     Server::found_cluster(&mut new).await;
-    let (source, target) = (old.client().await, Client::lazy(&new[0].url()));
-    let (first, seen) = (revision(&source).await + 1, Arc::new(Mutex::new(Vec::new())));
+    let source = old.client().await;
+    let target = Client::lazy(&new[0].url());
+    let first = revision(&source).await + 1;
+    let seen = Arc::new(Mutex::new(Vec::new()));
     let watching = tokio::spawn(watcher(source.clone(), first, seen.clone()));
     let writers: JoinSet<_> = (0..4).map(|n| writer(source.clone(), seed + n)).collect();
     let live = format!("migrate live {}", sides(&old, &new));
@@ -148,9 +153,11 @@ async fn a_live_migration_under_load_loses_nothing_under_kill_9() {
 async fn a_live_migration_goes_on_after_compactions_large_revisions_and_new_users() {
     let Some(etcd) = tools::etcd() else { return };
     for program in etcds(&etcd) {
-        let (old, mut new) = (Server::start(program).await, [Server::start(Program::cairn()).await]);
+        let old = Server::start(program).await;
+        let mut new = [Server::start(Program::cairn()).await];
         fill(&old, 1_000).await;
-        let (source, sides) = (old.client().await, sides(&old, &new) + " --from-user=root:secret");
+        let source = old.client().await;
+        let sides = sides(&old, &new) + " --from-user=root:secret";
         Running::start(&format!("migrate live {sides}")).says("following");
         // Keys are changed, deleted and made again in revisions that Cairn will never see.
         write(&source, 100..300, 10, 2).await;
@@ -184,8 +191,10 @@ async fn a_live_migration_goes_on_after_compactions_large_revisions_and_new_user
 #[tokio::test]
 async fn a_cut_over_with_a_quiet_time_takes_the_writes_that_come_while_it_waits() {
     let Some(etcd) = tools::etcd() else { return };
-    let (old, new) = (Server::start(Program::etcd(&etcd)).await, [Server::start(Program::cairn()).await]);
-    let (live, target) = (format!("migrate live {} --cut-over", sides(&old, &new)), new[0].client().await);
+    let old = Server::start(Program::etcd(&etcd)).await;
+    let new = [Server::start(Program::cairn()).await];
+    let live = format!("migrate live {} --cut-over", sides(&old, &new));
+    let target = new[0].client().await;
     let running = Running::start(&format!("{live} --quiet-for=1h"));
     running.says("waiting until the source's writers stop");
     fill(&old, 500).await;
@@ -199,7 +208,8 @@ async fn a_cut_over_with_a_quiet_time_takes_the_writes_that_come_while_it_waits(
 
 #[tokio::test]
 async fn a_mirror_whose_source_is_lost_can_be_opened() {
-    let (mut old, new) = (Server::start(Program::cairn()).await, [Server::start(Program::cairn()).await]);
+    let mut old = Server::start(Program::cairn()).await;
+    let new = [Server::start(Program::cairn()).await];
     write(&old.client().await, 0..10, 1, 0).await;
     let running = Running::start(&format!("migrate live {}", sides(&old, &new)));
     running.says("following");
@@ -215,7 +225,8 @@ async fn a_mirror_whose_source_is_lost_can_be_opened() {
 #[tokio::test]
 async fn a_cut_over_compares_both_sides_and_stays_closed_if_they_differ() {
     let Some(etcd) = tools::etcd() else { return };
-    let (mut old, new) = (Server::start(Program::etcd(&etcd)).await, [Server::start(Program::cairn()).await]);
+    let mut old = Server::start(Program::etcd(&etcd)).await;
+    let new = [Server::start(Program::cairn()).await];
     let live = format!("migrate live {}", sides(&old, &new));
     etcdctl(&old, "put a right");
     Running::start(&live).says("following");
@@ -237,7 +248,8 @@ async fn a_cut_over_compares_both_sides_and_stays_closed_if_they_differ() {
 #[tokio::test]
 async fn verify_names_the_first_differences_and_a_cluster_with_data_is_no_target() {
     let Some(etcd) = tools::etcd() else { return };
-    let (old, new) = (Server::start(Program::etcd(&etcd)).await, [Server::start(Program::cairn()).await]);
+    let old = Server::start(Program::etcd(&etcd)).await;
+    let new = [Server::start(Program::cairn()).await];
     for (server, lines) in [(&old, "put a 1;put x 1;role add r"), (&new[0], "put a 2;put y 1;role add s")] {
         write(&server.client().await, 0..100, 1, 0).await;
         lines.split(';').for_each(|line| drop(etcdctl(server, line)));

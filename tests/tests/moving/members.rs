@@ -67,10 +67,13 @@ fn replace(through: &Server, old: usize, name: &str) -> Server {
 async fn a_dead_member_and_a_leader_are_replaced_across_interruptions() {
     let Some(_) = tools::etcd() else { return };
     let mut members = three().await;
-    let (content, leader) = (Content::of(&members[0]), leader(&members).await);
-    let (dead, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let content = Content::of(&members[0]);
+    let leader = leader(&members).await;
+    let dead = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     members[dead].kill();
-    let (unused, taken) = (Server::idle(Program::cairn()).peer_url(), members[third].peer_url());
+    let unused = Server::idle(Program::cairn()).peer_url();
+    let taken = members[third].peer_url();
     for (arguments, words) in [
         (format!("m{leader} x --peer-urls={unused}"), format!("start or replace m{dead} first")),
         (format!("m{dead} x --peer-urls={taken}"), format!("m{third} has these peer URLs")),
@@ -105,11 +108,13 @@ fn interrupted(line: &str, words: &str, signal: Signal) -> (Option<i32>, String)
 async fn a_frozen_first_endpoint_is_replaced_after_a_kill_and_a_mistyped_url() {
     let Some(_) = tools::etcd() else { return };
     let members = three().await;
-    let (content, leader) = (Content::of(&members[0]), leader(&members).await);
+    let content = Content::of(&members[0]);
+    let leader = leader(&members).await;
     let frozen = (leader + 1) % 3;
     members[frozen].signal(Signal::STOP);
     let at = format!("--command-timeout=1s --endpoints={},{}", members[frozen].url(), members[leader].url());
-    let (mut new, wrong) = (Server::idle(Program::cairn()), Server::idle(Program::cairn()));
+    let mut new = Server::idle(Program::cairn());
+    let wrong = Server::idle(Program::cairn());
     let [line, mistyped] = [&new, &wrong]
         .map(|member| format!("{at} member replace m{frozen} n --peer-urls={}", member.peer_url()));
     interrupted(&mistyped, "removed", Signal::KILL);
@@ -134,7 +139,8 @@ async fn a_frozen_first_endpoint_is_replaced_after_a_kill_and_a_mistyped_url() {
 
 #[tokio::test]
 async fn a_replacement_that_is_killed_after_the_promotion_is_finished_by_the_same_command() {
-    let (old, mut new) = (Server::start(Program::cairn()).await, Server::idle(Program::cairn()));
+    let old = Server::start(Program::cairn()).await;
+    let mut new = Server::idle(Program::cairn());
     let line = format!(
         "--endpoints={},{} member replace test n --peer-urls={}",
         old.url(),

@@ -17,7 +17,8 @@ use crate::moving::support::{
 #[tokio::test]
 async fn snapshots_carry_everything_from_etcd_to_cairn_and_back() {
     let Some(etcd) = tools::etcd() else { return };
-    let (dir, keys) = (tempfile::tempdir().expect("a directory"), scale::count(1_000, 100_000));
+    let dir = tempfile::tempdir().expect("a directory");
+    let keys = scale::count(1_000, 100_000);
     let dir = dir.path().display();
     let first = Server::start(etcds(&etcd).remove(0)).await;
     fill(&first, keys).await;
@@ -31,7 +32,8 @@ async fn snapshots_carry_everything_from_etcd_to_cairn_and_back() {
     content.is_served_by(&cairn);
     etcdctl(&cairn, &format!("snapshot save {dir}/out.db"));
     let status = format!("snapshot status {dir}/out.db");
-    let (theirs, ours) = (must(&etcd.etcdutl, &status), cairnctl(&status));
+    let theirs = must(&etcd.etcdutl, &status);
+    let ours = cairnctl(&status);
     assert!(theirs.split(", ").take(2).eq(ours.split(", ").take(2)), "hash and revision: {theirs}");
 
     for program in etcds(&etcd) {
@@ -80,7 +82,8 @@ async fn a_damaged_snapshot_makes_nothing() {
     let Some(etcd) = tools::etcd() else { return };
     let server = Server::start(Program::etcd(&etcd)).await;
     fill(&server, 1_000).await;
-    let (file, new) = (server.data_dir().with_file_name("saved.db"), server.data_dir().with_file_name("new"));
+    let file = server.data_dir().with_file_name("saved.db");
+    let new = server.data_dir().with_file_name("new");
     etcdctl(&server, &format!("snapshot save {}", file.display()));
     let whole = fs::read(&file).expect("saved");
     let mut holed = whole.clone();
@@ -138,7 +141,8 @@ fn shell(dir: &Path, line: &str) {
 
 /// Returns each command of `cairnctl` that reads a snapshot. They write `new` and `new.db` beside it.
 fn readers(file: &Path) -> [String; 4] {
-    let (new, file) = (file.with_file_name("new").display().to_string(), file.display());
+    let new = file.with_file_name("new").display().to_string();
+    let file = file.display();
     [
         format!("snapshot status {file}"),
         format!("hashkv {file}"),
@@ -186,7 +190,8 @@ async fn a_sound_file_of_another_kind_is_named_and_not_called_damaged() {
     let mut server = Server::start(Program::cairn()).await;
     server.stop().await;
     let dir = tempfile::tempdir().expect("a directory");
-    let (dir, member) = (dir.path(), server.data_dir().display().to_string());
+    let dir = dir.path();
+    let member = server.data_dir().display().to_string();
     for command in ["backup", "export"] {
         must(&tools::engine(), &format!("{command} {member} {}/{command}", dir.display()));
     }
@@ -230,7 +235,8 @@ async fn a_sound_file_of_another_kind_is_named_and_not_called_damaged() {
 async fn an_interrupted_save_keeps_the_old_file_and_says_how_to_continue() {
     let server = Server::start(Program::cairn()).await;
     let file = server.data_dir().with_file_name("saved.db");
-    let (part, shown) = (file.with_extension("db.part"), file.display());
+    let part = file.with_extension("db.part");
+    let shown = file.display();
     // This listener takes the connection to the member's place, and then stays silent.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let save = |url: String| format!("--endpoints={url} --dial-timeout=600s snapshot save {shown}");
@@ -267,7 +273,8 @@ async fn an_interrupted_save_keeps_the_old_file_and_says_how_to_continue() {
 #[tokio::test]
 async fn an_interrupted_rewrite_removes_its_part_and_leaves_the_database() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dir, shown) = (dir.path(), dir.path().display());
+    let dir = dir.path();
+    let shown = dir.display();
     // Each command waits at a known step: `convert` for its input, the others for the lock of the database.
     shell(dir, "mkfifo input; mkdir -p member/snap; echo old >member/snap/db");
     let lock = fs::File::open(dir.join("member/snap/db")).expect("ours");

@@ -118,7 +118,8 @@ pub fn etcds(etcd: &Etcd) -> Vec<Program> {
 
 /// Returns the flags that make the data directory of an idle server.
 pub fn into(server: &Server) -> String {
-    let (dir, peer) = (server.data_dir().display().to_string(), server.peer_url());
+    let dir = server.data_dir().display().to_string();
+    let peer = server.peer_url();
     format!("--data-dir={dir} --name=test --initial-cluster=test={peer} --initial-advertise-peer-urls={peer}")
 }
 

@@ -102,7 +102,8 @@ impl Admin {
 
     /// Returns the keys of a lock. The first one owns it.
     pub async fn lock_keys(&self, lock: &str) -> Vec<KeyValue> {
-        let (key, range_end) = (format!("election/{lock}/").into(), format!("election/{lock}0").into());
+        let key = format!("election/{lock}/").into();
+        let range_end = format!("election/{lock}0").into();
         let range = pb::RangeRequest { key, range_end, ..Default::default() };
         let mut keys = self.call(range, async |mut client, request| client.kv.range(request).await).await.kvs;
         keys.sort_by_key(|key| key.create_revision);

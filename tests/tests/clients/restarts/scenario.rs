@@ -67,7 +67,8 @@ pub async fn run(program: Program, log_hold: Duration, libraries: &[Library]) ->
     println!("the sequence has {} events", admin.written());
     let outcomes = scenario.applications.iter().zip(locks).flat_map(|(app, lock)| {
         let watchers = watchers(app).iter().map(|&role| (role, watch_fault(app, role, admin.written())));
-        let (library, endpoints) = (app.library, app.endpoints);
+        let library = app.library;
+        let endpoints = app.endpoints;
         watchers.chain(lock).map(move |(role, fault)| Outcome { library, endpoints, role, fault })
     });
     outcomes.collect()
@@ -105,9 +106,11 @@ impl Scenario<'_> {
     async fn install_snapshot(&self) {
         let laggard = &self.members[LAGGARD];
         let is_bound = |app: &&Application| app.endpoints == 1 && app.end_of("watcher").is_none();
-        let (bound, watchers) = (self.applications.iter().filter(is_bound).count(), count_watchers(laggard));
+        let bound = self.applications.iter().filter(is_bound).count();
+        let watchers = count_watchers(laggard);
         assert!(bound > 0 && watchers >= bound, "m{LAGGARD} has {watchers} watchers, of {bound} clients");
-        let (logged, begin) = (laggard.log().len(), Instant::now());
+        let logged = laggard.log().len();
+        let begin = Instant::now();
         laggard.signal(Signal::STOP);
         self.admin.write_past_the_log().await;
         // These logins wait in the member's sockets, so it reads them just before the snapshot arrives.

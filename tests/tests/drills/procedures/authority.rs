@@ -66,10 +66,12 @@ async fn make_authority(drill: &mut Drill, dir: &str) {
 
 /// Gives the members TLS among each other, and a second port with TLS for clients. Returns the URLs of these ports.
 fn secure(drill: &Drill, members: &mut [Server]) -> Vec<String> {
-    let (certs, https) = (drill.path("certs"), |url: String| url.replace("http://", "https://"));
+    let certs = drill.path("certs");
+    let https = |url: String| url.replace("http://", "https://");
     let cluster = https(crate::drills::drill::initial_cluster(members));
     let secure_one = |member: &mut Server| {
-        let (url, peer) = (format!("https://127.0.0.1:{}", free_ports().0), https(member.peer_url()));
+        let url = format!("https://127.0.0.1:{}", free_ports().0);
+        let peer = https(member.peer_url());
         member.give([
             cluster.clone(),
             format!("--listen-client-urls={},{url}", member.url()),

@@ -75,7 +75,8 @@ pub async fn from_files(drill: &mut Drill) {
     let mut old = drill.cluster_with_history(&drill.cairn_program()).await;
     // The backup has what its member knows to be committed. This comparison makes every member know it.
     drill.compare(&old, drill.workload.count(), Changes::default()).await;
-    let (required, source) = (drill.workload.count(), old[drill.rng.random_range(0..old.len())].data_dir());
+    let required = drill.workload.count();
+    let source = old[drill.rng.random_range(0..old.len())].data_dir();
     let writer = drill.start_writer(&old);
     let backup = Step::engine(format!("backup {} today.backup", source.display()));
     drill.run(backup.makes_file(drill.path("today.backup")), &mut old).await;

@@ -52,11 +52,13 @@ pub async fn from_live(drill: &mut Drill) {
     drill.run(Step::cairnctl(line).progress_lines(3), &mut members).await;
     let target = members.split_off(drill.plan.members);
     abort(writer).await;
-    for member in members.iter().filter(|_| !writers_stop) {
-        // A client that has not heard of the migration writes. If the source takes it, Cairn must have it.
-        let write = drill.workload.draw_bulk(1, 1);
-        let result = drill.workload.attempt(&mut Session::new([member]), write).await;
-        drill.log(format!("a late write to {}: {result:?}", member.url()));
+    if !writers_stop {
+        for member in &members {
+            // A client that has not heard of the migration writes. If the source takes it, Cairn must have it.
+            let write = drill.workload.draw_bulk(1, 1);
+            let result = drill.workload.attempt(&mut Session::new([member]), write).await;
+            drill.log(format!("a late write to {}: {result:?}", member.url()));
+        }
     }
     drill.verify(&target).await;
 }
@@ -107,7 +109,8 @@ async fn save_sound_databases(drill: &mut Drill, members: &[Server]) -> Vec<Path
 /// Lets a member that is behind stand for election alone, until its term is the highest.
 async fn raise_term(member: &mut Server, election_timeout: Duration) {
     const ELECTIONS: usize = 5;
-    let (logged, start) = (member.log().len(), std::time::Instant::now());
+    let logged = member.log().len();
+    let start = std::time::Instant::now();
     let limit = cairn_tests::cluster::HUNG + 2 * ELECTIONS as u32 * election_timeout;
     member.give(["--pre-vote=false".to_owned()]);
     member.begin();

@@ -69,7 +69,8 @@ pub async fn reset_root_password(drill: &mut Drill) {
     drill.stop_all(&mut old).await;
     abort(writer).await;
 
-    let (mut new, input) = (drill.new_members(&drill.cairn_program()), format!("{NEW_PASSWORD}\n"));
+    let mut new = drill.new_members(&drill.cairn_program());
+    let input = format!("{NEW_PASSWORD}\n");
     for index in 0..new.len() {
         let line =
             format!("recover {} --reset-root-password {}", data_dirs(&old), restore_flags(&new, index));

@@ -135,7 +135,8 @@ impl Admin {
 
     /// Returns the first few pairs below `name/`.
     pub async fn children(&self, name: &str) -> Vec<KeyValue> {
-        let (first, end) = (format!("{name}/"), format!("{name}0"));
+        let first = format!("{name}/");
+        let end = format!("{name}0");
         must!(self, kv.range, RangeRequest { key: first.into(), range_end: end.into(), limit: 4 }).kvs
     }
 

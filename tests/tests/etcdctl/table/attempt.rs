@@ -83,7 +83,8 @@ impl Attempt {
             None if starting.is_some() => shared.pinned.clone(),
             None => [&shared.addresses[view.sick..], &shared.addresses[..view.sick]].concat(),
         };
-        let (mut login, mut relays) = (None, Vec::new());
+        let mut login = None;
+        let mut relays = Vec::new();
         if shared.fault == Fault::Token {
             let user = Arc::new(Login::add(&shared, &view.admin, format!("operator{}", &name[3..])).await);
             let delayed = if starting.is_none() { endpoints.as_mut_slice() } else { &mut [] };
@@ -97,7 +98,8 @@ impl Attempt {
             }
             login = Some(user);
         }
-        let (admin, deadline) = (view.admin.clone(), deadline(subject, starting.is_some()));
+        let admin = view.admin.clone();
+        let deadline = deadline(subject, starting.is_some());
         Attempt {
             shared,
             subject,
@@ -180,7 +182,8 @@ impl Attempt {
     }
 
     fn allow_fault(&mut self) {
-        (self.view, self.starting) = (None, None);
+        self.view = None;
+        self.starting = None;
         self.permit.abort_all();
     }
 

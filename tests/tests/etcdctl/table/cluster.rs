@@ -101,7 +101,8 @@ impl Cluster {
         }
         Server::found_cluster(&mut members).await;
         let leader = leader(&members).await;
-        let (sick, admin) = ((leader + 1) % MEMBERS, Admin::new(members[leader].client().await));
+        let sick = (leader + 1) % MEMBERS;
+        let admin = Admin::new(members[leader].client().await);
         let old_lease = admin.grant_lease(LIFE_S.into()).await;
         prepare(&admin, fault).await;
         admin.on(members[sick].client().await).catch_up().await;
@@ -109,13 +110,15 @@ impl Cluster {
         let addresses: Vec<String> =
             members.iter().map(|m| format!("127.0.0.1:{}", m.client_port())).collect();
         let phase = watch::Sender::new(Phase::Healthy);
-        let (mut relays, mut pinned) = (Vec::new(), vec![addresses[sick].clone()]);
+        let mut relays = Vec::new();
+        let mut pinned = vec![addresses[sick].clone()];
         for healthy in (0..MEMBERS).filter(|member| *member != sick) {
             let relay = Relay::start(addresses[healthy].clone(), Delay::UntilFault(phase.subscribe())).await;
             pinned.push(relay.address.clone());
             relays.push(relay);
         }
-        let (mut processes, mut proxies) = (Vec::new(), Vec::new());
+        let mut processes = Vec::new();
+        let mut proxies = Vec::new();
         for (subject, server) in
             [(Subject::EtcdProxy, &programs.etcd), (Subject::CairnProxy, &programs.cairn)]
         {
@@ -159,7 +162,8 @@ impl Cluster {
                 // The last number is that of a learner.
                 let peers = 0..=MEMBERS;
                 net.set(peers.flat_map(|peer| [(peer, view.sick), (view.sick, peer)]), Way::Held);
-                let (admin, deadline) = (Admin::new(sick.client().await), Instant::now() + HUNG);
+                let admin = Admin::new(sick.client().await);
+                let deadline = Instant::now() + HUNG;
                 while must!(admin, maintenance.status, StatusRequest {}).leader != 0 {
                     assert!(Instant::now() < deadline, "the member keeps its leader");
                     tokio::time::sleep(POLL).await;

@@ -107,7 +107,8 @@ pub async fn elect(attempt: &mut Attempt) -> Outcome {
 }
 
 pub async fn listen(attempt: &mut Attempt) -> Outcome {
-    let (first, second) = (attempt.fill("NAME/1"), attempt.fill("NAME/2"));
+    let first = attempt.fill("NAME/1");
+    let second = attempt.fill("NAME/2");
     attempt.admin.put(&first, "first").await;
     let listener = attempt.start("elect --listen NAME");
     listener.printed("first", attempt.deadline).await?;

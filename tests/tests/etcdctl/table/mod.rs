@@ -125,7 +125,8 @@ impl Programs {
         } else {
             tools::etcd().map(|etcd| (etcd.etcd, etcd.etcdctl))?
         };
-        let (cairn, cairnctl) = (tools::cairn(), tools::cairnctl());
+        let cairn = tools::cairn();
+        let cairnctl = tools::cairnctl();
         Some(Programs { etcd, etcdctl, cairn, cairnctl, link: link_as_etcdctl(dir) })
     }
 
@@ -142,7 +143,8 @@ impl Programs {
 async fn one_sick_member_stops_no_command_with_our_tool_or_through_our_proxy() {
     let dir = tempfile::tempdir().expect("a directory");
     let Some(programs) = Programs::find(dir.path()).map(Arc::new) else { return };
-    let (rows, faults) = (chosen_rows(&programs).await, chosen_faults());
+    let rows = chosen_rows(&programs).await;
+    let faults = chosen_faults();
     let (loads, others): (Vec<&Row>, Vec<&Row>) = rows.iter().partition(|row| row.kind == Kind::Load);
     let mut records = Vec::new();
     for rows in [others, loads].iter().filter(|rows| !rows.is_empty()) {
@@ -156,8 +158,8 @@ async fn one_sick_member_stops_no_command_with_our_tool_or_through_our_proxy() {
         Table { rows: &rows, faults: &faults, subjects, records: &records }
     });
     println!("{}", tables.iter().flat_map(Table::faults_of_etcd).collect::<Vec<_>>().join("\n"));
-    let (tool, proxy) =
-        (version(&programs.etcdctl, "version").await, version(&programs.etcd, "--version").await);
+    let tool = version(&programs.etcdctl, "version").await;
+    let proxy = version(&programs.etcd, "--version").await;
     println!("\nThree members of Cairn, etcdctl {tool}, and the gRPC proxy of etcd {proxy}");
     println!("{} of {} rows, {} of {} faults", rows.len(), ROWS.len(), faults.len(), Fault::ALL.len());
     println!("\n{}\n\n{}", tables[0].text(), tables[1].text());
@@ -167,7 +169,8 @@ async fn one_sick_member_stops_no_command_with_our_tool_or_through_our_proxy() {
 
 /// Checks the rows against the help of both tools, and returns those of this run.
 async fn chosen_rows(programs: &Programs) -> Vec<&'static Row> {
-    let (ours, theirs) = (commands_of(&programs.link).await, commands_of(&programs.etcdctl).await);
+    let ours = commands_of(&programs.link).await;
+    let theirs = commands_of(&programs.etcdctl).await;
     for command in ROWS.iter().map(Row::command) {
         assert!(ours.contains(command), "our help lacks `{command}`");
         let too_new = command.starts_with("downgrade") && !scale::is_full();
@@ -255,7 +258,9 @@ fn spawn_tries(
     for &row in rows.iter().filter(|row| kinds.contains(&row.kind)) {
         let count = if row.kind == Kind::Load { 1 } else { scale::count(1, 3) };
         for subject in Subject::all().repeat(count) {
-            let (shared, starting, fault) = (shared.clone(), starting.clone(), shared.fault);
+            let shared = shared.clone();
+            let starting = starting.clone();
+            let fault = shared.fault;
             let run = async move {
                 Record {
                     row: row.name,
@@ -268,7 +273,8 @@ fn spawn_tries(
         }
     }
     tokio::spawn(async move {
-        let (mut records, mut running) = (Vec::new(), JoinSet::new());
+        let mut records = Vec::new();
+        let mut running = JoinSet::new();
         for (kind, run) in tries {
             if kind == Kind::Alone {
                 records.push(run.await);

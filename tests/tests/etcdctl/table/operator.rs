@@ -47,7 +47,8 @@ pub async fn member_add(attempt: &Attempt) -> Outcome {
 }
 
 pub async fn member_update(attempt: &Attempt) -> Outcome {
-    let (id, url) = (add_learner(&attempt.admin, unused_peer_url()).await, unused_peer_url());
+    let id = add_learner(&attempt.admin, unused_peer_url()).await;
+    let url = unused_peer_url();
     let outcome =
         attempt.expect(&format!("member update {id:x} --peer-urls={url}"), "updated in cluster").await;
     let updated = remove_fourth(&attempt.admin).await;
@@ -73,7 +74,8 @@ pub async fn member_promote(attempt: &Attempt) -> Outcome {
     learner.give(["--name=learner", "--initial-cluster-state=existing"].map(String::from));
     learner.give([format!("--initial-cluster={cluster}")]);
     learner.begin();
-    let (client, deadline) = (attempt.admin.on(Client::lazy(&learner.url())), Instant::now() + HUNG);
+    let client = attempt.admin.on(Client::lazy(&learner.url()));
+    let deadline = Instant::now() + HUNG;
     attempt.admin.put(&attempt.name, "").await;
     let key = || attempt.name.clone().into();
     while !ask!(client, kv.range, RangeRequest { key: key(), serializable: true }).is_ok_and(|r| r.count == 1)
@@ -88,7 +90,8 @@ pub async fn member_promote(attempt: &Attempt) -> Outcome {
 }
 
 pub async fn move_leader(attempt: &Attempt) -> Outcome {
-    let (admin, sick) = (&attempt.admin, format!("m{}", attempt.sick()));
+    let admin = &attempt.admin;
+    let sick = format!("m{}", attempt.sick());
     let leader = must!(admin, maintenance.status, StatusRequest {}).leader;
     let mut members = admin.members().await.into_iter();
     let target = members.find(|member| member.id != leader && member.name != sick).expect("a follower").id;
@@ -159,7 +162,8 @@ pub async fn downgrade_cancel(attempt: &Attempt) -> Outcome {
 }
 
 async fn ask_each_endpoint(attempt: &Attempt, args: &str, line: &str) -> Outcome {
-    let (process, healthy) = (attempt.start(args), attempt.healthy_endpoints());
+    let process = attempt.start(args);
+    let healthy = attempt.healthy_endpoints();
     let status = process.ended(attempt.deadline).await?;
     // Version 3.5 prints the health to the standard error.
     let output = process.stdout() + &process.stderr();

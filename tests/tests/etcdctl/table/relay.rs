@@ -61,8 +61,8 @@ async fn carry(mut client: TcpStream, target: String, mut delay: Delay) -> io::R
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-        (client.split(), server.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     let responses = async {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {

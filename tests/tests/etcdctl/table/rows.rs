@@ -114,7 +114,8 @@ pub const ROWS: &[Row] = &[
 /// # Panics
 /// If one of them has no row.
 pub async fn commands_of(tool: &Path) -> BTreeSet<String> {
-    let (mut commands, mut pending) = (BTreeSet::new(), vec![String::new()]);
+    let mut commands = BTreeSet::new();
+    let mut pending = vec![String::new()];
     while let Some(command) = pending.pop() {
         if ROWS.iter().any(|row| row.command() == command) {
             commands.insert(command);
@@ -131,7 +132,8 @@ pub async fn commands_of(tool: &Path) -> BTreeSet<String> {
 
 /// Returns the names in those sections of a help text whose heading ends with "commands".
 fn subcommands(help: &str) -> Vec<&str> {
-    let (mut names, mut listed) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut listed = false;
     for line in help.lines().filter(|line| !line.trim().is_empty()) {
         if !line.starts_with([' ', '\t']) {
             listed = line.trim_end_matches(':').to_lowercase().ends_with("commands");

@@ -121,7 +121,8 @@ impl Table<'_> {
     }
 
     fn passes(&self, row: &str, fault: Fault, subject: Subject) -> bool {
-        let (theirs, ours) = (self.tally(row, fault, self.subjects[0]), self.tally(row, fault, subject));
+        let theirs = self.tally(row, fault, self.subjects[0]);
+        let ours = self.tally(row, fault, subject);
         let excused = self.excuse(row, fault).is_some_and(|excuse| excuse.luck || !theirs.is_perfect());
         ours.is_perfect() || (excused && ours.tries > 0 && theirs.tries > 0)
     }

@@ -134,7 +134,8 @@ async fn a_log_that_is_removed_renamed_or_truncated_is_made_again_and_its_lines_
     ];
     for mishap in mishaps {
         let server = Server::start(audited(&[])).await;
-        let (operator, path) = (Operator::of([&server]), log_path(&server));
+        let operator = Operator::of([&server]);
+        let path = log_path(&server);
         let shared = share(&path);
         delete_key(&operator);
         assert_eq!(count_deletions(&operator), (0, 1));
@@ -196,7 +197,8 @@ async fn the_loss_of_any_line_between_the_first_and_the_last_shows() {
     };
     assert_eq!(search(log.clone()), 0);
     for lost in 1..lines.len() - 1 {
-        let (before, after) = (lines[..lost].concat(), lines[lost + 1..].concat());
+        let before = lines[..lost].concat();
+        let after = lines[lost + 1..].concat();
         assert_eq!(search(format!("{before}{after}")), 8, "without {}", lines[lost]);
         assert_eq!(search(format!("{before}{}\n{after}", &lines[lost][..40])), 8, "torn: {}", lines[lost]);
     }

@@ -131,7 +131,8 @@ fn delete(key: &'static str) -> pb::RequestOp {
 async fn one_command_tells_who_has_deleted_a_key_through_any_member() {
     let mut servers: Vec<_> =
         Server::start_cluster(&audited(&[]), 3).await.into_iter().map(|(_, server)| server).collect();
-    let (operator, mut client) = (Operator::of(&servers[..1]), servers[2].client().await);
+    let operator = Operator::of(&servers[..1]);
+    let mut client = servers[2].client().await;
     fill(
         &client,
         ["/a/direct", "/a/dir/x", "/a/dir/y", "/a/txn", "/a/kept"].map(|key| put(key, 1)).into_iter(),
@@ -147,7 +148,8 @@ async fn one_command_tells_who_has_deleted_a_key_through_any_member() {
     client.kv.put(pb::PutRequest { lease, ..put("/a/leased", 1) }).await.expect("put");
     operator.add_user(HOSTILE, "/a/");
     operator.add_user("bob", "/a/d");
-    let (root, bob) = (operator.enable_auth(), Operator::of(&servers[1..2]).as_user("bob"));
+    let root = operator.enable_auth();
+    let bob = Operator::of(&servers[1..2]).as_user("bob");
     bob.ok(&["del", "/a/direct"]);
     bob.ok(&["del", "/a/dir/", "--prefix"]);
     assert_eq!(bob.run(&["del", "/a/kept"]).code, 1);
@@ -221,7 +223,8 @@ fn files_are_searched_in_any_order_and_one_that_is_no_log_is_refused() {
         let line = json!({"time": format!("{year}-01-01T00:00:00Z"), "user": user, "op": "delete", "key": "k", "count": 1});
         file(user, line.to_string().as_bytes())
     });
-    let (empty, packed) = (file("empty", b""), file("packed", b"\x1f\x8b\x08"));
+    let empty = file("empty", b"");
+    let packed = file("packed", b"\x1f\x8b\x08");
     let search =
         |files: String| Operator(Vec::new()).run(&["audit", "k", "--limit=1", "--json", "--files", &files]);
     assert_eq!(fields(&search(format!("{new},{empty},{old}")).out, &["user"]), ["new"]);
@@ -234,7 +237,8 @@ fn files_are_searched_in_any_order_and_one_that_is_no_log_is_refused() {
 async fn the_levels_follow_the_prefixes_and_no_level_has_a_secret() {
     let flags = ["--audit-log-prefix-levels=/quiet/=none,/loud/=all", "--warning-unary-request-duration=1ns"];
     let mut server = Server::start(audited(&flags)).await;
-    let (operator, mut client) = (Operator::of([&server]), server.client().await);
+    let operator = Operator::of([&server]);
+    let mut client = server.client().await;
     for key in ["/quiet/k", "/loud/k", "/k"] {
         operator.ok(&["put", key, "secret-value"]);
         operator.ok(&["get", key]);
@@ -280,7 +284,8 @@ async fn write_lines(server: &Server, lines: usize) {
 
 /// Returns how many puts the lines have, and how many they say were dropped. Reads until both are `total`.
 fn account_for(lines: impl Iterator<Item = String>, total: u64) -> (u64, u64) {
-    let (mut puts, mut dropped) = (0, 0);
+    let mut puts = 0;
+    let mut dropped = 0;
     for line in lines.flat_map(|line| parsed(&line)) {
         puts += u64::from(line["op"] == "put");
         dropped += line["count"].as_u64().unwrap_or_default();
@@ -357,7 +362,8 @@ async fn a_full_disk_tears_no_line() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_search_reads_the_backups_and_a_log_outlives_a_kill_and_a_rename() {
     let mut server = Server::start(audited(&["--audit-log-max-bytes=1000000"])).await;
-    let (operator, path) = (Operator::of([&server]), log_path(&server));
+    let operator = Operator::of([&server]);
+    let path = log_path(&server);
     delete_key(&operator);
     write_lines(&server, 128).await;
     assert_eq!((count_deletions(&operator), log_of(&server).contains("DeleteRange")), ((0, 1), false));
@@ -380,7 +386,8 @@ async fn a_member_that_is_behind_names_the_user_whose_login_it_has_not_applied_y
         Server::start_cluster(&audited(&[]), 3).await.into_iter().map(|(_, server)| server).collect();
     let operator = Operator::of(&servers);
     operator.add_user("alice", "/a/");
-    let (root, mut clients) = (operator.enable_auth(), Vec::new());
+    let root = operator.enable_auth();
+    let mut clients = Vec::new();
     let members = &root.json(&["status"])["cluster"]["members"];
     let [leader, follower] =
         ["leader", "follower"].map(|role| (0..3).find(|at| members[at]["role"] == role).expect("a member"));

@@ -34,15 +34,19 @@ impl Gate {
     pub fn before(server: &Server, chosen: &[u8]) -> Gate {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
-        let ((arrive, arrived), (_release, released)) = (mpsc::channel(), mpsc::channel());
+        let (arrive, arrived) = mpsc::channel();
+        let (_release, released) = mpsc::channel();
         let (trap, port, chosen): (Trap, _, _) =
             (Arc::new(Mutex::new(Some((arrive, released)))), server.client_port(), chosen.to_vec());
         std::thread::spawn(move || -> io::Result<()> {
             loop {
-                let (near, far) = (listener.accept()?.0, TcpStream::connect(("127.0.0.1", port))?);
+                let near = listener.accept()?.0;
+                let far = TcpStream::connect(("127.0.0.1", port))?;
                 near.set_nodelay(true).and_then(|()| far.set_nodelay(true))?;
-                let (mut from, mut to) = (far.try_clone()?, near.try_clone()?);
-                let (trap, chosen) = (trap.clone(), chosen.clone());
+                let mut from = far.try_clone()?;
+                let mut to = near.try_clone()?;
+                let trap = trap.clone();
+                let chosen = chosen.clone();
                 std::thread::spawn(move || io::copy(&mut from, &mut to));
                 std::thread::spawn(move || forward(near, far, &chosen, &trap));
             }
@@ -57,7 +61,8 @@ impl Gate {
 }
 
 fn forward(mut from: TcpStream, mut to: TcpStream, chosen: &[u8], trap: &Trap) -> io::Result<()> {
-    let (mut buffer, mut recent) = (vec![0; 64 << 10], Vec::new());
+    let mut buffer = vec![0; 64 << 10];
+    let mut recent = Vec::new();
     loop {
         let bytes @ 1.. = from.read(&mut buffer)? else { return to.shutdown(Shutdown::Write) };
         recent.drain(..recent.len().saturating_sub(chosen.len()));
@@ -105,7 +110,8 @@ impl Job {
     pub async fn ends(self, status: i32, words: &str) -> String {
         let ended = || self.child.lock().expect("no panic").status();
         until("cairnctl ends", async || ended().is_some()).await;
-        let (code, said) = (ended().and_then(|ended| ended.code()), self.said());
+        let code = ended().and_then(|ended| ended.code());
+        let said = self.said();
         println!("{said}");
         assert_eq!(code, Some(status));
         assert!(said.lines().last().is_some_and(|last| last.contains(words)), "wanted {words:?}");

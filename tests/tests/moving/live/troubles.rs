@@ -228,8 +228,10 @@ async fn one_snapshot_is_enough_beside_compactions_and_its_half_is_no_backup() {
         let (old, new) = start(program).await;
         let source = old.client().await;
         write(&source, 0..300, 5_000, 0).await;
-        let (gate, dir) = (Gate::before(&new[0], b"k0000250"), tempfile::tempdir().expect("a directory"));
-        let (dir_name, target) = (dir.path().display(), format!("--endpoints={}", new[0].url()));
+        let gate = Gate::before(&new[0], b"k0000250");
+        let dir = tempfile::tempdir().expect("a directory");
+        let dir_name = dir.path().display();
+        let target = format!("--endpoints={}", new[0].url());
         let job = Job::start(&format!(
             "migrate live --from={} --to={} --cut-over --work-dir={dir_name}",
             old.url(),
