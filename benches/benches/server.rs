@@ -95,8 +95,8 @@ fn frames(criterion: &mut Criterion<CpuTime>) {
                 pings: PingPolicy::Apart(Duration::from_secs(5)),
                 keep_alive: None,
             };
-            let (mut connection, mut total) =
-                (Connection::new(settings, None, Instant::now()), Duration::ZERO);
+            let mut connection = Connection::new(settings, None, Instant::now());
+            let mut total = Duration::ZERO;
             exchange(&mut connection, &greeting);
             for iteration in 0..iterations as u32 {
                 let input = calls(1 + 2 * BATCH * iteration);
@@ -153,7 +153,8 @@ fn apply(criterion: &mut Criterion<CpuTime>) {
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(BATCH.into())).bench_function("put", |bencher| {
         bencher.iter_custom(|iterations| {
-            let (mut member, mut total) = (BenchState::new(), Duration::ZERO);
+            let mut member = BenchState::new();
+            let mut total = Duration::ZERO;
             for _ in 0..iterations {
                 member.apply(BATCH, key, &mut total);
             }
@@ -165,7 +166,8 @@ fn apply(criterion: &mut Criterion<CpuTime>) {
 /// Returns the time in which the hub gives each of `puts` puts to `streams` streams, and these take their responses.
 fn fan_out_time(streams: usize, puts: u64) -> Duration {
     let key = Bytes::from_static(b"/registry/leases/leader");
-    let (mut member, mut hub) = (BenchState::new(), Hub::new(1, HubOptions::default()));
+    let mut member = BenchState::new();
+    let mut hub = Hub::new(1, HubOptions::default());
     let history = ReaderHistory::new(member.state.reader());
     let open = |_| {
         let (stream, outbox) = hub.open_stream(0, Arc::new(|| ()));

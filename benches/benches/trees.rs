@@ -41,13 +41,15 @@ fn user_key(number: u64) -> Vec<u8> {
 
 /// Makes a tree by revision and one by user key, both with all pages verified.
 fn trees() -> [(TreeFile, TreeContext, TreeRoot); 2] {
-    let (file, by_revision) = (TreeFile::new(), ctx(Shape::append(8)));
+    let file = TreeFile::new();
+    let by_revision = ctx(Shape::append(8));
     let entries = (0..ENTRIES).map(|main| (revision(main), [main as u8; 512]));
     let root =
         tree::append(&file, &mut file.clone(), &by_revision, &TreeRoot::EMPTY, entries).expect("a build");
     let first = (file, by_revision, root);
 
-    let (file, by_key) = (TreeFile::new(), ctx(Shape::ordered(2)));
+    let file = TreeFile::new();
+    let by_key = ctx(Shape::ordered(2));
     let mut keys: Vec<_> = (0..ENTRIES).map(user_key).collect();
     keys.sort();
     let changes = keys.iter().map(|key| (key, Some([7; 45])));
@@ -85,7 +87,8 @@ fn reads(criterion: &mut Criterion) {
     });
     tree::verify(&file, &ctx, &root, &mut |_| {}).expect("a sound tree");
     group.bench_function("weight/ordered tree", |bencher| {
-        let (low, high) = (user_key(1), user_key(2));
+        let low = user_key(1);
+        let high = user_key(2);
         let bounds = (Bound::Included(&low[..]), Bound::Excluded(&high[..]));
         bencher
             .iter(|| tree::weight(&key_file, &key_ctx, &key_root, bounds.0, bounds.1).expect("a sound tree"));

@@ -65,9 +65,10 @@ pub(crate) fn bbolt(target: &Path) -> BenchResult<Entrant> {
 
 /// Runs a worker: answers requests from standard input until its end.
 pub fn work(entrants: &[Entrant], mut args: impl Iterator<Item = String>) -> BenchResult<()> {
-    let (Some(name), Some(dir), Some(bytes)) = (args.next(), args.next(), args.next()) else {
-        return Err("a worker needs the name of a store, a directory, and the size of values".into());
-    };
+    let usage = "a worker needs the name of a store, a directory, and the size of values";
+    let name = args.next().ok_or(usage)?;
+    let dir = args.next().ok_or(usage)?;
+    let bytes = args.next().ok_or(usage)?;
     let entrant = entrants.iter().find(|e| e.name == name).ok_or_else(|| format!("no store {name:?}"))?;
     (entrant.serve)(PathBuf::from(dir), bytes.parse()?)
 }

@@ -7,7 +7,7 @@
 
 use crate::entrants::{BBOLT, CAIRN, LMDB};
 use crate::journal::RunResults;
-use crate::samples::{Measure, SampleSummary, median};
+use crate::samples::{Measure, median};
 use crate::settings::Settings;
 
 /// The reasons for missed goals, by id. A person investigates each and writes one line.
@@ -85,8 +85,8 @@ pub const GOALS: &[Goal] = &[
 
 /// Returns how many times faster the engine is than `rival`.
 fn pair(results: &RunResults, measure: Measure, rival: &str) -> Option<f64> {
-    let (own, other): (SampleSummary, SampleSummary) =
-        (results.figure(CAIRN, measure)?, results.figure(rival, measure)?);
+    let own = results.figure(CAIRN, measure)?;
+    let other = results.figure(rival, measure)?;
     Some(own.speed_against(&other))
 }
 

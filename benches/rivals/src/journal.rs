@@ -60,10 +60,12 @@ impl Journal {
         let mut results = RunResults::default();
         let mut lines = whole.lines();
         let goes_on = lines.next() == Some(id);
-        for line in lines.filter(|_| goes_on) {
-            let cells: Vec<&str> = line.split('\t').collect();
-            let bad = || format!("{}: no result {line:?}: start with --fresh", path.display());
-            results.take(&cells).ok_or_else(bad)?;
+        if goes_on {
+            for line in lines {
+                let cells: Vec<&str> = line.split('\t').collect();
+                let bad = || format!("{}: no result {line:?}: start with --fresh", path.display());
+                results.take(&cells).ok_or_else(bad)?;
+            }
         }
         let mut file = OpenOptions::new().create(true).append(true).open(path)?;
         file.set_len(if goes_on { whole.len() as u64 } else { 0 })?;
@@ -145,7 +147,8 @@ mod tests {
     use super::*;
 
     fn write(journal: &mut Journal) -> BenchResult<()> {
-        let (commit_p50_us, commit_p99_us) = (260.5, 529.0);
+        let commit_p50_us = 260.5;
+        let commit_p99_us = 529.0;
         let sample = Sample {
             ns: 3100.25,
             floor_before_ns: 3000.0,

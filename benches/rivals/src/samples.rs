@@ -162,7 +162,8 @@ mod tests {
     use super::*;
 
     fn sample(ns: f64, before: f64, after: f64) -> Sample {
-        let (commit_p50_us, commit_p99_us) = (1.0, 2.0);
+        let commit_p50_us = 1.0;
+        let commit_p99_us = 2.0;
         Sample { ns, floor_before_ns: before, floor_after_ns: after, commit_p50_us, commit_p99_us }
     }
 
@@ -184,7 +185,8 @@ mod tests {
             sample(90.0, 5.0, 5.0),
         ]);
         let slow = SampleSummary::from_samples(&[sample(24.0, 10.0, 10.0)]);
-        let (fast, slow) = (fast.expect("they count"), slow.expect("it counts"));
+        let fast = fast.expect("they count");
+        let slow = slow.expect("it counts");
         assert_eq!((fast.floors, slow.floors), (2.4, 2.4));
         assert_eq!(fast.speed_against(&slow), 1.0);
         assert_eq!((fast.floors_min, fast.floors_max), (2.0, 18.0));

@@ -72,7 +72,8 @@ fn execute<S: Store>(
         }
         Request::Scan { count } => {
             let begin = Instant::now();
-            let (mut seen, mut sum) = (0, 0_u64);
+            let mut seen = 0;
+            let mut sum = 0_u64;
             store.scan(|key, value| {
                 seen += 1;
                 sum = sum.wrapping_add(u64::from(value[0]) + u64::from(key[7]));

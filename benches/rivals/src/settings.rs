@@ -82,7 +82,8 @@ impl Settings {
     }
 
     pub fn keys(&self) -> u64 {
-        let (full, quick) = ((256 << 20) / self.value_bytes, (32 << 20) / self.value_bytes);
+        let full = (256 << 20) / self.value_bytes;
+        let quick = (32 << 20) / self.value_bytes;
         let whole = |keys: u64| (keys / 1000 * 1000).max(KEYS_MIN);
         self.either(self.keys, whole(full.min(500_000)), whole(quick.min(40_000)))
     }

@@ -54,7 +54,8 @@ impl Small for Command {
 fn run(out: &Path) -> (String, Vec<&'static str>) {
     let (mut command, stores) = program(out);
     let output = command.output().expect("the contest starts");
-    let (text, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{text}\n{errors}");
     (text.into_owned(), stores)
 }

@@ -93,7 +93,8 @@ pub fn finish(db: &Db) -> Result<(), Error> {
 
 /// Makes a checkpoint without new data.
 fn empty(db: &Db) -> Result<(), Error> {
-    let (meta, stamp) = (db.view().meta().clone(), db.view().stamp());
+    let meta = db.view().meta().clone();
+    let stamp = db.view().stamp();
     db.begin()?.commit(meta, stamp)?;
     db.checkpoint().map(drop)
 }

@@ -145,7 +145,8 @@ pub struct Connection {
 impl Connection {
     pub async fn open(endpoint: &Endpoint) -> Result<Connection> {
         let mut options = ConnectionOptions::default();
-        (options.stream_window_bytes, options.connection_window_bytes) = (WINDOW_BYTES, WINDOW_BYTES);
+        options.stream_window_bytes = WINDOW_BYTES;
+        options.connection_window_bytes = WINDOW_BYTES;
         options.frame_bytes_max = FRAME_BYTES_MAX;
         let url = cairn_client::Endpoint::new(&endpoint.to_string());
         let connection = cairn_client::Connection::open(&url, Arc::new(endpoint.clone()), options).await;
@@ -204,7 +205,8 @@ impl RpcCaller {
     /// Sends one frame and discards the response. Reports the size of each piece as it arrives, and returns their sum.
     pub async fn count_bytes(&mut self, frame: Bytes, arrived: impl Fn(u64)) -> Result<u64, CallError> {
         let (_, response) = self.begin(frame, true).await?;
-        let (mut body, mut bytes) = (accepted_body(response).await?, 0);
+        let mut body = accepted_body(response).await?;
+        let mut bytes = 0;
         while let Some(chunk) = next_chunk(&mut body).await? {
             arrived(chunk.len() as u64);
             bytes += chunk.len() as u64;

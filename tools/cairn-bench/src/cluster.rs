@@ -71,7 +71,8 @@ impl Cluster {
     }
 
     async fn agreed_leader(&self) -> Option<usize> {
-        let (mut leader, mut leader_id) = (None, None);
+        let mut leader = None;
+        let mut leader_id = None;
         for (index, member) in self.members.iter().enumerate().filter(|(_, member)| member.is_up()) {
             let status =
                 tokio::time::timeout(STATUS_TIMEOUT, fetch_status(&member.endpoint)).await.ok()??;

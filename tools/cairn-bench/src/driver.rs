@@ -110,11 +110,13 @@ impl LoadClient<'_> {
         });
         let begin = self.due.take().unwrap_or_else(Instant::now);
         let body = self.callers[index].1.call(frame).await?;
-        let (latency, bytes) = (begin.elapsed(), body.len() as u64);
+        let latency = begin.elapsed();
+        let bytes = body.len() as u64;
         let response = check(body)?;
         let measurement = &mut *self.measurement.borrow_mut();
         let is_put = path == Operation::Put.path();
-        if is_put { &mut measurement.puts } else { &mut measurement.others }.record(latency);
+        let latencies = if is_put { &mut measurement.puts } else { &mut measurement.others };
+        latencies.record(latency);
         measurement.response_bytes += bytes;
         Ok(response)
     }
@@ -194,7 +196,8 @@ impl LoadTarget {
     ) -> Result<Measurement> {
         let usual = (3 * clients).div_ceil(64).min(CONNECTIONS_MAX);
         let connections = self.connect(self.connections.unwrap_or(usual).min(clients)).await?;
-        let (measurement, begun) = (&RefCell::default(), &Cell::new(0));
+        let measurement = &RefCell::default();
+        let begun = &Cell::new(0);
         let new_client = |(number, connection)| {
             let callers = Vec::new();
             LoadClient {
@@ -210,7 +213,8 @@ impl LoadTarget {
         let mut clients: Vec<_> =
             (0..clients as u64).zip(connections.iter().cycle()).map(new_client).collect();
         let mut run_phase = async |is_warmup| {
-            let (pacer, open) = (self.rate.map(Pacer::start).transpose()?, Cell::new(0));
+            let pacer = self.rate.map(Pacer::start).transpose()?;
+            let open = Cell::new(0);
             let begin = Instant::now();
             let phase = LoadPhase { target: self, stop, is_warmup, begin, pacer, begun, open, measurement };
             phase.run(&mut clients, &step).await
@@ -229,21 +233,29 @@ impl LoadTarget {
         &self,
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, ResourceUsage)> {
-        let (machine, server) = (MachineTimes::read(), self.server_cpu_times()?);
-        let (client, begin) = (process::own_cpu_time(), Instant::now());
+        let machine = MachineTimes::read();
+        let server = self.server_cpu_times()?;
+        let client = process::own_cpu_time();
+        let begin = Instant::now();
         let output = work.await?;
-        let (elapsed, client_cpu) = (begin.elapsed(), process::own_cpu_time() - client);
-        // A server that has ended has no CPU time. Its requests count as failures.
-        let server_cpu = self.server_cpu_times().ok().filter(|_| !self.pids.is_empty()).map(|after| {
-            let [coarse, exact] = [0, 1].map(|clock| after[clock].saturating_sub(server[clock]));
-            // The exact clock forgets the threads that have ended.
-            let agree =
-                !exact.is_zero() && coarse.abs_diff(exact) <= CLOCK_TOLERANCE * self.pids.len() as u32;
-            if agree { exact } else { coarse }
-        });
+        let elapsed = begin.elapsed();
+        let client_cpu = process::own_cpu_time() - client;
+        let server_cpu = self.server_cpu_since(server);
         let others_busy =
             server_cpu.and_then(|cpu| Some(MachineTimes::read()?.others_since(machine?, cpu + client_cpu)));
         Ok((output, ResourceUsage { elapsed, server_cpu, client_cpu, others_busy }))
+    }
+
+    /// Returns `None` without processes, or if a server has ended. Its requests then count as failures.
+    fn server_cpu_since(&self, before: [Duration; 2]) -> Option<Duration> {
+        if self.pids.is_empty() {
+            return None;
+        }
+        let after = self.server_cpu_times().ok()?;
+        let [coarse, exact] = [0, 1].map(|clock| after[clock].saturating_sub(before[clock]));
+        // The exact clock forgets the threads that have ended.
+        let agree = !exact.is_zero() && coarse.abs_diff(exact) <= CLOCK_TOLERANCE * self.pids.len() as u32;
+        Some(if agree { exact } else { coarse })
     }
 
     fn server_cpu_times(&self) -> Result<[Duration; 2]> {
@@ -290,13 +302,16 @@ impl LoadPhase<'_> {
         step: &impl AsyncFn(&mut LoadClient<'_>, u64) -> Result,
     ) -> Result {
         let mut must_step = !matches!(self.stop, StopCondition::Steps(_));
-        while !client.is_disconnected && (std::mem::take(&mut must_step) || !self.is_over()) {
+        while !client.is_disconnected && (must_step || !self.is_over()) {
+            must_step = false;
             if let Some(pacer) = &self.pacer {
                 let Some(due) = pacer.next().await else { break };
                 client.due = Some(due);
             }
             self.open.update(|open| open + 1);
-            let result = step(client, self.begun.replace(self.begun.get() + 1)).await;
+            let number = self.begun.get();
+            self.begun.set(number + 1);
+            let result = step(client, number).await;
             self.open.update(|open| open - 1);
             match (result, &self.target.mode) {
                 (Ok(()), _) => self.measurement.borrow_mut().steps += 1,
@@ -330,7 +345,9 @@ impl LoadPhase<'_> {
     /// Shows the progress. Returns only if the server stalls, or if the last requests get no response.
     async fn supervise(&self, progress: &ProgressLine) -> Result {
         let count_ended = || self.begun.get() - self.open.get();
-        let (mut ended_before, mut last_tick, mut last_response) = (count_ended(), self.begin, self.begin);
+        let mut ended_before = count_ended();
+        let mut last_tick = self.begin;
+        let mut last_response = self.begin;
         loop {
             let remaining = self.length().checked_sub(self.begin.elapsed());
             tokio::time::sleep(remaining.map_or(TICK, |remaining| remaining.min(TICK))).await;
@@ -341,7 +358,8 @@ impl LoadPhase<'_> {
                     return Ok(());
                 }
             }
-            let (now, ended) = (Instant::now(), count_ended());
+            let now = Instant::now();
+            let ended = count_ended();
             if ended > ended_before {
                 last_response = now;
             }
@@ -351,7 +369,8 @@ impl LoadPhase<'_> {
             }
             let rate = (ended - ended_before) as f64 / (now - last_tick).as_secs_f64();
             progress.note(&format!("{}, {} req/s", self.describe_position(ended), format_whole(rate)));
-            (ended_before, last_tick) = (ended, now);
+            ended_before = ended;
+            last_tick = now;
         }
     }
 

@@ -79,7 +79,9 @@ fn lock(clock: &Mutex<AckClock>) -> MutexGuard<'_, AckClock> {
 }
 
 async fn run_client(number: usize, endpoints: Vec<Endpoint>, shape: DataShape, clock: Arc<Mutex<AckClock>>) {
-    let (template, mut member, mut open) = (RequestTemplate::new(Operation::Put, &shape), number, None);
+    let template = RequestTemplate::new(Operation::Put, &shape);
+    let mut member = number;
+    let mut open = None;
     for seed in (number as u64 + 1) << 40.. {
         let timeout =
             Duration::from_millis(TIMEOUT_MIN_MS + scatter(!seed) % (TIMEOUT_MAX_MS - TIMEOUT_MIN_MS));
@@ -94,7 +96,8 @@ async fn run_client(number: usize, endpoints: Vec<Endpoint>, shape: DataShape, c
         if let Ok(Some(_)) = tokio::time::timeout(timeout, put).await {
             lock(&clock).acknowledge();
         } else {
-            (open, member) = (None, member + 1);
+            open = None;
+            member += 1;
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }

@@ -36,7 +36,8 @@ pub struct ServerPairArgs {
 impl ServerPairArgs {
     /// Returns both servers, with different names.
     pub fn specs(&self) -> [ServerSpec; 2] {
-        let (mut left, mut right) = (self.left.clone(), self.right.clone());
+        let mut left = self.left.clone();
+        let mut right = self.right.clone();
         if left.name == right.name {
             left.name += " (left)";
             right.name += " (right)";

@@ -39,7 +39,8 @@ pub async fn repeat(
 
 /// Puts each key once, with one request for each.
 pub async fn put_each_key(target: &LoadTarget, shape: DataShape, clients: usize) -> Result<Measurement> {
-    let (put, stop) = (RequestTemplate::new(Operation::Put, &shape), StopCondition::Steps(shape.keys));
+    let put = RequestTemplate::new(Operation::Put, &shape);
+    let stop = StopCondition::Steps(shape.keys);
     target.drive(clients, stop, async |client, n| client.send(&put, n).await.map(drop)).await
 }
 
@@ -62,7 +63,8 @@ pub async fn count_keys(target: &LoadTarget) -> Result<KvSummary> {
 
 /// Returns the memory of a server and the size of its data file.
 pub fn measure_footprint(server: &Server) -> Result<Metrics> {
-    let (memory, file) = (process::memory_usage(server.pid())?, server.data_file_bytes()?);
+    let memory = process::memory_usage(server.pid())?;
+    let file = server.data_file_bytes()?;
     let bytes =
         [(Metric::Memory, memory.anonymous), (Metric::Resident, memory.resident), (Metric::Disk, file)];
     Ok(bytes.map(|(metric, bytes)| (metric, as_mib(bytes))).into())
@@ -74,7 +76,8 @@ pub async fn with_peak_memory<T>(
     interval: Duration,
     work: impl Future<Output = Result<T>>,
 ) -> Result<(T, u64)> {
-    let (mut work, mut peak) = (Box::pin(work), 0);
+    let mut work = Box::pin(work);
+    let mut peak = 0;
     let mut samples = tokio::time::interval(interval);
     samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

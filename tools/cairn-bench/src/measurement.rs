@@ -135,7 +135,8 @@ impl MetricRounds {
 
     pub fn summary(&self, metric: Metric) -> Option<RoundSummary> {
         let values = self.values(metric);
-        metric.summarize(values).filter(|_| values.iter().all(|value| value.is_finite()))
+        let is_complete = values.iter().all(|value| value.is_finite());
+        if is_complete { metric.summarize(values) } else { None }
     }
 
     pub fn median(&self, metric: Metric) -> Option<f64> {
@@ -207,7 +208,8 @@ pub struct ResourceUsage {
 impl ResourceUsage {
     /// Returns the metrics of work that handled `items`.
     pub fn rate_metrics(self, items: u64) -> Metrics {
-        let (items, seconds) = (items as f64, self.elapsed.as_secs_f64());
+        let items = items as f64;
+        let seconds = self.elapsed.as_secs_f64();
         let micros_each = |cpu: Duration| cpu.as_secs_f64() * 1e6 / items;
         vec![
             (Rate, items / seconds),

@@ -83,7 +83,8 @@ impl MachineTimes {
     /// Returns the share of all CPUs that other processes have used since `begin`. `known` is the time that server
     /// and client used.
     pub fn others_since(self, begin: MachineTimes, known: Duration) -> f64 {
-        let (busy, idle) = (self.busy.saturating_sub(begin.busy), self.idle.saturating_sub(begin.idle));
+        let busy = self.busy.saturating_sub(begin.busy);
+        let idle = self.idle.saturating_sub(begin.idle);
         busy.saturating_sub(known).div_duration_f64((busy + idle).max(from_ticks(1)))
     }
 }

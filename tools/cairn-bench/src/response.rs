@@ -99,26 +99,28 @@ pub struct WatchSummary<'a> {
 
 /// Reads a message of a watch stream.
 pub fn read_watch(message: &[u8]) -> Result<WatchSummary<'_>, InvalidResponse> {
-    let (mut read_watch, mut fields) = (WatchSummary::default(), FieldReader(message));
+    let mut summary = WatchSummary::default();
+    let mut fields = FieldReader(message);
     while let Some(field) = fields.next()? {
         match field {
-            (3, FieldValue::Varint(1)) => read_watch.created = true,
+            (3, FieldValue::Varint(1)) => summary.created = true,
             (4, FieldValue::Varint(1)) => return Err(InvalidResponse("the server cancelled a watcher")),
             (11, FieldValue::Bytes(event)) => {
-                if read_watch.events == 0 {
-                    read_watch.value = last_field(last_field(event, 2)?.1, 5)?.1;
+                if summary.events == 0 {
+                    summary.value = last_field(last_field(event, 2)?.1, 5)?.1;
                 }
-                read_watch.events += 1;
+                summary.events += 1;
             }
             _ => {}
         }
     }
-    Ok(read_watch)
+    Ok(summary)
 }
 
 /// Returns how often a field of bytes occurs in a message, and its last value.
 pub fn last_field(message: &[u8], number: u64) -> Result<(u64, &[u8]), InvalidResponse> {
-    let (mut found, mut fields) = ((0, &[][..]), FieldReader(message));
+    let mut found = (0, &[][..]);
+    let mut fields = FieldReader(message);
     while let Some(field) = fields.next()? {
         match field {
             (at, FieldValue::Bytes(bytes)) if at == number => found = (found.0 + 1, bytes),

@@ -205,7 +205,8 @@ impl ServerLauncher {
             endpoint = endpoint.with_tls(certificate.der())?;
         }
         let peer_port = peer_ports[index];
-        let (client, peer) = (endpoint.to_string(), peer_url(peer_port));
+        let client = endpoint.to_string();
+        let peer = peer_url(peer_port);
         let mut command = Command::new(&spec.words[0]);
         command
             .args(&spec.words[1..])
@@ -333,7 +334,8 @@ impl Server {
 
     /// Returns the path of the data file: etcd's bbolt file or Cairn's tree file.
     pub fn data_file(&self) -> Result<PathBuf> {
-        let (names, dir) = (["member/snap/db", "member/engine.db"], self.data_dir());
+        let names = ["member/snap/db", "member/engine.db"];
+        let dir = self.data_dir();
         let missing = || BenchError::NoDataFile { names: names.join(", "), dir: dir.display().to_string() };
         names.iter().map(|name| dir.join(name)).find(|path| path.exists()).ok_or_else(missing)
     }
@@ -349,7 +351,8 @@ impl Server {
     }
 
     fn log_tail(&self) -> String {
-        let (path, mut tail) = (self.dir.path().join(LOG_FILE), Vec::new());
+        let path = self.dir.path().join(LOG_FILE);
+        let mut tail = Vec::new();
         let read = File::open(&path).and_then(|mut log| {
             let len = log.metadata()?.len();
             log.seek(SeekFrom::Start(len.saturating_sub(LOG_TAIL_BYTES)))?;
@@ -437,7 +440,8 @@ mod tests {
     #[test]
     fn a_dropped_server_is_ended_and_its_directory_removed() {
         let server = spawn("sh -c 'exec sleep 600'").expect("sh runs");
-        let (pid, dir) = (server.pid(), server.dir.path().to_owned());
+        let pid = server.pid();
+        let dir = server.dir.path().to_owned();
         assert!(process::cpu_time(pid).is_ok() && server.data_file_bytes().is_err());
         drop(server);
         assert!(process::cpu_time(pid).is_err(), "process {pid} is gone");

@@ -99,7 +99,8 @@ impl RoundSummary {
     pub fn new(numbers: &[f64]) -> Option<RoundSummary> {
         let mut sorted = numbers.to_vec();
         sorted.sort_by(f64::total_cmp);
-        let (&min, &max) = (sorted.first()?, sorted.last()?);
+        let min = *sorted.first()?;
+        let max = *sorted.last()?;
         let half = sorted.len() / 2;
         let median = if sorted.len().is_multiple_of(2) {
             (sorted[half - 1] + sorted[half]) / 2.0
@@ -161,7 +162,8 @@ impl Goal {
 
 impl Serialize for Goal {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (target, status) = (self.target(), self.status_word());
+        let target = self.target();
+        let status = self.status_word();
         json!({ "name": self.name, "value": self.value, "target": target, "verdict": status })
             .serialize(serializer)
     }

@@ -99,7 +99,8 @@ impl Programs {
 
     /// Returns the command that runs a test program as `cargo test` would.
     pub fn command(&self, root: &Path, test: &Program) -> Command {
-        let (mut command, dir) = (Command::new(&test.file), root.join(&test.folder));
+        let mut command = Command::new(&test.file);
+        let dir = root.join(&test.folder);
         command
             .arg("--show-output")
             .args(&test.selection)

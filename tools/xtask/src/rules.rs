@@ -92,7 +92,9 @@ impl RuleCoverage {
             writeln!(out, "{rule}\t{cell}").expect("a string takes all that is written");
         }
         let tested = self.rules.iter().filter(|r| self.tests.contains_key(*r)).count();
-        let (all, exempt, open) = (self.rules.len(), self.exempt.len(), self.open());
+        let all = self.rules.len();
+        let exempt = self.exempt.len();
+        let open = self.open();
         write!(out, "{all} rules, {tested} with a test, {exempt} exempt, {open} open")
             .expect("a string takes all that is written");
         out
@@ -168,11 +170,13 @@ fn is_id(id: &str) -> bool {
 
 /// Parses the lines `rule<TAB>reason` of a file, after its header line. A reason must not be empty.
 fn reasons(file: &str, text: &str) -> (BTreeMap<String, String>, Vec<String>) {
-    let (mut reasons, mut bad) = (BTreeMap::new(), Vec::new());
+    let mut reasons = BTreeMap::new();
+    let mut bad = Vec::new();
     for line in text.lines().skip(1) {
         match line.split_once('\t') {
             Some((rule, reason)) if !reason.trim().is_empty() => {
-                if reasons.insert(rule.to_owned(), reason.to_owned()).is_some() {
+                let earlier = reasons.insert(rule.to_owned(), reason.to_owned());
+                if earlier.is_some() {
                     bad.push(format!("{rule} stands twice in {file}"));
                 }
             }
@@ -235,7 +239,8 @@ fn is_test_attribute(line: &str) -> bool {
 
 fn is_above_item(line: &str) -> bool {
     let line = line.trim_start();
-    line.starts_with("//") && !line.starts_with("//!") || line.starts_with("#[")
+    let is_comment = line.starts_with("//") && !line.starts_with("//!");
+    is_comment || line.starts_with("#[")
 }
 
 fn function_name(line: &str) -> Option<&str> {

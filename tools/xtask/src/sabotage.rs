@@ -159,7 +159,9 @@ fn table(listed: &[&str], searches: &[MutantSearch]) -> String {
         }
     }
     let width = |cell: usize| rows.iter().map(|row| row[cell].chars().count()).max().unwrap_or(0);
-    let (name, by, seconds) = (width(0), width(1), width(2));
+    let name = width(0);
+    let by = width(1);
+    let seconds = width(2);
     let mut out = String::new();
     for [mistake, who, took, location] in &rows {
         let location: String = location.chars().take(LOCATION_CHARS_MAX).collect();

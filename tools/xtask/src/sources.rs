@@ -69,8 +69,8 @@ fn code_of(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
-        let raw =
-            rest.strip_prefix('r').filter(|_| !code.ends_with(|c: char| c.is_alphanumeric() || c == '_'));
+        let is_inside_word = code.ends_with(|c: char| c.is_alphanumeric() || c == '_');
+        let raw = if is_inside_word { None } else { rest.strip_prefix('r') };
         let marks = raw.map_or(0, |raw| raw.len() - raw.trim_start_matches('#').len());
         let skipped = if rest.starts_with("//") {
             rest.find('\n').unwrap_or(rest.len())

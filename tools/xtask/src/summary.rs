@@ -19,7 +19,8 @@ const LINE_CHARS_MAX: usize = 300;
 
 /// Returns the text, and the counts of all parts together.
 pub fn summarize(parts: Vec<PartResult>) -> (String, TestCounts) {
-    let (mut sum, mut part_lines) = (CheckResult::default(), Vec::new());
+    let mut sum = CheckResult::default();
+    let mut part_lines = Vec::new();
     for (name, took, mut result) in parts {
         part_lines.push(format!("{name:<8} {:>7.1} s  {}", took.as_secs_f64(), result.counts));
         if result.counts.failed > 0 && result.failures.is_empty() {
@@ -57,7 +58,9 @@ fn failure_list(failures: &[TestFailure]) -> Vec<String> {
 fn scorecard(scores: &[String]) -> String {
     let rows: Vec<[String; 4]> = scores.iter().map(|score| cells(score)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
-    let (name, value, target) = (width(0), width(1), width(2));
+    let name = width(0);
+    let value = width(1);
+    let target = width(2);
     let line = |[a, b, c, d]: &[String; 4]| format!("{a:<name$}  {b:>value$}  {c:<target$}  {d}");
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }

@@ -108,7 +108,8 @@ fn svg(unit: &str, bars: &[PlotBar], bound: Option<f64>) -> String {
             name if NAMED.contains(&name) => "named",
             _ => "other",
         };
-        let (middle, end) = (y + BAR / 2.0, x(bar.value));
+        let middle = y + BAR / 2.0;
+        let end = x(bar.value);
         out += &format!(
             "<text x=\"{}\" y=\"{}\" text-anchor=end>{}</text>\
              <rect class={class} x=\"{LEFT}\" y=\"{y}\" width=\"{:.1}\" height=\"{BAR}\"/>",

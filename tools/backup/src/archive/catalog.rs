@@ -86,7 +86,8 @@ impl LineCatalog {
             ObjectId::Part(base, number) => {
                 let objects = self.bases.entry(base).or_default();
                 // A listing may show an object twice.
-                if objects.parts.insert(number) {
+                let is_new = objects.parts.insert(number);
+                if is_new {
                     objects.bytes += bytes;
                 }
             }
@@ -216,7 +217,9 @@ impl Route {
     fn extend(&mut self, segment: SegmentId) -> bool {
         let SegmentId { to, .. } = segment;
         let end = self.end;
-        let leads_further = !end.includes(to) || to.revision == end.revision && to.time_ms > end.time_ms;
+        let has_changes = !end.includes(to);
+        let is_only_later = to.revision == end.revision && to.time_ms > end.time_ms;
+        let leads_further = has_changes || is_only_later;
         if !leads_further {
             return false;
         }
@@ -310,7 +313,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_base_needs_its_end_and_every_part() {
-        let (mut line, base) = (LineCatalog::default(), BaseId { at: at(4), writer: 1 });
+        let mut line = LineCatalog::default();
+        let base = BaseId { at: at(4), writer: 1 };
         for (id, whole) in
             [(ObjectId::Part(base, 2), 0), (ObjectId::End(base, 2), 0), (ObjectId::Part(base, 1), 1)]
         {

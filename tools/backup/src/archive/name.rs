@@ -208,7 +208,8 @@ mod tests {
 
     #[test]
     fn a_name_has_one_spelling() {
-        let (line, at) = ("00000000000000ab.2", "0000000000000000012-40-1700000000000-000000ff");
+        let line = "00000000000000ab.2";
+        let at = "0000000000000000012-40-1700000000000-000000ff";
         for name in
             ["bases/@/000003.part", "bases/@/000003.end", "changes/@-9-0", "changes/@-9-30-1699999999000"]
         {

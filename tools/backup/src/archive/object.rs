@@ -421,10 +421,8 @@ mod tests {
     #[test]
     fn every_cut_and_every_changed_byte_is_found() {
         let encoder = ObjectEncoder::new(&[]).expect("no keys");
-        let (object, decoder) = (
-            encoder.encode(name(1), &content(), ObjectLabel::default()).expect("encodes"),
-            ObjectDecoder::default(),
-        );
+        let object = encoder.encode(name(1), &content(), ObjectLabel::default()).expect("encodes");
+        let decoder = ObjectDecoder::default();
         assert_eq!(decoder.decode(name(1), &object).map(|(_, content)| content), Ok(content()));
         assert_eq!(decoder.decode(name(2), &object), Err(ObjectFault::Foreign(name(1).to_string())));
         for at in 0..object.len() {

@@ -168,7 +168,7 @@ impl RestorePoint {
                 self.is_in_doubt = true;
                 self.is_passed = true;
                 is_before = false;
-            } else if self.is_before(step) || is_before && is_time_wrong {
+            } else if self.is_before(step) || (is_before && is_time_wrong) {
                 self.apply(step);
             } else {
                 self.is_passed = true;
@@ -254,7 +254,11 @@ impl RestorePoint {
     /// Returns whether a compaction at `compact` keeps a change.
     pub fn survives(&self, change: &StoredChange<'_>, compact: i64) -> bool {
         let main = change.revision.main;
-        main > compact || !(change.delete && main < compact || self.is_superseded(change, compact))
+        if main > compact {
+            return true;
+        }
+        let is_old_tombstone = change.delete && main < compact;
+        !is_old_tombstone && !self.is_superseded(change, compact)
     }
 
     /// Returns whether a change is the pair of its key at the point.

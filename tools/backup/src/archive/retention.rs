@@ -42,9 +42,12 @@ pub struct ThinningPolicy {
 impl ThinningPolicy {
     /// Returns the bases up to the one with which the window begins, the oldest first.
     pub fn old_bases(self, line: &LineCatalog) -> Vec<BaseId> {
-        let start = position_before(line, self.window).filter(|_| !self.window.is_zero());
+        if self.window.is_zero() {
+            return Vec::new();
+        }
+        let Some(start) = position_before(line, self.window) else { return Vec::new() };
         let bases = line.whole_bases().map(|(base, _)| base);
-        bases.take_while(|base| Some(base.at) <= start).collect()
+        bases.take_while(|base| base.at <= start).collect()
     }
 
     /// Returns the objects that may go. A base's end comes before its parts.
@@ -74,9 +77,12 @@ impl ThinningPolicy {
         let mut days = BTreeSet::new();
         let mut expired = Vec::new();
         for base in old_bases.iter().rev().skip(1) {
-            let has_room = self.days == 0 || days.len() < self.days;
-            let is_daily = has_room && days.insert(base.at.time_ms.div_euclid(DAY_MS));
-            if !is_daily && !held.contains(base) {
+            let day = base.at.time_ms.div_euclid(DAY_MS);
+            let keeps_more_days = self.days == 0 || days.len() < self.days;
+            // The newest base comes first, so the first one of a day is the last of that day.
+            if keeps_more_days && !days.contains(&day) {
+                days.insert(day);
+            } else if !held.contains(base) {
                 expired.push(*base);
             }
         }

@@ -82,11 +82,11 @@ impl FileFormat {
         let mut head = vec![0; HEAD_BYTES];
         let read = read_some(file, &mut head)?;
         let format = FileFormat::of_head(&head[..read]);
-        let (FileFormat::Unknown, Some(trailer)) =
-            (format, file.metadata()?.len().checked_sub(TRAILER_BYTES))
-        else {
+        let file_bytes = file.metadata()?.len();
+        if !matches!(format, FileFormat::Unknown) {
             return Ok(format);
-        };
+        }
+        let Some(trailer) = file_bytes.checked_sub(TRAILER_BYTES) else { return Ok(format) };
         // The first mark of a backup may be damaged.
         let mut mark = [0; TRAILER_MAGIC.len()];
         file.read_exact_at(&mut mark, trailer)?;

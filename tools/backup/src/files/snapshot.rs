@@ -204,7 +204,8 @@ fn check(file: &File) -> Result<(), SnapshotProblem> {
     }
     let end = bytes - CHECKSUM_BYTES;
     let mut progress = Progress::new("checking", ProgressUnit::Bytes, end);
-    let (mut hash, mut buffer) = (Sha256::new(), vec![0; CHUNK_BYTES]);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; CHUNK_BYTES];
     for offset in (0..end).step_by(CHUNK_BYTES) {
         let chunk = &mut buffer[..(end - offset).min(CHUNK_BYTES as u64) as usize];
         file.read_exact_at(chunk, offset)?;

@@ -65,9 +65,10 @@ fn split_zone(text: &str) -> Result<(&str, WrittenZone<'_>), ParseMomentError> {
         offset => {
             let (offset, comment) = offset.split_once(' ').unwrap_or((offset, ""));
             let is_comment = comment.starts_with('(') || comment.chars().all(|c| c.is_ascii_uppercase());
-            WrittenZone::Offset(
-                parse_offset(offset).filter(|_| is_comment).ok_or(ParseMomentError::UnknownForm)?,
-            )
+            if !is_comment {
+                return Err(ParseMomentError::UnknownForm);
+            }
+            WrittenZone::Offset(parse_offset(offset).ok_or(ParseMomentError::UnknownForm)?)
         }
     };
     Ok((clock, zone))
@@ -86,7 +87,10 @@ fn parse_offset(text: &str) -> Option<Offset> {
     }
     let hours: i32 = digits[..2].parse().ok()?;
     let minutes: i32 = digits[2..].parse().unwrap_or(0);
-    Offset::from_seconds(sign * (hours * 3600 + minutes * 60)).ok().filter(|_| minutes < 60)
+    if minutes >= 60 {
+        return None;
+    }
+    Offset::from_seconds(sign * (hours * 3600 + minutes * 60)).ok()
 }
 
 /// A time of day means the last moment at which the clock has shown it.
@@ -98,6 +102,9 @@ fn parse_civil(text: &str, now: civil::DateTime) -> Option<civil::DateTime> {
         return Some(datetime);
     }
     // A dash in a time of day can only begin an offset.
-    let today = now.date().to_datetime(text.parse().ok().filter(|_| !text.contains('-'))?);
+    if text.contains('-') {
+        return None;
+    }
+    let today = now.date().to_datetime(text.parse().ok()?);
     if today > now { today.yesterday().ok() } else { Some(today) }
 }

@@ -149,7 +149,8 @@ impl BackupWriter {
             let permit = self.reserve(&batches).await;
             let SavedEnd { at: to, fingerprint, .. } = cursor.end;
             let sent = items.send(FeedItem { batches, to, fingerprint, permit, waiter: waiter.take() });
-            if sent.is_err() || is_last && cursor.is_present {
+            let has_caught_up_to_stop = is_last && cursor.is_present;
+            if sent.is_err() || has_caught_up_to_stop {
                 return Ok(());
             }
             if cursor.is_present && !self.is_stopping.get() {

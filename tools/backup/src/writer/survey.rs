@@ -25,7 +25,6 @@ use crate::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem,
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
@@ -142,7 +141,8 @@ impl<'b> LineKeeper<'b> {
     /// A failure is no trouble, because every point can be restored all the same.
     async fn join_or_report(&mut self, objects: &LineCatalog) -> Result {
         let joined = self.join(objects).await;
-        let had_failed = mem::replace(&mut self.has_join_failed, joined.is_err());
+        let had_failed = self.has_join_failed;
+        self.has_join_failed = joined.is_err();
         match joined {
             Err(error) if !had_failed => self.backup.status.report(BackupEvent::JoinFailed(&error)),
             _ => Ok(()),

@@ -177,7 +177,7 @@ impl Member {
         let at_compaction = history.pairs_at(compact);
         let is_kept = |MirrorChange { kv, delete, .. }: &&MirrorChange| {
             let is_live = at_compaction.get(&kv.key) == Some(kv);
-            kv.mod_revision > compact || is_live || *delete && kv.mod_revision == compact
+            kv.mod_revision > compact || is_live || (*delete && kv.mod_revision == compact)
         };
         let kept = Vec::from_iter(history.changes.iter().filter(is_kept).map(record));
         let mut batches = vec![message!(ChangeBatch { state: Some(self.state_after(None).0) })];

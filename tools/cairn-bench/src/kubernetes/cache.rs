@@ -63,7 +63,8 @@ impl ResourceCache {
 
     /// Makes the next write.
     pub async fn write(&self, client: &StorageClient) -> Result {
-        let number = self.next_write.replace(self.next_write.get() + 1);
+        let number = self.next_write.get();
+        self.next_write.set(number + 1);
         self.ledger.borrow_mut().started += 1;
         if self.resource.lifecycle == Lifecycle::Leased {
             let put =
@@ -99,7 +100,11 @@ impl ResourceCache {
         let frame = encode_frame(&RangeRequest { key, ..Default::default() });
         let must_exist = self.resource.lifecycle == Lifecycle::Permanent;
         let body = client.call(Operation::Get.path(), frame).await?;
-        if must_exist { response::check(Operation::Get, &body) } else { response::read_range(&body) }?;
+        if must_exist {
+            response::check(Operation::Get, &body)?;
+        } else {
+            response::read_range(&body)?;
+        }
         Ok(())
     }
 

@@ -41,13 +41,17 @@ pub async fn compact_periodically(
     period: Duration,
     records: &RefCell<Vec<CompactionRecord>>,
 ) -> Result<std::convert::Infallible> {
-    let (client, begin) = (StorageClient::patient(endpoints), Instant::now());
-    let (mut older, mut due) = (client.revision().await?, begin + period);
+    let client = StorageClient::patient(endpoints);
+    let begin = Instant::now();
+    let mut older = client.revision().await?;
+    let mut due = begin + period;
     loop {
         tokio::time::sleep_until(due.into()).await;
         // A member that froze since the last period must not hold the compactor.
         let client = StorageClient::patient(endpoints);
-        let (revision, started) = (std::mem::replace(&mut older, client.revision().await?), Instant::now());
+        let revision = older;
+        older = client.revision().await?;
+        let started = Instant::now();
         let at_s = (started - begin).as_secs_f64();
         records.borrow_mut().push(CompactionRecord { at_s, revision, seconds: None, error: None });
         let error = compact(&client, revision).await.err().map(|error| error.to_string());
@@ -89,8 +93,10 @@ pub async fn measure_cost(target: &LoadTarget, leases: KubeResource) -> Result<C
         puts.await
     };
     let before = put_leases(StopCondition::Window).await?;
-    let (client, done) = (StorageClient::patient(&target.endpoints), Cell::new(false));
-    let (revision, is_done) = (client.revision().await?, || done.get());
+    let client = StorageClient::patient(&target.endpoints);
+    let done = Cell::new(false);
+    let revision = client.revision().await?;
+    let is_done = || done.get();
     let compaction = target.measure_usage(compact(&client, revision)).inspect(|_| done.set(true));
     let (during, ((), usage)) = tokio::try_join!(put_leases(StopCondition::When(&is_done)), compaction)?;
     let rate = |puts: &Measurement| puts.steps as f64 / puts.usage.elapsed.as_secs_f64();

@@ -58,14 +58,16 @@ impl StoreFiller<'_> {
 
     /// Makes `count` puts. `choose` gives the index and the version of each.
     async fn put(&self, resource: KubeResource, count: u64, choose: &dyn Fn(u64) -> (u64, u64)) -> Result {
-        let (batch, next) = (batch_puts(resource), Cell::new(0));
+        let batch = batch_puts(resource);
+        let next = Cell::new(0);
         let put = |number| {
             let (index, version) = choose(number);
             RequestOp { request: Some(Request::RequestPut(resource.put_request(index, version))) }
         };
         let send_batches = async || {
             while next.get() < count {
-                let first = next.replace(next.get() + batch);
+                let first = next.get();
+                next.set(first + batch);
                 if (first / batch).is_multiple_of(BATCHES_PER_NOTE) {
                     let [done, all] = [first, count].map(|number| format_whole(number as f64));
                     self.progress.note(&format!("{done} of {all} {}", resource.name));

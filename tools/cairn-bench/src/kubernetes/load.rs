@@ -65,7 +65,8 @@ impl KubeCluster {
         model: LoadModel,
         progress: &ProgressLine,
     ) -> Result<KubeCluster> {
-        let (client, mut caches) = (&StorageClient::patient(endpoints), Vec::new());
+        let client = &StorageClient::patient(endpoints);
+        let mut caches = Vec::new();
         // A list fails at a key that the bench has not made. So all lists come before the first write.
         let listings =
             try_join_all(model.resources.iter().map(|&resource| client.list(resource, true))).await?;
@@ -150,7 +151,9 @@ impl<'a> RunningLoad<'a> {
     }
 
     async fn send_during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<(T, WorkUsage)> {
-        let (stop, caches, warmup) = (Notify::new(), &self.cluster.caches, self.target.warmup);
+        let stop = Notify::new();
+        let caches = &self.cluster.caches;
+        let warmup = self.target.warmup;
         let send = async |request, number: u64| {
             let api_server = scatter(!number) as usize % API_SERVERS;
             match request {
@@ -243,7 +246,8 @@ impl<'a> RunningLoad<'a> {
         list_time: Option<Duration>,
         verify: Option<VerifyReport>,
     ) -> LoadReport {
-        let (recorder, watchers) = (self.recorder.borrow(), || self.watchers.iter().flatten());
+        let recorder = self.recorder.borrow();
+        let watchers = || self.watchers.iter().flatten();
         let latency = recorder.summary();
         LoadReport {
             latency,

@@ -82,14 +82,17 @@ pub async fn run(args: &KubernetesArgs) -> Result<bool> {
 /// Returns the members that it has started, if any, and the target with the leader first.
 async fn start_or_find_members(args: &KubernetesArgs) -> Result<(Option<Cluster>, LoadTarget)> {
     let mut servers = None;
-    let (mut endpoints, mut pids) = (args.endpoint.clone(), args.pid.clone());
+    let mut endpoints = args.endpoint.clone();
+    let mut pids = args.pid.clone();
     if endpoints.is_empty() {
         let launcher = args.run.launcher()?;
-        launcher.tmpfs_warning().inspect(|warning| eprintln!("{warning}"));
+        if let Some(warning) = launcher.tmpfs_warning() {
+            eprintln!("{warning}");
+        }
         let cluster =
             servers.insert(Cluster::start(&launcher, &args.server, args.members, &[QUOTA_FLAG]).await?);
-        (endpoints, pids) =
-            (cluster.endpoints(), cluster.members.iter().map(|member| member.pid()).collect());
+        endpoints = cluster.endpoints();
+        pids = cluster.members.iter().map(|member| member.pid()).collect();
     }
     pids.iter().try_for_each(|&pid| process::cpu_time(pid).map(drop))?;
     let statuses = join_all(endpoints.iter().map(probe_status)).await;
@@ -107,11 +110,13 @@ async fn start_or_find_members(args: &KubernetesArgs) -> Result<(Option<Cluster>
 }
 
 async fn fill_store(args: &KubernetesArgs, endpoints: &[Endpoint]) -> Result<(KubeCluster, FillReport)> {
-    let (begin, progress) = (Instant::now(), &ProgressLine::new());
+    let begin = Instant::now();
+    let progress = &ProgressLine::new();
     progress.stage("fill: ");
     let cluster = KubeCluster::prepare(endpoints, LoadModel::cluster(args.nodes), progress).await?;
     let filler = StoreFiller { client: &StorageClient::patient(endpoints), progress };
-    let (objects, history_bytes) = (args.objects.unwrap_or(0), args.history_bytes.unwrap_or(0));
+    let objects = args.objects.unwrap_or(0);
+    let history_bytes = args.history_bytes.unwrap_or(0);
     let mut written = 0;
     if objects > 0 {
         written = filler.complete(KubeResource::objects(objects)).await?;
@@ -128,7 +133,7 @@ async fn send_load(
     target: &LoadTarget,
     mut stop: Signal,
 ) -> Result<LoadReport> {
-    let compaction_period = Some(args.compact_every).filter(|period| !period.is_zero());
+    let compaction_period = if args.compact_every.is_zero() { None } else { Some(args.compact_every) };
     let options =
         LoadOptions { timeout: args.timeout, lists: true, compaction_period, verifies: args.verify };
     let window = async {

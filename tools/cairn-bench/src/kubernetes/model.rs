@@ -192,7 +192,8 @@ impl LoadModel {
 
     /// Returns all requests in order, each with the time after the start at which it is due.
     pub fn schedule(&self) -> impl Iterator<Item = (Duration, KubeRequest)> {
-        let (mut even, mut bursts) = (self.even_requests().peekable(), self.burst_requests().peekable());
+        let mut even = self.even_requests().peekable();
+        let mut bursts = self.burst_requests().peekable();
         std::iter::from_fn(move || {
             let (even_s, _) = *even.peek()?;
             let (due_s, request) = bursts.next_if(|(due_s, _)| *due_s < even_s).or_else(|| even.next())?;

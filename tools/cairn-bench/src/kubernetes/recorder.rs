@@ -126,7 +126,9 @@ mod tests {
             [(0, 1, false), (5, 1, true), (10, 1, false), (20, 200, false), (230, 1, true)]
         {
             let result = if fails { Err(BenchError::Interrupted) } else { Ok(()) };
-            let (due, latency, request) = (millis(due), millis(took), KubeRequest::Get(0));
+            let due = millis(due);
+            let latency = millis(took);
+            let request = KubeRequest::Get(0);
             let outcome =
                 RequestOutcome { request, due, lateness: millis(0), latency, elapsed: latency, result };
             recorder.record(outcome, millis(10));

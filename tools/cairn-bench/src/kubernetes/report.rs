@@ -96,7 +96,8 @@ impl WatchReport {
     pub fn new<'a>(watchers: impl Iterator<Item = &'a ResourceWatcher>) -> WatchReport {
         let mut report = WatchReport::default();
         for watcher in watchers {
-            let (seen, name) = (watcher.ledger.borrow(), watcher.resource.name);
+            let seen = watcher.ledger.borrow();
+            let name = watcher.resource.name;
             report.watchers += 1;
             report.events += seen.events;
             report.resumes += seen.resumes;
@@ -140,8 +141,8 @@ pub struct GeneratorReport {
 
 impl GeneratorReport {
     pub fn new(usage: &WorkUsage, lateness: &LatencyHistogram) -> GeneratorReport {
-        let (cpu_cores, late) =
-            (usage.generator_cpu.div_duration_f64(usage.elapsed), lateness.quantile(0.99));
+        let cpu_cores = usage.generator_cpu.div_duration_f64(usage.elapsed);
+        let late = lateness.quantile(0.99);
         let is_limit = cpu_cores >= GENERATOR_CORES_MAX || late >= P99_MAX / 2;
         GeneratorReport { cpu_cores, late_p99_ms: as_millis(late), is_limit }
     }
@@ -170,14 +171,14 @@ impl fmt::Display for LoadReport {
             latencies
                 .row([name.to_owned(), format_whole(of.requests as f64)].into_iter().chain(times).collect());
         }
-        write!(f, "{latencies}\n{}", self.figures())?;
+        write!(f, "{latencies}\n{}", self.stats_table())?;
         self.problems().iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
         if self.generator.is_limit { writeln!(f, "{GENERATOR_WARNING}") } else { Ok(()) }
     }
 }
 
 impl LoadReport {
-    fn figures(&self) -> TextTable {
+    fn stats_table(&self) -> TextTable {
         let longest = self.compactions.iter().flat_map(|compaction| compaction.seconds).reduce(f64::max);
         let worst = self.intervals.iter().map(|interval| interval.latency.p99_ms).reduce(f64::max);
         let measures = [
@@ -229,7 +230,8 @@ impl fmt::Display for CompactionCost {
         ] {
             table.row(vec![name.to_owned(), format_whole(rate), format_short(p99_ms)]);
         }
-        let (seconds, percent) = (self.compaction_seconds, self.loss * 100.0);
+        let seconds = self.compaction_seconds;
+        let percent = self.loss * 100.0;
         writeln!(f, "{table}\nThe compaction took {seconds:.1} s, and {percent:.1} % of the write rate.")
     }
 }

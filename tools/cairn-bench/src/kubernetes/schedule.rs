@@ -47,7 +47,8 @@ pub async fn send_on_schedule<R: Copy>(
     send: impl AsyncFn(R, u64) -> Result,
     mut record: impl FnMut(RequestOutcome<R>),
 ) -> Result {
-    let (timer, start) = (PreciseTimer::new().context("a timer")?, Instant::now());
+    let timer = PreciseTimer::new().context("a timer")?;
+    let start = Instant::now();
     let run = async |number: u64, due: Duration, request: R| {
         let lateness = start.elapsed().saturating_sub(due);
         let response = tokio::time::timeout_at((start + due + timeout).into(), send(request, number)).await;
@@ -56,14 +57,19 @@ pub async fn send_on_schedule<R: Copy>(
         let latency = if result.is_ok() { elapsed } else { elapsed.max(timeout) };
         RequestOutcome { request, due, lateness, elapsed, latency, result }
     };
-    let (mut schedule, mut waiting) = ((0..).zip(schedule).peekable(), FuturesUnordered::new());
-    let (mut stop, mut is_stopped) = (pin!(stop), false);
+    let mut schedule = (0..).zip(schedule).peekable();
+    let mut waiting = FuturesUnordered::new();
+    let mut stop = pin!(stop);
+    let mut is_stopped = false;
     loop {
         let now = start.elapsed();
         while let Some((number, (due, request))) = schedule.next_if(|(_, (due, _))| *due <= now) {
             waiting.push(run(number, due, request));
         }
-        let Some((_, (due, _))) = schedule.peek().filter(|_| !is_stopped) else { break };
+        if is_stopped {
+            break;
+        }
+        let Some((_, (due, _))) = schedule.peek() else { break };
         let mut tick = pin!(timer.sleep((*due - now).max(TICK_MIN)));
         while !is_stopped {
             tokio::select! {
@@ -126,7 +132,8 @@ mod tests {
 
     #[tokio::test]
     async fn no_request_waits_for_a_response_and_its_latency_counts_from_when_it_was_due() {
-        let (all_sent, mut outcomes) = (Barrier::new(50), Vec::new());
+        let all_sent = Barrier::new(50);
+        let mut outcomes = Vec::new();
         let send = async |_, _| {
             all_sent.wait().await;
             Ok(())
@@ -145,7 +152,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_fails_or_never_returns_counts_as_the_timeout() {
-        let (timeout, mut errors) = (Duration::from_millis(100), Vec::new());
+        let timeout = Duration::from_millis(100);
+        let mut errors = Vec::new();
         let send = async |request, _| match request {
             0 => Err(InvalidResponse("refused").into()),
             _ => pending().await,
@@ -162,7 +170,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_stop_ends_an_endless_schedule() {
-        let (stop, mut count) = (Notify::new(), 0);
+        let stop = Notify::new();
+        let mut count = 0;
         let send = async |request, _| {
             if request == 9 {
                 stop.notify_one();

@@ -79,16 +79,19 @@ pub async fn search(
     first: u64,
     nodes_max: u64,
 ) -> Result<SearchReport> {
-    let (mut bounds, mut next) = (SearchBounds::default(), Some(first.min(nodes_max)));
+    let mut bounds = SearchBounds::default();
+    let mut next = Some(first.min(nodes_max));
     let mut steps: Vec<SearchStep> = Vec::new();
     while let Some(nodes) = next {
-        let (model, progress) = (LoadModel::cluster(nodes), ProgressLine::new());
+        let model = LoadModel::cluster(nodes);
+        let progress = ProgressLine::new();
         let slow_max = (model.per_second() * target.length.as_secs_f64() / 100.0) as u64;
         let cluster = KubeCluster::prepare(&target.endpoints, model, &progress).await?;
         progress.clear();
         for _ in 0..WINDOWS_MAX {
             let step = measure_window(&cluster, target, options, nodes, slow_max).await?;
-            let (passed, verdict) = (step.passed, if step.passed { "passed" } else { "failed" });
+            let passed = step.passed;
+            let verdict = if step.passed { "passed" } else { "failed" };
             eprintln!("{nodes} nodes: p99 {} ms, {verdict}", format_short(step.p99_ms));
             steps.push(step);
             if passed {
@@ -119,7 +122,8 @@ async fn measure_window(
         Ok(begin.elapsed() >= target.length)
     };
     let (load, is_whole) = cluster.run(target, options, &recorder, window).await?;
-    let (p50_ms, p99_ms) = (load.latency.p50_ms, load.latency.p99_ms);
+    let p50_ms = load.latency.p50_ms;
+    let p99_ms = load.latency.p99_ms;
     let passed = is_whole && load.latency.requests > 0 && load.is_sound() && p99_ms < as_millis(P99_MAX);
     let failed = load.failures.count;
     Ok(SearchStep { nodes, passed, p50_ms, p99_ms, failed, server: load.server, generator: load.generator })
@@ -131,7 +135,9 @@ mod tests {
 
     /// Returns the numbers tried on a server that carries `carried` nodes, and the result.
     fn check(first: u64, carried: u64) -> (Vec<u64>, u64) {
-        let (mut bounds, mut tried, mut next) = (SearchBounds::default(), Vec::new(), Some(first));
+        let mut bounds = SearchBounds::default();
+        let mut tried = Vec::new();
+        let mut next = Some(first);
         while let Some(nodes) = next {
             tried.push(nodes);
             next = bounds.advance(nodes, nodes <= carried, 1.0, 1000);

@@ -155,7 +155,8 @@ impl StorageClient {
 
     /// Lists a resource by RangeStream, or in pages if the server lacks that call.
     pub async fn list(&self, resource: KubeResource, keys_only: bool) -> Result<KeyListing> {
-        let (request, mut attempts) = (RangeRequest { keys_only, ..resource.list_request() }, 1);
+        let request = RangeRequest { keys_only, ..resource.list_request() };
+        let mut attempts = 1;
         loop {
             let (caller, connection) = within_step(self.caller("/etcdserverpb.KV/RangeStream")).await??;
             match list_by_stream(caller, resource, &request).boxed_local().await {
@@ -226,7 +227,8 @@ impl StorageClient {
     }
 
     fn leave_member(&self) {
-        if self.connection.take().is_some() {
+        let was_connected = self.connection.take().is_some();
+        if was_connected {
             self.failovers.update(|failovers| failovers + 1);
             self.current.update(|current| (current + 1) % self.endpoints.len());
             self.unanswered_since.set(None);
@@ -259,8 +261,12 @@ impl StorageClient {
             let page: RangeResponse =
                 response::decode(&self.request(Operation::Range.path(), &request).await?)?;
             listing.extend(resource, &page)?;
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(listing) };
-            (request.key, request.revision) = ([&last.key[..], b"\0"].concat().into(), listing.revision);
+            if !page.more {
+                return Ok(listing);
+            }
+            let Some(last) = page.kvs.last() else { return Ok(listing) };
+            request.key = [&last.key[..], b"\0"].concat().into();
+            request.revision = listing.revision;
         }
     }
 }

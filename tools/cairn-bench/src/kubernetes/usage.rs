@@ -73,15 +73,19 @@ pub async fn with_usage<T>(pids: &[u32], work: impl Future<Output = T>) -> (T, W
     let written = || devices.as_ref()?.iter().map(BlockDevice::written_bytes).sum::<Option<u64>>();
     let mut samples = ProcessSamples::default();
     samples.update(pids);
-    let (first, first_written) = (samples.clone(), written());
-    let (begin, first_cpu, mut work) = (Instant::now(), process::own_cpu_time(), Box::pin(work));
+    let first = samples.clone();
+    let first_written = written();
+    let begin = Instant::now();
+    let first_cpu = process::own_cpu_time();
+    let mut work = Box::pin(work);
     let output = loop {
         match tokio::time::timeout(SAMPLE_INTERVAL, &mut work).await {
             Ok(output) => break output,
             Err(_) => samples.update(pids),
         }
     };
-    let (elapsed, generator_cpu) = (begin.elapsed(), process::own_cpu_time() - first_cpu);
+    let elapsed = begin.elapsed();
+    let generator_cpu = process::own_cpu_time() - first_cpu;
     samples.update(pids);
     let disk_bytes = written().zip(first_written).map(|(last, first)| last.saturating_sub(first));
     let server = (!first.cpu.is_empty()).then(|| samples.since(&first, disk_bytes));

@@ -48,8 +48,10 @@ pub struct WatchLedger {
 impl WatchLedger {
     fn accept(&mut self, resource: KubeResource, response: &WatchResponse) -> Result {
         if response.canceled {
-            let (reason, compacted) = (response.cancel_reason.clone(), response.compact_revision);
-            return Err(BenchError::WatchCancelled { reason, compacted });
+            return Err(BenchError::WatchCancelled {
+                reason: response.cancel_reason.clone(),
+                compacted: response.compact_revision,
+            });
         }
         if response.created {
             self.is_created = true;

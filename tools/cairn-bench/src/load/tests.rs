@@ -46,7 +46,8 @@ async fn serve(behavior: MockBehavior, connections: usize) -> LoadTarget {
 
 async fn connection(socket: tokio::net::TcpStream, behavior: MockBehavior) -> Result<(), h2::Error> {
     let mut connection = h2::server::handshake(socket).await?;
-    let (mut seen, mut open) = (0, Vec::new());
+    let mut seen = 0;
+    let mut open = Vec::new();
     while let Some(request) = connection.accept().await {
         let (_, mut respond) = request?;
         match behavior {
@@ -129,8 +130,8 @@ async fn a_rate_is_kept_and_a_mix_is_drawn_by_weight() {
     let target = LoadTarget { rate: Some(1000.0), ..serve(MockBehavior::Respond, 1).await };
     let measured = mix(&target, SHAPE, 4, 3).await.expect("the server listens");
     // This server has no pairs, so each get fails.
-    let (puts, gets) =
-        (measured.steps, measured.failures.reasons["a get found no pair: load the keys first"]);
+    let puts = measured.steps;
+    let gets = measured.failures.reasons["a get found no pair: load the keys first"];
     let due = (measured.usage.elapsed.as_secs_f64() * 1000.0) as u64 + 1;
     assert!(puts + gets + measured.unsent <= due, "{puts} + {gets} of {due}");
     assert!(0 < puts && puts < gets && gets == measured.failures.count, "{puts} puts, {gets} gets");
@@ -141,7 +142,8 @@ async fn a_rate_is_kept_and_a_mix_is_drawn_by_weight() {
 async fn a_load_that_ends_on_a_condition_counts_until_then() {
     // The same process twice, which counts like two members.
     let target = LoadTarget { pids: vec![std::process::id(); 2], ..serve(MockBehavior::Respond, 1).await };
-    let (length, first_step) = (Duration::from_millis(400), Cell::new(None));
+    let length = Duration::from_millis(400);
+    let first_step = Cell::new(None);
     let is_over = || {
         first_step.update(|first| first.or(Some(Instant::now())));
         first_step.get().is_some_and(|first| first.elapsed() >= length)
@@ -149,7 +151,8 @@ async fn a_load_that_ends_on_a_condition_counts_until_then() {
     let measured = repeat(&target, Operation::Put, SHAPE, 2, StopCondition::When(&is_over)).await;
     let Measurement { steps, failures, usage, .. } = measured.expect("the server listens");
     assert!(usage.elapsed >= length && steps > 0 && failures.count == 0, "{steps} steps, {failures:?}");
-    let (server, client) = (usage.server_cpu.expect("its processes are known"), usage.client_cpu);
+    let server = usage.server_cpu.expect("its processes are known");
+    let client = usage.client_cpu;
     assert!(server > client, "{server:?} of two is more than {client:?} of one");
 }
 

@@ -31,7 +31,8 @@ pub async fn cluster(run: &mut GroupRun<'_>) -> Result {
     }
     target.endpoints.pop();
     target.pids.pop();
-    let (last, missed) = ((leader + MEMBERS - 1) % MEMBERS, run.plan.size.pick(1000, 10_000, 2_000_000));
+    let last = (leader + MEMBERS - 1) % MEMBERS;
+    let missed = run.plan.size.pick(1000, 10_000, 2_000_000);
     run.measure("follower-catchup", catch_up(&mut cluster.members[last], &target, missed)).await;
     run.measure("leader-kill", gap(&mut cluster)).await;
     cluster.kill()

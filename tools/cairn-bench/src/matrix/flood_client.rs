@@ -71,7 +71,8 @@ struct FloodCounters {
 
 impl FloodClient {
     pub async fn run(self) -> Result<FloodStats> {
-        let (connection, counts) = (Connection::open(&self.endpoint).await?, FloodCounters::default());
+        let connection = Connection::open(&self.endpoint).await?;
+        let counts = FloodCounters::default();
         let template = RequestTemplate::new(
             Operation::Put,
             if self.flood == FloodKind::LargePuts { &LARGE_SHAPE } else { &SMALL_SHAPE },

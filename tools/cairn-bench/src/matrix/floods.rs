@@ -82,7 +82,8 @@ pub async fn cluster_floods(run: &mut GroupRun<'_>) -> Result {
 }
 
 async fn measure_rows(run: &mut GroupRun<'_>, count: usize, rows: &[FloodRow]) -> Result {
-    let (plan, dir) = (run.plan, &run.launcher.dir);
+    let plan = run.plan;
+    let dir = &run.launcher.dir;
     let mut cluster = run.start_cluster(count).await?;
     let target = run.target(&cluster.members[cluster.leader().await?]);
     for resource in resources(plan) {
@@ -120,12 +121,14 @@ async fn measure_row(
     route: FloodRoute,
     errors: &mut Vec<String>,
 ) -> Result<Metrics> {
-    let (length, [leases, pods, _]) = (plan.floods.length, resources(plan));
+    let length = plan.floods.length;
+    let [leases, pods, _] = resources(plan);
     let warmup = length / WARMUP_DIVISOR;
     cluster.ready().await?;
     // A server may still write a checkpoint.
     tokio::time::sleep(warmup).await;
-    let (leader, endpoints) = (cluster.leader().await?, cluster.endpoints());
+    let leader = cluster.leader().await?;
+    let endpoints = cluster.endpoints();
     let flooded = match route {
         FloodRoute::Leader => &endpoints[leader],
         FloodRoute::Follower => &endpoints[(leader + 1) % endpoints.len()],
@@ -142,7 +145,8 @@ async fn measure_row(
     let (stop, stopped) = watch::channel(false);
     let begin = Instant::now() + warmup;
     let flooders = floods.iter().map(|&flood| {
-        let (endpoint, stopped) = (flooded.clone(), stopped.clone());
+        let endpoint = flooded.clone();
+        let stopped = stopped.clone();
         let flooder = FloodClient { flood, endpoint, listed: pods, window: begin..begin + length, stopped };
         on_thread("flood", async move || flooder.run().await)
     });
@@ -196,7 +200,8 @@ async fn with_watchers(
         }
     }));
     let delivered = async {
-        let ((metrics, updates), finished) = (work.await?, Instant::now());
+        let (metrics, updates) = work.await?;
+        let finished = Instant::now();
         while events.iter().zip(updates.iter().cycle()).any(|(seen, updates)| seen.get() < *updates) {
             if finished.elapsed() > DELIVERY_MAX {
                 return Err(BenchError::MissingEvents(DELIVERY_MAX));

@@ -70,10 +70,11 @@ pub async fn kubernetes(run: &mut GroupRun<'_>, store: &mut Option<LargeStore>) 
         }
     }
     // A server that has never answered ends the run.
-    match run.results.failures.first().filter(|_| run.results.version.is_none()) {
-        Some(failure) => Err::<(), _>(failure.clone()).context(&run.spec.name),
-        None => Ok(()),
+    let has_answered = run.results.version.is_some();
+    if !has_answered && let Some(failure) = run.results.failures.first() {
+        return Err::<(), _>(failure.clone()).context(&run.spec.name);
     }
+    Ok(())
 }
 
 async fn large_rows(run: &mut GroupRun<'_>, store: &mut Option<LargeStore>) -> Result {
@@ -102,7 +103,8 @@ async fn large_rows(run: &mut GroupRun<'_>, store: &mut Option<LargeStore>) -> R
 impl LargeStore {
     async fn fill(run: &mut GroupRun<'_>) -> Result<LargeStore> {
         let (mut server, target) = run.start().await?;
-        let (nodes, progress) = (run.plan.size.pick(1000, 10_000, 10_000), run.progress);
+        let nodes = run.plan.size.pick(1000, 10_000, 10_000);
+        let progress = run.progress;
         let leases = KubeResource::leases(nodes);
         let objects = KubeResource::objects(run.plan.kubernetes.objects);
         // A log that ends with the fill's large entries would cost each start much more than everyday ones do. Two
@@ -172,7 +174,8 @@ fn load_metrics(load: &LoadReport) -> Metrics {
 
 /// Measures a window of the load, and stops the member.
 async fn measure_steady(run: &mut GroupRun<'_>, store: &mut LargeStore) -> Result<LoadReport> {
-    let (target, dir) = (load_target(run, [&store.server]), store.server.data_dir());
+    let target = load_target(run, [&store.server]);
+    let dir = store.server.data_dir();
     let before = disk::flush_and_count(&dir).context(dir.display())?;
     let window = tokio::time::sleep(target.length).map(Ok);
     let load = load_during(run, "kube-steady", &store.cluster, &target, window).await?;
@@ -194,7 +197,8 @@ async fn measure_transfer(
     if !store.server.is_up() {
         run.prepare(store.start()).await?;
     }
-    let (server, target) = (&store.server, load_target(run, [&store.server]));
+    let server = &store.server;
+    let target = load_target(run, [&store.server]);
     let load = match name {
         "kube-snapshot" => {
             load_during(run, name, &store.cluster, &target, read_snapshot(server.endpoint.clone())).await?
@@ -224,10 +228,12 @@ async fn measure_new_member(
     store: &LargeStore,
     target: &LoadTarget,
 ) -> Result<LoadReport> {
-    let (launcher, spec) = (run.launcher, run.spec);
+    let launcher = run.launcher;
+    let spec = run.spec;
     let objects = KubeResource::objects(run.plan.kubernetes.objects);
-    let (client, mut id, mut learner) =
-        (StorageClient::patient(slice::from_ref(&store.server.endpoint)), None, None);
+    let client = StorageClient::patient(slice::from_ref(&store.server.endpoint));
+    let mut id = None;
+    let mut learner = None;
     let join = async {
         let announce = async |peer_url: String| {
             let add = MemberAddRequest { peer_urls: vec![peer_url], is_learner: true };
@@ -279,7 +285,8 @@ async fn wait_for_revision(member: &mut Server, metrics_port: u16, revision: i64
 
 /// Returns the revision in a member's metrics, if it reports one in time.
 fn read_revision_metric(port: u16) -> Option<i64> {
-    let (mut socket, mut page) = (TcpStream::connect(("127.0.0.1", port)).ok()?, String::new());
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    let mut page = String::new();
     socket.set_read_timeout(Some(MEMBER_READ_TIMEOUT)).ok()?;
     socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").ok()?;
     socket.read_to_string(&mut page).ok()?;
@@ -309,7 +316,8 @@ async fn read_locally(endpoint: &Endpoint, request: RangeRequest) -> Result<KvSu
 /// Each API server talks to another member.
 async fn three_members(run: &mut GroupRun<'_>) -> Result {
     let members = run.start_cluster(MEMBERS).await?;
-    let (nodes, target) = (run.plan.size.pick(300, 3000, 3000), load_target(run, &members.members));
+    let nodes = run.plan.size.pick(300, 3000, 3000);
+    let target = load_target(run, &members.members);
     let model = LoadModel::steady(nodes, KubeResource::leases(nodes), KubeResource::objects(nodes));
     let progress = run.progress;
     let cluster = run.prepare(KubeCluster::prepare(&target.endpoints, model, progress)).await?;
@@ -323,7 +331,8 @@ async fn three_members(run: &mut GroupRun<'_>) -> Result {
 async fn saturated(run: &mut GroupRun<'_>, name: &'static str) -> Result {
     let (server, _) = run.start().await?;
     let length = run.plan.kubernetes.length / if name == "kube-put" { 2 } else { 5 };
-    let (target, pairs) = (&LoadTarget::new([&server], length), list_shape(run));
+    let target = &LoadTarget::new([&server], length);
+    let pairs = list_shape(run);
     let keys_each = run.plan.size.pick(2, 16, 1600);
     let work = async {
         match name {

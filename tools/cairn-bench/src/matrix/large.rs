@@ -35,7 +35,9 @@ const GARBAGE_MAX: u64 = 1_000_000;
 
 pub async fn large(run: &mut GroupRun<'_>) -> Result {
     let (mut server, target) = run.start().await?;
-    let (target, keys, size) = (&target, run.plan.keys, run.plan.size);
+    let target = &target;
+    let keys = run.plan.keys;
+    let size = run.plan.size;
     let pairs = DataShape::new(keys, 64, 64);
     run.prepare(load_keys(target, pairs)).await?;
     run.measure("memory", measure_idle_store(&server, Duration::from_secs(size.pick(0, 1, 120)))).await;
@@ -98,10 +100,12 @@ async fn measure_idle_store(server: &Server, idle: Duration) -> Result<Metrics> 
 
 /// Lists as Kubernetes does: each page begins after the last key of the one before.
 async fn all_pages(target: &LoadTarget, pairs: DataShape) -> Result<Metrics> {
-    let (connections, revision) = (target.connect(1).await?, count_keys(target).await?.revision as i64);
+    let connections = target.connect(1).await?;
+    let revision = count_keys(target).await?.revision as i64;
     let mut caller = connections[0].caller(Operation::Range.path());
     let mut page = RangeRequest { limit: pairs.limit, revision, ..full_range() };
-    let (begin, mut seen) = (Instant::now(), 0);
+    let begin = Instant::now();
+    let mut seen = 0;
     while seen < pairs.keys && begin.elapsed() < PAGES_MAX {
         let body = caller.call(encode_frame(&page)).await?;
         let (found, last) = response::last_field(response::message(&body)?, 2)?;
@@ -116,7 +120,8 @@ async fn snapshot(target: &LoadTarget) -> Result<Metrics> {
     let connections = target.connect(1).await?;
     let saved = target.measure_usage(async {
         let mut caller = connections[0].caller("/etcdserverpb.Maintenance/Snapshot");
-        let (mut stream, mut bytes) = (caller.stream(encode_frame(&SnapshotRequest {}), true).await?, 0);
+        let mut stream = caller.stream(encode_frame(&SnapshotRequest {}), true).await?;
+        let mut bytes = 0;
         while let Some(message) = stream.next().await? {
             bytes += message.len() as u64;
         }

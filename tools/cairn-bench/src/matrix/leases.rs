@@ -109,8 +109,8 @@ async fn grant_expiring_leases(target: &LoadTarget, count: u64, ttl: i64) -> Res
     let key = |n| key(SMALL_SHAPE.keys + n, SMALL_SHAPE.key_bytes);
     let put = |n| PutRequest { key: key(n), value: value(32), lease: n as i64 + 1, ..Default::default() };
     put_in_batches(target, count, &put).await?;
-    let (watchers, connections) =
-        (WatcherSet::open(target, 1, 1, &deletions).await?, target.connect(1).await?);
+    let watchers = WatcherSet::open(target, 1, 1, &deletions).await?;
+    let connections = target.connect(1).await?;
     let mut stream = connections[0]
         .caller(KEEP_ALIVE)
         .stream((1..=count as i64).flat_map(renewal_frame).collect(), false)
@@ -124,7 +124,8 @@ async fn grant_expiring_leases(target: &LoadTarget, count: u64, ttl: i64) -> Res
 /// Counts the deletions after the first message with some, beside one writer.
 async fn measure_expiry(target: &LoadTarget, stream: &mut RpcStream, count: u64) -> Result<Metrics> {
     let mut next = async || Result::<u64>::Ok(response::read_watch(&stream.message().await?)?.events as u64);
-    let (first, begin) = (next().await?, Instant::now());
+    let first = next().await?;
+    let begin = Instant::now();
     let rest = async {
         let mut ended = 0;
         while first + ended < count && (ended == 0 || begin.elapsed() < COUNTED_MIN.max(target.length)) {

@@ -27,7 +27,9 @@ pub fn list_shape(run: &GroupRun<'_>) -> DataShape {
 
 pub async fn lists(run: &mut GroupRun<'_>) -> Result {
     let (server, target) = run.start().await?;
-    let (target, pairs, size) = (&target, list_shape(run), run.plan.size);
+    let target = &target;
+    let pairs = list_shape(run);
+    let size = run.plan.size;
     run.prepare(load_keys(target, pairs)).await?;
     measure_list_kinds(run, target, ["list", "list-keys", "list-page"]).await;
     run.measure("list-8", with_memory_growth(target, measure_ranges(target, full_range(), pairs.keys, 8)))
@@ -67,7 +69,8 @@ async fn measure_list_kinds(run: &mut GroupRun<'_>, target: &LoadTarget, names: 
 
 /// A server may keep new pairs in memory, in another form than old ones.
 async fn lists_from_file(run: &mut GroupRun<'_>) -> Result {
-    let (names, pairs) = (["list-file", "list-keys-file", "list-page-file"], list_shape(run));
+    let names = ["list-file", "list-keys-file", "list-page-file"];
+    let pairs = list_shape(run);
     if run.includes(&names) {
         let (mut server, target) = run.start().await?;
         run.prepare(load_keys(&target, pairs)).await?;
@@ -81,7 +84,8 @@ async fn lists_from_file(run: &mut GroupRun<'_>) -> Result {
 }
 
 pub async fn guards(run: &mut GroupRun<'_>) -> Result {
-    let (certificate, pairs) = (ServerCertificate::new()?, list_shape(run));
+    let certificate = ServerCertificate::new()?;
+    let pairs = list_shape(run);
     for (list, put, tls) in [("list-tls", "put-tls", true), ("list-auth", "put-auth", false)] {
         if !run.includes(&[list, put]) {
             continue;
@@ -124,7 +128,8 @@ pub fn check_count(unit: &'static str, found: u64, expected: u64) -> Result {
 async fn measure_streams(target: &LoadTarget, keys: u64) -> Result<Metrics> {
     let streamed = target.drive(5, StopCondition::Window, async |client, _| {
         let mut caller = client.connection.caller("/etcdserverpb.KV/RangeStream");
-        let (mut stream, mut pairs) = (caller.stream(encode_frame(&full_range()), true).await?, 0);
+        let mut stream = caller.stream(encode_frame(&full_range()), true).await?;
+        let mut pairs = 0;
         while let Some(chunk) = stream.next().await? {
             client.measurement.borrow_mut().response_bytes += chunk.len() as u64;
             pairs += response::last_field(response::last_field(&chunk, 1)?.1, 2)?.0;
@@ -135,8 +140,11 @@ async fn measure_streams(target: &LoadTarget, keys: u64) -> Result<Metrics> {
 }
 
 async fn watch_under_list(target: &LoadTarget, pairs: DataShape) -> Result<Metrics> {
-    let (mut watchers, done) =
-        (WatcherSet::open(target, 10, 10, &|_| watch_prefix()).await?, Cell::new(false));
-    let (finished, events) = (|| done.get(), watchers.feed(target, pairs, 1, 10).inspect(|_| done.set(true)));
-    Ok(tokio::try_join!(repeat(target, Operation::List, pairs, 4, StopCondition::When(&finished)), events)?.1)
+    let mut watchers = WatcherSet::open(target, 10, 10, &|_| watch_prefix()).await?;
+    let done = Cell::new(false);
+    let finished = || done.get();
+    let events = watchers.feed(target, pairs, 1, 10).inspect(|_| done.set(true));
+    let lists = repeat(target, Operation::List, pairs, 4, StopCondition::When(&finished));
+    let (_, metrics) = tokio::try_join!(lists, events)?;
+    Ok(metrics)
 }

@@ -55,7 +55,9 @@ pub async fn run(args: &MatrixArgs) -> Result<bool> {
         print!("{}", list_workloads(plan));
         return Ok(true);
     }
-    let (launcher, begin, progress) = (&args.run.launcher()?, Instant::now(), &ProgressLine::new());
+    let launcher = &args.run.launcher()?;
+    let begin = Instant::now();
+    let progress = &ProgressLine::new();
     // A path that cannot be written must not cost a whole run.
     write_page(args, "")?;
     let mut sides: Vec<ServerResults> = plan.sides.iter().map(|_| ServerResults::default()).collect();

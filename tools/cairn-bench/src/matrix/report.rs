@@ -93,7 +93,9 @@ impl<'a> MatrixReport<'a> {
         elapsed: Duration,
     ) -> MatrixReport<'a> {
         let servers: Vec<&str> = plan.sides.iter().map(|spec| spec.name.as_str()).collect();
-        let (mut rows, mut failures, mut versions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut failures = Vec::new();
+        let mut versions = Vec::new();
         for &workload in &plan.workloads {
             for &(metric, goal) in workload.metrics {
                 let rounds = sides.iter().map(|side| {

@@ -111,7 +111,8 @@ pub async fn during_puts(
     work: impl Future<Output = Result<Metrics>>,
 ) -> Result<Metrics> {
     let done = Cell::new(false);
-    let (finished, work) = (|| done.get(), work.boxed_local().inspect(|_| done.set(true)));
+    let finished = || done.get();
+    let work = work.boxed_local().inspect(|_| done.set(true));
     let (puts, metrics) = tokio::try_join!(
         repeat(target, Operation::Put, shape, clients, StopCondition::When(&finished)),
         work
@@ -135,10 +136,12 @@ async fn deletions(target: &LoadTarget) -> Result<Metrics> {
 
 /// Each client has its own keys, and puts one if it still has the revision that the client knows.
 pub async fn updates(target: &LoadTarget, keys_each: u64) -> Result<Metrics> {
-    let (revisions, value) = (vec![Cell::new(0); CLIENTS * keys_each as usize], value(1 << 10));
+    let revisions = vec![Cell::new(0); CLIENTS * keys_each as usize];
+    let value = value(1 << 10);
     let updated = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         let index = client.number * keys_each + scatter(n) % keys_each;
-        let (key, known) = (key(index, 64), &revisions[index as usize]);
+        let key = key(index, 64);
+        let known = &revisions[index as usize];
         let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         let txn = guarded_request(key, known.get(), Request::RequestPut(put));
         let body = client.call(Operation::Txn.path(), encode_frame(&txn)).await?;

@@ -41,7 +41,8 @@ fn one_key(index: u64) -> WatchCreateRequest {
 
 pub async fn watches(run: &mut GroupRun<'_>) -> Result {
     if run.includes(&["watch-idle", "watch-spread"]) {
-        let ((_server, target), size) = (run.start().await?, run.plan.size);
+        let (_server, target) = run.start().await?;
+        let size = run.plan.size;
         run.measure("watch-idle", idle(&target, size.pick(2000, 100_000, 100_000))).await;
         run.measure("watch-spread", spread(&target, size.pick(1000, 10_000, 10_000))).await;
     }
@@ -94,7 +95,8 @@ impl WatcherSet {
     ) -> Result<WatcherSet> {
         let frame =
             |n| encode_frame(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create(n))) });
-        let (connections, mut opened) = (target.connect(streams).await?, Vec::new());
+        let connections = target.connect(streams).await?;
+        let mut opened = Vec::new();
         for (first, connection) in (0..).zip(&connections) {
             let frames: Vec<Bytes> = (first..count).step_by(streams).map(frame).collect();
             let mut caller = connection.caller("/etcdserverpb.Watch/Watch");
@@ -129,12 +131,13 @@ impl WatcherSet {
         writers: usize,
         events_each: u32,
     ) -> Result<Metrics> {
-        let (permits, begin) = (&Semaphore::new((PUTS_AHEAD * events_each) as usize), Instant::now());
+        let permits = &Semaphore::new((PUTS_AHEAD * events_each) as usize);
+        let begin = Instant::now();
         let take = async |events| permits.acquire_many(events).await.expect("it is never closed").forget();
         let delays = &RefCell::new(LatencyHistogram::default());
         let readers = run_all(self.streams.iter_mut().map(|stream| read(stream, permits, begin, delays)));
-        let (put, finished) =
-            (RequestTemplate::new(Operation::Put, &shape), || begin.elapsed() >= target.length);
+        let put = RequestTemplate::new(Operation::Put, &shape);
+        let finished = || begin.elapsed() >= target.length;
         let puts = target.drive(writers, StopCondition::When(&finished), async |client, n| {
             take(events_each).await;
             let mut frame = Vec::from(put.frame(scatter(n) % shape.keys));
@@ -151,7 +154,8 @@ impl WatcherSet {
             Err(error) = readers => return Err(error),
             delivered = delivered => delivered?,
         };
-        let (events, delays) = (puts.steps * u64::from(events_each), delays.take());
+        let events = puts.steps * u64::from(events_each);
+        let delays = delays.take();
         let batch = (Metric::Batch, events as f64 / delays.count() as f64);
         Ok([
             usage.rate_metrics(events),

@@ -69,14 +69,18 @@ pub struct CatchUpArgs {
 }
 
 pub async fn run(args: &CatchUpArgs) -> Result<bool> {
-    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.warmup.length));
-    let (missed_bytes, shape, clients) = (args.mib << 20, args.load.shape(), args.in_flight);
+    let launcher = args.run.launcher()?;
+    let mut run = PresetRun::new(&args.load, args.warmup.length);
+    let missed_bytes = args.mib << 20;
+    let shape = args.load.shape();
+    let clients = args.in_flight;
     run.step("start");
     // The quota must hold the missed data and the puts of the load.
     let quota = format!("--quota-backend-bytes={}", (missed_bytes * 4).max(8 << 30));
     let mut cluster = Cluster::start(&launcher, &args.server, MEMBERS, &[&quota]).await?;
     let leader = cluster.leader().await?;
-    let (leader_pid, follower) = ([cluster.members[leader].pid()], (leader + 1) % MEMBERS);
+    let leader_pid = [cluster.members[leader].pid()];
+    let follower = (leader + 1) % MEMBERS;
     cluster.members[follower].kill()?;
     let target = run.target(&cluster.members);
     let keys = missed_bytes.div_ceil((shape.key_bytes + FILL_VALUE_BYTES) as u64);
@@ -88,7 +92,8 @@ pub async fn run(args: &CatchUpArgs) -> Result<bool> {
     let before = with_peak_memory(&leader_pid, MEMORY_INTERVAL, puts).await?;
 
     let done = Cell::new(false);
-    let (is_back, restart) = (|| done.get(), cluster.members[follower].restart().inspect(|_| done.set(true)));
+    let is_back = || done.get();
+    let restart = cluster.members[follower].restart().inspect(|_| done.set(true));
     let puts = run.step("during").measure(load::repeat(
         &target,
         Operation::Put,

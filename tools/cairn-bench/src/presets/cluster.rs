@@ -92,7 +92,8 @@ pub struct ClusterArgs {
 }
 
 pub async fn run(args: &ClusterArgs) -> Result<bool> {
-    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.warmup.length));
+    let launcher = args.run.launcher()?;
+    let mut run = PresetRun::new(&args.load, args.warmup.length);
     let mut sides = <[MetricRounds; 2]>::default();
     for round in 1..=args.rounds {
         for (side, spec) in sides.iter_mut().zip(&args.servers.specs()) {
@@ -125,7 +126,11 @@ async fn measure_gap(args: &ClusterArgs, cluster: &mut Cluster, signal: Signal) 
         return Err(BenchError::NoWritesBeforeFailover(SETTLE_TIME));
     }
     writers.reset_gap();
-    if signal == Signal::KILL { leader.kill() } else { leader.signal(signal) }?;
+    if signal == Signal::KILL {
+        leader.kill()?;
+    } else {
+        leader.signal(signal)?;
+    }
     let begin = Instant::now();
     while begin.elapsed() < args.after || writers.silence() > SILENCE_MAX {
         if writers.silence() > GAP_MAX {
@@ -135,13 +140,18 @@ async fn measure_gap(args: &ClusterArgs, cluster: &mut Cluster, signal: Signal) 
     }
     let gap = writers.gap();
     drop(writers);
-    if leader.is_up() { leader.signal(Signal::CONT) } else { leader.restart().await.map(drop) }?;
+    if leader.is_up() {
+        leader.signal(Signal::CONT)?;
+    } else {
+        leader.restart().await?;
+    }
     Ok(gap)
 }
 
 fn to_report(args: &ClusterArgs, cpus: CpuLayout, sides: &[MetricRounds; 2]) -> PresetReport {
     let ClusterArgs { rounds, strikes, clients, load: LoadArgs { connections, .. }, .. } = args;
-    let (names, seconds) = (args.servers.names(), args.load.seconds.as_secs_f64());
+    let names = args.servers.names();
+    let seconds = args.load.seconds.as_secs_f64();
     let side_json = |side: usize| {
         json!({
             "server": names[side],

@@ -66,14 +66,19 @@ pub struct CompactionArgs {
 }
 
 pub async fn run(args: &CompactionArgs) -> Result<bool> {
+    let launcher = args.run.launcher()?;
     // The warm-up is a load of its own here, so that no part of a compaction falls into it.
-    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, Duration::ZERO));
+    let mut run = PresetRun::new(&args.load, Duration::ZERO);
     run.step("start");
     let mut server = launcher.start(&args.server, &[], None).await?;
-    let (target, shape, clients) = (run.target([&server]), args.load.shape(), args.in_flight);
+    let target = run.target([&server]);
+    let shape = args.load.shape();
+    let clients = args.in_flight;
     let warmup = LoadTarget { length: args.warmup.length, ..target.clone() };
-    let (mut sides, mut latencies) = <([MetricRounds; 2], [LatencyHistogram; 2])>::default();
-    let (passes, mut compactions) = (args.revisions.div_ceil(args.load.keys) + 1, Vec::new());
+    let mut sides = <[MetricRounds; 2]>::default();
+    let mut latencies = <[LatencyHistogram; 2]>::default();
+    let passes = args.revisions.div_ceil(args.load.keys) + 1;
+    let mut compactions = Vec::new();
     for round in 1..=args.rounds {
         run.stage = format!("round {round} of {}, ", args.rounds);
         for pass in 1..=passes {
@@ -83,8 +88,8 @@ pub async fn run(args: &CompactionArgs) -> Result<bool> {
             run.step(name);
             let warmup = load::repeat(&warmup, Operation::Put, shape, clients, StopCondition::Window);
             run.prepare(warmup).await?;
-            let compaction =
-                async { if name == "with" { compact(&target).await.map(Some) } else { Ok(None) } };
+            let compacts = name == "with";
+            let compaction = async { if compacts { compact(&target).await.map(Some) } else { Ok(None) } };
             let (puts, compaction) = tokio::join!(run.window(&target, Operation::Put, clients), compaction);
             compactions.extend(compaction.context("compaction")?);
             let puts = puts?;
@@ -95,7 +100,9 @@ pub async fn run(args: &CompactionArgs) -> Result<bool> {
     run.stage.clear();
     run.step("stop");
     server.stop().await?;
-    sides.iter_mut().zip(&latencies).for_each(|(side, latencies)| side.push(&latency_metrics(latencies)));
+    for (side, latencies) in sides.iter_mut().zip(&latencies) {
+        side.push(&latency_metrics(latencies));
+    }
     let mut report = to_report(args, &sides, &latencies, &compactions);
     let in_time = compactions.iter().all(|elapsed| *elapsed <= args.load.seconds);
     if !in_time {

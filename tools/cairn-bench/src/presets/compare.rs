@@ -86,7 +86,8 @@ impl CompareCase {
 }
 
 pub async fn run(args: &CompareArgs) -> Result<bool> {
-    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.warmup.length));
+    let launcher = args.run.launcher()?;
+    let mut run = PresetRun::new(&args.load, args.warmup.length);
     let mut cases = Vec::new();
     for operation in [Get, GetSerializable, Put, Txn] {
         let case = |&in_flight| CompareCase { operation, in_flight, sides: Default::default() };
@@ -108,8 +109,9 @@ pub async fn run(args: &CompareArgs) -> Result<bool> {
             server.stop().await?;
         }
     }
-    let (names, seconds, connections) =
-        (args.servers.names(), args.load.seconds.as_secs_f64(), args.load.connections);
+    let names = args.servers.names();
+    let seconds = args.load.seconds.as_secs_f64();
+    let connections = args.load.connections;
     let report = PresetReport {
         setting: format!(
             "rounds: {}, {seconds} s a workload each, {}, {connections} connections; {}",

@@ -65,7 +65,8 @@ struct GuardsCase {
 impl GuardsCase {
     /// Returns the share that remains with a guard: of the requests a second, and of those that one CPU can serve.
     fn shares(&self, guard: usize) -> [(&'static str, Option<f64>); 2] {
-        let [plain, guarded] = [&self.rounds[0], &self.rounds[guard]];
+        let plain = &self.rounds[0];
+        let guarded = &self.rounds[guard];
         [("throughput", guarded.ratio_to(plain, Metric::Rate)), ("cpu", plain.ratio_to(guarded, Metric::Cpu))]
     }
 
@@ -79,7 +80,8 @@ impl GuardsCase {
 }
 
 pub async fn run(args: &GuardsArgs) -> Result<bool> {
-    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.warmup.length));
+    let launcher = args.run.launcher()?;
+    let mut run = PresetRun::new(&args.load, args.warmup.length);
     let certificate = ServerCertificate::new()?;
     let new_cases = |operation| [0, 1].map(|side| GuardsCase { operation, side, rounds: Default::default() });
     // Lists come first, because puts add keys.
@@ -117,7 +119,8 @@ pub async fn run(args: &GuardsArgs) -> Result<bool> {
 
 fn to_report(args: &GuardsArgs, cpus: CpuLayout, cases: &[GuardsCase]) -> PresetReport {
     let GuardsArgs { rounds, in_flight, pairs, load: LoadArgs { connections, .. }, .. } = args;
-    let (names, seconds) = (args.servers.names(), args.load.seconds.as_secs_f64());
+    let names = args.servers.names();
+    let seconds = args.load.seconds.as_secs_f64();
     PresetReport {
         setting: format!(
             "rounds: {rounds}, {seconds} s a window, {in_flight} in flight over {connections} connections, \

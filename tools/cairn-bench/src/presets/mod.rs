@@ -42,7 +42,8 @@ struct PresetRun<'a> {
 
 impl PresetRun<'_> {
     fn new(load: &LoadArgs, warmup: Duration) -> PresetRun<'_> {
-        let (progress, failures) = (ProgressLine::new(), FailureCounts::default());
+        let progress = ProgressLine::new();
+        let failures = FailureCounts::default();
         PresetRun { load, warmup, progress, stage: String::new(), failures, others_busy: None }
     }
 

@@ -57,7 +57,9 @@ impl PresetRun<'_> {
             println!("{:#}", json!(report));
         } else {
             println!("{}", report.setting);
-            launcher.tmpfs_warning().inspect(|warning| println!("{warning}"));
+            if let Some(warning) = launcher.tmpfs_warning() {
+                println!("{warning}");
+            }
             report.notes.iter().for_each(|note| println!("{note}"));
             self.print_table(&report.table.to_string());
             report.goals.iter().for_each(|goal| println!("{goal}"));
@@ -67,7 +69,9 @@ impl PresetRun<'_> {
 
     /// Prints a table between the warning about other work and the reasons of failures.
     pub(super) fn print_table(&self, table: &str) {
-        self.other_work_warning().inspect(|warning| println!("{warning}"));
+        if let Some(warning) = self.other_work_warning() {
+            println!("{warning}");
+        }
         print!("{table}");
         for (reason, count) in &self.failures.reasons {
             println!("failed {}: {reason}", format_whole(*count as f64));
@@ -166,9 +170,11 @@ pub fn sample_window(rates: &[f64], server_us: f64, client_busy: f64) -> MetricR
 #[cfg(test)]
 pub fn sample_puts(latencies_ms: impl IntoIterator<Item = u64>) -> MetricRounds {
     use std::time::Duration;
-    let (mut measurement, mut rounds) = <(crate::measurement::Measurement, MetricRounds)>::default();
+    let mut measurement = crate::measurement::Measurement::default();
     latencies_ms.into_iter().for_each(|ms| measurement.puts.record(Duration::from_millis(ms)));
-    (measurement.steps, measurement.usage.elapsed) = (measurement.puts.count(), Duration::from_secs(1));
+    measurement.steps = measurement.puts.count();
+    measurement.usage.elapsed = Duration::from_secs(1);
+    let mut rounds = MetricRounds::default();
     rounds.push(&measurement.metrics());
     rounds
 }

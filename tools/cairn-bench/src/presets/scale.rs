@@ -72,12 +72,15 @@ pub struct ScaleArgs {
 }
 
 pub async fn run(args: &ScaleArgs) -> Result<bool> {
-    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.load.seconds / 5));
+    let launcher = args.run.launcher()?;
+    let mut run = PresetRun::new(&args.load, args.load.seconds / 5);
     let mut sides = <[MetricRounds; 2]>::default();
     for (side, spec) in sides.iter_mut().zip(&args.servers.specs()) {
         *side = measure_server(args, &mut run, &launcher, spec).await?;
     }
-    let (names, idle_s, restarts) = (args.servers.names(), args.idle.as_secs_f64(), args.restarts);
+    let names = args.servers.names();
+    let idle_s = args.idle.as_secs_f64();
+    let restarts = args.restarts;
     let side_json = |side: usize| {
         let mut object = json_object(&ROWS, |metric| sides[side].median(metric));
         object["server"] = json!(names[side]);
@@ -138,8 +141,13 @@ async fn measure_server(
 
 /// Kills the server during puts, and checks that it has all keys afterwards. Returns the time of its restart.
 async fn crash_and_restart(args: &LoadArgs, server: &mut Server, target: &LoadTarget) -> Result<Duration> {
-    let (warmup, length, rate) = (Duration::ZERO, 2 * KILL_DELAY, Some(LIGHT_RATE));
-    let target = LoadTarget { warmup, length, rate, pids: Vec::new(), ..target.clone() };
+    let target = LoadTarget {
+        warmup: Duration::ZERO,
+        length: 2 * KILL_DELAY,
+        rate: Some(LIGHT_RATE),
+        pids: Vec::new(),
+        ..target.clone()
+    };
     let puts = load::repeat(&target, Operation::Put, args.shape(), LIGHT_IN_FLIGHT, StopCondition::Window);
     let kill = async {
         tokio::time::sleep(KILL_DELAY).await;

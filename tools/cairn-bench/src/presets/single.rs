@@ -132,7 +132,8 @@ fn to_text(load: SingleLoad, in_flight: usize, measurement: &Measurement) -> Str
             [&[name.to_owned(), in_flight.to_string(), format_whole(rate)], &quantiles[..], &totals].concat(),
         );
     };
-    let (series, mut all) = (load.series(measurement), LatencyHistogram::default());
+    let series = load.series(measurement);
+    let mut all = LatencyHistogram::default();
     for (name, latencies) in &series {
         all.merge(latencies);
         if series.len() > 1 {

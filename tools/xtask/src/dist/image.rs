@@ -60,7 +60,8 @@ impl Release {
     }
 
     fn layer(&self) -> Outcome<PathBuf> {
-        let (top, system) = (self.work.join("layer"), Path::new("/"));
+        let top = self.work.join("layer");
+        let system = Path::new("/");
         let bin = top.join("usr/local/bin");
         for program in ["cairn", "cairnctl", "engine"] {
             copy(&self.program(program), &bin.join(program))?;
@@ -97,7 +98,8 @@ impl Release {
 /// Stores a file under its hash. Returns its descriptor.
 fn blob(layout: &Path, kind: &str, file: &Path) -> Outcome<Value> {
     let sum: String = output(Command::new("sha256sum").arg(file))?.chars().take(64).collect();
-    let (kind, digest) = (format!("application/vnd.oci.image.{kind}"), format!("sha256:{sum}"));
+    let kind = format!("application/vnd.oci.image.{kind}");
+    let digest = format!("sha256:{sum}");
     let descriptor = json!({ "mediaType": kind, "digest": digest, "size": bytes(file)? });
     copy(file, &layout.join(path_of(&descriptor)))?;
     Ok(descriptor)
