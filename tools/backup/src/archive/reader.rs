@@ -15,7 +15,7 @@ use super::{
     object::{self, ObjectContent, ObjectDecoder, ObjectFault, ObjectHeader},
     point::{RestorePoint, decode_change},
     refusal::no_single_line,
-    times::{CLOCK_SKEW_MS_MAX, Crossing, TimeSearch, crossings, find_crossing},
+    times::{CLOCK_SKEW_MS_MAX, TimeBracket, TimeSearch, find_bracket, time_brackets},
 };
 use crate::{
     error::{BackupError, Result},
@@ -80,7 +80,7 @@ pub(super) enum Target {
     /// The newest position of the line when it was first listed.
     Newest(Position),
     Revision(i64),
-    Time(Crossing),
+    Time(TimeBracket),
     /// The names of the line do not pass this second.
     TimeOutside(i64),
 }
@@ -90,7 +90,7 @@ impl Target {
         match self {
             Target::Newest(_) => false,
             Target::Revision(revision) => at.revision > revision,
-            Target::Time(crossing) => at > crossing.before,
+            Target::Time(bracket) => at > bracket.before,
             Target::TimeOutside(second) => at.time_ms > second.saturating_mul(1000),
         }
     }
@@ -99,7 +99,7 @@ impl Target {
         match self {
             Target::Newest(newest) => end.includes(newest),
             Target::Revision(revision) => end.revision >= revision,
-            Target::Time(crossing) => end.includes(crossing.after),
+            Target::Time(bracket) => end.includes(bracket.after),
             Target::TimeOutside(_) => false,
         }
     }
@@ -122,7 +122,7 @@ pub struct BackupReader {
     goal: Option<Moment>,
     /// It becomes a revision if the marks put a time before the route that the names have led to.
     pub(super) target: Target,
-    crossing: Option<Crossing>,
+    bracket: Option<TimeBracket>,
     /// The highest revision in any line of the target.
     pub(super) highest_revision: i64,
     /// The id in the objects that were read, if they have one.
@@ -151,7 +151,7 @@ impl BackupReader {
         let target = match goal {
             Some(Moment::Revision(revision)) => Target::Revision(revision),
             Some(Moment::Second(second)) => {
-                find_crossing(&objects, second)?.map_or(Target::TimeOutside(second), Target::Time)
+                find_bracket(&objects, second)?.map_or(Target::TimeOutside(second), Target::Time)
             }
             _ => Target::Newest(newest),
         };
@@ -165,17 +165,17 @@ impl BackupReader {
             objects,
             goal,
             target,
-            crossing: if let Target::Time(crossing) = target { Some(crossing) } else { None },
+            bracket: if let Target::Time(bracket) = target { Some(bracket) } else { None },
             highest_revision,
             history_id: OnceCell::new(),
             newest_history_id: 0,
             faults: Vec::new(),
         };
         let clock_steps = reader.read_newest_headers().await?;
-        if let Some((asked, crossing)) = options.goal.zip(reader.crossing) {
-            asked.check_against_steps(&clock_steps, now_ms, Some(crossing.before.revision))?;
-            crossing.check_leap(&reader.objects, &clock_steps)?;
-            check_ago(asked, crossing, newest, now_ms)?;
+        if let Some((goal, bracket)) = options.goal.zip(reader.bracket) {
+            goal.check_against_steps(&clock_steps, now_ms, Some(bracket.before.revision))?;
+            bracket.check_leap(&reader.objects, &clock_steps)?;
+            check_ago(goal, bracket, newest, now_ms)?;
         }
         Ok(reader)
     }
@@ -193,7 +193,7 @@ impl BackupReader {
         Ok(clock_steps)
     }
 
-    /// A fault here is told only if the point needs that object.
+    /// A fault here is reported only if the point needs that object.
     async fn first_sound_header(&self, ids: impl Iterator<Item = ObjectId>) -> Result<Option<ObjectHeader>> {
         for id in ids.take(NEWEST_TRIED_MAX) {
             let name = ObjectName(self.line, id);
@@ -257,7 +257,7 @@ impl BackupReader {
                 Err(ReadError::Other(error)) => return Err(error),
             }
         }
-        Err(self.refusal().await?)
+        Err(self.explain_failure().await?)
     }
 
     async fn list_again(&mut self) -> Result {
@@ -281,20 +281,20 @@ impl BackupReader {
     async fn locate(&self, mut route: Route) -> Result<RestorePoint, ReadError> {
         let revision = match self.target {
             Target::Revision(revision) => revision,
-            Target::Time(crossing) => self.revision_of(&route, crossing).await?,
+            Target::Time(bracket) => self.revision_of(&route, bracket).await?,
             Target::Newest(_) | Target::TimeOutside(_) => route.end.revision,
         };
         let before_point =
             route.segments.iter().take_while(|segment| segment.to.revision <= revision).count();
         route.segments.truncate(before_point + 1);
         let end_id = ObjectId::End(route.base, route.parts);
-        let (_, mut end) = self.read(end_id, Reading::First).await?;
+        let (_, mut end) = self.read(end_id, CachePolicy::Store).await?;
         let state = end.batches.pop().and_then(|batch| batch.state).ok_or_else(|| no_content(end_id))?;
         let ids = Vec::from_iter(route.objects().skip(1 + end.compacted_parts.min(route.parts) as usize));
         let mut progress = Progress::new("finding the point", ProgressUnit::Objects, ids.len() as u64);
         let mut point =
-            RestorePoint::new(route, revision, self.crossing.map(|crossing| crossing.limit()), state);
-        let mut objects = pin!(self.read_all(ids, Reading::First));
+            RestorePoint::new(route, revision, self.bracket.map(|bracket| bracket.limit()), state);
+        let mut objects = pin!(self.read_all(ids, CachePolicy::Store));
         while let Some((id, _, content)) = objects.try_next().await? {
             for batch in content.batches {
                 point.note(batch).ok_or_else(|| no_content(id))?;
@@ -305,11 +305,11 @@ impl BackupReader {
     }
 
     /// Returns the revision that was current at a time, from the segments around it.
-    async fn revision_of(&self, route: &Route, crossing: Crossing) -> Result<i64, ReadError> {
-        let mut search = TimeSearch::new(route, crossing);
+    async fn revision_of(&self, route: &Route, bracket: TimeBracket) -> Result<i64, ReadError> {
+        let mut search = TimeSearch::new(route, bracket);
         loop {
             let ids = search.segments().iter().copied().map(ObjectId::Segment).collect();
-            let mut objects = pin!(self.read_all(ids, Reading::First));
+            let mut objects = pin!(self.read_all(ids, CachePolicy::Store));
             while let Some((_, header, content)) = objects.try_next().await? {
                 search.note(&header, content);
             }
@@ -319,7 +319,7 @@ impl BackupReader {
         }
         let revision = search.revision()?;
         if !search.has_earlier_write() {
-            self.check_written_before(revision, route.base.at, crossing.second).await?;
+            self.check_written_before(revision, route.base.at, bracket.second).await?;
         }
         if revision < route.base.at.revision { Err(ReadError::BeforeRoute(revision)) } else { Ok(revision) }
     }
@@ -351,7 +351,7 @@ impl BackupReader {
     ) -> Result<(), ReadError> {
         let ids = Vec::from_iter(point.route.objects().skip(1));
         let mut progress = Progress::new("reading the backup", ProgressUnit::Objects, ids.len() as u64);
-        let mut objects = pin!(self.read_all(ids, Reading::Last));
+        let mut objects = pin!(self.read_all(ids, CachePolicy::Skip));
         let mut last = Revision::default();
         while let Some((id, _, content)) = objects.try_next().await? {
             if matches!(id, ObjectId::Segment(_)) {
@@ -404,7 +404,11 @@ impl BackupReader {
         self.with_point(read).await
     }
 
-    async fn read(&self, id: ObjectId, reading: Reading) -> Result<(ObjectHeader, ObjectContent), ReadError> {
+    async fn read(
+        &self,
+        id: ObjectId,
+        caching: CachePolicy,
+    ) -> Result<(ObjectHeader, ObjectContent), ReadError> {
         let name = ObjectName(self.line, id);
         let cached = self.cache.borrow().get(id);
         let storage = self.storage.clone();
@@ -421,7 +425,7 @@ impl BackupReader {
             Ok::<_, ReadError>((object, decoded.map_err(|fault| ReadError::Object(id, fault))?))
         });
         let (object, (header, content)) = read.await??;
-        if reading == Reading::First {
+        if caching == CachePolicy::Store {
             self.cache.borrow_mut().insert(id, &object);
         }
         if header.history_id != 0 && *self.history_id.get_or_init(|| header.history_id) != header.history_id {
@@ -433,21 +437,22 @@ impl BackupReader {
     pub(super) fn read_all(
         &self,
         ids: Vec<ObjectId>,
-        reading: Reading,
+        caching: CachePolicy,
     ) -> impl Stream<Item = Result<(ObjectId, ObjectHeader, ObjectContent), ReadError>> {
         let read = move |id| async move {
-            let (header, content) = self.read(id, reading).await?;
+            let (header, content) = self.read(id, caching).await?;
             Ok((id, header, content))
         };
         stream::iter(ids).map(read).buffered(OBJECTS_AT_ONCE)
     }
 }
 
-/// Whether an object will be needed again.
+/// Whether the reader keeps a copy of an object that it has fetched.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reading {
-    First,
-    Last,
+pub(super) enum CachePolicy {
+    /// The object will be read a second time.
+    Store,
+    Skip,
 }
 
 /// Keeps the lines that the options mean.
@@ -476,19 +481,19 @@ fn reaches(objects: &LineCatalog, goal: Moment) -> bool {
     let has_route = |target: Target| target.route_in(objects).is_some();
     match goal {
         Moment::Revision(revision) => has_route(Target::Revision(revision)),
-        Moment::Second(second) => crossings(objects, second).into_iter().map(Target::Time).any(has_route),
+        Moment::Second(second) => time_brackets(objects, second).into_iter().map(Target::Time).any(has_route),
         Moment::Ago(_) => unreachable!("the reader has counted it from now"),
     }
 }
 
 /// Refuses a time ago if the names show that the clock went back since, or that `now_ms` is from another clock.
-fn check_ago(asked: Moment, crossing: Crossing, newest: Position, now_ms: i64) -> Result {
-    if !matches!(asked, Moment::Ago(_)) || planted("clock-steps-ignored") {
+fn check_ago(goal: Moment, bracket: TimeBracket, newest: Position, now_ms: i64) -> Result {
+    if !matches!(goal, Moment::Ago(_)) || planted("clock-steps-ignored") {
         return Ok(());
     }
-    match crossing.later_step() {
-        Some(revision) => Err(asked.across_step(revision)),
-        None if newest.time_ms > now_ms + CLOCK_SKEW_MS_MAX => Err(asked.across_step(newest.revision)),
+    match bracket.later_step() {
+        Some(revision) => Err(goal.across_step(revision)),
+        None if newest.time_ms > now_ms + CLOCK_SKEW_MS_MAX => Err(goal.across_step(newest.revision)),
         None => Ok(()),
     }
 }

@@ -9,7 +9,7 @@ use super::{
     catalog::{LineCatalog, Route},
     name::{LineId, ObjectId, ObjectName, Position},
     object::ObjectFault,
-    reader::{BackupReader, FAULTS_MAX, ReadError, Reading, Target},
+    reader::{BackupReader, CachePolicy, FAULTS_MAX, ReadError, Target},
 };
 use crate::{
     error::{BackupError, Result},
@@ -33,7 +33,7 @@ pub fn no_single_line(address: &str, wanted: Option<LineId>, lines: &[(LineId, L
 }
 
 impl BackupReader {
-    pub(super) async fn refusal(&mut self) -> Result<BackupError> {
+    pub(super) async fn explain_failure(&mut self) -> Result<BackupError> {
         let mut reasons = if self.faults.is_empty() { self.holes() } else { Vec::new() };
         let offer = self.nearest_whole_point().await?;
         reasons.extend(self.faults());
@@ -108,7 +108,7 @@ impl BackupReader {
             let mut progress =
                 Progress::new("checking another point", ProgressUnit::Objects, ids.len() as u64);
             let checked =
-                self.read_all(ids, Reading::Last).map_ok(|_| progress.tick(1)).try_collect::<()>().await;
+                self.read_all(ids, CachePolicy::Skip).map_ok(|_| progress.tick(1)).try_collect::<()>().await;
             match checked {
                 Ok(()) => return Ok(Some(route.end)),
                 Err(ReadError::Object(id, fault)) => self.exclude(id, fault),

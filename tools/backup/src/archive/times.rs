@@ -31,9 +31,9 @@ pub const CLOCK_SKEW_MS_MAX: i64 = 5_000;
 /// A clock that is set ahead looks like a long pause of the backup. It has not shown the times in between.
 const PAUSE_MS_MAX: i64 = 3_600_000;
 
-/// The place where the names of a line pass a time.
+/// The two neighbouring positions of a line between which the clock has passed a second.
 #[derive(Clone, Copy, Debug)]
-pub struct Crossing {
+pub struct TimeBracket {
     pub second: i64,
     pub before: Position,
     pub after: Position,
@@ -44,12 +44,12 @@ pub struct Crossing {
 }
 
 /// Returns each place where the clock has risen over `second`, in order.
-pub fn crossings(line: &LineCatalog, second: i64) -> Vec<Crossing> {
+pub fn time_brackets(line: &LineCatalog, second: i64) -> Vec<TimeBracket> {
     let time_ms = second.saturating_mul(1000);
     let positions = timed_positions(line);
     let runs =
         Vec::from_iter(positions.chunk_by(|one, next| next.time_ms >= one.time_ms - CLOCK_SKEW_MS_MAX));
-    let mut crossings = Vec::new();
+    let mut brackets = Vec::new();
     for (number, run) in runs.iter().enumerate() {
         let Some(place) = run.iter().position(|at| at.time_ms >= time_ms) else { continue };
         let after = run[place];
@@ -57,26 +57,26 @@ pub fn crossings(line: &LineCatalog, second: i64) -> Vec<Crossing> {
         let Some(&before) = before else { continue };
         let since = (number > 0).then(|| run[0]);
         let until = (number + 1 < runs.len()).then(|| run[run.len() - 1]);
-        crossings.push(Crossing { second, before, after, since, until });
+        brackets.push(TimeBracket { second, before, after, since, until });
     }
-    crossings
+    brackets
 }
 
 /// Returns the one place where the clock has shown `second`, or `None` if the line does not reach that time.
-pub fn find_crossing(line: &LineCatalog, second: i64) -> Result<Option<Crossing>> {
-    let mut crossings = crossings(line, second);
-    if crossings.iter().any(|crossing| crossing.was_seen(line)) {
-        crossings.retain(|crossing| crossing.was_seen(line));
-    } else if let [only] = crossings[..]
+pub fn find_bracket(line: &LineCatalog, second: i64) -> Result<Option<TimeBracket>> {
+    let mut brackets = time_brackets(line, second);
+    if brackets.iter().any(|bracket| bracket.was_seen(line)) {
+        brackets.retain(|bracket| bracket.was_seen(line));
+    } else if let [only] = brackets[..]
         && only.is_leap_from_behind(line)
     {
         return Err(repeated_time(second, None, only.before.revision));
     }
-    match crossings[..] {
+    match brackets[..] {
         [first, next, ..] if !planted("clock-steps-ignored") => {
             Err(repeated_time(second, Some(first.before.revision), next.before.revision))
         }
-        _ => Ok(crossings.first().copied()),
+        _ => Ok(brackets.first().copied()),
     }
 }
 
@@ -88,7 +88,7 @@ fn timed_positions(line: &LineCatalog) -> Vec<Position> {
     positions
 }
 
-impl Crossing {
+impl TimeBracket {
     /// Returns whether the backup ran around the time, so that the clock cannot have leapt far over it.
     fn was_seen(&self, line: &LineCatalog) -> bool {
         let is_inside =
@@ -137,7 +137,7 @@ impl Crossing {
 /// The search in one route.
 pub struct TimeSearch<'r> {
     route: &'r Route,
-    crossing: Crossing,
+    bracket: TimeBracket,
     /// The places of the segments between two steps back of the clock.
     run: Range<usize>,
     /// The places of the segments to read.
@@ -148,22 +148,22 @@ pub struct TimeSearch<'r> {
 }
 
 impl<'r> TimeSearch<'r> {
-    pub fn new(route: &'r Route, crossing: Crossing) -> TimeSearch<'r> {
+    pub fn new(route: &'r Route, bracket: TimeBracket) -> TimeSearch<'r> {
         let count_up_to = |at: Position| route.segments.iter().take_while(|segment| segment.to <= at).count();
-        let run_start = crossing.since.map_or(0, count_up_to);
-        let run_end = crossing.until.map_or(route.segments.len(), count_up_to);
+        let run_start = bracket.since.map_or(0, count_up_to);
+        let run_end = bracket.until.map_or(route.segments.len(), count_up_to);
         // A joined object may have the time, and end after a step back that only a damaged segment shows.
-        let with_the_time = route.segments.iter().position(|segment| segment.to.includes(crossing.after));
+        let with_the_time = route.segments.iter().position(|segment| segment.to.includes(bracket.after));
         let run = run_start..run_end.max(with_the_time.map_or(0, |place| place + 1));
         let place_of = |time_ms: i64| {
             let earlier =
                 route.segments[run.clone()].iter().take_while(|segment| segment.to.time_ms < time_ms);
             run.start + earlier.count()
         };
-        let time_ms = crossing.second * 1000;
+        let time_ms = bracket.second * 1000;
         let first = run.start.max(place_of(time_ms - CLOCK_SKEW_MS_MAX).saturating_sub(1));
         let end = run.end.min(place_of(time_ms + CLOCK_SKEW_MS_MAX) + 1);
-        TimeSearch { route, crossing, run, window: first..end, marks: Vec::new(), has_earlier_write: false }
+        TimeSearch { route, bracket, run, window: first..end, marks: Vec::new(), has_earlier_write: false }
     }
 
     /// Returns the segments that [`TimeSearch::note`] must get next, in this order.
@@ -173,7 +173,7 @@ impl<'r> TimeSearch<'r> {
 
     pub fn note(&mut self, header: &ObjectHeader, content: ObjectContent) {
         let written = header.last.and_then(|last| last.second);
-        self.has_earlier_write |= written.is_some_and(|written| written < self.crossing.second);
+        self.has_earlier_write |= written.is_some_and(|written| written < self.bracket.second);
         for mark in content.batches.into_iter().flat_map(|batch| batch.marks) {
             if self.marks.last().is_none_or(|last| last.revision < mark.revision) {
                 self.forget_marks_after(mark.second);
@@ -195,13 +195,13 @@ impl<'r> TimeSearch<'r> {
 
     /// Returns whether the segments have shown a write before the time.
     pub fn has_earlier_write(&self) -> bool {
-        self.has_earlier_write || self.marks.first().is_some_and(|mark| mark.second < self.crossing.second)
+        self.has_earlier_write || self.marks.first().is_some_and(|mark| mark.second < self.bracket.second)
     }
 
     /// Widens the window on each side that has no mark yet. Returns false if it is wide enough.
     pub fn widen(&mut self) -> bool {
         let Range { mut start, mut end } = self.window;
-        let second = self.crossing.second;
+        let second = self.bracket.second;
         let step = self.window.len().max(1);
         if !self.has_earlier_write() {
             start = self.run.start.max(start.saturating_sub(step));
@@ -226,7 +226,7 @@ impl<'r> TimeSearch<'r> {
 
     /// Returns the revision, once the window is wide enough. It may lie before the route's base.
     pub fn revision(&self) -> Result<i64> {
-        let second = self.crossing.second;
+        let second = self.bracket.second;
         let earliest = self.revision_before(self.window.start);
         let newest = self.revision_before(self.window.end);
         let found = match (revision_at(&self.marks, second, newest), self.marks.first()) {
@@ -240,7 +240,7 @@ impl<'r> TimeSearch<'r> {
             (found, _) => found,
         };
         let revision = found.map_err(|unknown| unknown_time(unknown, second))?;
-        match self.crossing.since {
+        match self.bracket.since {
             Some(since) if revision < since.revision => {
                 Err(repeated_time(second, Some(revision), since.revision))
             }
@@ -276,7 +276,7 @@ mod tests {
             // Revision R was written in the second 1000 + R.
             let line = line_with_seconds((2..1000).map(|revision| 1000 + revision + error_s));
             let route = line.routes().next().expect("a route");
-            let mut search = TimeSearch::new(&route, crossings(&line, 1500)[0]);
+            let mut search = TimeSearch::new(&route, time_brackets(&line, 1500)[0]);
             loop {
                 for segment in search.segments() {
                     let SegmentId { from, to, .. } = segment;
@@ -299,14 +299,14 @@ mod tests {
     #[test]
     fn a_time_that_came_twice_is_refused() {
         let line = line_with_seconds((100..=130).chain(110..150));
-        let is_refused = |second| find_crossing(&line, second).is_err();
+        let is_refused = |second| find_bracket(&line, second).is_err();
         assert_eq!([104, 115, 130, 131].map(is_refused), [false, true, true, false]);
     }
 
     #[test]
     fn a_clock_that_has_leapt_over_a_time_has_not_shown_it() {
         let line = line_with_seconds([100, 9_000_000].into_iter().chain(103..200));
-        let crossing = find_crossing(&line, 150).expect("it came once").expect("the line has it");
-        assert_eq!(crossing.after.time_ms, 150_000);
+        let bracket = find_bracket(&line, 150).expect("it came once").expect("the line has it");
+        assert_eq!(bracket.after.time_ms, 150_000);
     }
 }

@@ -35,7 +35,7 @@ const HEARTBEAT: Duration = Duration::from_secs(60);
 /// What an item takes from the buffer beyond its encoded size.
 const ITEM_BYTES: usize = 512;
 
-/// What one question has brought.
+/// The changes of one response, or of the responses that one revision needs.
 pub struct FeedItem<'b> {
     /// Empty if nothing has changed.
     pub batches: Vec<ChangeBatch>,
@@ -63,7 +63,7 @@ struct FeedCursor {
     /// The pages that no item has yet.
     batches: Vec<ChangeBatch>,
     /// One of them has something that the target lacks.
-    has_news: bool,
+    has_unsaved: bool,
     /// The last one has reached the cluster's revision.
     is_present: bool,
 }
@@ -76,7 +76,7 @@ impl FeedCursor {
             compact_revision: 0,
             clock_steps: Vec::new(),
             batches: Vec::new(),
-            has_news: false,
+            has_unsaved: false,
             is_present: false,
         }
     }
@@ -90,10 +90,10 @@ impl FeedCursor {
         let time_ms = if self.is_present { state.time_ms } else { written_ms.unwrap_or(self.end.at.time_ms) };
 
         let has_state = state.has_all_leases || !state.leases.is_empty() || state.access.is_some();
-        self.has_news |= !batch.changes.is_empty() || !batch.steps.is_empty() || has_state;
+        self.has_unsaved |= !batch.changes.is_empty() || !batch.steps.is_empty() || has_state;
         // A compaction changes which history a point has, and a step of the clock which times can be restored.
-        self.has_news |= state.compact_revision != self.compact_revision;
-        self.has_news |= response.clock_steps.len() > self.clock_steps.len();
+        self.has_unsaved |= state.compact_revision != self.compact_revision;
+        self.has_unsaved |= response.clock_steps.len() > self.clock_steps.len();
         self.compact_revision = state.compact_revision;
         self.clock_steps = response.clock_steps;
 
@@ -113,8 +113,8 @@ impl FeedCursor {
     /// Returns the pages since the last call, or none if they tell nothing and no segment `is_due`.
     fn take_batches(&mut self, is_due: bool) -> Vec<ChangeBatch> {
         let batches = mem::take(&mut self.batches);
-        let has_news = mem::take(&mut self.has_news);
-        if has_news || is_due { batches } else { Vec::new() }
+        let has_unsaved = mem::take(&mut self.has_unsaved);
+        if has_unsaved || is_due { batches } else { Vec::new() }
     }
 }
 
@@ -132,7 +132,7 @@ impl BackupWriter {
             let began = Instant::now();
             let is_last = self.is_stopping.get();
             waiter = self.segment_waiter.take().or(waiter);
-            let response = self.request_until_answered(&cursor.request).await?;
+            let response = self.request_until_success(&cursor.request).await?;
             if cursor.end.continuity(start.line, &response) != Continuity::Continues {
                 return Ok(());
             }
@@ -166,10 +166,10 @@ impl BackupWriter {
         self.buffer.acquire_many(permits).await.expect("nothing closes the buffer")
     }
 
-    async fn request_until_answered(&self, request: &ChangesRequest) -> Result<ChangesResponse> {
+    async fn request_until_success(&self, request: &ChangesRequest) -> Result<ChangesResponse> {
         loop {
             let response = self.request_changes(request.clone()).await;
-            self.status.set_trouble(Trouble::Cluster, response.as_ref().err())?;
+            self.status.set_error(Trouble::Cluster, response.as_ref().err())?;
             if response.is_ok() {
                 return response;
             }

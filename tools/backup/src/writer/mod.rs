@@ -169,7 +169,7 @@ impl BackupWriter {
             if self.is_stopping.get() {
                 return Ok(());
             }
-            self.status.set_trouble(Trouble::Base, None)?;
+            self.status.set_error(Trouble::Base, None)?;
             start = self.find_next_start().await?;
         }
     }

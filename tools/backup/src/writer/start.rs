@@ -91,7 +91,7 @@ impl BackupWriter {
     pub(super) async fn find_next_start(&self) -> Result<ChainStart> {
         loop {
             let start = self.find_start().await;
-            self.status.set_trouble(Trouble::Start, start.as_ref().err())?;
+            self.status.set_error(Trouble::Start, start.as_ref().err())?;
             if start.is_ok() {
                 return start;
             }

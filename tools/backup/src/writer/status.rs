@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How far a continuous backup has come, and the events by which it tells that.
+//! How far a continuous backup has come, and the events by which it reports that.
 //!
 //! Owns      the newest point that can be restored.
 //! Holds     1. the point advances only while a base and all later segments are in the target;
-//!           2. a trouble is told when it begins or changes, and when it ends.
-//! Never     decides what to do about a trouble.
+//!           2. an error is reported when it begins or changes, and when it ends.
+//! Never     decides what to do about an error.
 
 use crate::{
     archive::{
@@ -90,7 +90,7 @@ pub(super) struct ChainProgress {
 #[derive(Default)]
 pub struct BackupProgress {
     chain: ChainProgress,
-    troubles: BTreeMap<Trouble, String>,
+    errors: BTreeMap<Trouble, String>,
     /// The newest point that can be restored. It may be that of an earlier chain. Its revision is 0 if there is none.
     pub point: Position,
     pub failures: u64,
@@ -104,7 +104,7 @@ impl BackupProgress {
 
     /// Returns what holds the backup up at present.
     pub fn trouble(&self) -> Option<&str> {
-        self.troubles.values().next().map(String::as_str)
+        self.errors.values().next().map(String::as_str)
     }
 }
 
@@ -199,20 +199,21 @@ impl BackupStatus {
         self.report(BackupEvent::NewLine(line))
     }
 
-    pub fn set_trouble(&self, part: Trouble, error: Option<&BackupError>) -> Result {
-        let before = self.progress.borrow().troubles.get(&part).cloned();
+    /// Records how the last attempt of a part has ended. `None` means that it has succeeded.
+    pub fn set_error(&self, part: Trouble, error: Option<&BackupError>) -> Result {
+        let before = self.progress.borrow().errors.get(&part).cloned();
         let Some(error) = error else {
             if before.is_none() {
                 return Ok(());
             }
-            self.progress.send_modify(|progress| drop(progress.troubles.remove(&part)));
+            self.progress.send_modify(|progress| drop(progress.errors.remove(&part)));
             return self.report(BackupEvent::Recovered);
         };
         let text = error.to_string();
         let is_new = before.as_ref() != Some(&text);
         self.progress.send_modify(|progress| {
             progress.failures += 1;
-            progress.troubles.insert(part, text);
+            progress.errors.insert(part, text);
         });
         if is_new { self.report(BackupEvent::Failed { part, error }) } else { Ok(()) }
     }

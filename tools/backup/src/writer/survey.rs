@@ -83,7 +83,7 @@ impl<'b> LineKeeper<'b> {
         let mut pause = RETRY_PAUSE_MIN;
         loop {
             let surveyed = self.survey().await;
-            status.set_trouble(Trouble::Base, surveyed.as_ref().err())?;
+            status.set_error(Trouble::Base, surveyed.as_ref().err())?;
             let Ok(base) = surveyed else {
                 sleep(pause).await;
                 pause = (pause * 2).min(RETRY_PAUSE_MAX);
@@ -104,7 +104,7 @@ impl<'b> LineKeeper<'b> {
         while timeout(limit, status.wait_for(|chain| chain.saved.is_some())).await.is_err() {
             let thinned =
                 async { self.thin(&mut self.backup.storage.list_line(self.line).await?).await }.await;
-            status.set_trouble(Trouble::Base, thinned.as_ref().err())?;
+            status.set_error(Trouble::Base, thinned.as_ref().err())?;
             limit = (limit * 2).min(SURVEY_EVERY);
         }
         Ok(())
@@ -252,8 +252,8 @@ impl<'b> LineKeeper<'b> {
         let mut live_bytes = LiveBytes::new();
         for base in policy.old_bases(objects) {
             let parts = objects.bases[&base].end.expect("an old base is whole");
-            let told = self.read_end(base, parts).await?.and_then(|header| header.live_bytes);
-            live_bytes.extend(told.map(|bytes| (base, bytes.unsigned_abs())));
+            let reported = self.read_end(base, parts).await?.and_then(|header| header.live_bytes);
+            live_bytes.extend(reported.map(|bytes| (base, bytes.unsigned_abs())));
         }
         // The window must not begin with a damaged base, while the sound one before it goes.
         for id in self.damaged.iter().filter(|id| !matches!(id, ObjectId::Segment(_))) {

@@ -90,7 +90,7 @@ impl BackupWriter {
         loop {
             let began = Instant::now();
             let saved = self.storage.put(name, object.clone()).await;
-            self.status.set_trouble(Trouble::Target, saved.as_ref().err())?;
+            self.status.set_error(Trouble::Target, saved.as_ref().err())?;
             if saved.is_ok() {
                 self.upload_latency.set(began.elapsed());
                 return Ok(());
