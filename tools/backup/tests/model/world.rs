@@ -18,6 +18,7 @@ use cairn_backup::{
     writer::{BackupEvent, BackupWriter, WriterOptions},
 };
 use fastrand::Rng;
+use futures_util::FutureExt as _;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -25,7 +26,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    task::{JoinHandle, spawn_local},
+    task::{JoinHandle, spawn_local, unconstrained},
     time::{Instant, sleep},
 };
 
@@ -136,6 +137,13 @@ impl RunningBackup {
 
 impl Drop for RunningBackup {
     fn drop(&mut self) {
+        // A task keeps its panic to itself, but a failed assertion of the writer must fail the seed.
+        if let Some(Err(error)) = unconstrained(&mut self.task).now_or_never()
+            && error.is_panic()
+            && !std::thread::panicking()
+        {
+            std::panic::resume_unwind(error.into_panic());
+        }
         self.task.abort();
     }
 }
@@ -185,6 +193,8 @@ impl World {
             let site = world.rng.usize(..world.sites.len());
             trace(world.time, || format!("{event:?} at site {site}"));
             world.perform(event, site).await.inspect_err(|_| world.trace_all())?;
+            // Only a panic ends a backup that nobody has stopped. The drop passes it on.
+            world.backups.retain(|backup| !backup.task.is_finished());
             world.note_points();
         }
         world.count("seeds");
@@ -341,7 +351,9 @@ impl World {
         self.replace_history(site, 2, old.borrow().copy_up_to(place));
         self.write(site).await;
         self.start_backup(site);
-        while self.backups.last().is_some_and(|backup| backup.chain.borrow().is_none()) {
+        let is_starting =
+            |backup: &RunningBackup| backup.chain.borrow().is_none() && !backup.task.is_finished();
+        while self.backups.last().is_some_and(is_starting) {
             self.wait_ms(1_000..1_001).await;
         }
     }
