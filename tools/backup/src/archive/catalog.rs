@@ -217,7 +217,9 @@ impl Route {
     fn extend(&mut self, segment: SegmentId) -> bool {
         let SegmentId { to, .. } = segment;
         let end = self.end;
+        assert!(end.includes(segment.from), "a route has no hole: it ends at {end}, before {}", segment.from);
         let has_changes = !end.includes(to);
+        // The empty segment of an idle cluster makes a later time restorable.
         let is_only_later = to.revision == end.revision && to.time_ms > end.time_ms;
         let leads_further = has_changes || is_only_later;
         if !leads_further {

@@ -25,6 +25,25 @@ pub struct Group {
     bytes: u64,
 }
 
+impl Group {
+    /// Returns whether each segment begins where the one before it ends, from one end of the name to the other.
+    fn is_unbroken(&self) -> bool {
+        let mut end = self.joined.from;
+        for segment in &self.segments {
+            if segment.writer != self.joined.writer || !begins_at(*segment, end) {
+                return false;
+            }
+            end = segment.to;
+        }
+        end == self.joined.to
+    }
+}
+
+/// The name of a single segment has no time for its beginning.
+fn begins_at(segment: SegmentId, position: Position) -> bool {
+    segment.from == Position { time_ms: 0, ..position }
+}
+
 /// The segments of one writer, as far as they were seen.
 struct Run {
     end: Position,
@@ -33,7 +52,7 @@ struct Run {
 
 impl Run {
     fn is_continued_by(&self, segment: SegmentId) -> bool {
-        let follows = segment.from == Position { time_ms: 0, ..self.end };
+        let follows = begins_at(segment, self.end);
         let step_ms = segment.to.time_ms - self.end.time_ms;
         follows && self.end.time_ms > 0 && (0..=STEP_MS_MAX).contains(&step_ms)
     }
@@ -58,7 +77,8 @@ pub fn groups(line: &LineCatalog, count: usize) -> Vec<Group> {
     let mut runs: BTreeMap<u32, Run> = BTreeMap::new();
     for (&segment, &bytes) in &line.segments {
         let run = runs.entry(segment.writer).or_insert(Run { end: Position::default(), open: None });
-        if segment.is_joined() || bytes >= GROUP_BYTES || !run.is_continued_by(segment) {
+        let stays_alone = segment.is_joined() || bytes >= GROUP_BYTES || !run.is_continued_by(segment);
+        if stays_alone {
             groups.extend(run.open.take());
         } else {
             let joined = SegmentId { from: run.end, ..segment };
@@ -66,9 +86,10 @@ pub fn groups(line: &LineCatalog, count: usize) -> Vec<Group> {
             group.joined.to = segment.to;
             group.segments.push(segment);
             group.bytes += bytes;
-            groups.extend(
-                run.open.take_if(|group| group.segments.len() >= count || group.bytes >= GROUP_BYTES),
-            );
+            let is_full = group.segments.len() >= count || group.bytes >= GROUP_BYTES;
+            if is_full {
+                groups.extend(run.open.take());
+            }
         }
         run.end = segment.to;
     }
@@ -77,6 +98,10 @@ pub fn groups(line: &LineCatalog, count: usize) -> Vec<Group> {
     let ended = runs.into_values().filter(|run| newest_ms.abs_diff(run.end.time_ms) > 2 * STEP_MS_MAX as u64);
     groups.extend(ended.filter_map(|run| run.open));
     groups.retain(|group| group.segments.len() > 1);
+    for group in &groups {
+        // The segments will be removed, and then only this name says which changes there are.
+        assert!(group.is_unbroken(), "a joined object has all that its name says: {:?}", group.joined);
+    }
     groups
 }
 

@@ -123,6 +123,7 @@ impl RestorePoint {
     pub(crate) fn note(&mut self, batch: ChangeBatch) -> Option<()> {
         for record in &batch.changes {
             let StoredChange { revision, kv, .. } = decode_change(record)?;
+            // Segments overlap with the base and with each other, so a change may come a second time.
             if revision > self.last && revision.main <= self.revision {
                 self.last = revision;
                 match self.changes.get_mut(kv.key) {
@@ -157,7 +158,27 @@ impl RestorePoint {
             self.is_passed = true;
             steps = &[];
         }
-        let mut is_before = self.is_before(&update);
+        let is_before = self.note_steps(steps, &update);
+        // A member that goes on from an older disk may have the same index again, at a higher revision.
+        let is_newer = update.index > self.state.index || update.revision > self.state.revision;
+        let counts = is_before && update.index >= self.index && is_newer;
+        if counts {
+            if update.has_steps {
+                // Its steps have made the same changes already.
+                self.index = update.index;
+            } else {
+                self.apply(&update);
+            }
+            self.set_state(update);
+        } else if update.index > self.index && !self.is_passed {
+            self.is_passed = true;
+            self.is_in_doubt = self.is_doubted_by(&update);
+        }
+    }
+
+    /// Applies those of an update's steps that lie before the point. Returns whether the update itself does.
+    fn note_steps(&mut self, steps: &[StateUpdate], update: &StateUpdate) -> bool {
+        let mut is_before = self.is_before(update);
         for step in steps {
             // While the clock is behind, the time of a step stands still, and so lies after that of its update.
             let is_time_wrong = step.time_ms > update.time_ms + CLOCK_SKEW_MS_MAX;
@@ -175,19 +196,7 @@ impl RestorePoint {
                 is_before = false;
             }
         }
-        // A member that goes on from an older disk may have the same index again, at a higher revision.
-        let is_newer = update.index > self.state.index || update.revision > self.state.revision;
-        if is_before && update.index >= self.index && is_newer {
-            if update.has_steps {
-                self.index = update.index;
-            } else {
-                self.apply(&update);
-            }
-            self.set_state(update);
-        } else if update.index > self.index && !self.is_passed {
-            self.is_passed = true;
-            self.is_in_doubt = self.is_doubted_by(&update);
-        }
+        is_before
     }
 
     /// Returns whether only its time could tell the side of a step, and the clock has gone back just before it.
@@ -223,6 +232,12 @@ impl RestorePoint {
     }
 
     fn apply(&mut self, update: &StateUpdate) {
+        assert!(
+            update.index >= self.index,
+            "a point never goes back: index {} to {}",
+            self.index,
+            update.index
+        );
         if update.has_all_leases {
             self.leases.clear();
         }
@@ -247,6 +262,7 @@ impl RestorePoint {
     /// Returns whether a later change up to the revision `main` has replaced this one.
     fn is_superseded(&self, change: &StoredChange<'_>, main: i64) -> bool {
         let revisions = self.changes.get(change.kv.key).map_or(&[][..], Vec::as_slice);
+        // `note` adds only rising revisions, so they are sorted.
         let next = revisions.get(revisions.partition_point(|revision| *revision <= change.revision));
         next.is_some_and(|next| next.main <= main)
     }
@@ -269,6 +285,7 @@ impl RestorePoint {
     /// Returns the TTLs of the point's leases by id. `named` are the leases of its keys.
     pub fn leases(&self, named: &BTreeSet<i64>) -> BTreeMap<i64, i64> {
         let ttl_s = |id: &i64| (*id, self.granted.get(id).copied().unwrap_or(UNKNOWN_LEASE_TTL_S));
+        // The later entry of an id wins, so a lease that the point knows keeps its own TTL.
         named.iter().map(ttl_s).chain(self.leases.clone()).collect()
     }
 

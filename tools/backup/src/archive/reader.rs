@@ -248,6 +248,7 @@ impl BackupReader {
                 Err(ReadError::Object(id, ObjectFault::Missing)) if listings < LISTINGS_MAX => {
                     listings += 1;
                     self.list_again().await?;
+                    // If the listing no longer has it, a running backup has joined or removed it. That is no fault.
                     if self.objects.contains(id) {
                         self.exclude(id, ObjectFault::Missing);
                     }
@@ -279,17 +280,25 @@ impl BackupReader {
 
     /// Reads what a route says about the point, except the keys of the base.
     async fn locate(&self, mut route: Route) -> Result<RestorePoint, ReadError> {
+        assert!(self.target.is_reached_by(route.end), "a route that ends at {} lacks the point", route.end);
         let revision = match self.target {
             Target::Revision(revision) => revision,
             Target::Time(bracket) => self.revision_of(&route, bracket).await?,
             Target::Newest(_) | Target::TimeOutside(_) => route.end.revision,
         };
+        assert!(
+            route.base.at.revision <= revision,
+            "the base at {} lies after revision {revision}",
+            route.base.at
+        );
+        // One segment beyond the point stays. It may have the point's revision, or show a doubt about the leases.
         let before_point =
             route.segments.iter().take_while(|segment| segment.to.revision <= revision).count();
         route.segments.truncate(before_point + 1);
         let end_id = ObjectId::End(route.base, route.parts);
         let (_, mut end) = self.read(end_id, CachePolicy::Store).await?;
         let state = end.batches.pop().and_then(|batch| batch.state).ok_or_else(|| no_content(end_id))?;
+        // The end was just read, and the compacted parts have no change that the point must note.
         let ids = Vec::from_iter(route.objects().skip(1 + end.compacted_parts.min(route.parts) as usize));
         let mut progress = Progress::new("finding the point", ProgressUnit::Objects, ids.len() as u64);
         let mut point =
@@ -355,6 +364,7 @@ impl BackupReader {
         let mut last = Revision::default();
         while let Some((id, _, content)) = objects.try_next().await? {
             if matches!(id, ObjectId::Segment(_)) {
+                // A segment may begin before the base, and have changes that a compaction has removed from the base.
                 last = last.max(Revision::new(point.route.base.at.revision, i64::MAX));
             }
             let mut records = Vec::new();
@@ -383,8 +393,8 @@ impl BackupReader {
         wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(i64, Pairs)> {
         let read = async |reader: &BackupReader, point: RestorePoint| {
-            if cluster.is_some_and(|cluster| !reader.may_be_of(cluster)) && !planted("undo-from-any-history")
-            {
+            let is_other_history = cluster.is_some_and(|cluster| !reader.may_be_of(cluster));
+            if is_other_history && !planted("undo-from-any-history") {
                 let address = &reader.storage.address;
                 let text =
                     format!("{address} has that point only from another cluster, or from before a restore");
@@ -401,7 +411,11 @@ impl BackupReader {
             reader.changes(&point, point.revision, collect).await?;
             Ok((point.revision, pairs))
         };
-        self.with_point(read).await
+        let found = self.with_point(read).await?;
+        if let Some(cluster) = cluster {
+            assert!(cluster.may_own(self.line), "the keys of {} are not for {cluster:?}", self.line);
+        }
+        Ok(found)
     }
 
     async fn read(
@@ -428,8 +442,12 @@ impl BackupReader {
         if caching == CachePolicy::Store {
             self.cache.borrow_mut().insert(id, &object);
         }
-        if header.history_id != 0 && *self.history_id.get_or_init(|| header.history_id) != header.history_id {
-            return Err(ReadError::Object(id, ObjectFault::OtherHistory));
+        // An object from before the history had an id fits any other.
+        if header.history_id != 0 {
+            let first_history_id = *self.history_id.get_or_init(|| header.history_id);
+            if header.history_id != first_history_id {
+                return Err(ReadError::Object(id, ObjectFault::OtherHistory));
+            }
         }
         Ok((header, content))
     }

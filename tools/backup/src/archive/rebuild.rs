@@ -66,12 +66,12 @@ impl RebuiltPoint {
 /// earlier restore has had higher revisions, and its clients must not meet them again. Whole steps give all members the
 /// same bump, even if the target grows between their restores.
 pub fn default_bump(reader: &BackupReader, revision: i64) -> NonZeroU64 {
-    if planted("bump-from-the-point") {
-        return BUMP_STEP;
-    }
     let distance = reader.highest_revision.saturating_sub(revision).max(0).unsigned_abs();
-    let more_steps = (distance + BUMP_STEP.get() / 2) / BUMP_STEP.get();
-    BUMP_STEP.saturating_mul(NonZeroU64::MIN.saturating_add(more_steps))
+    let more_steps =
+        if planted("bump-from-the-point") { 0 } else { (distance + BUMP_STEP.get() / 2) / BUMP_STEP.get() };
+    let bump = BUMP_STEP.saturating_mul(NonZeroU64::MIN.saturating_add(more_steps));
+    assert!(bump.get() > distance, "a restore from {revision} begins above {}", reader.highest_revision);
+    bump
 }
 
 /// Fills the store of `loader` with a point.
@@ -88,6 +88,7 @@ pub async fn rebuild(
     let limits: Result<_, _> = point.access.limits.iter().cloned().map(Limit::decode).collect();
     loader.load_registry(&Registry::decode(point.access.registry.clone()).map_err(unreadable)?)?;
     let leases = point.leases(&named_leases);
+    debug_assert!(named_leases.iter().all(|id| leases.contains_key(id)), "the lease of each key exists");
     let live_bytes = loader.finish(point.revision, &leases, &users, limits.map_err(unreadable)?)?;
     if let Some(reported) = point.live_bytes().filter(|reported| *reported != live_bytes) {
         let text = format!(
@@ -157,7 +158,9 @@ async fn load_keys(
         Ok(sender.send(records).await.map_err(|_| BackupError::other(""))?)
     };
     let read = reader.changes(point, compact, pass_on).await;
+    // The thread ends once the channel is closed.
     drop(sender);
+    // Its error comes first, because it also makes the read fail.
     let loader = loading.await??;
     read?;
     Ok(LoadedKeys { loader, keys, named_leases })

@@ -57,6 +57,9 @@ impl ThinningPolicy {
         let losses = Vec::from_iter(old_bases.windows(2).filter(is_loss).map(|pair| [pair[0], pair[1]]));
         let mut bases = abandoned_bases(line);
         bases.extend(self.thin(&old_bases, losses.as_flattened()));
+        if let Some(anchor) = old_bases.last() {
+            assert!(!bases.contains(anchor), "the base with which the window begins stays: {anchor}");
+        }
         let objects = |base: BaseId| {
             let objects = &line.bases[&base];
             let parts = objects.parts.iter().map(move |number| ObjectId::Part(base, *number));
@@ -64,10 +67,18 @@ impl ThinningPolicy {
         };
         let mut expired = Vec::from_iter(bases.into_iter().flat_map(objects));
         if let Some(anchor) = old_bases.last() {
+            // The next run of the command recognises the history of a line by its newest segment.
             let before_newest = line.segments.keys().rev().skip(1).rev();
             let unused =
                 before_newest.filter(|segment| is_before(segment, anchor.at) && !is_held(segment, &losses));
             expired.extend(unused.copied().map(ObjectId::Segment));
+        }
+        if let Some(newest) = line.segments.keys().next_back() {
+            assert!(
+                !expired.contains(&ObjectId::Segment(*newest)),
+                "the newest segment stays: {}",
+                newest.to
+            );
         }
         expired
     }

@@ -59,7 +59,10 @@ struct BaseUpload<'b> {
 impl BackupWriter {
     /// Returns the base and its size, and adds it to `objects`.
     pub(super) async fn save_base(&self, line: LineId, objects: &mut LineCatalog) -> Result<(BaseId, u64)> {
+        let history_id = self.history_id.get();
         let (source, first) = self.begin_base(line).await?;
+        let sender = source.sender.expect("the first batch has come");
+        assert!(sender.may_have_written(history_id), "a base has the history {history_id:x}, not {sender:?}");
         let state = first.state.as_ref().ok_or_else(|| BackupError::other("the member sent no state"))?;
         let at = Position { revision: state.revision, index: state.index, time_ms: state.time_ms };
         let base = BaseId { at, writer: self.options.writer };
@@ -74,7 +77,14 @@ impl BackupWriter {
             part_bytes: Cell::new(FIRST_PART_BYTES),
         };
         let parts = upload.save_parts(source).await?;
+        assert_eq!(
+            parts.len(),
+            upload.parts_begun.get() as usize,
+            "the end of a base counts each of its parts"
+        );
 
+        // The end makes the base count. It waits for a segment that passes the base, so that the time between the
+        // last segment and the base can be restored too.
         segment_saved.await.map_err(|_| BackupError::other("the cluster's history broke during the base"))?;
         self.status.wait_for(|chain| chain.confirmed.includes(at)).await;
         let compacted_parts = parts.iter().take_while(|part| part.is_compacted).count() as u32;
@@ -121,6 +131,7 @@ impl BackupWriter {
             history_id: if planted("base-from-any-history") { 0 } else { self.history_id.get() },
             bytes_per_second: self.options.base_bytes_per_second,
             due: Instant::now(),
+            sender: None,
             has_ended: false,
         };
         let first = source.next_batch().await?;
@@ -173,7 +184,13 @@ struct BaseSource {
     history_id: u64,
     bytes_per_second: u64,
     due: Instant,
+    /// The history of the member, by its last response.
+    sender: Option<ClusterHistory>,
     has_ended: bool,
+}
+
+fn sender_of(response: &BaseResponse) -> ClusterHistory {
+    ClusterHistory { cluster_id: response.cluster_id, history_id: response.history_id }
 }
 
 impl BaseSource {
@@ -184,12 +201,13 @@ impl BaseSource {
             .ok_or_else(|| BackupError::other("the member did not send a whole base of this cluster"))?;
         let time = Duration::from_secs_f64(response.encoded_len() as f64 / self.bytes_per_second as f64);
         self.due = (self.due + time).max(Instant::now());
+        self.sender = Some(sender_of(&response));
         self.has_ended = response.is_last;
         Ok(response.batch.unwrap_or_default())
     }
 
     fn is_of_chain(&self, response: &BaseResponse) -> bool {
-        let member = ClusterHistory { cluster_id: response.cluster_id, history_id: response.history_id };
+        let member = sender_of(response);
         member.cluster_id == self.cluster_id && member.may_have_written(self.history_id)
     }
 

@@ -81,11 +81,12 @@ impl FeedCursor {
         }
     }
 
-    /// Takes a response that continues the history.
+    /// Takes a response for which [`SavedEnd::continuity`] has found that it continues the history.
     fn advance(&mut self, response: ChangesResponse) -> Result {
         let batch = response.batch.expect("the history continues");
         let state = batch.state.as_ref().ok_or_else(|| BackupError::other("the member sent no state"))?;
         self.is_present = state.revision == response.revision;
+        // A page of a backlog ends in the past, so it gets the time of its last write.
         let written_ms = response.last.and_then(|last| Some(last.second? * 1000));
         let time_ms = if self.is_present { state.time_ms } else { written_ms.unwrap_or(self.end.at.time_ms) };
 
@@ -105,7 +106,13 @@ impl FeedCursor {
         self.end.at = Position { revision: response.revision, index: state.index, time_ms };
         self.end.fingerprint = response.last;
         // A history gets its id once all members are upgraded, and its line goes on.
-        self.end.history_id = response.history_id.unwrap_or(self.end.history_id);
+        let history_id = response.history_id.unwrap_or(self.end.history_id);
+        let saved_id = self.end.history_id;
+        assert!(
+            saved_id == 0 || saved_id == history_id,
+            "a chain has one history: {saved_id:x}, not {history_id:x}"
+        );
+        self.end.history_id = history_id;
         self.batches.push(batch);
         Ok(())
     }
@@ -130,6 +137,7 @@ impl BackupWriter {
         let mut waiter = None;
         loop {
             let began = Instant::now();
+            // These two are read before the request, so that its response is newer than the stop or the base.
             let is_last = self.is_stopping.get();
             waiter = self.segment_waiter.take().or(waiter);
             let response = self.request_until_success(&cursor.request).await?;
@@ -139,10 +147,12 @@ impl BackupWriter {
             cursor.advance(response)?;
             self.history_id.set(cursor.end.history_id);
             self.clock_steps.borrow_mut().clone_from(&cursor.clock_steps);
-            if cursor.request.next_sub > 0 {
+            let ends_inside_revision = cursor.request.next_sub > 0;
+            if ends_inside_revision {
                 continue;
             }
-            let batches = cursor.take_batches(began >= heartbeat_at || waiter.is_some());
+            let is_segment_due = began >= heartbeat_at || waiter.is_some();
+            let batches = cursor.take_batches(is_segment_due);
             if !batches.is_empty() {
                 heartbeat_at = began + HEARTBEAT;
             }

@@ -27,6 +27,7 @@ impl LineKeeper<'_> {
     /// Removes the segments that the last survey has joined, and joins the next ones.
     pub(super) async fn join(&mut self, objects: &LineCatalog) -> Result {
         let mut objects = objects.without(self.damaged.iter().copied());
+        // If the removal fails, nothing is joined: each joined object would only be a second copy.
         self.remove_needless(&mut objects).await?;
         let mut segments = 0;
         let mut joined = 0;
@@ -45,7 +46,8 @@ impl LineKeeper<'_> {
     async fn remove_needless(&mut self, objects: &mut LineCatalog) -> Result {
         for (joined, segments) in needless_segments(objects) {
             let joined = ObjectId::Segment(joined);
-            if !objects.contains(joined) || self.read_checked(joined).await?.is_none() {
+            let is_sound = objects.contains(joined) && self.read_checked(joined).await?.is_some();
+            if !is_sound {
                 // The segments will be joined again.
                 objects.remove(joined);
                 continue;

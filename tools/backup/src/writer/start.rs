@@ -65,9 +65,8 @@ impl SavedEnd {
         }
         // A restore can keep the cluster's id and every revision, but it begins a new log.
         let state = response.batch.as_ref().and_then(|batch| batch.state.as_ref());
-        if state.is_some_and(|state| state.index < self.at.index)
-            && !planted("history-told-by-the-last-write")
-        {
+        let has_log_gone_back = state.is_some_and(|state| state.index < self.at.index);
+        if has_log_gone_back && !planted("history-told-by-the-last-write") {
             return Continuity::OtherHistory;
         }
         // A copy of a data directory has the id of its original, so the writes are compared too.
@@ -79,6 +78,7 @@ impl SavedEnd {
         let has_same_id = self.history_id != 0 && cluster.history_id.is_some();
         match (same_second, same_change, &response.batch) {
             (Some(false), ..) | (_, Some(false), _) => Continuity::OtherHistory,
+            // The changes are gone, and neither a time nor an id shows that they were ours.
             (None, _, None) if !has_same_id => Continuity::OtherHistory,
             (.., None) => Continuity::Gap,
             (.., Some(_)) => Continuity::Continues,
@@ -119,6 +119,7 @@ impl BackupWriter {
                 return Ok(start);
             }
             if line.is_named() && !objects.segments.is_empty() {
+                // The line has the cluster's id, and does not go on. So the cluster needs a new id for a new line.
                 forked_history_id = now.history_id.unwrap_or_default();
             }
         }
@@ -155,10 +156,8 @@ impl BackupWriter {
         if continuity == Continuity::OtherHistory {
             return Ok(None);
         }
-        if !header.recipients.is_empty()
-            && !self.options.encoder.encrypts()
-            && !self.options.may_drop_encryption
-        {
+        let drops_encryption = !header.recipients.is_empty() && !self.options.encoder.encrypts();
+        if drops_encryption && !self.options.may_drop_encryption {
             return Err(BackupError::usage(format!(
                 "the backup in {} is encrypted: give --recipient, or --unencrypted to go on in the clear",
                 self.storage.address

@@ -120,6 +120,7 @@ impl<'b> LineKeeper<'b> {
 
     /// Lists the line, makes a base if one is due, thins the line, and joins segments.
     async fn survey(&mut self) -> Result<ChainBase> {
+        // This comes before the listing, so that the listing has each segment that `chain` counts as saved.
         let chain = self.backup.status.chain();
         let mut objects = self.backup.storage.list_line(self.line).await?;
         for (id, bytes) in &objects.stumps {
@@ -127,10 +128,12 @@ impl<'b> LineKeeper<'b> {
         }
         let known = self.find_base(&objects, chain.saved.unwrap_or_default()).await?;
         self.backup.status.set_base(known.map(|base| base.id.at))?;
-        let base = match known.filter(|base| base.bytes_left > 0 && !self.is_old(base.id, chain.confirmed)) {
+        let fresh = known.filter(|base| base.bytes_left > 0 && !self.is_old(base.id, chain.confirmed));
+        let base = match fresh {
             Some(base) => Ok(base),
             None => self.save_base(&mut objects).await,
         };
+        // The base may have failed because the target is full, so retention runs before that error is returned.
         let thinned = self.thin(&mut objects).await;
         let base = base?;
         thinned?;
@@ -262,6 +265,7 @@ impl<'b> LineKeeper<'b> {
         let expired = policy.expired(objects, &live_bytes);
         let names = expired.iter().map(|id| ObjectName(self.line, *id));
         let (ends, others): (Vec<_>, Vec<_>) = names.partition(|name| matches!(name.1, ObjectId::End(..)));
+        // The ends go first. After a kill in between, the rest is a base without an end, and none that lacks a part.
         self.backup.storage.delete(&ends).await?;
         self.backup.storage.delete(&others).await?;
         for id in &expired {

@@ -66,8 +66,11 @@ impl BackupWriter {
                 continue;
             }
             if item.has_whole_state() {
+                // Index 0 in the name lets the segment follow any index.
                 from.index = 0;
             }
+            let saved = self.status.chain().saved.unwrap_or(start.saved.at);
+            assert_eq!(from.revision, saved.revision, "a segment begins where the last saved one ends");
             let segment = SegmentId { to: item.to, from, writer: self.options.writer };
             let name = ObjectName(start.line, ObjectId::Segment(segment));
             let mut label = ObjectLabel { last: item.fingerprint, ..self.label() };
@@ -76,6 +79,7 @@ impl BackupWriter {
             let content = ObjectContent { batches: item.batches, compacted_parts: 0 };
             let object = self.encode(name, content, label).await?;
             self.put_until_saved(name, &object).await?;
+            // Only a durable segment may move the point that the backup reports.
             self.status.note_segment(item.to, object.len() as u64);
             if let Some(waiter) = item.waiter {
                 // The base may have failed.
