@@ -6,8 +6,8 @@
 //!           2. a watcher reconnects at any member that works, and continues after the last event that it saw.
 //! Never     judges the answers.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -18,6 +18,7 @@ use cairn_proto::etcdserverpb::{
     ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
 };
 use cairn_proto::v3lockpb::LockRequest;
+use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::Notify;
@@ -95,7 +96,7 @@ impl Load {
 
     /// Changes the URL of a member.
     pub fn moved(&self, number: usize, url: &str) {
-        self.shared.clients.lock().expect("no panic under it")[number] = Client::lazy(url);
+        self.shared.clients.lock()[number] = Client::lazy(url);
     }
 
     pub fn acknowledged(&self) -> u64 {
@@ -119,7 +120,7 @@ impl Load {
 
     /// Returns the longest time without an acknowledgement since the last call.
     pub fn longest_gap(&self) -> Duration {
-        let mut gap = self.shared.gap.lock().expect("no panic under it");
+        let mut gap = self.shared.gap.lock();
         let now = Instant::now();
         let longest = gap.1.max(now - gap.0);
         *gap = (now, Duration::ZERO);
@@ -165,12 +166,12 @@ impl LoadState {
     }
 
     fn client(&self, number: usize) -> Client {
-        let clients = self.clients.lock().expect("no panic under it");
+        let clients = self.clients.lock();
         clients[number % clients.len()].clone()
     }
 
     fn members(&self) -> usize {
-        self.clients.lock().expect("no panic under it").len()
+        self.clients.lock().len()
     }
 
     fn stopped(&self) -> bool {
@@ -179,7 +180,7 @@ impl LoadState {
 
     fn acknowledge(&self) {
         let now = Instant::now();
-        let mut gap = self.gap.lock().expect("no panic under it");
+        let mut gap = self.gap.lock();
         gap.1 = gap.1.max(now - gap.0);
         gap.0 = now;
         drop(gap);

@@ -13,9 +13,9 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rand::Rng as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open};
@@ -144,7 +144,7 @@ pub fn free_port() -> u16 {
     const PORTS: std::ops::Range<u16> = 10_000..32_000;
     // Members of one cluster get their ports before any of them runs, so remember the taken ones.
     static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let is_new = |port: &u16| TAKEN.lock().expect("no panic").insert(*port);
+    let is_new = |port: &u16| TAKEN.lock().insert(*port);
     let is_free = |port: &u16| is_new(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
     std::iter::repeat_with(|| rand::rng().random_range(PORTS)).find(is_free).expect("an endless iterator")
 }

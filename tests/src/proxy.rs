@@ -16,9 +16,10 @@ mod link;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::Pid;
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
@@ -94,7 +95,7 @@ struct Shared {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, NetState> {
-        self.state.lock().expect("no panic under it")
+        self.state.lock()
     }
 }
 

@@ -3,9 +3,10 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use cairn_tests::{scale, tools};
+use parking_lot::Mutex;
 
 /// Returns the load generator: `CAIRN_BENCH_BIN`, or a release build made now.
 fn cairn_bench() -> PathBuf {
@@ -26,7 +27,7 @@ fn cairn_bench() -> PathBuf {
 /// leader.
 fn run(args: &[&str]) -> (Output, String) {
     static ALONE: Mutex<()> = Mutex::new(());
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ALONE.lock();
     let output = Command::new(cairn_bench()).args(args).output().expect("cairn-bench runs");
     let text = String::from_utf8(output.stdout.clone()).expect("it prints UTF-8");
     println!("{text}{}", String::from_utf8_lossy(&output.stderr));

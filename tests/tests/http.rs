@@ -7,10 +7,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
 use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::{scale, tools};
+use parking_lot::Mutex;
 
 fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("http").join(name)

@@ -9,10 +9,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
 use cairn_tests::volume::{FileSystem, Volume};
 use cairn_tests::{scale, tools};
+use parking_lot::Mutex;
 use tempfile::tempdir;
 
 const APART: [&str; 6] = ["--net", "--pid", "--mount", "--fork", "--kill-child", "--mount-proc"];

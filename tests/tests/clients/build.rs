@@ -8,9 +8,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{LazyLock, Mutex};
+use std::sync::LazyLock;
 
 use cairn_tests::tools;
+use parking_lot::Mutex;
 
 /// A built client: the program and its first arguments.
 pub type Built = Result<(PathBuf, Vec<String>), String>;
@@ -150,7 +151,7 @@ fn venv(name: &str, requirements: &str) -> Result<PathBuf, String> {
 fn go_build(module: &str, package: &str, program: PathBuf) -> Built {
     // Builds that run one after the other find the packages that they share in Go's cache.
     static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().expect("nothing panics under this lock");
+    let _turn = TURN.lock();
     step(module, "go", &["build", "-trimpath", "-buildvcs=false", "-o", &text(&program), package])?;
     Ok((program, Vec::new()))
 }

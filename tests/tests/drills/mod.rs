@@ -21,7 +21,6 @@ pub mod workload;
 pub mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -29,6 +28,7 @@ use cairn_tests::proxy::Link;
 use cairn_tests::scale;
 use cairn_tests::tools::{self, Etcd};
 use cairn_tests::volume::FileSystem;
+use parking_lot::Mutex;
 
 use crate::drills::drill::{Changes, Drill};
 use crate::drills::plan::{Interrupt, Outage, Plan, Procedure, Size, Trouble};
@@ -44,7 +44,7 @@ const DRILLS_AT_A_TIME: usize = 3;
 fn no_drill_loses_an_acknowledged_write() {
     let Some(etcd) = tools::etcd() else { return };
     let queue = Mutex::new(choose_plans().into_iter());
-    let next = || queue.lock().expect("no panic").next();
+    let next = || queue.lock().next();
     let work =
         || std::iter::from_fn(next).map(|plan| (plan, play_in_thread(plan, &etcd))).collect::<Vec<_>>();
     let results: Vec<(Plan, Option<bool>)> = thread::scope(|scope| {

@@ -7,11 +7,12 @@
 //! Never     forgets a write: the record spans all steps, and all starts of the members.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::client::Client;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -158,7 +159,7 @@ impl Ledger {
     }
 
     fn state(&self) -> MutexGuard<'_, LedgerState> {
-        self.0.lock().expect("nothing fails under this lock")
+        self.0.lock()
     }
 }
 

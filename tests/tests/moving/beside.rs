@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A snapshot is whole beside writers, and costs them little.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::client::Client;
 use cairn_tests::scale;
 use cairn_tests::server::{Program, Server, anonymous_memory};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::moving::support::{cairnctl, into, put, revision, write};
@@ -31,7 +32,7 @@ async fn writer(mut client: Client, n: usize, latencies: Latencies) {
         for _ in 0..100 + n {
             let begin = Instant::now();
             client.kv.put(put(format!("k{n:07}"), 256, id)).await.expect("a write");
-            latencies.lock().expect("no panic").push(begin.elapsed());
+            latencies.lock().push(begin.elapsed());
         }
         client.lease.lease_revoke(pb::LeaseRevokeRequest { id }).await.expect("a revoke");
     }
@@ -40,7 +41,7 @@ async fn writer(mut client: Client, n: usize, latencies: Latencies) {
 /// Returns the 99th percentile of the writes, and the peak of the server's memory, until `ended` holds for the number
 /// of writes.
 async fn measure(server: &Server, latencies: &Latencies, ended: impl Fn(usize) -> bool) -> (Duration, u64) {
-    let all = || latencies.lock().expect("no panic");
+    let all = || latencies.lock();
     let mut peak = 0;
     all().clear();
     while !ended(all().len()) {

@@ -4,7 +4,7 @@
 mod control;
 mod troubles;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion};
@@ -14,6 +14,7 @@ use cairn_tests::history::Event;
 use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
+use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
@@ -82,7 +83,7 @@ async fn watcher(mut client: Client, start_revision: i64, seen: Arc<Mutex<Vec<Ev
     let mut answers =
         client.watch.watch(create.chain(tokio_stream::pending())).await.expect("a stream").into_inner();
     while let Ok(Some(response)) = answers.message().await {
-        seen.lock().expect("no panic").extend(response.events.iter().map(Event::from_wire));
+        seen.lock().extend(response.events.iter().map(Event::from_wire));
     }
 }
 
@@ -130,7 +131,7 @@ async fn a_live_migration_under_load_loses_nothing_under_kill_9() {
     for ended in writers.join_all().await {
         assert!(ended.message().contains("corrupt"), "only the fence stops a writer: {ended}");
     }
-    let mut seen = std::mem::take(&mut *seen.lock().expect("no panic"));
+    let mut seen = std::mem::take(&mut *seen.lock());
     seen.extend(everything(&target, seen.last().map_or(first, |last| last.revision + 1)).await);
     assert!(seen == everything(&source, first).await, "the watcher saw each event once");
     assert!(seen == everything(&new[2].client().await, first).await, "every revision is the same");

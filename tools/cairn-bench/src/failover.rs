@@ -7,9 +7,10 @@
 //!           2. a response that arrives after its client has moved to the next member does not count.
 //! Never     touches a member.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::client::{Connection, Endpoint};
@@ -55,27 +56,23 @@ impl FailoverClients {
     }
 
     pub fn acknowledged(&self) -> u64 {
-        lock(&self.clock).count
+        self.clock.lock().count
     }
 
     /// Forgets the gaps that have ended.
     pub fn reset_gap(&self) {
-        lock(&self.clock).longest_gap = Duration::ZERO;
+        self.clock.lock().longest_gap = Duration::ZERO;
     }
 
     /// Returns the time since the last acknowledged write.
     pub fn silence(&self) -> Duration {
-        lock(&self.clock).last.elapsed()
+        self.clock.lock().last.elapsed()
     }
 
     /// Returns the longest time without an acknowledged write since the reset. Includes the current gap.
     pub fn gap(&self) -> Duration {
-        self.silence().max(lock(&self.clock).longest_gap)
+        self.silence().max(self.clock.lock().longest_gap)
     }
-}
-
-fn lock(clock: &Mutex<AckClock>) -> MutexGuard<'_, AckClock> {
-    clock.lock().expect("no client panics while it holds the clock")
 }
 
 async fn run_client(number: usize, endpoints: Vec<Endpoint>, shape: DataShape, clock: Arc<Mutex<AckClock>>) {
@@ -94,7 +91,7 @@ async fn run_client(number: usize, endpoints: Vec<Endpoint>, shape: DataShape, c
             response::check(Operation::Put, &body).ok()
         };
         if let Ok(Some(_)) = tokio::time::timeout(timeout, put).await {
-            lock(&clock).acknowledge();
+            clock.lock().acknowledge();
         } else {
             open = None;
             member += 1;
@@ -110,16 +107,16 @@ mod tests {
     #[test]
     fn a_gap_is_the_longest_silence_since_the_reset() {
         let writers = FailoverClients::start(&[], 0, DataShape::new(1, 32, 0));
-        lock(&writers.clock).acknowledge();
+        writers.clock.lock().acknowledge();
         let wait = Duration::from_millis(20);
         std::thread::sleep(wait);
-        lock(&writers.clock).acknowledge();
+        writers.clock.lock().acknowledge();
         assert!(writers.gap() >= wait, "{:?}", writers.gap());
         writers.reset_gap();
         let fresh = writers.gap();
         std::thread::sleep(wait);
         assert!(writers.gap() >= fresh + wait, "the silence that goes on counts");
-        lock(&writers.clock).acknowledge();
+        writers.clock.lock().acknowledge();
         assert!(writers.gap() >= wait && writers.acknowledged() == 3);
     }
 }

@@ -8,8 +8,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use crate::programs::{self, Profile, Program, Programs, Variables};
 use crate::runner::{self, CheckResult, TestCounts, TestFailure, cargo};
@@ -169,7 +171,7 @@ impl TestRun {
             self.daemons()?;
         }
         let queue = Mutex::new(self.chosen.iter().filter(|part| part.lane == Lane::Background));
-        let next = || queue.lock().expect("nothing panics under this lock").next();
+        let next = || queue.lock().next();
         let work = || std::iter::from_fn(next).map(|part| self.part(part, 0)).collect::<Outcome<Vec<_>>>();
         let (first, second) = std::thread::scope(|scope| {
             let second = scope.spawn(work);

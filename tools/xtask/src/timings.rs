@@ -7,10 +7,10 @@
 
 use std::cmp::Reverse;
 use std::process::{Child, ExitStatus};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 /// The unit of the times in `/proc/PID/stat`.
@@ -31,12 +31,12 @@ pub struct Timings(Mutex<Vec<(String, StepTime)>>);
 
 impl Timings {
     pub fn record(&self, step: &str, timing: StepTime) {
-        self.0.lock().expect("nothing panics under this lock").push((step.to_owned(), timing));
+        self.0.lock().push((step.to_owned(), timing));
     }
 
     /// Formats the slowest steps, and the sum for a run that took `wall`.
     pub fn table(&self, wall: Duration) -> String {
-        let mut steps = self.0.lock().expect("nothing panics under this lock").clone();
+        let mut steps = self.0.lock().clone();
         let sum = StepTime { wall, cpu: steps.iter().map(|(_, timing)| timing.cpu).sum() };
         steps.retain(|(_, timing)| timing.wall >= WALL_TIME_MIN);
         steps.sort_by_key(|(_, timing)| Reverse(timing.wall));

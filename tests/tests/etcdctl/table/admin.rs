@@ -4,12 +4,13 @@
 //! Owns      a connection to one healthy member, and root's token while authentication is on.
 //! Never     uses a tool or a proxy under test. A set-up that fails is a panic, and no failed try.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use cairn_proto::etcdserverpb::Member;
 use cairn_proto::mvccpb::KeyValue;
 use cairn_tests::client::Client;
 use cairn_tests::cluster::HUNG;
+use parking_lot::Mutex;
 
 /// The password of every user.
 pub const PASSWORD: &str = "secret";
@@ -59,7 +60,7 @@ impl Admin {
     pub fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(HUNG);
-        if let Some(token) = &*self.token.lock().expect("no panic under it") {
+        if let Some(token) = &*self.token.lock() {
             request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
         }
         request
@@ -67,14 +68,14 @@ impl Admin {
 
     /// Logs in, or drops the token if authentication is off. Returns whether it is on.
     pub async fn log_in(&self, user: &str) -> bool {
-        *self.token.lock().expect("no panic under it") = None;
+        *self.token.lock() = None;
         match ask!(
             self,
             auth.authenticate,
             AuthenticateRequest { name: user.into(), password: PASSWORD.into() }
         ) {
             Ok(response) => {
-                *self.token.lock().expect("no panic under it") = Some(response.token);
+                *self.token.lock() = Some(response.token);
                 true
             }
             Err(rejection) if rejection.message().contains("not enabled") => false,

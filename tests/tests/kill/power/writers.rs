@@ -5,12 +5,13 @@
 //! Holds     each write enters the ledger, with or without its response. The writers go on while no member answers.
 //! Never     reads.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use cairn_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest};
 use cairn_tests::client::Client;
 use cairn_tests::cluster::{HUNG, RETRY};
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
@@ -69,7 +70,7 @@ impl Writers {
 
 impl Shared {
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().expect("no panic")
+        self.ledger.lock()
     }
 }
 

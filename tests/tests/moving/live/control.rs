@@ -8,11 +8,12 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use cairn_tests::child::ChildGuard;
 use cairn_tests::{server::Server, tools};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use crate::moving::support::until;
@@ -68,7 +69,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, chosen: &[u8], trap: &Trap) -
         recent.drain(..recent.len().saturating_sub(chosen.len()));
         recent.extend_from_slice(&buffer[..bytes]);
         let found = recent.windows(chosen.len()).any(|window| window == chosen);
-        let sprung = trap.lock().expect("no panic").take_if(|_| found);
+        let sprung = trap.lock().take_if(|_| found);
         if let Some((arrive, released)) = sprung {
             arrive.send(()).expect("the test waits");
             released.recv().expect_err("the gate only closes the channel");
@@ -95,7 +96,7 @@ impl Job {
     }
 
     pub fn signal(&self, signal: Signal) {
-        self.child.lock().expect("no panic").signal(signal);
+        self.child.lock().signal(signal);
     }
 
     fn said(&self) -> String {
@@ -108,7 +109,7 @@ impl Job {
 
     /// Waits for the end, which must have this status and these words in its last line. Returns the output.
     pub async fn ends(self, status: i32, words: &str) -> String {
-        let ended = || self.child.lock().expect("no panic").status();
+        let ended = || self.child.lock().status();
         until("cairnctl ends", async || ended().is_some()).await;
         let code = ended().and_then(|ended| ended.code());
         let said = self.said();

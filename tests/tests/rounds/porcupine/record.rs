@@ -6,7 +6,6 @@
 //!           2. a write that fails in any way but by a missing lease is recorded without a response.
 //! Never     repeats a request.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cairn_proto::errors::LEASE_NOT_FOUND;
@@ -15,6 +14,7 @@ use cairn_proto::mvccpb::KeyValue;
 use cairn_tests::client::Client;
 use cairn_tests::history::Event;
 use cairn_tests::request::txn;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
@@ -92,12 +92,12 @@ impl Recorder {
         }
         let operation =
             Operation { client: session.number, member: session.member, called, returned, request, response };
-        self.operations.lock().expect("no panic").push(operation.clone());
+        self.operations.lock().push(operation.clone());
         operation.response
     }
 
     pub fn operations(&self) -> Vec<Operation> {
-        self.operations.lock().expect("no panic").clone()
+        self.operations.lock().clone()
     }
 }
 

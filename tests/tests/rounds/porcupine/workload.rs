@@ -7,8 +7,8 @@
 //! Never     knows of a fault.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use cairn_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, Request
 use cairn_proto::etcdserverpb::{self as pb, request_op};
 use cairn_proto::mvccpb::KeyValue;
 use cairn_tests::request::{get, op, put, range};
+use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand_chacha::ChaCha8Rng;
@@ -78,7 +79,7 @@ pub async fn run_client(workload: Arc<Workload>, session: Session, rng: ChaCha8R
         }
         let Some(response) = response else { continue };
         if let Request::Grant(grant) = &request {
-            workload.leases.lock().expect("no panic").push(grant.id);
+            workload.leases.lock().push(grant.id);
         }
         workload.revision.fetch_max(response.revision, Ordering::Relaxed);
         for pair in response.pairs.into_iter().flatten() {
@@ -120,7 +121,7 @@ impl RequestGenerator<'_> {
     }
 
     fn lease(&mut self) -> Option<i64> {
-        let leases = self.workload.leases.lock().expect("no panic");
+        let leases = self.workload.leases.lock();
         leases[leases.len().saturating_sub(LEASES_USED)..].choose(&mut self.rng).copied()
     }
 

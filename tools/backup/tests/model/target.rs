@@ -15,10 +15,11 @@ use cairn_backup::{
 };
 use fastrand::Rng;
 use futures_util::{FutureExt as _, future::BoxFuture};
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -64,7 +65,7 @@ impl Target {
     }
 
     pub fn objects(&self) -> MutexGuard<'_, Objects> {
-        self.objects.lock().expect("no panic")
+        self.objects.lock()
     }
 
     fn request<'t, T: Send + 't>(
