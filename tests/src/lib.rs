@@ -9,7 +9,6 @@
 
 pub mod answers;
 pub mod auth;
-pub mod child;
 pub mod client;
 pub mod clock;
 pub mod cluster;

@@ -6,6 +6,8 @@
 //!           2. the log is a file, so the server never waits for the test to read it.
 //! Never     kills a process that it did not start.
 
+mod child;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -19,6 +21,8 @@ use parking_lot::Mutex;
 use rand::Rng as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open};
+
+pub use child::ChildGuard;
 
 /// How long a process may take to end after SIGKILL.
 const KILL_TIMEOUT: Timespec = Timespec { tv_sec: 20, tv_nsec: 0 };

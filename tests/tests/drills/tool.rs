@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
-use cairn_tests::child::ChildGuard;
+use cairn_tests::process::ChildGuard;
 use rustix::process::Signal;
 
 /// A program has had the time to install its signal handlers after this many clock ticks of CPU time.

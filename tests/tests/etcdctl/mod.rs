@@ -20,7 +20,7 @@ use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use cairn_tests::child::ChildGuard;
+use cairn_tests::process::ChildGuard;
 use cairn_tests::scale::score;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};

@@ -11,7 +11,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use cairn_tests::child::ChildGuard;
+use cairn_tests::process::ChildGuard;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::sleep;

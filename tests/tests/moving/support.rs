@@ -7,8 +7,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
-use cairn_tests::child::ChildGuard;
 use cairn_tests::client::Client;
+use cairn_tests::process::ChildGuard;
 use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};

@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use cairn_tests::child::ChildGuard;
+use cairn_tests::process::ChildGuard;
 use tempfile::TempDir;
 
 /// The lines of a program's log that a failed test prints.

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use cairn_tests::child::ChildGuard;
+use cairn_tests::process::ChildGuard;
 use cairn_tests::{server::Server, tools};
 use parking_lot::Mutex;
 use rustix::process::Signal;
