@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The process of a server in a test. The daemon's own tests and the process tests both start servers through it.
+//! The processes of a test. The daemon's own tests and the process tests both start them through this module.
 //!
-//! Owns      the process, the reading of its log, and the choice of ports.
-//! Holds     1. the process ends with its handle, and at the end of its life even if the test is killed;
+//! [`ChildGuard`] starts each process that runs beside a test. [`ProcessGroup`] adds the end of its children, and
+//! [`ServerProcess`] the log of a server. [`bounded_command`] limits the life of any of them.
+//!
+//! Owns      the process of a server, the reading of its log, and the choice of ports.
+//! Holds     1. a server ends with its handle, and at the end of its life even if the test is killed;
 //!           2. the log is a file, so the server never waits for the test to read it.
 //! Never     kills a process that it did not start.
 
@@ -14,7 +17,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -22,7 +25,7 @@ use rand::Rng as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open};
 
-pub use child::ChildGuard;
+pub use child::{ChildGuard, ProcessGroup};
 
 /// How long a process may take to end after SIGKILL.
 const KILL_TIMEOUT: Timespec = Timespec { tv_sec: 20, tv_nsec: 0 };
@@ -32,7 +35,7 @@ const LOG_POLL_INTERVAL: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub struct ServerProcess {
     /// The program `timeout`, which leads the process group. The server is its child.
-    keeper: Child,
+    keeper: ChildGuard,
     log: BufReader<File>,
     /// The part of the next line that the server has written so far.
     line: Vec<u8>,
@@ -40,8 +43,13 @@ pub struct ServerProcess {
 
 /// Returns a command that runs its arguments for at most `life_s` seconds, without input.
 pub fn bounded_command(life_s: u32) -> Command {
+    bounded_command_with(&["--signal=KILL"], life_s)
+}
+
+/// Like [`bounded_command`], with other flags for the program `timeout` than `--signal=KILL`.
+pub fn bounded_command_with(flags: &[&str], life_s: u32) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["--signal=KILL", &life_s.to_string()]).stdin(Stdio::null()).process_group(0);
+    command.args(flags).arg(life_s.to_string()).stdin(Stdio::null()).process_group(0);
     command
 }
 
@@ -53,7 +61,7 @@ pub fn append_to(log: &Path) -> File {
 impl ServerProcess {
     /// Starts a [`bounded_command`], and appends its standard error to the file `log`.
     pub fn spawn(command: &mut Command, log: &Path) -> ServerProcess {
-        let keeper = command.stderr(append_to(log)).spawn().expect("`timeout` of coreutils runs");
+        let keeper = ChildGuard::spawn(command.stderr(append_to(log)));
         ServerProcess { keeper, log: BufReader::new(File::open(log).expect("a log file")), line: Vec::new() }
     }
 
@@ -71,7 +79,7 @@ impl ServerProcess {
 
     /// Returns the exit status if the server has ended.
     pub fn try_wait(&mut self) -> Option<ExitStatus> {
-        self.keeper.try_wait().expect("the keeper is our child")
+        self.keeper.status()
     }
 
     pub fn wait(&mut self) -> ExitStatus {

@@ -2,8 +2,8 @@
 //! Types the page about `cairnctl`'s own commands against Cairn and against etcd, and tries them on a terminal.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
+use cairn_tests::process::bounded_command;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 
@@ -21,8 +21,8 @@ fn typed(server: &Server, line: &str) -> String {
         program.parent().unwrap_or(Path::new(".")).display(),
         std::env::var("PATH").expect("a path")
     );
-    let mut bash = Command::new("timeout");
-    bash.args(["60", "bash", "-c", &line.replace("localhost:2379", &server.url())]).stdin(Stdio::null());
+    let mut bash = bounded_command(60);
+    bash.args(["bash", "-c", &line.replace("localhost:2379", &server.url())]);
     let output = bash.env_clear().env("PATH", path).env("HOME", home).output().expect("bash runs");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace(&server.url(), "localhost:2379")
 }

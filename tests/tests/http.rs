@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cairn_tests::process::bounded_command_with;
 use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::{scale, tools};
 use parking_lot::Mutex;
@@ -43,9 +44,9 @@ fn check(program: &str, requirements: Option<&str>, arguments: &[String], parts:
         Ok(python) => python,
         Err(reason) => return tools::skip(&reason),
     };
-    let mut command = Command::new("timeout");
     // After SIGINT a program still ends its own children.
-    command.args(["--signal=INT", "--kill-after=30", "400"]).arg(python).arg("-B").arg(source(program));
+    let mut command = bounded_command_with(&["--signal=INT", "--kill-after=30"], 400);
+    command.arg(python).arg("-B").arg(source(program));
     let out = output_of(command.args(arguments).env("no_proxy", "*")).unwrap_or_else(|said| panic!("{said}"));
     print!("{out}");
     assert_eq!(out.lines().filter_map(|line| line.strip_prefix("ok ")).collect::<Vec<_>>(), parts);

@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cairn_tests::process::bounded_command;
 use cairn_tests::volume::{FileSystem, Volume};
 use cairn_tests::{scale, tools};
 use parking_lot::Mutex;
 use tempfile::tempdir;
 
 const APART: [&str; 6] = ["--net", "--pid", "--mount", "--fork", "--kill-child", "--mount-proc"];
-const LIMIT_S: &str = "1200";
+const LIMIT_S: u32 = 1200;
 
 fn must(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
@@ -65,8 +66,8 @@ fn check(program: &str, arguments: &[&Path]) {
 fn output_of(program: &str, arguments: &[&Path]) -> String {
     let dir = tempdir().expect("a directory");
     let program = xtask::root().join("tests/shipped").join(program);
-    let mut command = Command::new("timeout");
-    command.args(["--signal=KILL", LIMIT_S, "unshare"]).args(APART).args(["/usr/bin/python3", "-uB"]);
+    let mut command = bounded_command(LIMIT_S);
+    command.arg("unshare").args(APART).args(["/usr/bin/python3", "-uB"]);
     must(command.arg(program).args(arguments).current_dir(&dir))
 }
 

@@ -13,16 +13,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::symlink;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use cairn_tests::process::{ProcessGroup, bounded_command};
 use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::tools;
 use regex::{Captures, Regex};
-use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
 /// The pages that share one server, in a newcomer's order. Each has at least this many commands.
@@ -44,7 +43,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The shell and its jobs end after this many seconds, even if the test is killed.
-const SHELL_LIFE_S: &str = "600";
+const SHELL_LIFE_S: u32 = 600;
 
 /// The id of a lease, a member or a cluster. etcdctl pads a short one with spaces.
 static ID: LazyLock<Regex> = LazyLock::new(|| regex(r" *\b([0-9a-f]{15,16})\b"));
@@ -134,8 +133,8 @@ fn parse_step(text: &str) -> Step {
 
 /// One bash, which keeps its variables and jobs from command to command.
 struct Shell {
-    /// The process `timeout`, which leads the process group. Bash is its child.
-    leader: Child,
+    /// Bash and its jobs. They end before their directory goes.
+    processes: ProcessGroup,
     dir: TempDir,
     runs: usize,
     /// The server's id for each id of the pages.
@@ -146,20 +145,18 @@ impl Shell {
     fn start(bin: &Path, server: &Server) -> Shell {
         let dir = tempfile::tempdir().expect("a temporary directory");
         symlink(server.data_dir(), dir.path().join("default.etcd")).expect("a link");
-        let leader = Command::new("timeout")
-            .args(["--signal=KILL", SHELL_LIFE_S, "bash"])
+        let mut command = bounded_command(SHELL_LIFE_S);
+        command
+            .arg("bash")
             .env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH").expect("a path")))
             .env("XDG_CONFIG_HOME", dir.path())
             .current_dir(&dir)
-            .stdin(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .expect("bash runs");
-        Shell { leader, dir, runs: 0, ids: BTreeMap::new() }
+            .stdin(Stdio::piped());
+        Shell { processes: ProcessGroup::spawn(&mut command), dir, runs: 0, ids: BTreeMap::new() }
     }
 
     fn send(&mut self, line: &str) {
-        writeln!(self.leader.stdin.as_mut().expect("a pipe"), "{line}").expect("bash reads");
+        writeln!(self.processes.stdin().as_mut().expect("a pipe"), "{line}").expect("bash reads");
     }
 
     /// Types a step, and waits until its output matches the page.
@@ -212,14 +209,6 @@ impl Shell {
             self.ids = ids;
         }
         consistent
-    }
-}
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        if kill_process_group(Pid::from_child(&self.leader), Signal::KILL).is_ok() {
-            self.leader.wait().expect("the shell has ended");
-        }
     }
 }
 

@@ -15,8 +15,7 @@ mod restarts;
 mod tonic_client;
 mod transports;
 
-use std::process::Command;
-
+use cairn_tests::process::bounded_command;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 
@@ -37,7 +36,7 @@ async fn tell(name: &str, build: fn() -> Built, parts: &[&str]) {
         let server = Server::start(server).await;
         let url = server.url();
         let endpoint = url.strip_prefix("http://").expect("an URL");
-        let output = Command::new("timeout").arg("120").arg(&program).args(&args).arg(endpoint).output();
+        let output = bounded_command(120).arg(&program).args(&args).arg(endpoint).output();
         let output = output.expect("the client starts");
         let out = String::from_utf8_lossy(&output.stdout);
         let err = String::from_utf8_lossy(&output.stderr);

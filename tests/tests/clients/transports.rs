@@ -5,9 +5,9 @@
 //! Holds     the default run builds no library that another test does not build. The other clients need a full run.
 //! Never     compares with etcd: each program knows every key, value and revision that it must get.
 
-use std::process::Command;
 use std::time::Duration;
 
+use cairn_tests::process::bounded_command;
 use cairn_tests::scale::is_full_run;
 use cairn_tests::server::Program;
 use cairn_tests::tools;
@@ -19,7 +19,7 @@ use crate::clients::tonic_client;
 
 const ALL: &[Transport] = &[Tcp, Tls, Unix, Members];
 /// A client that takes longer on one transport hangs.
-const LIMIT_S: u64 = 180;
+const LIMIT_S: u32 = 180;
 
 async fn check(name: &str, built: Built, transports: &[Transport]) {
     let (program, args) = match built {
@@ -28,8 +28,8 @@ async fn check(name: &str, built: Built, transports: &[Transport]) {
     };
     for &transport in transports {
         let daemon = Listening::start(transport, Program::cairn()).await;
-        let mut command = Command::new("timeout");
-        command.arg(LIMIT_S.to_string()).arg(&program).args(&args).args([&daemon.urls, &daemon.authority]);
+        let mut command = bounded_command(LIMIT_S);
+        command.arg(&program).args(&args).args([&daemon.urls, &daemon.authority]);
         let output = command.output().expect("the client starts");
         let out = String::from_utf8_lossy(&output.stdout);
         let err = String::from_utf8_lossy(&output.stderr);
@@ -43,7 +43,8 @@ async fn check(name: &str, built: Built, transports: &[Transport]) {
 async fn tonic_works_on_each_transport() {
     for &transport in ALL {
         let daemon = Listening::start(transport, Program::cairn()).await;
-        let outcome = tokio::time::timeout(Duration::from_secs(LIMIT_S), tonic_client::run(&daemon)).await;
+        let outcome =
+            tokio::time::timeout(Duration::from_secs(LIMIT_S.into()), tonic_client::run(&daemon)).await;
         assert!(matches!(outcome, Ok(Ok(()))), "tonic on {transport:?}: {outcome:?}");
         println!("client tonic on {transport:?}: ok");
     }

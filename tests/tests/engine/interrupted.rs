@@ -3,12 +3,13 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use cairn_tests::process::ChildGuard;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::engine::support::{assert_protected, on, protect};
 use crate::engine::{engine, text};
@@ -18,16 +19,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A restore may finish before the test can kill it. It is tried this often.
 const ATTEMPTS_MAX: u32 = 20;
 
-fn spawn(args: &[&str]) -> Child {
+fn spawn(args: &[&str]) -> ChildGuard {
     let mut command = Command::new(tools::engine());
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    command.spawn().expect("the tool runs")
+    ChildGuard::spawn(&mut command)
 }
 
 /// Waits until `path` exists or `child` has ended.
-fn wait_for(child: &mut Child, path: &Path) {
+fn wait_for(child: &mut ChildGuard, path: &Path) {
     let began = Instant::now();
-    while !path.exists() && child.try_wait().expect("it is our child").is_none() {
+    while !path.exists() && child.status().is_none() {
         assert!(began.elapsed() < TIMEOUT, "{} does not appear", path.display());
         std::thread::yield_now();
     }
@@ -62,8 +63,8 @@ async fn after_a_signal_no_member_starts_and_the_same_import_brings_back_keys_an
         let second = Command::new(tools::engine()).args(["import", text(&file), text(&dir)]).output();
         let second = String::from_utf8(second.expect("the tool runs").stderr).expect("text");
         assert!(second.contains("another command is making"), "{second}");
-        kill_process(Pid::from_child(&child), signal).expect("it is our child");
-        let ended = child.wait_with_output().expect("it ends");
+        child.signal(signal);
+        let ended = child.wait_with_output();
         assert_eq!(ended.status.code(), status);
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(status.is_none() || said.ends_with("is unfinished: run the same command again\n"), "{said}");

@@ -4,6 +4,7 @@
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
+use cairn_tests::process::ChildGuard;
 use cairn_tests::server::Server;
 use cairn_tests::tools;
 
@@ -11,11 +12,11 @@ use cairn_tests::tools;
 pub fn try_cairnctl(line: &str, input: &str) -> Output {
     let mut command = Command::new(tools::cairnctl());
     command.args(line.split_whitespace()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("cairnctl runs");
+    let mut child = ChildGuard::spawn(&mut command);
     if !input.is_empty() {
         child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("it reads its input");
     }
-    child.wait_with_output().expect("it ends")
+    child.wait_with_output()
 }
 
 /// Runs `cairnctl`, which must succeed. Returns its output.

@@ -246,7 +246,7 @@ impl Teller {
 }
 
 fn run(mut command: Command, input: &str) -> (i32, String, String) {
-    let mut child = command.spawn().expect("etcdctl starts");
+    let mut child = ChildGuard::spawn(&mut command);
     // A command that fails early closes its input. Its output then says why, so ignore the error here.
     let written = child.stdin.take().expect("piped").write_all(input.as_bytes());
     if let Err(error) = written {

@@ -9,14 +9,14 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use cairn_tests::process::{ProcessGroup, bounded_command_with};
 use cairn_tests::server::free_ports;
 use cairn_tests::tools;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
@@ -49,8 +49,8 @@ pub fn link_as_etcdctl(dir: &Path) -> PathBuf {
 }
 
 pub struct Process {
-    /// The process `timeout`, which leads the group. Only `drop` reaps it, so the group's id stays ours.
-    keeper: Child,
+    /// The process `timeout`, which leads the group, and the command.
+    group: ProcessGroup,
     dir: TempDir,
 }
 
@@ -58,8 +58,8 @@ impl Process {
     pub fn start(program: &Path, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Process {
         let dir = tempfile::tempdir().expect("a directory for the command");
         let file = |name| File::create(dir.path().join(name)).expect("a file for output");
-        let keeper = Command::new("timeout")
-            .args(["--foreground", "--signal=KILL", &LIFE_S.to_string()])
+        let mut command = bounded_command_with(&["--foreground", "--signal=KILL"], LIFE_S);
+        command
             .arg(program)
             .args(args)
             .env_clear()
@@ -67,11 +67,8 @@ impl Process {
             .current_dir(dir.path())
             .stdin(Stdio::piped())
             .stdout(file("stdout"))
-            .stderr(file("stderr"))
-            .process_group(0)
-            .spawn()
-            .expect("`timeout` of coreutils runs");
-        Process { keeper, dir }
+            .stderr(file("stderr"));
+        Process { group: ProcessGroup::spawn(&mut command), dir }
     }
 
     /// Starts the gRPC proxy of a server program. Returns it with its address once it listens.
@@ -99,7 +96,7 @@ impl Process {
 
     /// Writes the whole standard input, and closes it.
     pub fn input(&mut self, text: &str) {
-        let written = self.keeper.stdin.take().expect("the input is open").write_all(text.as_bytes());
+        let written = self.group.stdin().take().expect("the input is open").write_all(text.as_bytes());
         // A command that has ended takes no input. Its status then says why.
         assert!(written.as_ref().err().is_none_or(|e| e.kind() == ErrorKind::BrokenPipe), "{written:?}");
     }
@@ -114,18 +111,16 @@ impl Process {
 
     /// Returns the exit status as a shell shows it, or `None` while the command runs.
     pub fn status(&self) -> Option<i32> {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        let status = waitid(WaitId::Pid(self.pid()), options).expect("the keeper is our child")?;
-        status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal))
+        self.group.shell_status()
     }
 
     /// Sends SIGTERM to the command, and not to its children.
     pub fn terminate(&self) {
-        kill_process(self.pid(), Signal::TERM).expect("the keeper is our child");
+        self.group.signal_leader(Signal::TERM);
     }
 
     pub fn signal_group(&self, signal: Signal) {
-        kill_process_group(self.pid(), signal).expect("the group is ours");
+        self.group.signal_all(signal);
     }
 
     /// Waits for the end of the command, and returns its status.
@@ -180,18 +175,7 @@ impl Process {
         Failure(format!("{what} ({status}) {}", lines[lines.len().saturating_sub(2)..].join("; ")))
     }
 
-    fn pid(&self) -> Pid {
-        Pid::from_child(&self.keeper)
-    }
-
     fn read(&self, name: &str) -> String {
         String::from_utf8_lossy(&fs::read(self.dir().join(name)).expect("the output is there")).into_owned()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.signal_group(Signal::KILL);
-        self.keeper.wait().expect("the keeper is our child");
     }
 }

@@ -7,6 +7,7 @@
 use super::{HOSTILE, Operator, fill, kv_of_user, put};
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::{
+    process::{ChildGuard, bounded_command},
     scale,
     server::{Program, Server, anonymous_memory},
     tools,
@@ -14,7 +15,7 @@ use cairn_tests::{
 use serde_json::{Value, json};
 use std::{
     io::{Read as _, Write as _},
-    process::{Command, Stdio},
+    process::Stdio,
     time::Duration,
 };
 use tokio::task::JoinSet;
@@ -169,12 +170,9 @@ async fn top_follows_its_keys_without_colour_and_restores_the_terminal() {
         tools::cairnctl().display(),
         server.url()
     );
-    let mut command = Command::new("timeout");
-    command
-        .args(["60", "script", "--quiet", "--return", "--command", &top, "/dev/null"])
-        .env("NO_COLOR", "1");
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("`script` of util-linux runs");
+    let mut command = bounded_command(60);
+    command.args(["script", "--quiet", "--return", "--command", &top, "/dev/null"]).env("NO_COLOR", "1");
+    let mut child = ChildGuard::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
     let mut keys = child.stdin.take().expect("a pipe");
     let mut terminal = child.stdout.take().expect("a pipe");
     let mut drawn = String::new();

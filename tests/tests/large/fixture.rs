@@ -9,11 +9,12 @@
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_tests::client::Client;
+use cairn_tests::process::ChildGuard;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 use serde_json::Value;
@@ -277,7 +278,7 @@ fn home(member: &Server) -> PathBuf {
 
 /// A process that removes the directories and the control group once the test has ended, also by a signal. A member
 /// whose directory is gone ends within seconds.
-struct Cleaner(Child);
+struct Cleaner(ChildGuard);
 
 impl Cleaner {
     fn spawn(members: &[Server], cgroup: Option<&MemoryCgroup>) -> Cleaner {
@@ -286,7 +287,7 @@ impl Cleaner {
         command.args(["-c", SCRIPT]).arg(cgroup.map_or(Path::new(""), MemoryCgroup::dir));
         command.args(members.iter().map(home)).process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        Cleaner(command.spawn().expect("sh runs"))
+        Cleaner(ChildGuard::spawn(&mut command))
     }
 }
 

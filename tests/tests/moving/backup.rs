@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
+use cairn_tests::process::ChildGuard;
 use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::tools;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::moving::support::{Content, Running, cairnctl, fill, into, must, refused, until, write};
 
@@ -151,15 +152,11 @@ async fn an_interrupted_backup_says_so_and_removes_what_a_killed_one_left() {
             metrics.display()
         );
         let mut command = Command::new(tools::cairnctl());
-        let child = command
-            .args(line.split(' '))
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("runs");
+        let child =
+            ChildGuard::spawn(command.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()));
         until("an attempt has failed", async || metrics.exists()).await;
-        kill_process(Pid::from_child(&child), signal).expect("our child");
-        let output = child.wait_with_output().expect("our child");
+        child.signal(signal);
+        let output = child.wait_with_output();
         assert_eq!(output.status.code(), Some(status));
         assert!(output.stdout.starts_with(b"failed: 2"), "the line has a time");
         assert!(output.stderr.ends_with(b"no backup was made or removed: run the same command again\n"));

@@ -5,9 +5,10 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use cairn_tests::cluster::leader;
+use cairn_tests::process::ChildGuard;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::moving::support::{
     Content, Running, cairnctl, etcdctl, fill, into, refused, revision, run, write,
@@ -94,11 +95,11 @@ async fn a_dead_member_and_a_leader_are_replaced_across_interruptions() {
 fn interrupted(line: &str, words: &str, signal: Signal) -> (Option<i32>, String) {
     let mut command = Command::new(tools::cairnctl());
     let mut child =
-        command.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs");
+        ChildGuard::spawn(command.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()));
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
     let printed = lines.any(|line| line.contains(words));
-    kill_process(Pid::from_child(&child), signal).expect("our child");
-    let output = child.wait_with_output().expect("our child");
+    child.signal(signal);
+    let output = child.wait_with_output();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(printed, "{line} did not say {words:?}: {errors}");
     (output.status.code(), errors.lines().last().unwrap_or_default().to_owned())

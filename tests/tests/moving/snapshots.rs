@@ -5,9 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use cairn_tests::process::ChildGuard;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::moving::support::{
     Content, cairnctl, etcdctl, etcds, fill, into, must, protect, refused, run, until,
@@ -243,14 +244,11 @@ async fn an_interrupted_save_keeps_the_old_file_and_says_how_to_continue() {
     fs::write(&file, "old").expect("ours");
     for (signal, status) in [(Signal::INT, 130), (Signal::TERM, 143)] {
         let line = save(silent.local_addr().expect("bound").to_string());
-        let child = Command::new(tools::cairnctl())
-            .args(line.split(' '))
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("runs");
+        let mut command = Command::new(tools::cairnctl());
+        let child = ChildGuard::spawn(command.args(line.split(' ')).stderr(Stdio::piped()));
         let _connection = silent.accept().expect("it connects");
-        kill_process(Pid::from_child(&child), signal).expect("our child");
-        let ended = child.wait_with_output().expect("our child");
+        child.signal(signal);
+        let ended = child.wait_with_output();
         let last_line = format!("interrupted: {shown} was not written; run the same command again\n");
         assert_eq!(
             (ended.status.code(), String::from_utf8_lossy(&ended.stderr)),
@@ -284,11 +282,8 @@ async fn an_interrupted_rewrite_removes_its_part_and_leaves_the_database() {
         format!("defrag --data-dir={shown} --timeout=0"),
         format!("migrate storage --data-dir={shown} --target-version=3.6 --timeout=0"),
     ] {
-        let child = Command::new(tools::cairnctl())
-            .args(line.split(' '))
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("runs");
+        let mut command = Command::new(tools::cairnctl());
+        let child = ChildGuard::spawn(command.args(line.split(' ')).stderr(Stdio::piped()));
         let has_database_open = async || {
             let files = fs::read_dir(format!("/proc/{}/fd", child.id())).expect("it runs").flatten();
             files
@@ -296,8 +291,8 @@ async fn an_interrupted_rewrite_removes_its_part_and_leaves_the_database() {
                 .any(|path| path.starts_with(dir.join("member")))
         };
         until("the command has begun", has_database_open).await;
-        kill_process(Pid::from_child(&child), Signal::TERM).expect("our child");
-        let ended = child.wait_with_output().expect("our child");
+        child.signal(Signal::TERM);
+        let ended = child.wait_with_output();
         assert!(
             ended.status.code() == Some(143) && ended.stderr.ends_with(b"run the same command again\n"),
             "{ended:?}"

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
 use cairn_tests::client::Client;
-use cairn_tests::process::ChildGuard;
+use cairn_tests::process::{ChildGuard, bounded_command};
 use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};
@@ -19,9 +19,9 @@ const HUNG: Duration = Duration::from_secs(600);
 
 /// Runs a command to its end. Returns its exit status, and its output, followed by its errors if it failed.
 pub fn run(program: &Path, line: &str) -> (i32, String) {
-    let mut command = Command::new("timeout");
-    command.arg(HUNG.as_secs().to_string()).arg(program).args(line.split(' '));
-    let output = command.stdin(Stdio::null()).output().expect("the program runs");
+    let mut command = bounded_command(HUNG.as_secs() as u32);
+    command.arg(program).args(line.split(' '));
+    let output = command.output().expect("the program runs");
     let errors = if output.status.success() { Vec::new() } else { output.stderr };
     (
         output.status.code().expect("no signal"),
