@@ -59,6 +59,12 @@ pub struct KubeCluster {
 }
 
 impl KubeCluster {
+    /// Takes a cache for each resource of the model, in its order.
+    pub fn new(model: LoadModel, caches: Vec<ResourceCache>) -> KubeCluster {
+        assert_eq!(caches.len(), model.resources.len(), "each resource has a cache");
+        KubeCluster { model, caches }
+    }
+
     /// Creates the objects that the store lacks, and reads the revisions of all.
     pub async fn prepare(
         endpoints: &[Endpoint],
@@ -76,7 +82,24 @@ impl KubeCluster {
             }
             caches.push(ResourceCache::new(resource, &listing)?);
         }
-        Ok(KubeCluster { model, caches })
+        Ok(KubeCluster::new(model, caches))
+    }
+
+    pub fn schedule(&self) -> impl Iterator<Item = (Duration, KubeRequest)> {
+        self.model.schedule()
+    }
+
+    /// Makes one request of the schedule. `number` is its place there.
+    pub async fn send(&self, client: &StorageClient, request: KubeRequest, number: u64) -> Result {
+        match request {
+            KubeRequest::Write(at) => self.caches[at].write(client).await,
+            KubeRequest::Get(at) => self.caches[at].get(client, number).await,
+        }
+    }
+
+    /// Returns how many writes of the resource at this place were acknowledged.
+    pub fn acknowledged(&self, resource: usize) -> u64 {
+        self.caches[resource].ledger.borrow().acknowledged
     }
 
     /// Sends the load. The measured time begins after the target's warm-up, and is the time that `work` takes.
@@ -152,17 +175,14 @@ impl<'a> RunningLoad<'a> {
 
     async fn send_during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<(T, WorkUsage)> {
         let stop = Notify::new();
-        let caches = &self.cluster.caches;
         let warmup = self.target.warmup;
-        let send = async |request, number: u64| {
+        let send = async |request: KubeRequest, number: u64| {
             let api_server = scatter(!number) as usize % API_SERVERS;
-            match request {
-                KubeRequest::Write(at) => caches[at].write(&self.watchers[at][api_server].client).await,
-                KubeRequest::Get(at) => caches[at].get(&self.watchers[at][api_server].client, number).await,
-            }
+            let client = &self.watchers[request.resource()][api_server].client;
+            self.cluster.send(client, request, number).await
         };
         let record = |outcome| self.recorder.borrow_mut().record(outcome, warmup);
-        let schedule = self.cluster.model.schedule();
+        let schedule = self.cluster.schedule();
         let requests = send_on_schedule(schedule, self.options.timeout, stop.notified(), send, record);
         let measured = async {
             tokio::time::sleep(warmup).await;

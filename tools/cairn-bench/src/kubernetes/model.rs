@@ -146,6 +146,14 @@ pub enum KubeRequest {
     Get(usize),
 }
 
+impl KubeRequest {
+    pub fn resource(self) -> usize {
+        match self {
+            KubeRequest::Write(at) | KubeRequest::Get(at) => at,
+        }
+    }
+}
+
 /// The resources of a cluster, and the requests that it sends in a second.
 #[derive(Clone)]
 pub struct LoadModel {

@@ -1,6 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The steady client beside the floods: the load of 10,000 nodes on one connection.
 //!
+//! It sends the requests of a [`KubeCluster`], but not through [`KubeCluster::run`]. That has a connection for each
+//! resource and API server, repeats requests, and reads its watchers on the same thread. Each of these would change
+//! what the floods measure.
+//!
 //! Owns      the length of its schedule, and its latencies by kind of request.
 //! Holds     it never repeats a request that fails, so each refusal counts.
 //! Never     knows what else the server does.
@@ -14,6 +18,7 @@ use crate::driver::LoadTarget;
 use crate::error::Result;
 use crate::histogram::LatencyHistogram;
 use crate::kubernetes::cache::ResourceCache;
+use crate::kubernetes::load::KubeCluster;
 use crate::kubernetes::model::{KubeRequest, KubeResource, LoadModel};
 use crate::kubernetes::schedule::{REQUEST_TIMEOUT, RequestOutcome, send_on_schedule};
 use crate::kubernetes::storage_client::{RetryPolicy, StorageClient};
@@ -26,8 +31,8 @@ const NODES: u64 = 10_000;
 /// The steady client, ready to run.
 pub struct SteadyClient {
     endpoint: Endpoint,
-    /// The leases and the pods.
-    caches: [ResourceCache; 2],
+    /// Its resources are the leases and the pods.
+    cluster: KubeCluster,
 }
 
 #[derive(Default)]
@@ -74,29 +79,22 @@ impl SteadyClient {
             check_count(resource.name, listing.keys.len() as u64, resource.keys)?;
             ResourceCache::new(resource, &listing)
         };
-        Ok(SteadyClient {
-            endpoint: target.endpoints[0].clone(),
-            caches: [read(leases).await?, read(pods).await?],
-        })
+        let caches = vec![read(leases).await?, read(pods).await?];
+        let cluster = KubeCluster::new(LoadModel::steady(NODES, leases, pods), caches);
+        Ok(SteadyClient { endpoint: target.endpoints[0].clone(), cluster })
     }
 
     pub async fn run(self, warmup: Duration, length: Duration) -> Result<SteadyStats> {
-        let SteadyClient { endpoint, caches } = self;
+        let SteadyClient { endpoint, cluster } = self;
         let client = StorageClient::new(&[endpoint], 0, RetryPolicy::Never);
         // The connection must be open before the first request is due.
         client.caller(Operation::Txn.path()).await?;
-        let model = LoadModel::steady(NODES, caches[0].resource, caches[1].resource);
-        let schedule = model.schedule().take_while(|(due, _)| *due < warmup + length);
-        let send = async |request, number| match request {
-            KubeRequest::Write(at) => caches[at].write(&client).await,
-            KubeRequest::Get(at) => caches[at].get(&client, number).await,
-        };
+        let schedule = cluster.schedule().take_while(|(due, _)| *due < warmup + length);
+        let send = async |request, number| cluster.send(&client, request, number).await;
         let mut stats = SteadyStats::default();
         send_on_schedule(schedule, REQUEST_TIMEOUT, pending(), send, |outcome| stats.record(outcome, warmup))
             .await?;
-        Ok(SteadyStats {
-            updates: caches.each_ref().map(|cache| cache.ledger.borrow().acknowledged),
-            ..stats
-        })
+        stats.updates = [0, 1].map(|resource| cluster.acknowledged(resource));
+        Ok(stats)
     }
 }
