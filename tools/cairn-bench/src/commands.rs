@@ -7,7 +7,7 @@
 
 use std::process::ExitCode;
 
-use tokio::signal::unix::{SignalKind, signal};
+use cairn_cli::signals::{StopSignal, StopSignals};
 
 use crate::cli::{BenchCommand, describe_mistake};
 #[doc(hidden)]
@@ -47,13 +47,14 @@ pub fn run(words: &[String]) -> ExitCode {
 fn run_until_signal(command: BenchCommand) -> Result<bool> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.context("the runtime")?.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt()).context("signals")?;
-        let mut terminate = signal(SignalKind::terminate()).context("signals")?;
+        let mut signals = StopSignals::catch().context("signals")?;
         // If a signal ends the measurement, its future is dropped, which also ends a server that it started.
         tokio::select! {
             result = Box::pin(command.run()) => result,
-            _ = interrupt.recv() => Err(BenchError::Interrupted),
-            _ = terminate.recv() => Err(BenchError::Terminated),
+            signal = signals.recv() => match signal {
+                StopSignal::Interrupt => Err(BenchError::Interrupted),
+                StopSignal::Terminate => Err(BenchError::Terminated),
+            },
         }
     })
 }

@@ -7,20 +7,25 @@
 use std::fmt;
 use std::time::Duration;
 
-use comfy_table::presets::NOTHING;
-use comfy_table::{CellAlignment, Table};
+use cairn_cli::numbers::grouped;
+use cairn_cli::table::{self, Align, WidthUnit};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
 /// A table. Its first columns are words, aligned to the left; the others are numbers, aligned to the right.
 pub struct TextTable {
-    words: usize,
+    aligns: Vec<Align>,
+    /// The first is the head.
     rows: Vec<Vec<String>>,
 }
 
 impl TextTable {
     pub fn new(words: usize, head: &[&str]) -> TextTable {
-        TextTable { words, rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()] }
+        let align = |column| if column < words { Align::Left } else { Align::Right };
+        TextTable {
+            aligns: (0..head.len()).map(align).collect(),
+            rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()],
+        }
     }
 
     pub fn row(&mut self, cells: Vec<String>) {
@@ -29,37 +34,22 @@ impl TextTable {
     }
 
     pub fn markdown(&self) -> String {
-        let line = |cells: &Vec<String>| format!("| {} |\n", cells.join(" | "));
-        let rule: String =
-            (0..self.rows[0].len()).map(|at| if at < self.words { "|---" } else { "|--:" }).collect();
-        format!("{}{rule}|\n{}", line(&self.rows[0]), self.rows[1..].iter().map(line).collect::<String>())
+        table::markdown(&self.aligns, &self.rows[0], &self.rows[1..])
     }
 }
 
 impl fmt::Display for TextTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new();
-        table.load_style(NOTHING).add_rows(&self.rows);
-        for column in table.column_iter_mut() {
-            let alignment =
-                if column.index < self.words { CellAlignment::Left } else { CellAlignment::Right };
-            column.set_padding((0, 2)).set_cell_alignment(alignment);
-        }
-        writeln!(f, "{}", table.trim_fmt())
+        f.write_str(&table::aligned(WidthUnit::Screen, &self.aligns, &self.rows))
     }
 }
 
 /// Formats a whole number with commas: `1,234,567`.
 pub fn format_whole(number: f64) -> String {
-    let digits = format!("{:.0}", number.max(0.0));
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
+    if number == f64::INFINITY {
+        return number.to_string();
     }
-    text
+    grouped(number.max(0.0).round_ties_even() as u64)
 }
 
 /// Formats a number with about three significant digits, without an exponent.

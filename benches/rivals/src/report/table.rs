@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A table of text, printed as columns on a terminal, as Markdown, or as HTML.
 //!
-//! Owns      alignment.
+//! Owns      which columns are text, and the HTML.
 //! Holds     the first column is text, and so is a last column of sentences; the figures between them are aligned.
 //! Never     knows what a cell means.
+
+use cairn_cli::table::{self, Align, WidthUnit, markdown_row};
 
 #[derive(Clone, Debug)]
 pub struct TextTable {
@@ -34,25 +36,18 @@ impl TextTable {
 
     /// Returns lines of aligned columns.
     pub fn aligned(&self) -> String {
-        let all = || std::iter::once(&self.head).chain(&self.rows);
-        let width = |column: usize| all().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        let widths: Vec<usize> = (0..self.head.len()).map(width).collect();
-        let line = |row: &Vec<String>| {
-            let cells =
-                row.iter().enumerate().map(|(column, cell)| match (self.is_text(column), widths[column]) {
-                    (true, width) => format!("{cell:<width$}"),
-                    (false, width) => format!("{cell:>width$}"),
-                });
-            format!("  {}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
-        };
-        all().map(line).collect()
+        let align = |column| if self.is_text(column) { Align::Left } else { Align::Right };
+        let aligns: Vec<Align> = (0..self.head.len()).map(align).collect();
+        let mut rows = vec![self.head.clone()];
+        rows.extend_from_slice(&self.rows);
+        let text = table::aligned(WidthUnit::Chars, &aligns, &rows);
+        text.lines().map(|line| format!("  {line}\n")).collect()
     }
 
     pub fn markdown(&self) -> String {
-        let line = |row: &Vec<String>| format!("| {} |\n", row.join(" | "));
-        let rule = (0..self.head.len()).map(|column| if self.is_text(column) { "---" } else { "--:" });
-        let rule = line(&rule.map(str::to_owned).collect());
-        line(&self.head) + &rule + &self.rows.iter().map(line).collect::<String>()
+        let rule = |column| if self.is_text(column) { "---" } else { "--:" };
+        let rules: Vec<String> = (0..self.head.len()).map(rule).map(str::to_owned).collect();
+        [&self.head, &rules].into_iter().chain(&self.rows).map(|row| markdown_row(row)).collect()
     }
 
     pub fn html(&self) -> String {
