@@ -34,16 +34,31 @@ fn run(args: &[&str]) -> (Output, String) {
     (output, text)
 }
 
-/// Returns the printed goals: name, value, verdict.
-fn goals(text: &str) -> Vec<(String, f64, String)> {
+/// A printed goal: name, value, verdict. On a busy machine a goal for a rate or a latency has no value.
+type Goal = (String, Option<f64>, String);
+
+fn goals(text: &str) -> Vec<Goal> {
     text.lines()
         .filter_map(|line| {
             let words: Vec<&str> = line.split(' ').collect();
-            let [name, value, target, verdict @ ("ok" | "miss")] = words.as_slice() else { return None };
+            let [name, value, target, verdict] = words.as_slice() else { return None };
+            let value = match (*value, *verdict) {
+                ("†", "unreliable") => None,
+                (value, "ok" | "miss") => Some(value.replace(',', "").parse().ok()?),
+                _ => return None,
+            };
             assert!(target.starts_with(['<', '>']), "{line}");
-            Some(((*name).to_owned(), value.replace(',', "").parse().ok()?, (*verdict).to_owned()))
+            Some(((*name).to_owned(), value, (*verdict).to_owned()))
         })
         .collect()
+}
+
+/// Returns the requests a second in the table's row that has all these words. The rate follows the last of them.
+fn rate_in_table(text: &str, labels: [&str; 3]) -> f64 {
+    let mut rows = text.lines().map(|line| Vec::from_iter(line.split_whitespace()));
+    let row = rows.find(|row| labels.iter().all(|label| row.contains(label))).expect("the table has the row");
+    let rate = row.iter().skip_while(|word| **word != labels[2]).nth(1).expect("the row has a rate");
+    rate.replace(',', "").parse().expect("a number")
 }
 
 #[test]
@@ -57,7 +72,10 @@ fn one_server_on_both_sides_of_a_comparison_has_ratios_near_one() {
     let goals = goals(&text);
     let names: Vec<&str> = goals.iter().map(|(name, ..)| name.as_str()).collect();
     assert_eq!(names, ["get.32.cpu", "put.32.throughput", "put.32.cpu"]);
+    let put_rate = |side| rate_in_table(&text, ["put", side, "32"]);
     for (name, ratio, _) in goals {
+        assert!(ratio.is_some() || name == "put.32.throughput", "other work leaves {name} reliable");
+        let ratio = ratio.unwrap_or(put_rate("(right)") / put_rate("(left)"));
         // The bounds are wide, because the machine may do other work. They catch a figure of the wrong side, unit or
         // process.
         assert!((0.2..5.0).contains(&ratio), "{name} of etcd to itself: {ratio}");
@@ -75,7 +93,7 @@ fn scale_restarts_a_killed_server_and_has_a_figure_for_each_goal() {
     let goals = goals(&text);
     let names: Vec<&str> = goals.iter().map(|(name, ..)| name.as_str()).collect();
     assert_eq!(names, ["memory", "file", "count", "page", "restart"]);
-    assert!(goals.iter().all(|(_, ratio, _)| *ratio > 0.0));
+    assert!(goals.iter().all(|(_, ratio, _)| ratio.is_none_or(|ratio| ratio > 0.0)));
 }
 
 // This runs small numbers in CI. `cargo xtask full compaction` runs the large ones.
@@ -90,21 +108,21 @@ fn puts_beside_a_compaction_have_a_figure_for_each_goal() {
     let seconds = number(5, 20);
     let sizes = ["--revisions", &revisions, "--keys", &keys, "--rounds", &rounds, "--seconds", &seconds];
     // The exit status says whether each compaction finished in its window.
-    let goals = run_row(&[["compaction", "--server", program].as_slice(), &sizes].concat());
+    let (goals, _) = run_row(&[["compaction", "--server", program].as_slice(), &sizes].concat());
     assert_eq!(names(&goals), ["compaction.p99", "compaction.longest"]);
 }
 
-/// Runs a command that has a row of its own, and prints its goals for the scorecard.
-fn run_row(args: &[&str]) -> Vec<(String, f64, String)> {
+/// Runs a command that has a row of its own, and prints its goals for the scorecard. Returns them, and the output.
+fn run_row(args: &[&str]) -> (Vec<Goal>, String) {
     let (output, text) = run(args);
     assert_eq!(output.status.code(), Some(0), "all requests are answered, and each goal has a figure");
     let goals = goals(&text);
     let of_goals = |line: &&str| goals.iter().any(|(name, ..)| line.split(' ').next() == Some(name.as_str()));
     text.lines().filter(of_goals).for_each(|line| println!("score: {line}"));
-    goals
+    (goals, text)
 }
 
-fn names(goals: &[(String, f64, String)]) -> Vec<&str> {
+fn names(goals: &[Goal]) -> Vec<&str> {
     goals.iter().map(|(name, ..)| name.as_str()).collect()
 }
 
@@ -122,14 +140,21 @@ fn guards_are_measured_against_plain_and_each_has_a_figure() {
     // If the client deciphers on the server's CPUs, it takes their time from the server, so use separate CPUs. CI may
     // have only one.
     let apart = if scale::is_full() { &["--pinned"][..] } else { &[] };
-    let goals = run_row(&[sides.as_slice(), &sizes, apart].concat());
+    let (goals, text) = run_row(&[sides.as_slice(), &sizes, apart].concat());
     let wanted = ["list.tls", "list.auth", "put.tls", "put.auth"];
     let wanted: Vec<String> =
         wanted.iter().flat_map(|guard| ["throughput", "cpu"].map(|what| format!("{guard}.{what}"))).collect();
     assert_eq!(names(&goals), wanted);
     for (name, kept, _) in &goals {
+        let kept = kept.unwrap_or_else(|| {
+            let [workload, guard, "throughput"] = name.split('.').collect::<Vec<_>>()[..] else {
+                panic!("{name} has no reliable figure");
+            };
+            rate_in_table(&text, [workload, "cairn", guard])
+                / rate_in_table(&text, [workload, "cairn", "plain"])
+        });
         // The bounds are wide, because the machine may do other work.
-        assert!((0.05..5.0).contains(kept), "{name} is {kept} of plain");
+        assert!((0.05..5.0).contains(&kept), "{name} is {kept} of plain");
     }
 }
 
@@ -146,7 +171,7 @@ fn three_members_are_measured_and_lose_their_leader() {
     let clients = number(16, 64);
     let sides = ["cluster", "--left", &left, "--right", &right, "--rounds", &rounds, "--strikes", &strikes];
     let sizes = ["--seconds", &seconds, "--after", &after, "--clients", &clients, "--connections", &clients];
-    let goals = run_row(&[sides.as_slice(), &sizes].concat());
+    let (goals, _) = run_row(&[sides.as_slice(), &sizes].concat());
     let wanted = ["throughput", "p99", "kill.gap", "kill.gap-max", "stop.gap", "stop.gap-max"];
     assert_eq!(names(&goals), wanted.map(|name| format!("cluster.{name}")));
 }
@@ -160,7 +185,7 @@ fn a_follower_that_missed_much_catches_up_under_load() {
     let seconds = number(1, 20);
     let in_flight = number(8, 64);
     let sizes = ["--mib", &mib, "--seconds", &seconds, "--in-flight", &in_flight];
-    let goals = run_row(&[["catch-up", "--server", program].as_slice(), &sizes].concat());
+    let (goals, _) = run_row(&[["catch-up", "--server", program].as_slice(), &sizes].concat());
     assert_eq!(names(&goals), ["catch-up.memory-mib"]);
 }
 

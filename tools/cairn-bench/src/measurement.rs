@@ -3,14 +3,15 @@
 //!
 //! Owns      the metrics of all commands, and their values over several rounds.
 //! Holds     1. a value that could not be measured is NaN;
-//!           2. a metric that lacks its value in one round has no median, so a median always covers all rounds.
-//! Never     knows a goal.
+//!           2. a metric that lacks its value in one round has no median, so a median always covers all rounds;
+//!           3. an unreliable median is part of no ratio.
+//! Never     sets a goal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::histogram::LatencyHistogram;
-use crate::table::{RoundSummary, as_millis};
+use crate::table::{Goal, GoalBound, RoundSummary, as_millis};
 use Metric::*;
 
 /// Most distinct reasons of failures to keep. Further ones are counted together.
@@ -106,6 +107,11 @@ impl Metric {
         matches!(self, Rate | Speed | Batch | FloodLists | FloodPuts | FloodLarge)
     }
 
+    /// Returns whether this is a throughput or a latency of a preset's window. Other work on the machine spoils those.
+    fn depends_on_other_work(self) -> bool {
+        matches!(self, Rate | P50 | P99 | P999 | Longest | CountP50 | PageP50)
+    }
+
     /// Summarises the rounds of one server. Where a median would hide a rare event, the worst round takes its place.
     pub fn summarize(self, rounds: &[f64]) -> Option<RoundSummary> {
         let summary = RoundSummary::new(rounds)?;
@@ -120,17 +126,21 @@ pub type Metrics = Vec<(Metric, f64)>;
 
 /// The values of all rounds of one workload on one server.
 #[derive(Clone, Default)]
-pub struct MetricRounds(BTreeMap<Metric, Vec<f64>>);
+pub struct MetricRounds {
+    values: BTreeMap<Metric, Vec<f64>>,
+    /// Other work has taken too much of the machine during the run.
+    pub is_disturbed: bool,
+}
 
 impl MetricRounds {
     pub fn push(&mut self, metrics: &[(Metric, f64)]) {
         for (metric, value) in metrics {
-            self.0.entry(*metric).or_default().push(*value);
+            self.values.entry(*metric).or_default().push(*value);
         }
     }
 
     pub fn values(&self, metric: Metric) -> &[f64] {
-        self.0.get(&metric).map_or(&[], Vec::as_slice)
+        self.values.get(&metric).map_or(&[], Vec::as_slice)
     }
 
     pub fn summary(&self, metric: Metric) -> Option<RoundSummary> {
@@ -143,14 +153,34 @@ impl MetricRounds {
         Some(self.summary(metric)?.median)
     }
 
-    /// Returns the ratio of this median to that of `other`.
+    pub fn is_unreliable(&self, metric: Metric) -> bool {
+        let Some(summary) = self.summary(metric) else { return false };
+        summary.is_unreliable() || (self.is_disturbed && metric.depends_on_other_work())
+    }
+
+    /// Returns the ratio of this median to that of `other`, if both are reliable.
     pub fn ratio_to(&self, other: &MetricRounds, metric: Metric) -> Option<f64> {
+        if self.is_unreliable(metric) || other.is_unreliable(metric) {
+            return None;
+        }
+        self.unchecked_ratio_to(other, metric)
+    }
+
+    /// Returns a goal for the ratio of this median to that of `other`.
+    pub fn ratio_goal(&self, other: &MetricRounds, metric: Metric, name: String, bound: GoalBound) -> Goal {
+        let value = self.unchecked_ratio_to(other, metric);
+        let has_marked_figure = self.is_unreliable(metric) || other.is_unreliable(metric);
+        Goal { name, value, bound, is_unreliable: value.is_some() && has_marked_figure }
+    }
+
+    fn unchecked_ratio_to(&self, other: &MetricRounds, metric: Metric) -> Option<f64> {
         Some(self.median(metric)? / other.median(metric)?).filter(|ratio| ratio.is_finite())
     }
 
     #[cfg(test)]
     pub fn from_values(metrics: impl IntoIterator<Item = Metric>, rounds: &[&[f64]]) -> MetricRounds {
-        MetricRounds(metrics.into_iter().zip(rounds.iter().map(|values| values.to_vec())).collect())
+        let values = metrics.into_iter().zip(rounds.iter().map(|values| values.to_vec())).collect();
+        MetricRounds { values, is_disturbed: false }
     }
 }
 
@@ -251,6 +281,24 @@ impl FailureCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_median_whose_rounds_differ_by_more_than_itself_gets_no_ratio_and_no_verdict() {
+        let steady = MetricRounds::from_values([P99], &[&[1.0, 2.0, 4.0]]);
+        let erratic = MetricRounds::from_values([P99], &[&[1.0, 2.0, 4.1]]);
+        assert_eq!(steady.ratio_to(&steady, P99), Some(1.0));
+        assert_eq!([steady.ratio_to(&erratic, P99), erratic.ratio_to(&steady, P99)], [None, None]);
+        let goal = steady.ratio_goal(&erratic, P99, "p99".to_owned(), GoalBound::AtMost(2.0));
+        assert_eq!(goal.to_string(), "p99 † <=2 unreliable");
+        assert!(goal.is_measured() && serde_json::json!(goal)["value"].is_null());
+    }
+
+    #[test]
+    fn other_work_takes_the_ratio_of_a_rate_and_leaves_that_of_cpu_time() {
+        let mut rounds = MetricRounds::from_values([Rate, Cpu], &[&[100.0], &[5.0]]);
+        rounds.is_disturbed = true;
+        assert_eq!([Rate, Cpu].map(|metric| rounds.ratio_to(&rounds, metric)), [None, Some(1.0)]);
+    }
 
     #[test]
     fn failures_are_counted_by_reason_and_the_reasons_are_bounded() {

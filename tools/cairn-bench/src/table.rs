@@ -12,6 +12,9 @@ use cairn_cli::table::{self, Align, WidthUnit};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
+/// Stands after a figure that gets no ratio and no verdict.
+pub const UNRELIABLE_MARK: &str = "†";
+
 /// A table. Its first columns are words, aligned to the left; the others are numbers, aligned to the right.
 pub struct TextTable {
     aligns: Vec<Align>,
@@ -76,6 +79,11 @@ pub fn format_or_dash(number: Option<f64>) -> String {
     number.map_or_else(|| "-".to_owned(), format_short)
 }
 
+/// Adds [`UNRELIABLE_MARK`] to a figure that needs it.
+pub fn marked(figure: String, is_unreliable: bool) -> String {
+    if is_unreliable { format!("{figure} {UNRELIABLE_MARK}") } else { figure }
+}
+
 /// The median of some numbers, with the lowest and the highest.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct RoundSummary {
@@ -100,13 +108,26 @@ impl RoundSummary {
         Some(RoundSummary { median, min, max })
     }
 
+    /// Returns the distance of the farthest number from the median, as a share of the median.
+    fn spread(self) -> Option<f64> {
+        if self.min == self.max || self.median <= 0.0 {
+            return None;
+        }
+        Some((self.max - self.median).max(self.median - self.min) / self.median)
+    }
+
+    /// Returns whether a number is farther from the median than the median is from zero.
+    pub fn is_unreliable(self) -> bool {
+        self.spread().is_some_and(|spread| spread > 1.0)
+    }
+
     /// Formats the median with the largest deviation from it, if the numbers differ: `18,234 ±3%`.
     pub fn format_with_spread(self) -> String {
-        if self.min == self.max || self.median <= 0.0 {
-            return format_short(self.median);
+        let median = format_short(self.median);
+        match self.spread() {
+            Some(spread) => format!("{median} ±{:.0}%", spread * 100.0),
+            None => median,
         }
-        let spread = (self.max - self.median).max(self.median - self.min) / self.median * 100.0;
-        format!("{} ±{spread:.0}%", format_short(self.median))
     }
 }
 
@@ -123,12 +144,21 @@ pub struct Goal {
     /// `None` if it could not be measured.
     pub value: Option<f64>,
     pub bound: GoalBound,
+    /// The value rests on a marked figure. So it is not shown, and the verdict is `unreliable`.
+    pub is_unreliable: bool,
 }
 
 impl Goal {
-    /// Returns whether the target is met. `None` without a figure.
+    pub fn is_measured(&self) -> bool {
+        self.value.is_some_and(|value| value.is_finite() && value > 0.0)
+    }
+
+    /// Returns whether the target is met. `None` without a reliable figure.
     pub fn is_met(&self) -> Option<bool> {
-        let value = self.value.filter(|v| v.is_finite() && *v > 0.0)?;
+        if self.is_unreliable || !self.is_measured() {
+            return None;
+        }
+        let value = self.value?;
         Some(match self.bound {
             GoalBound::AtLeast(least) => value >= least,
             GoalBound::AtMost(most) => value <= most,
@@ -138,6 +168,7 @@ impl Goal {
     pub fn status_word(&self) -> &'static str {
         match self.is_met() {
             Some(true) => "ok",
+            None if self.is_unreliable => "unreliable",
             Some(false) | None => "miss",
         }
     }
@@ -154,14 +185,19 @@ impl Serialize for Goal {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let target = self.target();
         let status = self.status_word();
-        json!({ "name": self.name, "value": self.value, "target": target, "verdict": status })
+        let value = if self.is_unreliable { None } else { self.value };
+        json!({ "name": self.name, "value": value, "target": target, "verdict": status })
             .serialize(serializer)
     }
 }
 
 impl fmt::Display for Goal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = self.value.map_or_else(|| "unknown".to_owned(), format_short);
+        let value = match self.value {
+            _ if self.is_unreliable => UNRELIABLE_MARK.to_owned(),
+            Some(value) => format_short(value),
+            None => "unknown".to_owned(),
+        };
         write!(f, "{} {value} {} {}", self.name, self.target(), self.status_word())
     }
 }
@@ -201,7 +237,8 @@ mod tests {
 
     #[test]
     fn a_goal_is_met_missed_or_without_a_value() {
-        let goal = |value, bound| Goal { name: "put.cpu".into(), value, bound }.to_string();
+        let goal =
+            |value, bound| Goal { name: "put.cpu".into(), value, bound, is_unreliable: false }.to_string();
         let lines = [
             goal(Some(2.0), GoalBound::AtLeast(2.0)),
             goal(Some(0.51), GoalBound::AtMost(0.5)),

@@ -21,7 +21,7 @@ use crate::{Outcome, TaskError};
 /// A test that cannot run appends a line to this file. libtest counts such a test as passed.
 pub const SKIP_LOG: &str = "CAIRN_SKIP_LOG";
 
-/// A line `score: NAME VALUE TARGET ok|miss` in a test's output is a figure of the scorecard.
+/// A line `score: NAME VALUE TARGET ok|miss|unreliable` in a test's output is a figure of the scorecard.
 pub const SCORE: &str = "score: ";
 
 /// A line with this prefix in a test's output reports a search for a planted mistake.

@@ -57,7 +57,7 @@ fn failure_list(failures: &[TestFailure]) -> Vec<String> {
 /// Formats figures in columns: name, value, target, and whether the target is met.
 fn scorecard(scores: &[String]) -> String {
     let rows: Vec<[String; 4]> = scores.iter().map(|score| cells(score)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
     let name = width(0);
     let value = width(1);
     let target = width(2);
@@ -69,7 +69,9 @@ fn scorecard(scores: &[String]) -> String {
 fn cells(score: &str) -> [String; 4] {
     let words: Vec<&str> = score.split(' ').collect();
     let bound = words.iter().position(|word| word.starts_with(['<', '>'])).unwrap_or(words.len());
-    let number = words[..bound].iter().rposition(|word| word.parse::<f64>().is_ok()).unwrap_or(bound);
+    // `cairn-bench` prints a dagger in place of a value that is unreliable.
+    let is_value = |word: &&str| *word == "†" || word.parse::<f64>().is_ok();
+    let number = words[..bound].iter().rposition(is_value).unwrap_or(bound);
     let verdict = words.len().saturating_sub(1).max(bound);
     [&words[..number], &words[number..bound], &words[bound..verdict], &words[verdict..]]
         .map(|part| part.join(" "))

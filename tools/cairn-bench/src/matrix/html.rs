@@ -6,7 +6,7 @@
 //! Never     loads a script, a font or a picture.
 
 use super::report::{MatrixReport, ReportRow};
-use crate::table::{RoundSummary, format_or_dash, format_short};
+use crate::table::{RoundSummary, format_or_dash, format_short, marked};
 
 const BAR_PX: f64 = 280.0;
 const LINE_PX: usize = 17;
@@ -66,7 +66,7 @@ fn plot(row: &ReportRow<'_>, servers: &[&str]) -> String {
             plot += &format!(
                 "<text x='{}' y='11'>{} {}</text>",
                 x(max) + 6.0,
-                format_short(median),
+                marked(format_short(median), row.is_unreliable(rounds)),
                 escape_html(server)
             );
         }

@@ -2,7 +2,8 @@
 //! The result of the matrix, as text, Markdown and JSON.
 //!
 //! Owns      medians, ratios and whether goals are met.
-//! Holds     a metric in which the server under test is behind says so, whatever its goal is.
+//! Holds     1. a metric in which the server under test is behind says so, whatever its goal is;
+//!           2. an unreliable median is marked, and no ratio or verdict rests on it.
 //! Never     measures.
 
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::plan::MatrixPlan;
 use crate::measurement::Metric;
 use crate::process::describe_machine;
 use crate::server::ServerLauncher;
-use crate::table::{RoundSummary, TextTable, format_or_dash, format_whole};
+use crate::table::{RoundSummary, TextTable, UNRELIABLE_MARK, format_or_dash, format_whole, marked};
 
 pub struct MatrixReport<'a> {
     pub servers: Vec<&'a str>,
@@ -46,8 +47,22 @@ impl ReportRow<'_> {
         self.rounds.iter().map(|rounds| Some(self.metric.summarize(rounds)?.median)).collect()
     }
 
+    pub fn is_unreliable(&self, rounds: &[f64]) -> bool {
+        self.metric.summarize(rounds).is_some_and(RoundSummary::is_unreliable)
+    }
+
+    fn has_unreliable_median(&self) -> bool {
+        self.rounds.iter().any(|rounds| self.is_unreliable(rounds))
+    }
+
+    /// Returns the medians on which a ratio or a verdict may rest.
+    fn reliable_medians(&self) -> Vec<Option<f64>> {
+        let sides = self.rounds.iter().zip(self.medians());
+        sides.map(|(rounds, median)| if self.is_unreliable(rounds) { None } else { median }).collect()
+    }
+
     pub fn ratio(&self) -> Option<f64> {
-        let [other, own] = self.medians()[..] else { return None };
+        let [other, own] = self.reliable_medians()[..] else { return None };
         Some(own? / other?).filter(|ratio| ratio.is_finite())
     }
 
@@ -70,12 +85,12 @@ impl ReportRow<'_> {
         match self.goal {
             MetricGoal::NoGoal => None,
             MetricGoal::Ratio(bound) => Some(self.satisfies(self.ratio()?, bound)),
-            MetricGoal::Limit(most) => Some(self.medians().pop()?? <= most),
+            MetricGoal::Limit(most) => Some(self.reliable_medians().pop()?? <= most),
         }
     }
 
     fn is_behind(&self) -> bool {
-        matches!(self.medians()[..], [Some(other), Some(own)] if !self.satisfies(own, other))
+        matches!(self.reliable_medians()[..], [Some(other), Some(own)] if !self.satisfies(own, other))
     }
 
     pub fn status(&self) -> String {
@@ -142,6 +157,9 @@ impl<'a> MatrixReport<'a> {
         for (name, side) in servers.iter().zip(sides) {
             setting.extend(side.notes.iter().map(|note| format!("{name} in {note}")));
         }
+        if rows.iter().any(ReportRow::has_unreliable_median) {
+            setting.push(format!("{UNRELIABLE_MARK} A round differs by more than the median. No ratio or verdict rests on such a figure."));
+        }
         setting.extend(launcher.tmpfs_warning().map(str::to_owned));
         MatrixReport { servers, setting, rows, failures }
     }
@@ -170,7 +188,9 @@ impl<'a> MatrixReport<'a> {
             let first = row.metric == row.workload.metrics[0].0;
             let mut cells = vec![if first { title(row.workload) } else { String::new() }, row.label()];
             cells.extend(row.rounds.iter().map(|rounds| {
-                row.metric.summarize(rounds).map_or("-".to_owned(), RoundSummary::format_with_spread)
+                let figure =
+                    row.metric.summarize(rounds).map_or("-".to_owned(), RoundSummary::format_with_spread);
+                marked(figure, row.is_unreliable(rounds))
             }));
             cells.extend([format_or_dash(row.ratio()), row.goal_text(), row.status()]);
             table.row(cells);
@@ -206,6 +226,7 @@ impl<'a> MatrixReport<'a> {
                 "goal": row.goal_text(),
                 "met": row.met(),
                 "behind": row.is_behind(),
+                "unreliable": row.has_unreliable_median(),
             })
         };
         let rows: Vec<Value> = self.rows.iter().map(row).collect();
@@ -229,6 +250,19 @@ mod tests {
         let (metric, goal) = workload.metrics[1];
         let row = ReportRow { workload, metric, goal, rounds: vec![&[0.0, 1.0, 0.0]] };
         assert_eq!([row.label(), row.goal_text(), row.status()], ["elections", "≤ 0", "miss"]);
+    }
+
+    #[test]
+    fn an_unreliable_median_of_either_server_gets_no_ratio_and_no_verdict() {
+        let workload = select("put-64").expect("it exists")[0];
+        let (metric, goal) = workload.metrics[0];
+        let steady: &[f64] = &[10.0];
+        let erratic: &[f64] = &[1.0, 2.0, 9.0];
+        for rounds in [vec![steady, erratic], vec![erratic, steady]] {
+            let row = ReportRow { workload, metric, goal, rounds };
+            assert_eq!(row.ratio(), None);
+            assert_eq!(row.status(), "");
+        }
     }
 
     #[test]

@@ -108,11 +108,12 @@ pub async fn run(args: &CatchUpArgs) -> Result<bool> {
     let same_leader = cluster.leader().await? == leader;
     cluster.kill()?;
     let goal = memory_goal(before.1, peak);
-    let sides = [before, (puts, peak)].map(|(puts, peak)| {
+    let mut sides = [before, (puts, peak)].map(|(puts, peak)| {
         let mut rounds = MetricRounds::default();
         rounds.push(&[puts.metrics(), vec![(PeakMemory, as_mib(peak))]].concat());
         rounds
     });
+    run.mark_disturbed(&mut sides);
     let mut report = to_report(args, &sides, elapsed, goal);
     if !same_leader {
         report.notes.push("WARNING: the leader changed: its memory is that of a follower".to_owned());
@@ -123,7 +124,12 @@ pub async fn run(args: &CatchUpArgs) -> Result<bool> {
 /// The growth counts as at least one page, because a goal takes zero for a missing value.
 fn memory_goal(before_bytes: u64, during_bytes: u64) -> Goal {
     let growth = as_mib(during_bytes.saturating_sub(before_bytes).max(PAGE_BYTES));
-    Goal { name: "catch-up.memory-mib".to_owned(), value: Some(growth), bound: GoalBound::AtMost(64.0) }
+    Goal {
+        name: "catch-up.memory-mib".to_owned(),
+        value: Some(growth),
+        bound: GoalBound::AtMost(64.0),
+        is_unreliable: false,
+    }
 }
 
 fn to_report(args: &CatchUpArgs, sides: &[MetricRounds; 2], elapsed: Duration, goal: Goal) -> PresetReport {

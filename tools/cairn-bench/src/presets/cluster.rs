@@ -112,6 +112,7 @@ pub async fn run(args: &ClusterArgs) -> Result<bool> {
             cluster.kill()?;
         }
     }
+    run.mark_disturbed(&mut sides);
     Ok(run.finish(&args.run, &launcher, to_report(args, launcher.cpus, &sides)))
 }
 

@@ -103,6 +103,7 @@ pub async fn run(args: &CompactionArgs) -> Result<bool> {
     for (side, latencies) in sides.iter_mut().zip(&latencies) {
         side.push(&latency_metrics(latencies));
     }
+    run.mark_disturbed(&mut sides);
     let mut report = to_report(args, &sides, &latencies, &compactions);
     let in_time = compactions.iter().all(|elapsed| *elapsed <= args.load.seconds);
     if !in_time {

@@ -70,7 +70,7 @@ impl CompareCase {
         let goals = GOALS.into_iter().filter(|(operation, ..)| *operation == self.operation);
         goals.map(|(operation, name, metric, bound)| {
             let name = format!("{}.{}.{name}", operation.name(), self.in_flight);
-            Goal { name, value: self.ratio(metric), bound }
+            self.sides[1].ratio_goal(&self.sides[0], metric, name, bound)
         })
     }
 
@@ -109,6 +109,7 @@ pub async fn run(args: &CompareArgs) -> Result<bool> {
             server.stop().await?;
         }
     }
+    run.mark_disturbed(cases.iter_mut().flat_map(|case| &mut case.sides));
     let names = args.servers.names();
     let seconds = args.load.seconds.as_secs_f64();
     let connections = args.load.connections;

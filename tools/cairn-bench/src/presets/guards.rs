@@ -113,6 +113,7 @@ pub async fn run(args: &GuardsArgs) -> Result<bool> {
             }
         }
     }
+    run.mark_disturbed(cases.iter_mut().flat_map(|case| &mut case.rounds));
     let report = to_report(args, launcher.cpus, &cases);
     Ok(run.finish(&args.run, &launcher, report))
 }
@@ -147,10 +148,12 @@ fn goals(cases: &[GuardsCase]) -> Vec<Goal> {
     let mut goals = Vec::new();
     for case in cases.iter().filter(|case| case.side == 1) {
         for (guard, guard_name) in GUARDS.into_iter().enumerate().skip(1) {
-            goals.extend(case.shares(guard).map(|(name, value)| {
-                let name = format!("{}.{guard_name}.{name}", case.operation.name());
-                Goal { name, value, bound: GoalBound::AtLeast(0.85) }
-            }));
+            let name = |share| format!("{}.{guard_name}.{share}", case.operation.name());
+            let bound = GoalBound::AtLeast(0.85);
+            let plain = &case.rounds[0];
+            let guarded = &case.rounds[guard];
+            goals.push(guarded.ratio_goal(plain, Metric::Rate, name("throughput"), bound));
+            goals.push(plain.ratio_goal(guarded, Metric::Cpu, name("cpu"), bound));
         }
     }
     goals

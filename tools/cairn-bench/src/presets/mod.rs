@@ -21,7 +21,7 @@ use crate::driver::{LoadMode, LoadTarget, StopCondition};
 use crate::error::Result;
 use crate::flags::LoadArgs;
 use crate::load;
-use crate::measurement::{FailureCounts, Measurement};
+use crate::measurement::{FailureCounts, Measurement, MetricRounds};
 use crate::progress::ProgressLine;
 use crate::request::{DataShape, Operation};
 use crate::server::Server;
@@ -83,6 +83,14 @@ impl PresetRun<'_> {
 
     fn note_other_work(&mut self, share: Option<f64>) {
         self.others_busy = [self.others_busy, share].into_iter().flatten().reduce(f64::max);
+    }
+
+    /// Marks the figures that [`PresetRun::other_work_warning`] says not to trust. Call it after the last window.
+    fn mark_disturbed<'r>(&self, all_rounds: impl IntoIterator<Item = &'r mut MetricRounds>) {
+        let is_disturbed = self.other_work_warning().is_some();
+        for rounds in all_rounds {
+            rounds.is_disturbed = is_disturbed;
+        }
     }
 
     fn other_work_warning(&self) -> Option<String> {

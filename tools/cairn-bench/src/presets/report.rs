@@ -12,7 +12,9 @@ use super::PresetRun;
 use crate::flags::RunArgs;
 use crate::measurement::{FailureCounts, Metric, MetricRounds};
 use crate::server::ServerLauncher;
-use crate::table::{Goal, GoalBound, RoundSummary, TextTable, format_or_dash, format_whole};
+use crate::table::{
+    Goal, GoalBound, RoundSummary, TextTable, UNRELIABLE_MARK, format_or_dash, format_whole, marked,
+};
 
 pub struct PresetReport {
     /// The conditions of the run, in one line.
@@ -64,7 +66,7 @@ impl PresetRun<'_> {
             self.print_table(&report.table.to_string());
             report.goals.iter().for_each(|goal| println!("{goal}"));
         }
-        self.failures.count == 0 && report.goals.iter().all(|goal| goal.is_met().is_some())
+        self.failures.count == 0 && report.goals.iter().all(Goal::is_measured)
     }
 
     /// Prints a table between the warning about other work and the reasons of failures.
@@ -73,6 +75,11 @@ impl PresetRun<'_> {
             println!("{warning}");
         }
         print!("{table}");
+        if table.contains(UNRELIABLE_MARK) {
+            println!(
+                "{UNRELIABLE_MARK} no ratio: other work disturbed it, or a round differs by more than the median"
+            );
+        }
         for (reason, count) in &self.failures.reasons {
             println!("failed {}: {reason}", format_whole(*count as f64));
         }
@@ -110,8 +117,10 @@ pub const WINDOW_COLUMNS: [MetricLayout; 6] = [
 
 /// Returns the cells of [`WINDOW_COLUMNS`]: each median with its spread.
 pub fn window_cells(rounds: &MetricRounds) -> [String; 6] {
-    WINDOW_COLUMNS
-        .map(|column| rounds.summary(column.metric).map_or("-".to_owned(), RoundSummary::format_with_spread))
+    WINDOW_COLUMNS.map(|column| {
+        let figure = rounds.summary(column.metric).map_or("-".to_owned(), RoundSummary::format_with_spread);
+        marked(figure, rounds.is_unreliable(column.metric))
+    })
 }
 
 /// Returns the median, the extremes and all rounds of each of [`WINDOW_COLUMNS`].
@@ -139,8 +148,10 @@ pub fn ratio_table(
 ) -> TextTable {
     let mut table = TextTable::new(1, &["figure", names[0].as_ref(), names[1].as_ref(), "ratio"]);
     for &MetricLayout { metric, label, .. } in rows {
-        let values = [left.median(metric), right.median(metric), right.ratio_to(left, metric)];
-        table.row([label.to_owned()].into_iter().chain(values.map(format_or_dash)).collect());
+        let median =
+            |side: &MetricRounds| marked(format_or_dash(side.median(metric)), side.is_unreliable(metric));
+        let ratio = format_or_dash(right.ratio_to(left, metric));
+        table.row(vec![label.to_owned(), median(left), median(right), ratio]);
     }
     table
 }
@@ -148,7 +159,7 @@ pub fn ratio_table(
 pub fn ratio_goals(rows: &[MetricLayout], [left, right]: &[MetricRounds; 2]) -> Vec<Goal> {
     let goal = |row: &MetricLayout| {
         let (name, bound) = row.goal?;
-        Some(Goal { name: name.to_owned(), value: right.ratio_to(left, row.metric), bound })
+        Some(right.ratio_goal(left, row.metric, name.to_owned(), bound))
     };
     rows.iter().filter_map(goal).collect()
 }

@@ -78,6 +78,7 @@ pub async fn run(args: &ScaleArgs) -> Result<bool> {
     for (side, spec) in sides.iter_mut().zip(&args.servers.specs()) {
         *side = measure_server(args, &mut run, &launcher, spec).await?;
     }
+    run.mark_disturbed(&mut sides);
     let names = args.servers.names();
     let idle_s = args.idle.as_secs_f64();
     let restarts = args.restarts;
