@@ -178,7 +178,7 @@ mod tests {
             let user = || if is_heavy { "heavy".to_owned() } else { format!("user-{}", number % 1000) };
             tracker.record(load, key.as_bytes(), || origin(&user()));
         }
-        let samples = tracker.present().samples;
+        let samples = tracker.present.lock().samples;
         assert!(samples < 12_000, "{samples} samples");
         assert!((950_000..1_050_000).contains(&tracker.end_period(1.0)));
         let load = tracker.recent();
