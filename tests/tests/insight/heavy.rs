@@ -15,7 +15,7 @@ use cairn_tests::{
 use serde_json::{Value, json};
 use std::{
     io::{Read as _, Write as _},
-    process::Stdio,
+    process::{Command, Stdio},
     time::Duration,
 };
 use tokio::task::JoinSet;
