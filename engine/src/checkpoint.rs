@@ -64,7 +64,8 @@ impl Checkpoint {
     pub(crate) fn approach(&self, tree_index: usize, key: &AppendKey) -> Result<Option<LeafAt<'_>>> {
         // A store without a map remembers nothing about its pages.
         let Some(map) = self.source.map() else { return Ok(None) };
-        let (ctx, root) = (&self.ctxs[tree_index], &self.roots[tree_index]);
+        let ctx = &self.ctxs[tree_index];
+        let root = &self.roots[tree_index];
         let leaf = self.branches[tree_index].leaf_of(&self.source, ctx, root, u128::from_be_bytes(*key))?;
         Ok(leaf.inspect(|leaf| prefetch::leaf(map, leaf)))
     }

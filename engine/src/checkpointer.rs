@@ -149,7 +149,8 @@ impl Checkpointer {
         for page in newer {
             self.file.write(page, &[IoSlice::new(&ZEROS)])?;
         }
-        (self.space, self.unread) = (space, None);
+        self.space = space;
+        self.unread = None;
         self.publish_stats(shared);
         shared.size.raise(shared.needs().bytes);
         Ok(true)
@@ -231,6 +232,10 @@ impl Checkpointer {
         let purges_taken = waiting.len();
         let purges = join(waiting, frozen.seq);
         let meta = if planted("meta-from-newest-commit") { state.meta.clone() } else { frozen.meta };
+        // Moving nodes takes space before it frees any, so it waits while checkpoints fail on a full disk.
+        let may_relocate = self.cut_short == 0 && !repeats;
+        let relocation =
+            if may_relocate { self.shrinker.relocation(&self.space, shared.options()) } else { None };
         self.building = Some(CheckpointBuild {
             seq: frozen.seq,
             stamp: frozen.stamp,
@@ -245,10 +250,7 @@ impl Checkpointer {
             at: FoldAt::tree(&state.trees, 0),
             purge_bytes_left: self.purge_bytes(shared.options()),
             purge_budget_rises: self.cut_short == 0 && !tight,
-            relocation: self
-                .shrinker
-                .relocation(&self.space, shared.options())
-                .filter(|_| self.cut_short == 0 && !repeats),
+            relocation,
             rewritten_bytes: 0,
             frozen: frozen.captured,
             repeats,
@@ -478,7 +480,9 @@ impl Checkpointer {
     /// later checkpoints. On a nearly full disk any amount is enough, and so are log entries that a later checkpoint
     /// would release. These also count while a large log rests.
     fn is_untidy(&self, shared: &DbShared) -> bool {
-        let (bytes, holds_log, options) = (self.waiting_bytes(), self.holds_log(shared), shared.options());
+        let bytes = self.waiting_bytes();
+        let holds_log = self.holds_log(shared);
+        let options = shared.options();
         let file = self.space.len_pages() * PAGE_BYTES as u64;
         let untidy = if shared.tight.load(Ordering::Relaxed) {
             bytes > 0 || holds_log

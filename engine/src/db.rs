@@ -193,12 +193,13 @@ impl Db {
         )));
         self.shared().publish(|next| {
             let captured = std::mem::replace(&mut next.active, fresh);
-            let (seq, stamp, meta) = (next.seq, next.stamp, next.meta.clone());
-            next.frozen = Some(FrozenOverlay { captured, seq, stamp, meta });
+            next.frozen =
+                Some(FrozenOverlay { captured, seq: next.seq, stamp: next.stamp, meta: next.meta.clone() });
         });
         self.shared().frozen_seq.store(state.seq.0, Ordering::Release);
         self.0.waiting_since_ms.store(NEVER, Ordering::Relaxed);
-        drop((hold, writer));
+        drop(hold);
+        drop(writer);
         Ok(true)
     }
 

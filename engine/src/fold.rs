@@ -161,7 +161,8 @@ impl CheckpointBuild {
 
     fn fold_append(&mut self, tools: FoldContext<'_>, tree_index: usize, from: usize) -> Result<()> {
         let len = self.frozen.append_lens[tree_index];
-        let (output, next) = (Cell::new(0), Cell::new(from));
+        let output = Cell::new(0);
+        let next = Cell::new(from);
         let log = self.frozen.overlay.append_log(tree_index);
         let entries = (from..len).map_while(|i| {
             if output.get() >= SLICE_BYTES {
@@ -223,20 +224,25 @@ impl CheckpointBuild {
         if std::mem::take(&mut self.purge_budget_rises) {
             self.purge_bytes_left = self.purge_bytes_left.max(tools.space.taken_pages() * PAGE_BYTES as u64);
         }
-        let due = self.purges.iter().rposition(|purge| purge.after <= self.seq);
-        let (Some(due), true) = (due, self.purge_bytes_left > 0) else {
-            self.at = FoldAt::Relocation;
-            return Ok(0);
+        let due = match self.purges.iter().rposition(|purge| purge.after <= self.seq) {
+            Some(due) if self.purge_bytes_left > 0 => due,
+            _ => {
+                self.at = FoldAt::Relocation;
+                return Ok(0);
+            }
         };
         let PendingPurge { tree_index, request, .. } = &self.purges[due];
-        let (tree_index, root) = (*tree_index, self.roots[*tree_index]);
+        let tree_index = *tree_index;
+        let root = self.roots[tree_index];
         // All keys are read before the first node is replaced: an extent that this build wrote and freed is reused at
         // once.
         let keys = match &**request {
             PurgeRequest::Keys(keys) => keys[..keys.len().min(SLICE_KEYS)].to_vec(),
             PurgeRequest::Below(bound) => self.first_keys(tree_index, bound)?,
         };
-        let (output, replaced, done) = (Cell::new(0), Cell::new(0), Cell::new(0));
+        let output = Cell::new(0);
+        let replaced = Cell::new(0);
+        let done = Cell::new(0);
         let stop = self.purge_bytes_left.min(SLICE_BYTES);
         let replaced_max = tools.budget_bytes.max(SLICE_REPLACED_BYTES_MIN);
         let some = keys.iter().map_while(|key| {
@@ -283,13 +289,17 @@ impl CheckpointBuild {
             self.at = FoldAt::Done;
             return Ok(());
         };
-        let (Some((tree_index, from)), true) = (&walk.at, walk.bytes_left > 0 && !walk.spilled) else {
-            self.at = FoldAt::Done;
-            return Ok(());
+        let may_write = walk.bytes_left > 0 && !walk.spilled;
+        let (tree_index, from) = match &walk.at {
+            Some((tree_index, from)) if may_write => (*tree_index, from),
+            _ => {
+                self.at = FoldAt::Done;
+                return Ok(());
+            }
         };
-        let tree_index = *tree_index;
         let tail = FileTail { floor: PageId::new(walk.floor), blobs: walk.blobs, from };
-        let (output, spilled) = (Cell::new(0), Cell::new(false));
+        let output = Cell::new(0);
+        let spilled = Cell::new(false);
         let stop = walk.bytes_left.min(SLICE_BYTES);
         let mut read = 0;
         let mut more = |pages| {

@@ -36,7 +36,8 @@ impl LogSize {
     /// # Errors
     /// As [`Wal::rest`].
     pub fn adjust(&mut self, db: &Db, wal: &Wal, now_ms: u64) -> Result<bool> {
-        let (log, shared) = (wal.stats(), db.shared());
+        let log = wal.stats();
+        let shared = db.shared();
         let seq = shared.folded_seq().0;
         if seq != self.checkpoint.0 {
             self.checkpoint = (seq, log.written_bytes);

@@ -138,7 +138,9 @@ impl TreeRoot {
     /// Decodes a root. Returns `None` if the bytes contradict each other.
     pub fn decode(bytes: &[u8; TREE_ROOT_BYTES]) -> Option<TreeRoot> {
         let ptr_bytes = bytes[..NODE_PTR_BYTES].first_chunk().expect("the slice has 28 bytes");
-        let (height, entries, logical) = (bytes[28], le64(bytes, 32), le64(bytes, 40));
+        let height = bytes[28];
+        let entries = le64(bytes, 32);
+        let logical = le64(bytes, 40);
         if bytes[29..32] != [0; 3] {
             return None;
         }

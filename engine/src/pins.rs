@@ -79,8 +79,11 @@ impl SnapshotPins {
         pins.retain_mut(|watched| {
             let Some(pin) = watched.pin.upgrade() else { return false };
             let frames = pin.frames.load(Ordering::Relaxed);
-            let since = watched.moved_ms.filter(|_| frames == watched.frames).unwrap_or(now_ms);
-            (watched.frames, watched.moved_ms) = (frames, Some(since));
+            if frames != watched.frames {
+                watched.frames = frames;
+                watched.moved_ms = Some(now_ms);
+            }
+            let since = *watched.moved_ms.get_or_insert(now_ms);
             let reason = if now_ms.saturating_sub(since) >= stall_ms {
                 "no frame of it was read for too long"
             } else if too_much && Some(pin.seq) == oldest {

@@ -31,7 +31,8 @@ pub(crate) fn values<'v>(values: &[Option<&'v [u8]>]) -> impl Iterator<Item = Op
 /// Loads the keys of a leaf, and the place where the wanted value probably is.
 #[inline]
 pub(crate) fn leaf(map: &MapView, leaf: &LeafAt<'_>) {
-    let (start, bytes) = (leaf.ptr.page.byte_offset(), usize::from(leaf.ptr.npages) * PAGE_BYTES);
+    let start = leaf.ptr.page.byte_offset();
+    let bytes = usize::from(leaf.ptr.npages) * PAGE_BYTES;
     let guess = KEYS_BYTES + (leaf.share_before * bytes.saturating_sub(KEYS_BYTES) as f32) as usize;
     map.prefetch(start + guess as u64, GUESS_BYTES);
     map.prefetch(start, KEYS_BYTES);

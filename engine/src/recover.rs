@@ -83,7 +83,8 @@ pub(crate) fn create(
     let vfs = &options.vfs;
     vfs.create_dir(dir).map_err(|e| Error::io("create", dir, None, e))?;
     let lock = lock(dir, options)?;
-    let (temp, path) = (dir.join(TEMP_NAME), dir.join(FILE_NAME));
+    let temp = dir.join(TEMP_NAME);
+    let path = dir.join(FILE_NAME);
     if exists(&path, options)? {
         return Err(Error::io("create", &path, None, std::io::ErrorKind::AlreadyExists.into()));
     }
@@ -415,7 +416,8 @@ pub(crate) fn match_schema(
     let known = |id: &u8| trees.schema().iter().any(|tree| tree.id == *id);
     if let Some((id, _)) = slot.roots.iter().find(|(id, _)| !known(id)) {
         let ids: Vec<String> = trees.schema().iter().map(|tree| tree.id.to_string()).collect();
-        let (found, supported) = (id.to_string(), ids.join(", "));
+        let found = id.to_string();
+        let supported = ids.join(", ");
         let file = file.path().to_path_buf();
         return Err(FormatMismatch { file, what: "tree".into(), found, supported }.into());
     }

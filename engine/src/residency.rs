@@ -66,7 +66,8 @@ impl Residency {
 
     #[inline]
     fn advance(&self, now_ms: u64) -> u64 {
-        let (tick, latest) = (now_ms / TICK_MS, self.tick.load(Relaxed));
+        let tick = now_ms / TICK_MS;
+        let latest = self.tick.load(Relaxed);
         if tick > latest {
             self.tick.fetch_max(tick, Relaxed);
         }
@@ -76,7 +77,8 @@ impl Residency {
     #[inline]
     fn group_contains(&self, map: &MapView, group: u64, wanted: u64, tick: u64) -> bool {
         let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
-        let (slot, tag) = (&slots[(group % SLOTS) as usize], group / SLOTS % (1 << TAG_BITS));
+        let slot = &slots[(group % SLOTS) as usize];
+        let tag = group / SLOTS % (1 << TAG_BITS);
         let known = slot.load(Relaxed);
         let age = tick.wrapping_sub(known >> TICK_AT) & (u64::MAX >> TICK_AT);
         let is_fresh = age == 0 || age < WARM_TICKS && tick >= self.cold_until.load(Relaxed);

@@ -32,7 +32,8 @@ pub(crate) fn scan<'a>(
     });
     let mut newer = MemoryLayers { layers: layers.collect(), first: 0 };
     newer.choose();
-    let (source, root) = (checkpoint.source().tallied(), &checkpoint.roots[tree_index]);
+    let source = checkpoint.source().tallied();
+    let root = &checkpoint.roots[tree_index];
     let mut goes_on = tree::scan(&source, checkpoint.ctx(tree_index), root, bounds, |key, value| {
         while let Some(order) = newer.key().map(|new| new.cmp(key)).filter(|order| order.is_le()) {
             let goes_on = newer.show(&mut see)?;

@@ -127,7 +127,8 @@ impl Db {
         let name = self.shared().trees().schema()[tree_index].name;
         let medium = DirectSource::new(checkpoint.source().file());
         let mut visitor = DamageCollector { tree: name, scrubbed };
-        let (ctx, root) = (checkpoint.ctx(tree_index), &checkpoint.roots[tree_index]);
+        let ctx = checkpoint.ctx(tree_index);
+        let root = &checkpoint.roots[tree_index];
         let done = tree::scrub(&medium, ctx, root, part, &mut visitor);
         let tree::ScrubResult { pages, reread, next } = done.expect("the reporter ends no walk");
         scrubbed.bytes += pages * PAGE_BYTES as u64;

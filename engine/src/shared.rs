@@ -138,7 +138,8 @@ impl DbShared {
     /// Returns an empty overlay that ends where the newest checkpoint ends.
     pub(crate) fn nothing_to_fold(&self) -> FrozenOverlay {
         let state = self.published();
-        let (stamp, meta) = (state.checkpoint.stamp, state.checkpoint.meta.clone());
+        let stamp = state.checkpoint.stamp;
+        let meta = state.checkpoint.meta.clone();
         let captured = OverlayView::new(Arc::new(Overlay::new(&state.trees, stamp, Arc::clone(&self.holds))));
         FrozenOverlay { captured, seq: self.folded_seq(), stamp, meta }
     }
@@ -160,7 +161,8 @@ impl DbShared {
         let mut next = PublishedState::clone(&slot);
         let out = change(&mut next);
         let before = std::mem::replace(&mut *slot, Arc::new(next));
-        drop((hold, slot));
+        drop(hold);
+        drop(slot);
         // Dropped outside the lock, because this may free a whole overlay.
         drop(before);
         out

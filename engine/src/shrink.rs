@@ -128,7 +128,8 @@ impl Shrinker {
             ShrinkUrgency::Background if !idle => self.taken * HEADROOM_CHECKPOINTS,
             _ => 0,
         };
-        let (used, cut) = (space.stats().used, cut_pages(options));
+        let used = space.stats().used;
+        let cut = cut_pages(options);
         let goal = used * GOAL_PERCENT / 100 + headroom;
         // Rounds down, unless the pages in use, with the file's own pages, would then not fit.
         (goal - goal % cut).max(space::pages_of_file(used).next_multiple_of(cut))

@@ -94,7 +94,8 @@ pub fn rebuild_space_map(dir: &Path, schema: Schema, options: &Options) -> Resul
     // every checkpoint that a start could return to has one.
     let (db, _) = Db::open(dir, schema, options.clone())?;
     for _ in 0..REUSE_AFTER {
-        let (meta, stamp) = (db.view().meta().clone(), db.view().stamp());
+        let meta = db.view().meta().clone();
+        let stamp = db.view().stamp();
         db.begin()?.commit(meta, stamp)?;
         db.checkpoint()?;
     }

@@ -172,12 +172,13 @@ impl TreeFile {
 
     /// Ends a write at each multiple of [`FOLIO_BYTES_MAX`].
     fn write_in_folios(&self, parts: &[IoSlice<'_>], mut offset: u64) -> std::io::Result<()> {
-        let (mut pieces, mut end) = (Vec::new(), offset);
+        let mut pieces = Vec::new();
+        let mut end = offset;
         for mut part in parts.iter().map(|part| &part[..]) {
             while !part.is_empty() {
                 let free_bytes = FOLIO_BYTES_MAX - (end % FOLIO_BYTES_MAX as u64) as usize;
-                let piece;
-                (piece, part) = part.split_at(free_bytes.min(part.len()));
+                let (piece, rest) = part.split_at(free_bytes.min(part.len()));
+                part = rest;
                 pieces.push(IoSlice::new(piece));
                 end += piece.len() as u64;
                 if piece.len() == free_bytes {
@@ -192,7 +193,8 @@ impl TreeFile {
 
     /// Lets pages that are about to be written leave the page cache after the next sync.
     pub(crate) fn evict_after_sync(&self, first: PageId, bytes: u64) {
-        let (mut ranges, start) = (self.cold_writes(), first.byte_offset());
+        let mut ranges = self.cold_writes();
+        let start = first.byte_offset();
         match ranges.last_mut() {
             Some(last) if last.end == start => last.end += bytes,
             _ => ranges.push(start..start + bytes),
@@ -234,10 +236,11 @@ impl TreeFile {
     /// was written.
     pub(crate) fn reserve(&self, from: u64, to: u64) -> Result<()> {
         self.healthy()?;
-        let (from, bytes) = (from * PAGE_BYTES as u64, (to - from) * PAGE_BYTES as u64);
-        match self.file.allocate(from, bytes) {
+        let offset = from * PAGE_BYTES as u64;
+        let bytes = (to - from) * PAGE_BYTES as u64;
+        match self.file.allocate(offset, bytes) {
             Ok(()) => Ok(()),
-            Err(source) => match Error::io("allocate", &self.path, Some(from), source) {
+            Err(source) => match Error::io("allocate", &self.path, Some(offset), source) {
                 full @ Error::NoSpace { .. } => Err(full),
                 other => {
                     self.poisoned.get_or_init(|| other.poison(&self.path));
@@ -251,7 +254,8 @@ impl TreeFile {
     /// to record it.
     pub(crate) fn punch(&self, first: u64, n: u64) -> Result<bool> {
         self.healthy()?;
-        let (offset, bytes) = (first * PAGE_BYTES as u64, n * PAGE_BYTES as u64);
+        let offset = first * PAGE_BYTES as u64;
+        let bytes = n * PAGE_BYTES as u64;
         match self.file.punch(offset, bytes) {
             Ok(()) => {
                 count(&self.counters.bytes_punched, bytes);
@@ -331,7 +335,8 @@ impl FileSource {
         if mode::current() != ReadMode::Uncached {
             return Ok(None);
         }
-        let (offset, len) = (first.byte_offset(), npages as usize * PAGE_BYTES);
+        let offset = first.byte_offset();
+        let len = npages as usize * PAGE_BYTES;
         let is_absent = self.map_of(first, npages).is_some_and(|map| !map.is_resident(offset, len));
         mode::set_reads_cold_data(is_absent);
         if !is_absent {
@@ -434,7 +439,8 @@ impl PageSource for FileSource {
 
     fn read_ahead(&self, first: PageId, npages: u32) -> bool {
         let Some(map) = self.map_of(first, npages) else { return false };
-        let (offset, len) = (first.byte_offset(), npages as usize * PAGE_BYTES);
+        let offset = first.byte_offset();
+        let len = npages as usize * PAGE_BYTES;
         let is_absent = match mode::current() {
             ReadMode::Waiting(now_ms) | ReadMode::Requesting(now_ms) => {
                 self.misses(map, first, npages, now_ms)
@@ -449,7 +455,8 @@ impl PageSource for FileSource {
 
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
         let Some(map) = self.map_of(first, npages) else { return Ok(()) };
-        let (offset, len) = (first.byte_offset(), npages as usize * PAGE_BYTES);
+        let offset = first.byte_offset();
+        let len = npages as usize * PAGE_BYTES;
         let load = || self.file.with_retries(offset, |offset| map.probe(offset, len));
         let mode = mode::current();
         if !mode.now_ms().is_some_and(|now_ms| self.misses(map, first, npages, now_ms)) {
@@ -523,7 +530,8 @@ mod tests {
 
     #[test]
     fn pages_after_the_last_that_there_can_be_are_not_read_and_end_nothing() {
-        let (vfs, path) = (SimVfs::new(), Path::new("/data/tree"));
+        let vfs = SimVfs::new();
+        let path = Path::new("/data/tree");
         vfs.create_dir(Path::new("/data")).expect("memory");
         let handle = vfs.open(path, OpenHow::CreateNew).expect("memory");
         let file = TreeFile::new(handle, path);

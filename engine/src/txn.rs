@@ -118,7 +118,8 @@ impl<'db> WriteTxn<'db> {
     /// If the applied index goes back: the caller has already reported the higher one as applied.
     pub fn commit(mut self, meta: CommitMeta, stamp: u64) -> Result<CommitSeq> {
         if meta.owner.len() > OWNER_META_BYTES_MAX {
-            let (bytes, bytes_max) = (meta.owner.len() as u64, OWNER_META_BYTES_MAX as u64);
+            let bytes = meta.owner.len() as u64;
+            let bytes_max = OWNER_META_BYTES_MAX as u64;
             return Err(Error::TooLarge { what: "owner meta", bytes, bytes_max });
         }
         let before = self.view.meta.applied_index;

@@ -58,7 +58,8 @@ impl View {
                     *leaf = self.0.checkpoint.approach(tree_index, key)?;
                 }
             }
-            let (mut held, mut values) = ([const { None }; READS_TOGETHER], [None; READS_TOGETHER]);
+            let mut held = [const { None }; READS_TOGETHER];
+            let mut values = [None; READS_TOGETHER];
             for (((key, leaf), value), held) in keys.iter().zip(leaves).zip(&mut values).zip(&mut held) {
                 *value = logs().find_map(|(log, len)| log.get(len, key)).map(|value| &value[..]);
                 if value.is_none() {

@@ -120,7 +120,8 @@ impl PageSink for QueueSink<'_> {
                 self.space.take(npages.into()).expect("the file grew by what is needed")
             }
         };
-        if let Some(spilled) = self.spilled.filter(|_| page.get() + u64::from(npages) > self.space.floor()) {
+        let is_in_tail = page.get() + u64::from(npages) > self.space.floor();
+        if is_in_tail && let Some(spilled) = self.spilled {
             spilled.set(true);
         }
         if let Some((from, to)) = self.space.unreserved(page, npages.into()) {

@@ -193,7 +193,8 @@ fn meta_at(source: &impl ReadAt, bytes: u64, offset: u64) -> Result<Option<MetaP
         let size = meta.page_bytes as usize;
         size.is_power_of_two() && PAGE_BYTES_ALLOWED.contains(&size)
     });
-    Ok(meta.filter(|_| head.flags & META != 0))
+    let is_meta_page = head.flags & META != 0;
+    Ok(if is_meta_page { meta } else { None })
 }
 
 enum BucketRoot {
@@ -289,7 +290,8 @@ impl TreePage {
 
     /// The first element whose key is not below `key`, and whether it is that key.
     fn find(&self, key: &[u8]) -> Result<(usize, bool)> {
-        let (mut from, mut to) = (0, self.count);
+        let mut from = 0;
+        let mut to = self.count;
         while from < to {
             let middle = from + (to - from) / 2;
             match self.key(middle)?.cmp(key) {
@@ -314,7 +316,8 @@ pub struct Cursor<'b, 'a, R> {
 impl<R: ReadAt> Cursor<'_, '_, R> {
     /// Goes to before the first pair whose key is not below `key`.
     pub fn seek(&mut self, key: &[u8]) -> Result<()> {
-        (self.begun, self.last_key) = (true, None);
+        self.begun = true;
+        self.last_key = None;
         self.path.clear();
         let mut node = self.bucket.root()?;
         loop {
@@ -351,7 +354,8 @@ impl<R: ReadAt> Cursor<'_, '_, R> {
             *at += 1;
             if node.is_leaf {
                 let element = node.pair(index)?;
-                let (id, key) = (node.id, &node.bytes[element.key.clone()]);
+                let id = node.id;
+                let key = &node.bytes[element.key.clone()];
                 if self.last_key.as_deref().is_some_and(|last| last >= key) {
                     return damaged(id, "its keys are not in order");
                 }

@@ -260,7 +260,8 @@ impl TreeBuilder {
         if level == self.branches.len() {
             self.branches.push(OpenBranch::default());
         }
-        let (OpenBranch { run, waiting }, keep) = (&mut self.branches[level], pages.out.is_some());
+        let OpenBranch { run, waiting } = &mut self.branches[level];
+        let keep = pages.out.is_some();
         let Some((waiting_key, waiting_id)) = waiting.take() else {
             if run.elements.len() < 2 || run.has_capacity(key.len()) {
                 return run.push(key, 0, id, keep);
@@ -351,7 +352,8 @@ impl OpenPage {
     /// Writes the page, empties the run, and answers the number of the page.
     fn write(&mut self, kind: u16, pages: &mut PageWriter<'_>) -> Result<u64, WriteError> {
         assert!(kind == LEAF || self.elements.len() >= 2, "a branch has two children at least");
-        let (id, count) = (pages.next, self.bytes().div_ceil(PAGE_BYTES));
+        let id = pages.next;
+        let count = self.bytes().div_ceil(PAGE_BYTES);
         pages.next += count as u64;
         if let Some(out) = &mut pages.out {
             let elements = u16::try_from(self.elements.len()).expect("all elements but one fit into 68 KiB");

@@ -300,7 +300,8 @@ impl<'s> Batch<'s> {
         };
         let lease = op.lease.unwrap_or_else(|| life.map_or(0, |life| life.lease));
         self.put_pair(&op.key, value, lease, before.as_ref())?;
-        let prev_kv = prev_kv.filter(|_| op.prev_kv);
+        // The record may have been read only to keep its value.
+        let prev_kv = if op.prev_kv { prev_kv } else { None };
         Ok(PutDone { revision: self.revision_under_way(), prev_kv })
     }
 
@@ -335,7 +336,7 @@ impl<'s> Batch<'s> {
             create,
             version,
             sub: at.sub,
-            prev: prev.filter(|_| life.is_some()),
+            prev: if life.is_some() { prev } else { None },
         });
         Ok(())
     }
@@ -354,7 +355,8 @@ impl<'s> Batch<'s> {
         self.meta.revision = at.main;
         let found = self.txn.get(&IDX, kv.key)?;
         let before = found.as_deref().map(cell_of).transpose()?;
-        let (old, prev) = (before.and_then(|cell| cell.life), before.map(|cell| cell.newest));
+        let old = before.and_then(|cell| cell.life);
+        let prev = before.map(|cell| cell.newest);
         let (stored, create, version, life) = if delete {
             let (create, version) = old.map_or((at.main, 1), |life| (life.create, life.version));
             (StoredPair::tombstone(kv.key, at.main), create, version, None)
@@ -382,7 +384,8 @@ impl<'s> Batch<'s> {
 
     /// Sets the revisions of a loaded store.
     pub(crate) fn end_load(&mut self, revision: i64, compact: i64) {
-        (self.meta.revision, self.meta.compact) = (revision, compact);
+        self.meta.revision = revision;
+        self.meta.compact = compact;
     }
 
     /// Writes a deletion of all keys of an interval. They are in `parts` of the interval, which are sorted.
@@ -391,7 +394,9 @@ impl<'s> Batch<'s> {
             self.tally.ranges(1);
         }
         self.tally.delete();
-        if let ([KeyRange { key, end: RangeEnd::Single }], false) = (parts, op.prev_kv) {
+        if !op.prev_kv
+            && let [KeyRange { key, end: RangeEnd::Single }] = parts
+        {
             // One key needs no walk.
             let deleted = i64::from(self.delete_key(key)?);
             return Ok(DeleteDone { revision: self.revision_under_way(), deleted, prev_kvs: Vec::new() });
@@ -428,7 +433,8 @@ impl<'s> Batch<'s> {
         let StoredPair { record, key: stored_key, message } = StoredPair::tombstone(key, at.main);
         self.txn.append(&REV, at.to_key(), record);
 
-        let (create, version, prev) = (life.create, life.version, Some(before.newest));
+        let LiveKey { create, version, .. } = life;
+        let prev = Some(before.newest);
         let entry = hist::HistEntry { key: Some(key), delete: true, prev, create, version };
         self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
 

@@ -16,6 +16,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use cairn_engine::Result;
 
+use crate::cell::LiveKey;
 use crate::index::{KeyVersion, KeyWalk, TreeSource, find, record_at};
 use crate::kv::{KvRef, pair_of};
 use crate::ops::{Compare, CompareResult, CompareTarget, KeyRange, RangeEnd};
@@ -76,7 +77,7 @@ fn with_pair<T: TreeSource, R>(
 ) -> Result<R> {
     match found.life {
         Some(life) if !value => {
-            let (create, version, lease) = (life.create, life.version, life.lease);
+            let LiveKey { create, version, lease, .. } = life;
             Ok(inspect(KvRef { create, modified: found.revision.main, version, lease, ..NOTHING }))
         }
         _ => Ok(inspect(pair_of(&record_at(trees, found.revision)?)?)),
@@ -289,7 +290,8 @@ impl<'c> CompareSweep<'c> {
     /// Marks a compare as the first known failure of its list. The results of later compares in the list no longer
     /// matter.
     fn fail(&mut self, i: usize) {
-        let (list, position) = (self.ranged[i].list, self.ranged[i].position);
+        let list = self.ranged[i].list;
+        let position = self.ranged[i].position;
         if self.ranged[i].decided {
             return;
         }

@@ -59,7 +59,8 @@ impl GarbageSet {
     /// part follows.
     fn pack(&mut self) {
         self.unpacked.sort_unstable();
-        let (mut run, mut main) = (Vec::with_capacity(4 * self.unpacked.len()), 0);
+        let mut run = Vec::with_capacity(4 * self.unpacked.len());
+        let mut main = 0;
         for revision in self.unpacked.drain(..) {
             varint::put(&mut run, (revision.main.abs_diff(main) << 1) | u64::from(revision.sub != 0));
             if revision.sub != 0 {

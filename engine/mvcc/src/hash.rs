@@ -69,7 +69,9 @@ impl Reader {
     /// compact revision until it is done.
     pub fn hash_scan(&self, revision: i64) -> Result<HashScan, OpError> {
         // Compact(0) leaves a hash for revision 0. Here 0 means the current revision, so that hash must not match.
-        if let Some(done) = self.shared.hashes.get(revision).filter(|_| revision != 0) {
+        if revision != 0
+            && let Some(done) = self.shared.hashes.get(revision)
+        {
             let revision = self.revision()?;
             return Ok(HashScan::known(HashDone { revision, ..done }));
         }

@@ -86,7 +86,8 @@ fn hash_records(
             break;
         }
         snapshot.count_scanned()?;
-        let (bytes, is_recent) = (value.len() as u64, revision.main > horizon);
+        let bytes = value.len() as u64;
+        let is_recent = revision.main > horizon;
         slice.bytes += bytes;
         slice.cost += bytes.max(if is_recent { RECORD_COST_MIN } else { LOOKUP_COST_MIN });
         let record = RevisionRecord::new(value.clone());

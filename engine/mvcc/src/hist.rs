@@ -58,6 +58,12 @@ impl<'a> HistEntry<'a> {
         out
     }
 
+    /// Returns the revision of the pair that this change replaced or deleted. A put that creates a key has none: its
+    /// link leads to a tombstone.
+    pub(crate) fn replaced(&self) -> Option<Revision> {
+        if self.creates() { None } else { self.prev }
+    }
+
     /// Decodes an entry. Returns `None` if the bytes are not an entry of revision `at`.
     pub(crate) fn decode(at: Revision, bytes: &'a [u8]) -> Option<HistEntry<'a>> {
         let (&flags, mut rest) = bytes.split_first()?;

@@ -84,7 +84,10 @@ impl Reader {
     /// [`OpError::FutureRevision`] if revision `main - 1` does not exist.
     pub fn pair_before(&self, main: i64, event: &Event) -> Result<Option<Bytes>, OpError> {
         let creates = event.kind == EventKind::Put && event.create == main;
-        let Some(newest) = event.prev.filter(|_| !creates) else { return Ok(None) };
+        if creates {
+            return Ok(None);
+        }
+        let Some(newest) = event.prev else { return Ok(None) };
         let pair = self.read_at(main - 1).and_then(|reading| {
             let pair = newest_before(&reading.snapshot, main, newest);
             reading.end(pair)
@@ -129,7 +132,8 @@ impl HistoryScan<'_> {
         let mut cursor = view.cursor(&HIST);
         cursor.seek(&Revision::new(from.max(0), 0).to_key());
         let mut main = from;
-        let (mut events, mut loaded) = (Vec::new(), None);
+        let mut events = Vec::new();
+        let mut loaded = None;
         while let Some((key, value)) = cursor.next()? {
             let revision = revision_of("hist", key)?;
             if revision.main > to {
@@ -171,7 +175,7 @@ impl HistoryScan<'_> {
                     create: entry.create,
                     version: entry.version,
                     sub: revision.sub,
-                    prev: entry.prev.filter(|_| !entry.creates()),
+                    prev: entry.replaced(),
                 });
             }
         }

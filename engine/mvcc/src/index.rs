@@ -125,8 +125,14 @@ impl<'a> ReaderView<'a> {
         counters: Option<&'a SharedCounts>,
         scheduler: Option<&'a dyn ReadScheduler>,
     ) -> Self {
-        let (view, steps, scanned) = (RefCell::new(db.view()), StdCell::new(0), StdCell::new(0));
-        ReaderView { db, view, steps, scanned, counters, scheduler }
+        ReaderView {
+            db,
+            view: RefCell::new(db.view()),
+            steps: StdCell::new(0),
+            scanned: StdCell::new(0),
+            counters,
+            scheduler,
+        }
     }
 
     /// Returns the number of keys, changes and records that were looked at.
@@ -347,7 +353,8 @@ pub(crate) fn each_key(
     // The key at which the walk continues in a newer view.
     let mut next: Option<Vec<u8>> = None;
     loop {
-        let (from, mut steps) = (next.take(), 0);
+        let from = next.take();
+        let mut steps = 0;
         snapshot.scan(&IDX, (from.as_deref().map_or(low, Bound::Included), high), |key, cell| {
             if steps == STEPS_A_VIEW {
                 next = Some(key.to_vec());
@@ -475,13 +482,15 @@ pub(crate) fn count(
         return Ok(0);
     }
     let (weight, stamp) = snapshot.view().weight(&IDX, lo, keys.upper())?;
-    let (weight, stamp) = (signed(weight), signed(stamp));
+    let weight = signed(weight);
+    let stamp = signed(stamp);
     let weighed_at = Revision::end_of(stamp);
     if weighed_at <= at {
         return Ok(weight);
     }
     let view = snapshot.view_of(stamp);
-    let (from, to) = (at.to_key(), weighed_at.to_key());
+    let from = at.to_key();
+    let to = weighed_at.to_key();
     let (changes, _) = view.weight(&HIST, Bound::Excluded(&from), Bound::Included(&to))?;
     if signed(changes) <= weight {
         return Ok(weight - born_since(snapshot, &view, keys, lo, at, weighed_at)?);

@@ -369,7 +369,8 @@ impl ContentChecker<'_> {
     /// Checks that each cell leads to the record of its newest revision, and agrees with it.
     fn index(&mut self) -> Result<()> {
         let InspectedStore { view, meta } = self.stored;
-        let (mut live_bytes, mut attached) = (0, 0);
+        let mut live_bytes = 0;
+        let mut attached = 0;
         let mut cells = view.cursor(&IDX);
         while let Some((key, value)) = cells.next()? {
             (self.tick)()?;

@@ -79,7 +79,8 @@ impl KeySet {
                 break;
             }
             self.end_by_start.remove(&s);
-            (start, end) = (start.min(s), end.max(e));
+            start = start.min(s);
+            end = end.max(e);
         }
         self.end_by_start.insert(start, end);
     }
@@ -87,7 +88,8 @@ impl KeySet {
     /// Removes one key.
     pub fn remove(&mut self, key: &[u8]) {
         let Some((start, end)) = self.around(key) else { return };
-        let (start, end) = (start.clone(), end.clone());
+        let start = start.clone();
+        let end = end.clone();
         if start[..] == *key {
             self.end_by_start.remove(&start);
         } else {

@@ -113,7 +113,8 @@ impl Loader {
     /// revision.
     pub fn finish(mut self, revision: i64) -> Result<(), LoadError> {
         if revision < self.last.main.max(self.compact).max(1) {
-            let (revision, why) = (Revision::new(revision, 0), "the store cannot end before its changes do");
+            let revision = Revision::new(revision, 0);
+            let why = "the store cannot end before its changes do";
             return Err(LoadError::Refused { revision, why });
         }
         if revision > REVISION_MAX {

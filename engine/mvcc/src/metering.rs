@@ -72,7 +72,8 @@ impl Batch<'_> {
         let Some(key) = self.meters.get(prefix).and_then(|meter| meter.uncounted.clone()) else {
             return Ok(());
         };
-        let (mut counted, mut uncounted) = (PrefixUsage::default(), None);
+        let mut counted = PrefixUsage::default();
+        let mut uncounted = None;
         self.each_under(prefix, &KeyRange { key, end: RangeEnd::FromKey }, |key, usage| {
             if counted.keys == keys_max {
                 uncounted = Some(Bytes::copy_from_slice(key));
@@ -145,8 +146,11 @@ impl Batch<'_> {
     fn growth_by_puts(&self, plan: &WritePlan<'_>) -> Result<BTreeMap<&Bytes, PrefixUsage>, Error> {
         let mut growths = BTreeMap::<_, PrefixUsage>::new();
         for (key, value_len) in &plan.puts {
+            let Some(value_len) = value_len else { continue };
             let mut prefixes = self.meters.prefixes_of(key).peekable();
-            let (Some(value_len), Some(_)) = (value_len, prefixes.peek()) else { continue };
+            if prefixes.peek().is_none() {
+                continue;
+            }
             // A key that the request also deletes is subtracted with the deletions.
             let found = if plan.deleted.contains(key) { None } else { self.trees().get(&IDX, key)? };
             let before = PrefixUsage::of_cell(key, found.as_deref().map(cell_of).transpose()?.as_ref());

@@ -37,7 +37,8 @@ impl Batch<'_> {
                     if *delete {
                         batch.delete_key(kv.key)?;
                     } else {
-                        let (key, value) = (Bytes::copy_from_slice(kv.key), Bytes::copy_from_slice(kv.value));
+                        let key = Bytes::copy_from_slice(kv.key);
+                        let value = Bytes::copy_from_slice(kv.value);
                         batch.write_put(&PutOp {
                             key,
                             value: Some(value),
@@ -91,7 +92,8 @@ impl Batch<'_> {
                 return Ok(false);
             }
             // The stale keys end in the first new revision, after that revision's own changes.
-            let (next, compact) = (batch.revision() + 1, batch.compact_revision());
+            let next = batch.revision() + 1;
+            let compact = batch.compact_revision();
             let (first, rest) =
                 survivors.split_at(survivors.partition_point(|change| change.revision.main == next));
             first.iter().try_for_each(|change| batch.load(*change, NEVER_COMPACTED))?;

@@ -85,7 +85,8 @@ impl Reader {
     pub fn range_in_parts(&self, op: &RangeOp, first_bytes_max: usize) -> Result<RangeParts, OpError> {
         self.shared.counters.add(&Counts { ranges: 1, ..Counts::default() });
         let reading = self.read_at(op.revision)?;
-        let (at, revision) = (Revision::end_of(reading.hold.main()), reading.meta.revision);
+        let at = Revision::end_of(reading.hold.main());
+        let revision = reading.meta.revision;
         let measured = reading.end(measure(&reading.snapshot, op, at, revision, first_bytes_max))?;
         Ok(RangeParts { range: DeferredRange { op: op.clone(), at, revision, hold: reading.hold }, measured })
     }
@@ -96,7 +97,8 @@ impl Reader {
     /// As [`Reader::range`].
     pub fn range_bytes(&self, op: &RangeOp) -> Result<u64, OpError> {
         let reading = self.read_at(op.revision)?;
-        let (at, revision) = (Revision::end_of(reading.hold.main()), reading.meta.revision);
+        let at = Revision::end_of(reading.hold.main());
+        let revision = reading.meta.revision;
         Ok(reading.end(measure(&reading.snapshot, op, at, revision, 0))?.field_bytes)
     }
 
@@ -227,10 +229,12 @@ fn measure(
         return Ok(measured);
     }
     let mut first = PartBudget { bytes_max: first_bytes_max, bytes: 0, ended: false };
-    let (order, mut kvs) = (PairOrder::from(op), PairCollector::for_part(snapshot, first_bytes_max));
+    let order = PairOrder::from(op);
+    let mut kvs = PairCollector::for_part(snapshot, first_bytes_max);
     if order == PairOrder::Ranked {
         let SortedPairs { pairs, count, more } = ranked(snapshot, op, at)?;
-        (measured.done.count, measured.done.more) = (count, more);
+        measured.done.count = count;
+        measured.done.more = more;
         for (revision, bytes) in pairs {
             if first.admit(Pairs::bytes_of(bytes)) {
                 pair_at(revision).add_to(snapshot, op, &mut kvs)?;
@@ -260,7 +264,8 @@ fn measure(
         Ok(true)
     })?;
     measured.first = kvs.finish()?.trimmed();
-    (measured.done.count, measured.done.more) = (count, more);
+    measured.done.count = count;
+    measured.done.more = more;
     measured.scanned = snapshot.scanned();
     Ok(measured)
 }

@@ -66,9 +66,12 @@ impl Preload {
         let mut all = self.keys.clone();
         let mut scan = |tree, bounds: Bounds<'_>, prefix: &[u8], with_values: bool| {
             view.scan(tree, bounds, |key, _| {
-                let key = key.strip_prefix(prefix).filter(|_| all.len() < KEYS_MAX);
-                all.extend(key.map(|key| (Bytes::copy_from_slice(key), with_values)));
-                Ok(key.is_some())
+                if all.len() >= KEYS_MAX {
+                    return Ok(false);
+                }
+                let Some(key) = key.strip_prefix(prefix) else { return Ok(false) };
+                all.push((Bytes::copy_from_slice(key), with_values));
+                Ok(true)
             })
         };
         for (keys, with_values) in &self.ranges {
@@ -76,7 +79,8 @@ impl Preload {
         }
         for (lease, with_values) in &self.leases {
             // With an end, the walk does not pass the tombstones of other leases.
-            let (first, next) = (attachment(*lease, &[]), attachment(lease.wrapping_add(1), &[]));
+            let first = attachment(*lease, &[]);
+            let next = attachment(lease.wrapping_add(1), &[]);
             let end = if next > first { Bound::Excluded(&next[..]) } else { Bound::Unbounded };
             scan(&ATTACH, (Bound::Included(&first), end), &first, *with_values)?;
         }
@@ -120,7 +124,8 @@ impl Reader {
 pub(crate) fn load_history(view: &View, ranges: &KeySet, from: Revision, to: i64) -> Result<Revision> {
     let mut cursor = view.cursor(&HIST);
     cursor.seek(&from.to_key());
-    let (mut records, mut last) = (Vec::new(), from);
+    let mut records = Vec::new();
+    let mut last = from;
     for _ in 0..ENTRIES_AHEAD_MAX {
         let Some((key, value)) = cursor.next()? else { break };
         let revision = revision_of("hist", key)?;

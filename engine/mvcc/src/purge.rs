@@ -108,7 +108,11 @@ impl Purger {
     }
 
     pub(crate) fn step(&mut self, shared: &SharedStore, budget: PurgeBudget) -> Result<PurgeProgress> {
-        if let Some(cut) = self.cut.take_if(|_| shared.db.purges_waiting() == 0) {
+        // `hist` is the only list of the records to remove. It is cut last, so that a restart can find them again.
+        if let Some(cut) = self.cut
+            && shared.db.purges_waiting() == 0
+        {
+            self.cut = None;
             shared.db.purge(&HIST, PurgeRequest::Below(cut.to_key()), shared.db.view().seq());
         }
         let Some(job) = self.jobs.front_mut() else {

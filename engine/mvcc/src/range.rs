@@ -13,6 +13,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use cairn_engine::Result;
 
+use crate::cell::LiveKey;
 use crate::index::{self, KeyVersion, KeyWalk, ReaderView, record_at};
 use crate::kv::{KvRef, RevisionRecord, pair_of};
 use crate::ops::{RangeEnd, RangeOp, SortOrder, SortTarget};
@@ -45,7 +46,7 @@ impl<'k> LazyPair<'k> {
         let Some(life) = self.found.life else {
             return Ok(KvRef { value: &[], ..pair_of(self.record(snapshot)?)? });
         };
-        let (create, version, lease) = (life.create, life.version, life.lease);
+        let LiveKey { create, version, lease, .. } = life;
         Ok(KvRef { key: self.key, create, modified: self.found.revision.main, version, value: &[], lease })
     }
 
@@ -137,7 +138,9 @@ pub(crate) fn each_pair(
         }
         return Ok((1, false));
     }
-    let (mut count, mut taken, mut more) = (0, 0, false);
+    let mut count = 0;
+    let mut taken = 0;
+    let mut more = false;
     let mut see = |key: &[u8], found| {
         count += 1;
         let mut pair = LazyPair::new(key, found);
@@ -198,7 +201,10 @@ pub(crate) fn ranked(snapshot: &ReaderView<'_>, op: &RangeOp, at: Revision) -> R
     // KV-18: without an order and without filters, the limit applies before the sort, with one extra pair. The limit
     // then applies again after the sort.
     let cut_first = op.sort_order == SortOrder::None && !op.has_filter();
-    let most = op.limit().filter(|_| cut_first).map_or(usize::MAX, |limit| limit.saturating_add(1));
+    let most = match op.limit() {
+        Some(limit) if cut_first => limit.saturating_add(1),
+        _ => usize::MAX,
+    };
     let mut pairs = Vec::new();
     let (count, _) = each_pair(snapshot, op, at, false, most, |pair| {
         let rank = rank(pair, snapshot, op.sort_target)?;

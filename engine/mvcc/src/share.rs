@@ -41,7 +41,8 @@ impl Reader {
         let view = self.shared.db.view();
         let (records, _) = view.weight(&REV, Bound::Unbounded, Bound::Unbounded)?;
         let samples = records.min(RECORDS_MAX);
-        let (mut sums, mut all) = (HashMap::<Vec<u8>, usize>::new(), 0);
+        let mut sums = HashMap::<Vec<u8>, usize>::new();
+        let mut all = 0;
         for n in 0..samples {
             // The record in the middle of the nth part of all records.
             let rank = (2 * n + 1) * records / (2 * samples);
@@ -69,7 +70,8 @@ fn record_of_rank(view: &View, rank: u64) -> Result<Option<RevisionRecord>, Erro
         let end = Revision::new(main, 0).to_key();
         view.weight(&REV, Bound::Unbounded, Bound::Excluded(&end)).map(|(below, _)| below)
     };
-    let (mut low, mut high) = (0, i64::try_from(view.stamp()).unwrap_or(i64::MAX).saturating_add(1));
+    let mut low = 0;
+    let mut high = i64::try_from(view.stamp()).unwrap_or(i64::MAX).saturating_add(1);
     while high - low > 1 {
         let middle = low + (high - low) / 2;
         if below(middle)? <= rank { low = middle } else { high = middle }

@@ -66,7 +66,8 @@ impl Reader {
         assert!(plain && !op.has_filter(), "a stream is in key order and unfiltered");
         self.shared.counters.add(&Counts { ranges: 1, ..Counts::default() });
         let reading = self.read_at(op.revision)?;
-        let (main, revision) = (reading.hold.main(), reading.meta.revision);
+        let main = reading.hold.main();
+        let revision = reading.meta.revision;
         Ok(RangeStream {
             op: op.clone(),
             main,

@@ -264,6 +264,7 @@ fn delete_cells(db: &Db, dead: &DeadKeys) -> Result<CommitSeq> {
         }
     }
     // No other commit can come while this transaction is open, so this view has the newest stamp.
-    let (meta, stamp) = (txn.meta().clone(), db.view().stamp());
+    let meta = txn.meta().clone();
+    let stamp = db.view().stamp();
     txn.commit(meta, stamp)
 }

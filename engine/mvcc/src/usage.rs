@@ -10,6 +10,7 @@ use std::ops::{Bound, Range};
 
 use cairn_engine::{AppendKey, Result};
 
+use crate::cell::LiveKey;
 use crate::index::{self, ReaderView, TreeSource as _, cell_of, entry_of, known_key_of, revision_of};
 use crate::kv::KvRef;
 use crate::meta::StoreMeta;
@@ -30,11 +31,11 @@ impl Reader {
         keys: &KeyRange,
         mut see: impl FnMut(&[u8], u64) -> bool,
     ) -> Result<(), OpError> {
-        let (bounds, newest) =
-            ((Bound::Included(&keys.key[..]), keys.upper()), Revision::new(i64::MAX, i64::MAX));
+        let bounds = (Bound::Included(&keys.key[..]), keys.upper());
+        let newest = Revision::new(i64::MAX, i64::MAX);
         Ok(index::each_key(&self.snapshot(), bounds, newest, |key, found| {
             let life = found.life.expect("the newest revision of a key is in its cell");
-            let (create, version, lease) = (life.create, life.version, life.lease);
+            let LiveKey { create, version, lease, .. } = life;
             let pair = KvRef { key, create, modified: found.revision.main, version, value: &[], lease };
             Ok(see(key, (key.len() + pair.value_len_in_record_of(life.size)) as u64))
         })?)
@@ -65,7 +66,9 @@ impl Reader {
     pub fn history_bytes(&self) -> Result<u64, OpError> {
         let view = self.shared.db.view();
         let count = |tree| view.weight(tree, Bound::Unbounded, Bound::Unbounded).map(|(weight, _)| weight);
-        let (records, keys, in_file) = (count(&REV)?, count(&IDX)?, view.root(&REV));
+        let records = count(&REV)?;
+        let keys = count(&IDX)?;
+        let in_file = view.root(&REV);
         if records <= keys {
             return Ok(0);
         }
@@ -101,7 +104,9 @@ fn history_step(
     wanted: &dyn Fn(&[u8]) -> bool,
     see: &mut dyn FnMut(&[u8], u64),
 ) -> Result<Option<Revision>> {
-    let (view, mut replaced, mut seen) = (snapshot.view(), Vec::new(), 0);
+    let view = snapshot.view();
+    let mut replaced = Vec::new();
+    let mut seen = 0;
     let mut cursor = view.cursor(&HIST);
     cursor.seek(&revisions.start.to_key());
     let next = loop {
@@ -113,8 +118,7 @@ fn history_step(
         seen += 1;
         snapshot.count_scanned()?;
         let entry = entry_of(revision, value)?;
-        // A put that creates a key replaces no value.
-        let Some(prev) = entry.prev.filter(|_| !entry.creates()) else { continue };
+        let Some(prev) = entry.replaced() else { continue };
         let key = known_key_of(&view, revision, &entry)?;
         let key = key.key()?;
         if wanted(key) {

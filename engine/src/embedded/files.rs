@@ -36,8 +36,9 @@ pub(super) struct StoreFiles {
 
 impl StoreFiles {
     pub fn open(dir: &Path, options: Options) -> Result<StoreFiles> {
-        let (wal_dir, tree_file, overlay_bytes) =
-            (dir.join("wal"), dir.join(FILE_NAME), options.overlay_bytes);
+        let wal_dir = dir.join("wal");
+        let tree_file = dir.join(FILE_NAME);
+        let overlay_bytes = options.overlay_bytes;
         let vfs = options.vfs.clone();
         let wal_options = WalOptions::new(vfs.clone(), MEMBER, RandomState::new().hash_one(dir));
         let open_log = |&CommitMeta { applied_index, applied_term, .. }: &CommitMeta| {

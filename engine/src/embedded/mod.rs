@@ -125,7 +125,8 @@ impl RevisionStore {
             let before = self.read();
             (before.oldest(), before.newest())
         };
-        let (mut oldest, mut applied_index) = (oldest_before, txn.meta().applied_index);
+        let mut oldest = oldest_before;
+        let mut applied_index = txn.meta().applied_index;
         for Entry { index, kind, data, .. } in entries {
             match (*kind, revision_in(data)) {
                 (WRITE, Some(revision)) if revision == newest + 1 => {
@@ -157,7 +158,8 @@ impl RevisionStore {
         if let oldest @ 2.. = self.read().oldest() {
             self.purge(oldest, CommitSeq(0));
         }
-        let (mut next, last) = (db.view().meta().applied_index + 1, wal.last_index());
+        let mut next = db.view().meta().applied_index + 1;
+        let last = wal.last_index();
         db.log_durable(last);
         while next <= last {
             let entries = wal.read(next, last + 1, REPLAY_BYTES)?;

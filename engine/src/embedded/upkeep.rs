@@ -99,7 +99,8 @@ impl UpkeepWorker {
     }
 
     fn run(&self, orders: &Receiver<UpkeepCommand>) {
-        let (mut last_checkpoint, mut pause) = (Instant::now(), POLL_INTERVAL);
+        let mut last_checkpoint = Instant::now();
+        let mut pause = POLL_INTERVAL;
         let mut log_size = LogSize::default();
         loop {
             let reply = match orders.recv_timeout(pause) {

@@ -75,8 +75,10 @@ impl Segment {
         let from = at + BLOB_REF_BYTES;
         let used = header.used as usize;
         let cell = extent.get(at..from).and_then(|cell| cell.try_into().ok());
-        let Some(cell) = cell.filter(|_| header.kind == HeaderKind::Blob && used > from) else {
-            return Err(DecodeError::new("bytes of a blob", 12, from as u64 + 1, used as u64));
+        let holds_bytes = header.kind == HeaderKind::Blob && used > from;
+        let cell = match cell {
+            Some(cell) if holds_bytes => cell,
+            _ => return Err(DecodeError::new("bytes of a blob", 12, from as u64 + 1, used as u64)),
         };
         let held = u32::try_from(used - from).expect("the content of an extent is less than 4 GiB");
         Ok(held.saturating_add(BlobRef::decode(cell).len))

@@ -94,7 +94,8 @@ impl PageHeader {
             ));
         };
         if head[..4] != MAGIC {
-            let [want, got] = [u32_at(&MAGIC, 0), u32_at(head, 0)];
+            let want = u32_at(&MAGIC, 0);
+            let got = u32_at(head, 0);
             return Err(DecodeError::new("magic", 0, want.into(), got.into()));
         }
         let kind = match head[4] {

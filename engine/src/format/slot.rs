@@ -109,7 +109,8 @@ impl CommitSlot {
         if seq == 0 || position(seq) != at || field(1) != uuid {
             return None;
         }
-        let (owner_len, trees) = (field(7) as u32 as usize, (field(7) >> 32) as usize);
+        let owner_len = field(7) as u32 as usize;
+        let trees = (field(7) >> 32) as usize;
         if owner_len > OWNER_META_BYTES_MAX || trees > TREES_MAX {
             return None;
         }

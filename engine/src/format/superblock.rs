@@ -69,7 +69,8 @@ impl Superblock {
         }
         let u32_at = |at: usize| u32::from_le_bytes(*page[at..].first_chunk().expect("inside the page"));
         let u64_at = |at: usize| u64::from_le_bytes(*page[at..].first_chunk().expect("inside the page"));
-        let (expected, found) = (u32_at(CRC_AT), crc32fast::hash(&page[..CRC_AT]));
+        let expected = u32_at(CRC_AT);
+        let found = crc32fast::hash(&page[..CRC_AT]);
         if expected != found {
             return Err(SuperblockError::Damaged { expected, found });
         }

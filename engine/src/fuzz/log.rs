@@ -118,7 +118,8 @@ fn join(evidence: &Evidence, segments: &[Vec<u8>]) -> Vec<u8> {
 
 /// Returns the segments of a log that has `count` of them.
 fn segments(count: usize) -> Vec<Vec<u8>> {
-    let (disk, dir) = (SimVfs::new(), Path::new("/fuzz"));
+    let disk = SimVfs::new();
+    let dir = Path::new("/fuzz");
     let mut options = WalOptions::new(std::sync::Arc::new(disk.clone()), fuzz::MEMBER_ID, 5);
     options.first_segment_bytes = 4 * PAGE_BYTES as u64;
     options.segment_bytes = 4 * PAGE_BYTES as u64;

@@ -111,7 +111,8 @@ fn open_and_walk(image: &[u8]) -> bool {
 fn inspect_store(disk: &SimVfs) -> bool {
     let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
     let Some(store) = expect_data_error(Store::open(&vfs, Path::new(DIR), SCHEMA)) else { return false };
-    let (mut findings, mut extents) = (Findings::default(), Vec::new());
+    let mut findings = Findings::default();
+    let mut extents = Vec::new();
     store.check_head(&mut findings);
     for tree in SCHEMA {
         expect_data_error(store.check_tree(tree, &mut findings, &mut |extent| {

@@ -100,7 +100,8 @@ fn receive(input: &[u8]) -> bool {
     disk.stop_recording();
     disk.plant(Path::new("/backup"), input);
     let backup = expect_data_error(BackupFiles::open(&disk, Path::new("/backup")));
-    let (dir, temp) = (Path::new("/copy"), Path::new("/copy/incoming.tmp"));
+    let dir = Path::new("/copy");
+    let temp = Path::new("/copy/incoming.tmp");
     disk.create_dir(dir).expect("a directory");
     let mut receiver = SnapshotReceiver::new(temp, options(&disk)).expect("a file");
     let before = receiver.position();

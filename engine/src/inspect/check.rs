@@ -79,7 +79,8 @@ impl Store {
         each: &mut dyn FnMut(&Extent) -> Result<()>,
     ) -> Result<TreeStats> {
         let tree_index = self.trees.index_of(tree);
-        let (ctx, root) = (self.checkpoint.ctx(tree_index), &self.checkpoint.roots[tree_index]);
+        let ctx = self.checkpoint.ctx(tree_index);
+        let root = &self.checkpoint.roots[tree_index];
         let mut visitor = CheckVisitor { store: self, tree, findings, each };
         tree::survey(self.checkpoint.source(), ctx, root, &mut visitor)
     }
@@ -94,7 +95,8 @@ impl Store {
             return Ok(used_runs.clone());
         }
         let read = |page: PageId, out: &mut [u8]| self.file.read(page, out);
-        let (uuid, slot) = (self.superblock().uuid, previous(self.slot()));
+        let uuid = self.superblock().uuid;
+        let slot = previous(self.slot());
         let loaded = space::load(uuid, slot, [None, None], self.file_pages(), read, || Ok(Vec::new()));
         let loaded = loaded.map_err(|error| self.classify_error(error))?;
         Ok((!loaded.rebuilt).then(|| loaded.space.used_runs()))
@@ -197,7 +199,8 @@ fn without(of: &[(u64, u64)], others: &[(u64, u64)]) -> Vec<(u64, u64)> {
     let mut left = Vec::new();
     let mut others = others.iter().copied().peekable();
     for (start, n) in of {
-        let (mut at, end) = (*start, start + n);
+        let mut at = *start;
+        let end = start + n;
         while at < end {
             while others.next_if(|(other, len)| other + len <= at).is_some() {}
             match others.peek() {

@@ -29,9 +29,11 @@ impl Store {
     /// # Errors
     /// If the ends of the append trees cannot be read.
     pub fn in_memory(&self) -> Result<Db> {
-        let (slot, uuid) = (&self.slot, self.superblock.uuid);
+        let slot = &self.slot;
+        let uuid = self.superblock.uuid;
         // The space map is empty, because nothing is ever allocated.
-        let (space, written) = (SpaceMap::new(uuid), self.ring.written(slot.seq, uuid));
+        let space = SpaceMap::new(uuid);
+        let written = self.ring.written(slot.seq, uuid);
         let checkpointer = Checkpointer::new(uuid, Arc::clone(&self.file), space, None, written, slot.seq);
         let opened = OpenedStore {
             lock: Box::new(NoLock),

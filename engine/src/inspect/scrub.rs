@@ -30,7 +30,8 @@ impl Store {
             let is = |page: &[u8; PAGE_BYTES]| Superblock::decode(page) == Ok(self.superblock);
             self.scrub_page(copy, "superblock", is, findings)?;
         }
-        let (at, uuid) = (slot::position(self.slot.seq), self.superblock.uuid);
+        let at = slot::position(self.slot.seq);
+        let uuid = self.superblock.uuid;
         let is = |page: &[u8; PAGE_BYTES]| {
             CommitSlot::decode(page, uuid, at).is_some_and(|slot| slot.seq >= self.slot.seq)
         };
@@ -75,7 +76,8 @@ impl Store {
         let part = ScrubRange { from, pages_max, newest };
         let mut found = Findings::default();
         let mut visitor = ScrubReporter { store: self, tree: tree.name, findings: &mut found };
-        let (ctx, root) = (self.checkpoint.ctx(tree_index), &self.checkpoint.roots[tree_index]);
+        let ctx = self.checkpoint.ctx(tree_index);
+        let root = &self.checkpoint.roots[tree_index];
         let scrubbed = tree::scrub(&DirectSource::new(&self.file), ctx, root, part, &mut visitor)?;
         for (error, keys) in found.damage {
             findings.add(error, keys);

@@ -176,7 +176,10 @@ impl MappedRegion {
 
     /// Reads one byte of each kernel page that the range touches, and its last byte.
     fn read_each_page(&self, offset: u64, len: usize) -> io::Result<()> {
-        let Some(last) = (offset + len as u64).checked_sub(1).filter(|_| len > 0) else { return Ok(()) };
+        if len == 0 {
+            return Ok(());
+        }
+        let last = offset + len as u64 - 1;
         let page = sys::kernel_page_bytes();
         let mut byte = [0];
         let mut at = offset;
@@ -201,7 +204,8 @@ pub(super) fn absent_in_file(file: &File, offset: u64, len: usize) -> io::Result
 /// tell, all pages count as present.
 fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
     let page = sys::kernel_page_bytes() as usize;
-    let (mut absent, end) = (Vec::<Range<usize>>::new(), range.end.div_ceil(page));
+    let mut absent = Vec::<Range<usize>>::new();
+    let end = range.end.div_ceil(page);
     for first in (range.start / page..end).step_by(PAGES_ASKED_MAX) {
         let mut states = [0; PAGES_ASKED_MAX];
         let states = &mut states[..(end - first).min(PAGES_ASKED_MAX)];

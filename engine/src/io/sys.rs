@@ -37,7 +37,8 @@ pub fn kernel_page_bytes() -> u64 {
 /// the error of an earlier write that the next sync must report.
 pub(super) fn begin_writeback(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     let range = |n: u64| libc::off64_t::try_from(n).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput));
-    let (offset, bytes) = (range(offset)?, range(bytes)?);
+    let offset = range(offset)?;
+    let bytes = range(bytes)?;
     // SAFETY: the call takes plain numbers; the descriptor is open for as long as `file` is borrowed.
     if unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) } != 0 {
         return Err(io::Error::last_os_error());

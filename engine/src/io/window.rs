@@ -39,7 +39,8 @@ impl ReadWindow {
             let mut buffer = AlignedBuffer::zeroed(len as usize);
             read(&mut buffer).map(|()| Bytes::from(buffer))
         };
-        let (len, ahead_end) = (range.end - range.start, self.ahead_at + self.ahead.len() as u64);
+        let len = range.end - range.start;
+        let ahead_end = self.ahead_at + self.ahead.len() as u64;
         if range.start < self.ahead_at || range.end > ahead_end {
             let follows = |start: u64, end: u64| (start..=end + GAP_BYTES_MAX).contains(&range.start);
             let wanted = if self.used > 0 && follows(self.ahead_at, ahead_end) {
@@ -52,10 +53,13 @@ impl ReadWindow {
             };
             // The larger read may pass the end of the file, or meet a bad block that nobody asked for.
             self.ahead = load(wanted.min(WINDOW_BYTES_MAX).max(len)).or_else(|_| load(len))?;
-            (self.ahead_at, self.used, self.stray_end) = (range.start, 0, None);
+            self.ahead_at = range.start;
+            self.used = 0;
+            self.stray_end = None;
         }
         let taken = self.ahead.split_to((range.end - self.ahead_at) as usize);
-        (self.ahead_at, self.used) = (range.end, self.used + len);
+        self.ahead_at = range.end;
+        self.used += len;
         Ok(taken.slice(taken.len() - len as usize..))
     }
 }

@@ -150,7 +150,8 @@ impl AppendLog {
 
     /// Returns how many of the first `len` entries have keys below `key`.
     pub(crate) fn rank(&self, len: usize, key: &[u8]) -> usize {
-        let (mut lo, mut hi) = (0, len);
+        let mut lo = 0;
+        let mut hi = len;
         while lo < hi {
             let mid = lo + (hi - lo) / 2;
             if self.entry(mid).key.as_slice() < key { lo = mid + 1 } else { hi = mid }
@@ -162,7 +163,8 @@ impl AppendLog {
     pub(crate) fn get(&self, len: usize, key: &[u8]) -> Option<&Bytes> {
         let key = u128::from_be_bytes(key.try_into().ok()?);
         let mut at = self.guess(len, key)?;
-        let (mut lo, mut hi) = (0, len);
+        let mut lo = 0;
+        let mut hi = len;
         while lo < hi {
             match self.key_at(at) {
                 found if found == key => return Some(&self.entry(at).value),
@@ -228,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_log_grows_past_its_first_tables() {
-        let (log, first) = (AppendLog::new(by_len), CHUNK * TABLE_CHUNKS * TABLES);
+        let log = AppendLog::new(by_len);
+        let first = CHUNK * TABLE_CHUNKS * TABLES;
         let entry = |n: usize| (key(n as u64), Bytes::from_static(b"v"));
         log.extend((0..first).map(entry));
         assert!(log.more_tables.get().is_none(), "an ordinary log does not pay for more");

@@ -82,7 +82,8 @@ impl<'a> MapCursor<'a> {
     }
 
     fn copy_from(&mut self, from: Bound<&[u8]>, wanted: usize) {
-        (self.at, self.copy.wanted) = (0, wanted);
+        self.at = 0;
+        self.copy.wanted = wanted;
         let bounds = if self.direction == Direction::Forward { (from, self.end) } else { (self.end, from) };
         match &self.source {
             MapSource::Own(map) => self.copy.fill(map, &OrderedMap::default(), bounds, self.direction),
@@ -122,7 +123,8 @@ fn as_one<'m>(
     newer: impl Iterator<Item = PackedCell<'m>>,
     first: Ordering,
 ) -> impl Iterator<Item = PackedCell<'m>> {
-    let (mut older, mut newer) = (older.peekable(), newer.peekable());
+    let mut older = older.peekable();
+    let mut newer = newer.peekable();
     std::iter::from_fn(move || {
         let order = match (older.peek(), newer.peek()) {
             (Some(old), Some(new)) => old.cell().key.cmp(new.cell().key),

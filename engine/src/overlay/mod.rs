@@ -144,7 +144,8 @@ impl Overlay {
         }
         let cells: usize = batch.ordered.iter().map(OrderedMap::len).sum();
         let mut left = Some((batch.ordered, stamp));
-        let (mut moved, mut grown) = (0, (0_usize, 0));
+        let mut moved = 0;
+        let mut grown = (0_usize, 0);
         while moved < cells || left.is_some() {
             let mut half = self.ordered.write().expect("no writer panics while it merges a batch");
             let _hold = self.holds.begin(LockKind::Merge);

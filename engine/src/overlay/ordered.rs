@@ -56,7 +56,10 @@ impl OrderedMap {
         self.bytes += cell.bytes();
         match run.set(cell) {
             Some(replaced) => self.bytes -= replaced,
-            None => (self.len, self.bytes) = (self.len + 1, self.bytes + CELL_OVERHEAD),
+            None => {
+                self.len += 1;
+                self.bytes += CELL_OVERHEAD;
+            }
         }
         if run.is_too_large() {
             let start = start.clone();
@@ -69,7 +72,8 @@ impl OrderedMap {
         let (_, run) = runs.next().expect("a run has this start");
         let end = runs.next().map_or(&[][..], |(end, _)| end);
         let half = run.len() / 2;
-        let (below, above) = (run.cell(half - 1).key, run.cell(half).key);
+        let below = run.cell(half - 1).key;
+        let above = run.cell(half).key;
         let middle: Box<[u8]> = above[..=shared_len(below, above)].into();
         // All keys between two bounds begin with the bytes that the bounds share.
         let low = run.part(0..half, shared_len(&start, &middle));

@@ -50,7 +50,8 @@ impl<'a> PackedCell<'a> {
 #[inline]
 fn header(bytes: &[u8]) -> (usize, Option<usize>, i64) {
     let word = u128::from_ne_bytes(*bytes.first_chunk().expect("a cell begins with its header"));
-    let (key_len, value_len) = (word as u32, (word >> 32) as u32);
+    let key_len = word as u32;
+    let value_len = (word >> 32) as u32;
     (key_len as usize, (value_len != TOMBSTONE).then_some(value_len as usize), (word >> 64) as i64)
 }
 

@@ -50,8 +50,8 @@ impl BlockUsage {
 
     /// Takes the blocks of a range that are not taken yet.
     pub(super) fn take(&mut self, ino: Ino, offset: u64, bytes: u64) -> io::Result<()> {
-        let (start, end) = (offset / BLOCK_BYTES, (offset + bytes).div_ceil(BLOCK_BYTES));
-        let (start, end) = (start as usize, if bytes == 0 { start as usize } else { end as usize });
+        let start = (offset / BLOCK_BYTES) as usize;
+        let end = if bytes == 0 { start } else { (offset + bytes).div_ceil(BLOCK_BYTES) as usize };
         let file = self.files.entry(ino).or_default();
         if file.len() < end {
             file.resize(end, false);

@@ -123,7 +123,8 @@ impl FileContent {
         mut part: impl FnMut(&mut [u8], usize, usize, usize),
     ) {
         self.hash = OnceLock::new();
-        let (mut at, bytes) = (offset as usize, bytes as usize);
+        let mut at = offset as usize;
+        let bytes = bytes as usize;
         let mut done = 0;
         while done < bytes {
             let within = at % CHUNK_BYTES;

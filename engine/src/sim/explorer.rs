@@ -219,7 +219,8 @@ impl Explorer {
                         second.submitted,
                     );
                     self.check_disk(&disk, check, || {
-                        let (first, then) = (describe(point, &selection), describe(&second, &second_image));
+                        let first = describe(point, &selection);
+                        let then = describe(&second, &second_image);
                         format!("{first}then, in its recovery\n{then}")
                     })?;
                 }

@@ -170,7 +170,8 @@ impl SimVfs {
     pub fn recovered(&self, n: u64) {
         let mut state = self.state();
         assert!((state.acked..=state.submitted).contains(&n), "step {n} is neither old nor new");
-        (state.acked, state.submitted) = (n, n);
+        state.acked = n;
+        state.submitted = n;
         state.record();
     }
 

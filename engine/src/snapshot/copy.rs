@@ -158,7 +158,8 @@ fn write_parts(
         progress(CopyProgress { phase: CopyPhase::Copy, pages, of_pages: header.pages });
     }
     let StreamPosition { frames, pages, .. } = stream.position();
-    let (applied_index, applied_term) = (header.meta.applied_index, header.meta.applied_term);
+    let applied_index = header.meta.applied_index;
+    let applied_term = header.meta.applied_term;
     let last_index = log.map_or(applied_index, LogPart::last_index);
     Ok(BackupSummary { seq: header.seq, applied_index, applied_term, last_index, frames, pages, bytes })
 }

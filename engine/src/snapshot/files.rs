@@ -109,8 +109,9 @@ impl FrameIndex {
     /// Reads one header after the other, and skips the pages between them.
     fn read(file: &dyn VFile, path: &Path, header: &StreamHeader, stream_at: u64) -> Result<FrameIndex> {
         let size = file.size().map_err(|e| Error::io("measure", path, None, e))?;
-        let (mut pieces, mut live, mut position) =
-            (Vec::new(), LivePages::default(), StreamPosition::default());
+        let mut pieces = Vec::new();
+        let mut live = LivePages::default();
+        let mut position = StreamPosition::default();
         let mut at = stream_at + HEADER_BYTES as u64;
         loop {
             let damage = |fault: DecodeError| {
@@ -145,15 +146,14 @@ impl FrameIndex {
             }
             let frame = FrameHeader::decode(&head, header).map_err(damage)?;
             check_next(position, &frame).map_err(damage)?;
-            let (first, bytes) = (frame.page, frame.bytes() as u64);
+            let first = frame.page;
+            let bytes = frame.bytes() as u64;
             let in_backup = at + FRAME_HEADER_BYTES as u64;
             if in_backup + bytes > size {
                 return Err(ends().into());
             }
-            assert!(
-                live.add(first.get(), frame.npages.into()),
-                "a frame that was checked comes behind the others"
-            );
+            let is_new = live.add(first.get(), frame.npages.into());
+            assert!(is_new, "a frame that was checked comes behind the others");
             pieces.push(ImagePiece { at: first.byte_offset(), bytes, in_backup });
             position = position.after(header, &frame);
             at = in_backup + bytes;
@@ -208,7 +208,8 @@ impl Vfs for BackupFiles {
 impl FileImage {
     /// Fills the start of `out` with the bytes at `at`, as far as one source has them. Returns how many.
     fn read_some(&self, out: &mut [u8], at: u64) -> IoResult<usize> {
-        let (page, inside) = (at / PAGE_BYTES as u64, (at % PAGE_BYTES as u64) as usize);
+        let page = at / PAGE_BYTES as u64;
+        let inside = (at % PAGE_BYTES as u64) as usize;
         let next = self.pieces.partition_point(|piece| piece.at <= at);
         let piece =
             next.checked_sub(1).map(|before| self.pieces[before]).filter(|piece| at - piece.at < piece.bytes);

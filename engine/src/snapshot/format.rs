@@ -78,11 +78,12 @@ impl HeaderError {
         match self {
             HeaderError::Broken(fault) => {
                 let damage = Corruption::new(file, fault.what);
-                let (expected, found) = (fault.expected, fault.found);
+                let DecodeError { expected, found, .. } = fault;
                 damage.mismatch(format_args!("{expected:#x}"), format_args!("{found:#x}")).into()
             }
             HeaderError::Other { what, found, supported } => {
-                let (found, supported) = (found.to_string(), supported.to_string());
+                let found = found.to_string();
+                let supported = supported.to_string();
                 FormatMismatch { file: file.to_path_buf(), what: what.into(), found, supported }.into()
             }
         }
@@ -142,7 +143,8 @@ impl StreamHeader {
     /// [`HeaderError`], which distinguishes a newer format from damage.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<StreamHeader, HeaderError> {
         if &bytes[0..8] != HEADER_MAGIC {
-            let [want, found] = [u64_at(HEADER_MAGIC, 0), u64_at(bytes, 0)];
+            let want = u64_at(HEADER_MAGIC, 0);
+            let found = u64_at(bytes, 0);
             return Err(DecodeError::new("magic of a snapshot", 0, want, found).into());
         }
         check_crc("checksum of a snapshot's header", bytes, HEADER_CRC_AT)?;
@@ -156,7 +158,10 @@ impl StreamHeader {
             }
         }
         let field = |i: usize| u64_at(bytes, 24 + i * 8);
-        let (seq, high_water, pages, owner_len) = (field(1), field(5), field(6), field(7));
+        let seq = field(1);
+        let high_water = field(5);
+        let pages = field(6);
+        let owner_len = field(7);
         let span = FIRST_DATA..=PageId::MAX.get();
         if seq == 0 {
             return Err(DecodeError::new("number of a checkpoint", 32, 1, 0).into());
@@ -217,10 +222,12 @@ impl FrameHeader {
     /// A [`DecodeError`], also for the frame of another snapshot and for pages outside this snapshot's file.
     pub fn decode(bytes: &[u8; FRAME_HEADER_BYTES], of: &StreamHeader) -> Result<FrameHeader, DecodeError> {
         if &bytes[0..4] != FRAME_MAGIC {
-            let [want, found] = [u32_at(FRAME_MAGIC, 0), u32_at(bytes, 0)];
+            let want = u32_at(FRAME_MAGIC, 0);
+            let found = u32_at(bytes, 0);
             return Err(DecodeError::new("magic of a frame", 0, want.into(), found.into()));
         }
-        let (stated, found) = (u32_at(bytes, FRAME_CRC_AT), salted(of, &bytes[..FRAME_CRC_AT]));
+        let stated = u32_at(bytes, FRAME_CRC_AT);
+        let found = salted(of, &bytes[..FRAME_CRC_AT]);
         if stated != found {
             return Err(DecodeError::new(
                 "checksum of a frame's header",
@@ -236,8 +243,9 @@ impl FrameHeader {
         let page = u64_at(bytes, 16);
         let end = page.saturating_add(npages.into());
         let inside = page >= FIRST_DATA && end <= of.high_water;
-        let Some(page) = PageId::checked(page).filter(|_| inside) else {
-            return Err(DecodeError::new("place of a frame", 16, of.high_water, end));
+        let page = match PageId::checked(page) {
+            Some(page) if inside => page,
+            _ => return Err(DecodeError::new("place of a frame", 16, of.high_water, end)),
         };
         Ok(FrameHeader { number: u64_at(bytes, 8), page, npages, crc: u32_at(bytes, 24) })
     }
@@ -316,7 +324,9 @@ impl Trailer {
             ));
         }
         check_crc("checksum of a trailer", bytes, TRAILER_CRC_AT)?;
-        let (uuid, seq, trees) = (u64_at(bytes, 8), u64_at(bytes, 16), u32_at(bytes, 44));
+        let uuid = u64_at(bytes, 8);
+        let seq = u64_at(bytes, 16);
+        let trees = u32_at(bytes, 44);
         for (what, at, expected, found) in
             [("uuid in a trailer", 8, of.uuid, uuid), ("checkpoint in a trailer", 16, of.seq, seq)]
         {
@@ -332,10 +342,10 @@ impl Trailer {
             let at = ROOTS_AT + i * ROOT_STRIDE;
             let root = bytes[at + 8..at + ROOT_STRIDE].first_chunk().and_then(TreeRoot::decode);
             let twice = roots.iter().any(|(id, _)| *id == bytes[at]);
-            let Some(root) = root.filter(|_| !twice) else {
-                return Err(DecodeError::new("root in a trailer", at, i as u64, bytes[at].into()));
-            };
-            roots.push((bytes[at], root));
+            match root {
+                Some(root) if !twice => roots.push((bytes[at], root)),
+                _ => return Err(DecodeError::new("root in a trailer", at, i as u64, bytes[at].into())),
+            }
         }
         Ok(Trailer { frames: u64_at(bytes, 24), pages: u64_at(bytes, 32), digest: u32_at(bytes, 40), roots })
     }
@@ -351,7 +361,8 @@ fn salted(of: &StreamHeader, bytes: &[u8]) -> u32 {
 }
 
 fn check_crc(what: &'static str, bytes: &[u8], at: usize) -> Result<(), DecodeError> {
-    let (stated, found) = (u32_at(bytes, at), crc32fast::hash(&bytes[..at]));
+    let stated = u32_at(bytes, at);
+    let found = crc32fast::hash(&bytes[..at]);
     if stated == found { Ok(()) } else { Err(DecodeError::new(what, at, stated.into(), found.into())) }
 }
 

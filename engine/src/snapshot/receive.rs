@@ -178,7 +178,11 @@ impl SnapshotReceiver {
 
     /// Returns the size of the item that begins with `start`, as far as those bytes tell.
     fn item_bytes(&self, start: &[u8]) -> Result<usize> {
-        let Some(header) = self.header.as_ref().filter(|_| self.greeted) else { return Ok(HEADER_BYTES) };
+        // A resumed stream begins with the header too, although the receiver knows it already.
+        let header = match &self.header {
+            Some(header) if self.greeted => header,
+            _ => return Ok(HEADER_BYTES),
+        };
         if start.starts_with(TRAILER_MAGIC) {
             return Ok(TRAILER_BYTES);
         }
@@ -196,7 +200,8 @@ impl SnapshotReceiver {
             return self.take_header(item);
         }
         let header = self.header.clone().expect("a stream that greeted has a header");
-        if let Some(trailer) = item.first_chunk::<TRAILER_BYTES>().filter(|_| item.starts_with(TRAILER_MAGIC))
+        if item.starts_with(TRAILER_MAGIC)
+            && let Some(trailer) = item.first_chunk::<TRAILER_BYTES>()
         {
             let trailer = Trailer::decode(trailer, &header).map_err(|fault| self.broken(fault))?;
             return self.take_trailer(&header, trailer);
@@ -204,10 +209,12 @@ impl SnapshotReceiver {
         let (head, pages) = item.split_first_chunk().expect("an item has a header");
         let frame = FrameHeader::decode(head, &header).map_err(|fault| self.broken(fault))?;
         self.check_frame(&header, &frame, pages)?;
-        let (first, npages) = (frame.page.get(), u64::from(frame.npages));
+        let first = frame.page.get();
+        let npages = u64::from(frame.npages);
         self.file.reserve(first, first + npages)?;
         self.file.write(frame.page, &[IoSlice::new(pages)])?;
-        assert!(self.live.add(first, npages), "a frame that was checked comes behind the others");
+        let is_new = self.live.add(first, npages);
+        assert!(is_new, "a frame that was checked comes behind the others");
         self.at = self.at.after(&header, &frame);
         self.write_back()
     }
@@ -217,7 +224,8 @@ impl SnapshotReceiver {
         let bytes_since = |earlier: StreamPosition| (self.at.pages - earlier.pages) * PAGE_BYTES as u64;
         if bytes_since(self.synced) >= UNSYNCED_BYTES_MAX {
             self.file.sync()?;
-            (self.synced, self.written_behind) = (self.at, self.at);
+            self.synced = self.at;
+            self.written_behind = self.at;
         } else if bytes_since(self.written_behind) >= WRITE_BEHIND_BYTES {
             let first = self.written_behind.page;
             self.file.write_behind(PageId::new(first), (self.at.page - first) * PAGE_BYTES as u64)?;
@@ -242,7 +250,8 @@ impl SnapshotReceiver {
     }
 
     fn check_frame(&self, header: &StreamHeader, frame: &FrameHeader, pages: &[u8]) -> Result<()> {
-        let (first, npages) = (frame.page.get(), usize::from(frame.npages));
+        let first = frame.page.get();
+        let npages = usize::from(frame.npages);
         check_next(self.at, frame).map_err(|fault| self.broken(fault))?;
         frame.check(header, pages).map_err(|fault| self.broken(fault))?;
         // The frame's checksum matches, so from here on any fault is in the sender's pages.
@@ -307,11 +316,13 @@ impl SnapshotReceiver {
         let ctxs = contexts(&trees, &self.options, &self.file, header.uuid, header.seq);
         let source = FileSource::new(Arc::clone(&self.file), None);
         let mut left = self.live.clone();
-        let (mut stray, mut pages) = (None, 0);
+        let mut stray = None;
+        let mut pages = 0;
         for (id, root) in &trailer.roots {
             let Some(ctx) = ctxs.iter().find(|ctx| ctx.tree == *id) else {
                 let ids: Vec<String> = schema.iter().map(|tree| tree.id.to_string()).collect();
-                let (file, supported) = (self.temp.clone(), ids.join(", "));
+                let file = self.temp.clone();
+                let supported = ids.join(", ");
                 return Err(
                     FormatMismatch { file, what: "tree".into(), found: id.to_string(), supported }.into()
                 );

@@ -228,7 +228,8 @@ impl SnapshotStream<'_> {
     /// Returns the pages of the frame that begins at `first`, if the window can have them and they are sound. After
     /// any fault the caller reads the frame alone, and so finds out whether the fault lasts and lies in a used page.
     fn pages_in_window(&mut self, first: u64, run: u64) -> Option<Range<u64>> {
-        let (snapshot, window) = (self.snapshot, self.window.as_mut()?);
+        let snapshot = self.snapshot;
+        let window = self.window.as_mut()?;
         if let PageGuard::Pinned(pin) = &snapshot.pages {
             pin.checkpoint().ok()?;
         }

@@ -23,7 +23,8 @@ const EMPTY_MAP_BYTES: u64 = 1 << 20;
 /// # Errors
 /// A [`DecodeError`].
 pub(super) fn check_next(at: StreamPosition, frame: &FrameHeader) -> Result<(), DecodeError> {
-    let (first, npages) = (frame.page.get(), u64::from(frame.npages));
+    let first = frame.page.get();
+    let npages = u64::from(frame.npages);
     let end_max = (EMPTY_MAP_BYTES + at.pages * PAGE_BYTES as u64) * 8;
     compare([
         ("number of a frame", at.frames, frame.number),

@@ -38,7 +38,8 @@ impl PageWindow {
         read: impl FnOnce(&mut [u8]) -> Result<()>,
     ) -> Option<&[u8]> {
         if wanted.start < self.pages.start || wanted.end > self.pages.end {
-            let (limit, mut end) = (wanted.start + self.pages_max, wanted.end);
+            let limit = wanted.start + self.pages_max;
+            let mut end = wanted.end;
             if end > limit {
                 return None;
             }

@@ -171,9 +171,9 @@ impl RegionBits {
     }
 }
 
-fn for_words(at: u64, n: u64, mut each: impl FnMut(usize, u64)) {
+fn for_words(mut at: u64, n: u64, mut each: impl FnMut(usize, u64)) {
     assert!(at + n <= REGION_PAGES, "{n} pages at {at} reach past their region");
-    let (mut at, end) = (at, at + n);
+    let end = at + n;
     while at < end {
         let take = (64 - at % 64).min(end - at);
         let mask = if take == 64 { u64::MAX } else { ((1 << take) - 1) << (at % 64) };

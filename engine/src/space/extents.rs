@@ -40,8 +40,7 @@ impl FreeExtents {
     ///
     /// # Panics
     /// If any of its pages is free already. Two owners could otherwise get the same page.
-    pub(crate) fn add(&mut self, start: u64, n: u64) {
-        let (mut start, mut n) = (start, n);
+    pub(crate) fn add(&mut self, mut start: u64, mut n: u64) {
         if let Some((next, size)) = self.by_start.range(start..).next().map(|(a, b)| (*a, *b)) {
             assert!(start + n <= next, "pages {start}+{n} are free already");
             if start + n == next {

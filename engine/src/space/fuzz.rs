@@ -12,7 +12,8 @@ fn u64_at(page: &[u8], at: usize) -> Option<u64> {
 
 /// Decodes a bitmap page with the file id and region in its own header. Returns true if it is valid.
 pub(crate) fn decode(page: &[u8]) -> bool {
-    let (Some(uuid), Some(region)) = (u64_at(page, 16), u64_at(page, 24)) else { return false };
+    let Some(uuid) = u64_at(page, 16) else { return false };
+    let Some(region) = u64_at(page, 24) else { return false };
     let Some((_, bits, _)) = bitmap::decode(page, uuid, region) else { return false };
     let runs = bits.runs(true, 0, REGION_PAGES);
     assert_eq!(runs.iter().map(|(_, n)| n).sum::<u64>(), bits.count());

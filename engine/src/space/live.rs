@@ -65,7 +65,8 @@ impl LivePages {
     /// Returns the bitmap pages of these pages at checkpoint `seq`, for all regions up to `high_water`, and their
     /// digest for the slot.
     pub(crate) fn map(&self, uuid: u64, seq: u64, high_water: u64) -> (Vec<MapPage>, u32) {
-        let (mut pages, mut versions) = (Vec::new(), Vec::new());
+        let mut pages = Vec::new();
+        let mut versions = Vec::new();
         let none = RegionBits::new();
         for region in 0..regions(high_water) {
             let bits = self.0.get(region as usize).unwrap_or(&none);

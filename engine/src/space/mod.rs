@@ -54,8 +54,13 @@ struct Region {
 
 impl Region {
     fn new() -> Self {
-        let (used, free, backing) = (RegionBits::new(), FreeExtents::default(), RegionHoles::new());
-        Self { used, free, backing, version: None, dirty: false }
+        Self {
+            used: RegionBits::new(),
+            free: FreeExtents::default(),
+            backing: RegionHoles::new(),
+            version: None,
+            dirty: false,
+        }
     }
 }
 
@@ -410,7 +415,8 @@ impl SpaceMap {
         if file_pages >= self.file_pages {
             return;
         }
-        let (keep, before) = (regions(file_pages) as usize, self.regions.len());
+        let keep = regions(file_pages) as usize;
+        let before = self.regions.len();
         for region in self.regions.drain(keep.min(self.regions.len())..) {
             self.free_pages -= region.free.iter().map(|(_, n)| n).sum::<u64>();
             self.hole_pages -= region.backing.hole_pages();

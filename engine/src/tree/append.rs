@@ -41,7 +41,8 @@ where
     spine.load(root)?;
     let mut grown = *root;
     for (key, value) in entries {
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         spine.push(key, value)?;
         grown.entries += 1;
         grown.bytes += (key.len() + value.len()) as u64;
@@ -72,8 +73,9 @@ where
     K: PageSink + ?Sized,
 {
     fn load(&mut self, root: &TreeRoot) -> Result<(), Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
-        let (Some((mut node, mut level)), Some(mut ptr)) = (open_root(src, ctx, root)?, root.ptr) else {
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
+        let Some((mut node, mut level)) = open_root(src, ctx, root)? else {
             self.levels.push(EdgeNode {
                 items: ItemQueue::new(0),
                 separator: Separator::default(),
@@ -81,6 +83,7 @@ where
             });
             return Ok(());
         };
+        let mut ptr = root.ptr.expect("a root that was opened has a pointer");
         let mut separator = Separator::default();
         while level > 0 {
             // Load all children except the last. The last one is the next node of the spine; closing it adds it

@@ -64,7 +64,8 @@ impl BranchCache {
         key: u128,
     ) -> Result<Option<LeafAt<'a>>> {
         let Some(mut ptr) = root.ptr.as_ref() else { return Ok(None) };
-        let (mut slot, mut parent_birth) = (&self.root, ctx.seq);
+        let mut slot = &self.root;
+        let mut parent_birth = ctx.seq;
         for level in (1..root.height).rev() {
             let branch = match slot.get() {
                 Some(branch) => branch,
@@ -77,7 +78,8 @@ impl BranchCache {
                 }
             };
             let index = branch.separators.partition_point(|separator| *separator <= key);
-            (parent_birth, ptr) = (ptr.birth, &branch.children[index]);
+            parent_birth = ptr.birth;
+            ptr = &branch.children[index];
             match branch.below.get(index) {
                 Some(below) => slot = below,
                 None => {

@@ -77,7 +77,8 @@ impl ItemQueue {
         sums.blobs += usize::from(payload.blob);
         sums.keys += inline_key_bytes(key.len());
         sums.values += payload.bytes.len();
-        let (key_len, value_len) = (key.len(), payload.bytes.len());
+        let key_len = key.len();
+        let value_len = payload.bytes.len();
         let ItemPayload { blob, weight, .. } = payload;
         self.items.push(Item { at, key_len, value_len, tail, blob, weight, sums });
     }
@@ -139,7 +140,8 @@ impl ItemQueue {
     /// Returns the size of a node with the first `count` items.
     pub fn node_bytes(&self, count: usize) -> usize {
         let Some(last) = count.checked_sub(1) else { return 0 };
-        let (end, base) = (&self.items[last].sums, &self.base);
+        let end = &self.items[last].sums;
+        let base = &self.base;
         let mut sums = NodeSums {
             count,
             long_keys: end.long_keys - base.long_keys,
@@ -156,7 +158,8 @@ impl ItemQueue {
 
     /// Returns the largest number of items whose node has at most `bytes`, but at least `least`.
     pub fn fitting(&self, bytes: usize, least: usize) -> usize {
-        let (mut fits, mut over) = (least.min(self.len()), self.len() + 1);
+        let mut fits = least.min(self.len());
+        let mut over = self.len() + 1;
         while over - fits > 1 {
             let middle = fits + (over - fits) / 2;
             if self.node_bytes(middle) <= bytes { fits = middle } else { over = middle }
@@ -177,7 +180,8 @@ impl ItemQueue {
             &[]
         };
         encode(tree, level, prefix, count, |index| {
-            let (key, payload) = (self.key(index), self.payload(index));
+            let key = self.key(index);
+            let payload = self.payload(index);
             let stored = self.is_leaf() || index > 0;
             let tail = if stored && self.is_long(index) {
                 Some(self.tail(index).expect("the tail of a long key is written before its node"))
@@ -204,7 +208,8 @@ impl ItemQueue {
         if count <= first {
             return 0;
         }
-        let (low, high) = (self.key(first), self.key(count - 1));
+        let low = self.key(first);
+        let high = self.key(count - 1);
         // Keys are sorted, so the bytes that the first and the last share are common to all. Of a long key the node
         // stores only the head.
         let inline = inline_head(low.len()).min(inline_head(high.len()));

@@ -206,7 +206,8 @@ where
         own: Separator,
         branch_upper: Option<&[u8]>,
     ) -> Result<ItemQueue, Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         let mut out = ItemQueue::new(node.level());
         let mut run = NodePacker::new(node.level() - 1);
         let mut open = false;
@@ -242,7 +243,8 @@ where
                 && (last || self.draws_in(&run, taken, &node.child(ctx, index + 1)?));
             if !next_changes && !wants_more {
                 self.close(&mut run, &mut out)?;
-                (open, taken) = (false, 0);
+                open = false;
+                taken = 0;
             }
         }
         if open {
@@ -310,7 +312,8 @@ where
         out: &mut ItemQueue,
         upper: Option<&[u8]>,
     ) -> Result<(), Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         let mut key = Vec::new();
         for index in 0..node.count() {
             let tail = node.full_key(src, ctx, index, &mut key)?;
@@ -348,7 +351,8 @@ where
         tail: Option<BlobRef>,
         items: &mut ItemQueue,
     ) -> Result<(), Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         match node.value_cell(src, ctx, index)? {
             ValueCell::Inline(span) => {
                 let bytes = &node.extent().bytes()[span];
@@ -378,12 +382,12 @@ where
             }
         };
         let gone = (key.len() as u64).saturating_add(value_bytes);
-        let counts = (self.entries.checked_sub(1), self.bytes.checked_sub(gone));
-        let (Some(entries), Some(bytes)) = counts else {
+        if self.entries == 0 || self.bytes < gone {
             let fault = DecodeError::new("entries and bytes of the root", 0, self.entries, self.bytes);
             return Err(node.extent().fault(self.writer.ctx, fault));
-        };
-        (self.entries, self.bytes) = (entries, bytes);
+        }
+        self.entries -= 1;
+        self.bytes -= gone;
         Ok(())
     }
 
@@ -392,7 +396,8 @@ where
     fn put_next(&mut self, items: &mut ItemQueue, tail: Option<BlobRef>) -> Result<Option<BlobRef>, Error> {
         let Some((key, value)) = self.changes.advance()? else { return Ok(tail) };
         let Some(value) = value else { return Ok(tail) };
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         self.writer.push_entry(items, key, tail, value)?;
         self.entries += 1;
         self.bytes += (key.len() + value.len()) as u64;

@@ -296,7 +296,8 @@ impl ExtentBuf {
         if range.is_empty() {
             return Ok(());
         }
-        let (first, last) = (range.start / PAGE_BYTES, (range.end - 1) / PAGE_BYTES);
+        let first = range.start / PAGE_BYTES;
+        let last = (range.end - 1) / PAGE_BYTES;
         if last < 64 {
             let wanted = (u64::MAX >> (63 - last)) & (u64::MAX << first);
             let mut missing = wanted & !self.touched.get();
@@ -317,13 +318,14 @@ impl ExtentBuf {
         let id = self.head.page.plus(page as u64);
         if page > 0 && (self.is_copy || !src.is_verified(id)) {
             let at = page * PAGE_BYTES;
-            let stated = page_crc(&self.buf[..PAGE_BYTES], page);
-            let (Some(bytes), Some(stated)) = (self.buf.get(at..at + PAGE_BYTES), stated) else {
-                return Err(self.fault(
+            let outside = || {
+                self.fault(
                     ctx,
                     DecodeError::new("page of an extent", 16, self.head.npages.into(), page as u64),
-                ));
+                )
             };
+            let stated = page_crc(&self.buf[..PAGE_BYTES], page).ok_or_else(outside)?;
+            let bytes = self.buf.get(at..at + PAGE_BYTES).ok_or_else(outside)?;
             if !self.probed.get() {
                 let end = usize::from(self.head.npages).min(last + 1);
                 if end > page + 1 && self.requested_end.replace(end) != end {
@@ -544,7 +546,8 @@ impl Node {
     {
         let bytes = self.extent.bytes();
         let fault = |fault| self.extent.fault(ctx, fault);
-        let (mut low, mut high) = (first, self.count());
+        let mut low = first;
+        let mut high = self.count();
         let prefix = self.layout.prefix(bytes).map_err(fault)?;
         let shared = key.len().min(prefix.len());
         match prefix[..shared].cmp(&key[..shared]) {

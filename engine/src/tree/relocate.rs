@@ -55,9 +55,9 @@ where
     S: PageSource + ?Sized,
     K: PageSink + ?Sized,
 {
-    let (Some(ptr), Some(level)) = (&root.ptr, root.height.checked_sub(1)) else {
-        return Ok(RelocateResult { root: *root, next: None });
-    };
+    let unchanged = RelocateResult { root: *root, next: None };
+    let Some(ptr) = &root.ptr else { return Ok(unchanged) };
+    let Some(level) = root.height.checked_sub(1) else { return Ok(unchanged) };
     let writer = NodeWriter::new(src, sink, ctx);
     let mut walk = RelocateWalk { writer, tail, more, read: 0, stopped: false, next: None };
     let moved = walk.node(ptr, level, ctx.seq, None)?;
@@ -88,7 +88,8 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> RelocateWalk<'_, '_, S, K> {
         if level == 0 {
             return self.leaf(ptr, parent_birth);
         }
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         self.read += u64::from(ptr.npages);
         let node = Node::open(src, ctx, ptr, level, parent_birth)?;
         let mut changed: Vec<(usize, NodePtr)> = Vec::new();
@@ -116,7 +117,8 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> RelocateWalk<'_, '_, S, K> {
     }
 
     fn leaf(&mut self, ptr: &NodePtr, parent_birth: u64) -> Result<Option<NodePtr>, Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         let high = self.is_high(ptr.page, ptr.npages);
         if !high {
             if !self.tail.blobs {
@@ -143,7 +145,8 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> RelocateWalk<'_, '_, S, K> {
         node: &Node,
         changed: &[(usize, NodePtr)],
     ) -> Result<NodePtr, Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         let mut items = ItemQueue::new(node.level());
         let mut key = Vec::new();
         for index in 0..node.count() {
@@ -157,7 +160,8 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> RelocateWalk<'_, '_, S, K> {
     }
 
     fn copy_leaf(&mut self, ptr: &NodePtr, node: &Node) -> Result<NodePtr, Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         let mut items = ItemQueue::new(0);
         let mut key = Vec::new();
         for index in 0..node.count() {
@@ -227,7 +231,8 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> RelocateWalk<'_, '_, S, K> {
     }
 
     fn has_high_blob(&self, node: &Node) -> Result<bool, Error> {
-        let (src, ctx) = (self.writer.src, self.writer.ctx);
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         for index in 0..node.count() {
             let value = match node.value_cell(src, ctx, index)? {
                 ValueCell::Inline(_) => None,

@@ -37,12 +37,14 @@ struct LeafScan<'a, S, F> {
 impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
     fn node(&mut self, node: &Node, (low, high): Bounds<'_>) -> Result<bool> {
         let Some(below) = node.level().checked_sub(1) else { return self.leaf(node, (low, high)) };
-        let (src, ctx) = (self.src, self.ctx);
+        let src = self.src;
+        let ctx = self.ctx;
         let child_at = |bound, edge| match bound {
             Bound::Unbounded => Ok(edge),
             Bound::Included(key) | Bound::Excluded(key) => node.child_index(src, ctx, key),
         };
-        let (first, last) = (child_at(low, 0)?, child_at(high, node.count() - 1)?);
+        let first = child_at(low, 0)?;
+        let last = child_at(high, node.count() - 1)?;
         for index in first..=last {
             if index > first {
                 node.read_children_ahead(src, ctx, index..=last, index - first);
@@ -57,7 +59,8 @@ impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
     }
 
     fn leaf(&mut self, leaf: &Node, (low, high): Bounds<'_>) -> Result<bool> {
-        let (src, ctx) = (self.src, self.ctx);
+        let src = self.src;
+        let ctx = self.ctx;
         let gap_at = |bound, past: bool, edge| match bound {
             Bound::Unbounded => Ok(edge),
             Bound::Included(key) | Bound::Excluded(key) => {
@@ -67,9 +70,12 @@ impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
         let start = gap_at(low, matches!(low, Bound::Excluded(_)), 0)?;
         let end = gap_at(high, matches!(high, Bound::Included(_)), leaf.count())?;
 
-        let (extent, layout) = (leaf.extent(), leaf.layout());
-        let (bytes, fault) = (extent.bytes(), |fault| extent.fault(ctx, fault));
-        let (prefix, keys) = (layout.prefix(bytes).map_err(fault)?, layout.keys(bytes).map_err(fault)?);
+        let extent = leaf.extent();
+        let layout = leaf.layout();
+        let bytes = extent.bytes();
+        let fault = |fault| extent.fault(ctx, fault);
+        let prefix = layout.prefix(bytes).map_err(fault)?;
+        let keys = layout.keys(bytes).map_err(fault)?;
         self.key.clear();
         self.key.extend_from_slice(prefix);
         for index in start..end {

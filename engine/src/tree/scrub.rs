@@ -89,7 +89,8 @@ impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
         low: &[u8],
         high: Option<&[u8]>,
     ) -> Result<Stop, Error> {
-        let (src, ctx) = (self.src, self.ctx);
+        let src = self.src;
+        let ctx = self.ctx;
         self.done.pages += u64::from(ptr.npages);
         let opened = self.with_retries(|| {
             let node = Node::open(src, ctx, ptr, level, parent_birth)?;
@@ -117,7 +118,8 @@ impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
     }
 
     fn stop(&self, high: Option<&[u8]>) -> Stop {
-        high.filter(|_| self.done.pages >= self.part.pages_max).map(<[u8]>::to_vec)
+        let has_read_enough = self.done.pages >= self.part.pages_max;
+        if has_read_enough { high.map(<[u8]>::to_vec) } else { None }
     }
 
     fn branch(&mut self, node: &Node, low: &[u8], high: Option<&[u8]>) -> Result<Stop, Error> {
@@ -162,9 +164,11 @@ impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
     }
 
     fn leaf(&mut self, node: &Node, low: &[u8], high: Option<&[u8]>) -> Result<Stop, Error> {
-        let (mut key, mut got_on) = (Vec::new(), false);
+        let mut key = Vec::new();
+        let mut got_on = false;
         for index in 0..node.count() {
-            let (src, ctx) = (self.src, self.ctx);
+            let src = self.src;
+            let ctx = self.ctx;
             let cells = self.with_retries(|| {
                 let tail = node.full_key(src, ctx, index, &mut key)?;
                 Ok((tail, node.value_cell(src, ctx, index)?))
@@ -201,7 +205,8 @@ impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
         low: &[u8],
         high: Option<&[u8]>,
     ) -> Result<(), Error> {
-        let (src, ctx) = (self.src, self.ctx);
+        let src = self.src;
+        let ctx = self.ctx;
         let read = self.with_retries(|| {
             let mut extents = Vec::new();
             walk_blob(src, ctx, blob, parent_birth, |extent, _| {

@@ -219,7 +219,8 @@ impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
     fn branch(&mut self, node: &Node, lower: &[u8], upper: Option<&[u8]>) -> Result<u64, Error> {
         let fault =
             |what, expected, found| node.extent().fault(self.ctx, DecodeError::new(what, 0, expected, found));
-        let (mut next, mut sum) = (Vec::new(), 0u64);
+        let mut next = Vec::new();
+        let mut sum = 0u64;
         for index in 0..node.count() {
             let ptr = node.child(self.ctx, index)?;
             if index > 0 && self.last.as_deref().is_some_and(|last| last >= &next[..]) {
@@ -236,8 +237,8 @@ impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
                     self.blob(tail, node.birth())?;
                 }
             }
-            let (low, high) =
-                (if index == 0 { lower } else { &next }, if last { upper } else { Some(&separator[..]) });
+            let low = if index == 0 { lower } else { &next };
+            let high = if last { upper } else { Some(&separator[..]) };
             let damages = self.damages;
             let child = Node::open(self.src, self.ctx, &ptr, node.level() - 1, node.birth());
             let weight = child.and_then(|child| self.node(&child, low, high));
@@ -253,7 +254,8 @@ impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
     }
 
     fn leaf(&mut self, node: &Node, upper: Option<&[u8]>) -> Result<u64, Error> {
-        let (mut key, mut sum) = (Vec::new(), 0u64);
+        let mut key = Vec::new();
+        let mut sum = 0u64;
         for index in 0..node.count() {
             let tail = node.full_key(self.src, self.ctx, index, &mut key)?;
             let in_order = self.last.as_ref().is_none_or(|last| *last < key);
@@ -287,7 +289,8 @@ impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
     }
 
     fn blob(&mut self, blob: &BlobRef, parent_birth: u64) -> Result<(), Error> {
-        let (src, ctx) = (self.src, self.ctx);
+        let src = self.src;
+        let ctx = self.ctx;
         walk_blob(src, ctx, blob, parent_birth, |extent, _| self.extent(extent, ExtentKind::Blob))
     }
 

@@ -280,7 +280,8 @@ impl<'a> RecordIter<'a> {
             return Err("checksum of a record");
         }
         self.rest = rest.get(len.next_multiple_of(8)..).ok_or("a record's padding ends past its batch")?;
-        let (index, term) = (u64_at(header, 8), u64_at(header, 16));
+        let index = u64_at(header, 8);
+        let term = u64_at(header, 16);
         if index > INDEX_MAX {
             return Err("an index out of range");
         }

@@ -118,7 +118,8 @@ fn outcome(
 
 /// Checks that every live entry is in the batch that the map names for it, and that every index has a term.
 fn read_back(found: &RecoveredLog, segments: &[Vec<u8>]) -> u64 {
-    let (first, last) = (found.index.first(), found.index.last());
+    let first = found.index.first();
+    let last = found.index.last();
     assert!(found.index.term(first - 1).is_some(), "the term before the first entry is known");
     let mut term = 0;
     for index in first..=last {
@@ -163,7 +164,8 @@ fn fix_segment(segment: &mut [u8], chain: &mut Option<u32>) {
         }
         fix_records(&mut segment[offset + BATCH_HEADER_BYTES..end]);
         let records = u32_at(segment, offset + 8);
-        let (no, durable) = (u64_at(segment, offset + 16), u64_at(segment, offset + 24));
+        let no = u64_at(segment, offset + 16);
+        let durable = u64_at(segment, offset + 24);
         let before = chain.unwrap_or_else(|| u32_at(segment, offset + 32));
         let location = (salt, offset as u64);
         *chain = Some(batch::finish(&mut segment[offset..end], location, records, no, durable, before));

@@ -267,8 +267,8 @@ impl<'v> SegmentReader<'v> {
         let segments = found.run.iter().filter(|run| run.end > 0).map(|run| {
             let (file, file_bytes) =
                 self.handles[run.file].clone().expect("each segment of the run was loaded");
-            let (path, seq, end) = (names[run.file].clone(), run.seq, run.end);
-            SegmentInfo { path, seq, file_bytes, end, max_index: run.max_index, file }
+            let path = names[run.file].clone();
+            SegmentInfo { path, seq: run.seq, file_bytes, end: run.end, max_index: run.max_index, file }
         });
         Ok(LogInspector {
             member_id,

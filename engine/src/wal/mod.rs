@@ -368,7 +368,8 @@ impl Wal {
 
     /// Returns the counts since the log was opened.
     pub fn stats(&self) -> WalStats {
-        let (spare_bytes, ready_bytes) = (self.files.spare_bytes(), self.files.ready_bytes());
+        let spare_bytes = self.files.spare_bytes();
+        let ready_bytes = self.files.ready_bytes();
         let shared = self.shared();
         WalStats {
             segments: shared.segments.len() as u64,

@@ -102,7 +102,8 @@ impl LogPart {
     pub fn encode(&self) -> Vec<u8> {
         let salt = self.base.install.0 ^ SALT;
         let mut out = vec![0; BLOCK as usize];
-        let (mut no, mut chain) = (0, 0);
+        let mut no = 0;
+        let mut chain = 0;
         let mut put = |out: &mut Vec<u8>, buffer: &mut [u8], records: u32| {
             no += 1;
             chain = batch::finish(buffer, (salt, out.len() as u64), records, no, no - 1, chain);
@@ -111,8 +112,12 @@ impl LogPart {
         };
         let mut buffer = Vec::new();
         batch::begin(&mut buffer);
-        let (last_index, last_term) = (self.base.index, self.base.term);
-        let carry = SegmentCarry { base: self.base, hard_state: self.hard_state, last_index, last_term };
+        let carry = SegmentCarry {
+            base: self.base,
+            hard_state: self.hard_state,
+            last_index: self.base.index,
+            last_term: self.base.term,
+        };
         batch::push_carry(&mut buffer, &carry);
         put(&mut out, &mut buffer, 1);
         for records in self.batches() {
@@ -120,7 +125,8 @@ impl LogPart {
             records.iter().for_each(|record| batch::push_record(&mut buffer, record));
             put(&mut out, &mut buffer, records.len() as u32);
         }
-        let (member_id, file_bytes) = (self.member_id, out.len() as u64);
+        let member_id = self.member_id;
+        let file_bytes = out.len() as u64;
         let header = SegmentHeader { member_id, seq: SEQ, salt, former_salt: 0, file_bytes };
         out[..BLOCK as usize].copy_from_slice(&header.encode());
         out
@@ -155,23 +161,30 @@ impl LogPart {
             return Err(damage.mismatch(header.file_bytes, bytes.len()).into());
         }
         let mut found: Option<(LogPart, LogOutline)> = None;
-        let (mut offset, mut last) = (BLOCK, (0, 0));
+        let mut offset = BLOCK;
+        let mut last_no = 0;
+        let mut chain = 0;
         while offset < header.file_bytes {
             let damaged = |what: &str| Error::from(Corruption::new(file, what).at(offset));
             let decoded = batch::decode(&bytes[offset as usize..], header.salt, offset);
             let (batch, payload) = decoded.map_err(|_| damaged("checksum of a batch of the log's part"))?;
-            if (batch.batch_no, batch.chain) != (last.0 + 1, last.1) {
+            if batch.batch_no != last_no + 1 || batch.chain != chain {
                 return Err(damaged("chain of the batches of the log's part"));
             }
-            last = (batch.batch_no, batch.crc);
+            last_no = batch.batch_no;
+            chain = batch.crc;
             for record in RecordIter::new(&batch, payload) {
                 match (record.map_err(damaged)?, &mut found) {
                     (RawRecord::Carry(carry), None) => {
                         if (carry.base.index, carry.base.term) != (carry.last_index, carry.last_term) {
                             return Err(damaged("where the log's part begins"));
                         }
-                        let (member_id, hard_state) = (header.member_id, carry.hard_state);
-                        let part = LogPart { member_id, base: carry.base, hard_state, entries: Vec::new() };
+                        let part = LogPart {
+                            member_id: header.member_id,
+                            base: carry.base,
+                            hard_state: carry.hard_state,
+                            entries: Vec::new(),
+                        };
                         found = Some((part, LogOutline::from_carry(&carry)));
                     }
                     (RawRecord::Entry { index, term, kind, data }, Some((part, log))) => {

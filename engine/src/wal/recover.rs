@@ -184,7 +184,8 @@ fn oldest_wanted(heads: &[Result<SegmentHead>], applied: u64, entries_retained: 
     while from > 0 && began_after(from, retained_from) {
         let Ok(before) = &heads[from - 1] else { break };
         let Some(left) = bytes_left.checked_sub(before.header.file_bytes) else { break };
-        (from, bytes_left) = (from - 1, left);
+        from -= 1;
+        bytes_left = left;
     }
     if planted("wal-read-from-one-segment-late") { (from + 1).min(heads.len() - 1) } else { from }
 }
@@ -433,19 +434,23 @@ impl<'a> LogScanner<'a> {
 
     /// Compares the log with what the tree file proves.
     fn finish(self, evidence: Option<&Evidence>) -> Result<RecoveredLog> {
-        let (Some(mut index), Some(first), Some(last)) = (self.index, self.run.first(), self.run.last())
-        else {
+        let Some(mut index) = self.index else {
             let dir = self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("."));
             return Err(Corruption::new(dir, "there is no log segment").into());
         };
+        let first = self.run.first().expect("the index comes from a segment of the run");
+        let last = self.run.last().expect("the index comes from a segment of the run");
         let at_end = |what: String| Error::from(Corruption::new(&self.files[last.file], what).at(last.end));
         let carry = index.carry();
         let mut new_base = None;
         if let Some(evidence) = evidence
             .filter(|evidence| evidence.install != index.base.install && !planted("wal-install-not-noticed"))
         {
-            let (applied, term) = (evidence.applied_index, evidence.applied_term);
-            let base = LogBase { index: applied, term, install: evidence.install };
+            let base = LogBase {
+                index: evidence.applied_index,
+                term: evidence.applied_term,
+                install: evidence.install,
+            };
             hit("log-rebased");
             index.reset(base);
             new_base = Some(base);
@@ -457,7 +462,8 @@ impl<'a> LogScanner<'a> {
             )));
         }
         if index.hard_state.commit > index.last() {
-            let (commit, last) = (index.hard_state.commit, index.last());
+            let commit = index.hard_state.commit;
+            let last = index.last();
             return Err(at_end(format!("the log ends at index {last}, and index {commit} was committed")));
         }
         if let Some(Evidence { applied_index: applied, applied_term: theirs, .. }) = evidence {

@@ -91,7 +91,8 @@ impl BatchSearch {
     /// Records that something is missing at this place.
     fn gap(&mut self, damage: Corruption) {
         self.salvage.damage.push(damage);
-        (self.chain, self.fresh) = (None, true);
+        self.chain = None;
+        self.fresh = true;
     }
 
     fn segment(&mut self, path: &Path, bytes: &[u8], newest: bool) -> Result<()> {
@@ -114,13 +115,14 @@ impl BatchSearch {
                 Err(other) => return Err(other),
             };
             let header = batch::decode_header(&bytes[offset as usize..], salt, offset);
-            let (Some((batch, next)), Some(header)) = (found, header) else {
+            let Some(((batch, next), header)) = found.zip(header) else {
                 let Some(next) = self.next_batch(bytes, salt, offset, newest) else { break };
                 self.gap(Corruption::new(path, "a batch that others follow cannot be read").at(offset));
                 offset = next;
                 continue;
             };
-            let (no, chain) = (header.batch_no, header.chain);
+            let no = header.batch_no;
+            let chain = header.chain;
             if self.chain.is_some_and(|before| before != (no.wrapping_sub(1), chain)) {
                 if offset > BLOCK {
                     // This batch is from an earlier use of the file. The log ended before it.
@@ -174,7 +176,8 @@ impl BatchSearch {
             LogRecord::Base(base) => {
                 self.install = Some(base.install);
                 self.salvage.part.entries.clear();
-                (self.fresh, self.beyond) = (true, false);
+                self.fresh = true;
+                self.beyond = false;
             }
             LogRecord::Carry(carry) => {
                 self.install = Some(carry.base.install);

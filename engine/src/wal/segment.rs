@@ -72,7 +72,8 @@ impl SegmentHeader {
             let short = Corruption::new(file, "the segment ends inside its header").at(bytes.len() as u64);
             return Err(short.mismatch(BLOCK_BYTES, bytes.len()).into());
         };
-        let (found, expected) = (u32_at(block, CRC_AT), crc32fast::hash(&block[..CRC_AT]));
+        let found = u32_at(block, CRC_AT);
+        let expected = crc32fast::hash(&block[..CRC_AT]);
         if &block[0..8] != MAGIC || found != expected {
             let crc = Corruption::new(file, "checksum of the segment header").at(0);
             return Err(crc.mismatch(format_args!("{expected:#010x}"), format_args!("{found:#010x}")).into());

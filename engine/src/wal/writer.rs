@@ -97,7 +97,8 @@ impl Wal {
     pub fn append(&self, records: RecordBatch) -> Result<BatchNo> {
         let added: usize = records.iter().map(batch::record_bytes).sum();
         if added > APPEND_BYTES_MAX {
-            let (bytes, bytes_max) = (added as u64, APPEND_BYTES_MAX as u64);
+            let bytes = added as u64;
+            let bytes_max = APPEND_BYTES_MAX as u64;
             return Err(Error::TooLarge { what: "append to the log", bytes, bytes_max });
         }
         let mut shared = self.shared();
@@ -126,8 +127,10 @@ impl Wal {
             pending.records += 1;
             match record {
                 Record::Entry(entry) => {
-                    let (index, term) = (entry.index, entry.term);
-                    let (first, last) = (shared.index.first(), shared.index.last());
+                    let index = entry.index;
+                    let term = entry.term;
+                    let first = shared.index.first();
+                    let last = shared.index.last();
                     assert!(
                         (first..=last + 1).contains(&index),
                         "entry {index} in a log from {first} to {last}"
@@ -338,9 +341,14 @@ impl SegmentWriter {
             self.last_no += 1;
             let bytes = pending.buffer.len();
             let location = (self.segment.salt, self.offset);
-            let (no, durable) = (self.last_no, self.durable_no);
-            self.chain =
-                batch::finish(&mut pending.buffer, location, pending.records, no, durable, self.chain);
+            self.chain = batch::finish(
+                &mut pending.buffer,
+                location,
+                pending.records,
+                self.last_no,
+                self.durable_no,
+                self.chain,
+            );
             pending.buffer.resize(bytes.next_multiple_of(BLOCK_BYTES), 0);
             locations.push(BatchLocation {
                 seq: self.segment.seq,
@@ -393,7 +401,8 @@ impl SegmentWriter {
         assert!(self.offset + BLOCK <= self.capacity, "each segment keeps room for a seal");
         let mut block = Vec::with_capacity(BLOCK_BYTES);
         batch::begin(&mut block);
-        let (no, location) = (self.last_no + 1, (self.segment.salt, self.offset));
+        let no = self.last_no + 1;
+        let location = (self.segment.salt, self.offset);
         let chain = batch::finish(&mut block, location, 0, no, self.durable_no, self.chain);
         block.resize(BLOCK_BYTES, 0);
         self.segment
@@ -402,7 +411,8 @@ impl SegmentWriter {
             .map_err(|e| Error::io("write", &self.segment.path, Some(self.offset), e))?;
         // Changed only after the write. If the disk has no room, the log stays as it is, and the next batch gets this
         // place.
-        (self.last_no, self.chain) = (no, chain);
+        self.last_no = no;
+        self.chain = chain;
         self.offset += BLOCK;
         self.unsynced = true;
         self.sealed = true;
@@ -430,7 +440,9 @@ impl SegmentWriter {
         self.capacity = live.segment.bytes;
         self.segment = Arc::clone(&live.segment);
         self.offset = 2 * BLOCK;
-        (self.last_no, self.chain, self.durable_no) = (last_no, chain, last_no);
+        self.last_no = last_no;
+        self.chain = chain;
+        self.durable_no = last_no;
         self.sealed = true;
         self.batches += 1;
         self.written_bytes += 2 * BLOCK;
@@ -473,7 +485,8 @@ fn name_segment(
         records += 1;
     }
     // Everything written so far is durable. The header of this batch says so for the batch before it.
-    let (no, durable_no) = (start.last_no + 1, start.last_no);
+    let no = start.last_no + 1;
+    let durable_no = start.last_no;
     let crc = batch::finish(&mut first, (salt, BLOCK), records, no, durable_no, start.chain);
     first.resize(BLOCK_BYTES, 0);
     let blocks = [&header.encode()[..], &first].concat();
