@@ -487,7 +487,8 @@ impl Checkpointer {
         let untidy = if shared.tight.load(Ordering::Relaxed) {
             bytes > 0 || holds_log
         } else {
-            bytes > options.tidy_bytes.max(file / 10) || holds_log && shared.log_rests.load(Ordering::Relaxed)
+            let holds_resting_log = holds_log && shared.log_rests.load(Ordering::Relaxed);
+            bytes > options.tidy_bytes.max(file / 10) || holds_resting_log
         };
         self.empty_in_a_row < EMPTY_CHECKPOINTS_MAX && untidy
     }

@@ -352,7 +352,8 @@ impl TreeLayer {
     }
 
     fn head(&mut self) -> Result<Option<CursorEntry<'_, treefile::FileSource>>> {
-        if std::mem::take(&mut self.passed) {
+        if self.passed {
+            self.passed = false;
             match self.direction {
                 Direction::Forward => self.cursor.next()?,
                 Direction::Back => self.cursor.prev()?,

@@ -183,7 +183,8 @@ impl Db {
         self.0.file.healthy()?;
         let state = self.shared().published();
         let wanted = tidy || self.shared().size.is_lowered() || state.seq > self.shared().frozen_seq();
-        if state.frozen.is_some() || !wanted || state.meta.applied_index > self.shared().log_durable() {
+        let is_durable = state.meta.applied_index <= self.shared().log_durable();
+        if state.frozen.is_some() || !wanted || !is_durable {
             return Ok(false);
         }
         let fresh = OverlayView::new(Arc::new(Overlay::new(

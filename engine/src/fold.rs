@@ -221,7 +221,8 @@ impl CheckpointBuild {
 
     /// Does one slice of the last due purge in the list. Returns the bytes of the nodes that it replaced.
     fn purge(&mut self, tools: FoldContext<'_>) -> Result<u64> {
-        if std::mem::take(&mut self.purge_budget_rises) {
+        if self.purge_budget_rises {
+            self.purge_budget_rises = false;
             self.purge_bytes_left = self.purge_bytes_left.max(tools.space.taken_pages() * PAGE_BYTES as u64);
         }
         let due = match self.purges.iter().rposition(|purge| purge.after <= self.seq) {
@@ -246,9 +247,11 @@ impl CheckpointBuild {
         let stop = self.purge_bytes_left.min(SLICE_BYTES);
         let replaced_max = tools.budget_bytes.max(SLICE_REPLACED_BYTES_MIN);
         let some = keys.iter().map_while(|key| {
-            let more = output.get() < stop && replaced.get() < replaced_max;
-            done.set(done.get() + usize::from(more));
-            more.then_some(key)
+            if output.get() >= stop || replaced.get() >= replaced_max {
+                return None;
+            }
+            done.set(done.get() + 1);
+            Some(key)
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);

@@ -23,10 +23,14 @@ const LARGE_BYTES: u64 = 16 << 20;
 /// Decides when a log needs a checkpoint, and when it may give space back.
 #[derive(Debug, Default)]
 pub struct LogSize {
-    /// The newest commit in a checkpoint, and the bytes that the log had written when it was first seen there.
-    checkpoint: (u64, u64),
-    /// When the present period began, and the bytes that the log had written by then.
-    period: (u64, u64),
+    /// The newest commit in a checkpoint.
+    folded_seq: u64,
+    /// The bytes that the log had written when that commit was first seen there.
+    written_at_fold: u64,
+    /// When the present period began.
+    period_start_ms: u64,
+    /// The bytes that the log had written by then.
+    written_at_period_start: u64,
 }
 
 impl LogSize {
@@ -39,14 +43,17 @@ impl LogSize {
         let log = wal.stats();
         let shared = db.shared();
         let seq = shared.folded_seq().0;
-        if seq != self.checkpoint.0 {
-            self.checkpoint = (seq, log.written_bytes);
+        if seq != self.folded_seq {
+            self.folded_seq = seq;
+            self.written_at_fold = log.written_bytes;
         }
-        let quiet = log.written_bytes - self.period.1 < QUIET_BYTES;
-        if !quiet || now_ms >= self.period.0 + QUIET_MS {
-            self.period = (now_ms, log.written_bytes);
+        let quiet = log.written_bytes - self.written_at_period_start < QUIET_BYTES;
+        if !quiet || now_ms >= self.period_start_ms + QUIET_MS {
+            self.period_start_ms = now_ms;
+            self.written_at_period_start = log.written_bytes;
             let rests = quiet && log.segments_bytes > LARGE_BYTES;
-            if shared.log_rests.swap(rests, Ordering::Relaxed) != rests {
+            let rested = shared.log_rests.swap(rests, Ordering::Relaxed);
+            if rested != rests {
                 db.checkpointer().publish_stats(shared);
             }
             if quiet {
@@ -54,6 +61,6 @@ impl LogSize {
             }
         }
         Ok(shared.has_work()
-            && log.written_bytes - self.checkpoint.1 > db.overlay_bytes() + PADDING_BYTES_MAX)
+            && log.written_bytes - self.written_at_fold > db.overlay_bytes() + PADDING_BYTES_MAX)
     }
 }

@@ -112,7 +112,8 @@ impl Db {
     /// [`tidy_due`](Db::tidy_due), and checkpoints reserve little space ahead.
     pub fn set_tight(&self, tight: bool) {
         let shared = self.shared();
-        if shared.tight.swap(tight, Ordering::Relaxed) != tight {
+        let was_tight = shared.tight.swap(tight, Ordering::Relaxed);
+        if was_tight != tight {
             self.checkpointer().publish_stats(shared);
         }
     }

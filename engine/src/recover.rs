@@ -182,22 +182,9 @@ fn open_locked(
     };
     let LoadedMap { space, newer, rebuilt } = loaded;
 
-    // From here on the file is written. All writes before the next sync may reach the disk in any order, because each
-    // of them alone is harmless.
-    let write = |page: PageId, bytes: &[u8]| file.write(page, &[IoSlice::new(bytes)]);
-    if let Some(twin) = broken_twin {
-        write(twin, &superblock.encode())?;
-    }
-    if !planted("rejected-slot-kept") {
-        for page in ring.newer_or_broken(chosen.seq) {
-            hit("slot-zeroed");
-            write(page, &ZEROS)?;
-        }
-    }
-    for page in newer {
-        write(page, &ZEROS)?;
-    }
-    file.sync()?;
+    let twin = broken_twin.map(|page| (page, superblock));
+    let rejected = ring.newer_or_broken(chosen.seq);
+    repair_and_sync(&file, twin, rejected, &newer)?;
     // The file got its name just now, or from a process that ended before it synced the directory.
     if !planted("name-not-synced") {
         options.vfs.sync_dir(dir).map_err(|e| Error::io("sync", dir, None, e))?;
@@ -216,6 +203,31 @@ fn open_locked(
     let written = ring.written(chosen.seq, superblock.uuid);
     let checkpointer = Checkpointer::new(superblock.uuid, file, space, unread, written, chosen.seq);
     Ok(OpenedStore { lock, checkpointer, checkpoint, last_keys, recovered, size_mark })
+}
+
+/// Makes the first writes of an open, and syncs them: restores a broken copy of the superblock, and zeroes the slots
+/// and bitmaps that do not belong to the history of the chosen checkpoint.
+fn repair_and_sync(
+    file: &TreeFile,
+    broken_twin: Option<(PageId, Superblock)>,
+    slots: impl Iterator<Item = PageId>,
+    bitmaps: &[PageId],
+) -> Result<()> {
+    // These writes may reach the disk in any order, because each of them alone is harmless.
+    let write = |page: PageId, bytes: &[u8]| file.write(page, &[IoSlice::new(bytes)]);
+    if let Some((page, superblock)) = broken_twin {
+        write(page, &superblock.encode())?;
+    }
+    if !planted("rejected-slot-kept") {
+        for page in slots {
+            hit("slot-zeroed");
+            write(page, &ZEROS)?;
+        }
+    }
+    for page in bitmaps {
+        write(*page, &ZEROS)?;
+    }
+    file.sync()
 }
 
 pub(crate) fn previous(slot: &CommitSlot) -> SlotMapInfo {

@@ -81,11 +81,11 @@ impl Residency {
         let tag = group / SLOTS % (1 << TAG_BITS);
         let known = slot.load(Relaxed);
         let age = tick.wrapping_sub(known >> TICK_AT) & (u64::MAX >> TICK_AT);
-        let is_fresh = age == 0 || age < WARM_TICKS && tick >= self.cold_until.load(Relaxed);
+        let is_fresh = age == 0 || (age < WARM_TICKS && tick >= self.cold_until.load(Relaxed));
         if known & wanted == wanted && (known >> GROUP_PAGES) % (1 << TAG_BITS) == tag && is_fresh {
             return true;
         }
-        let present = ask_kernel(map, group);
+        let present = resident_pages(map, group);
         slot.store(present | (tag << GROUP_PAGES) | (tick << TICK_AT), Relaxed);
         present & wanted == wanted
     }
@@ -99,7 +99,7 @@ fn bits_of(pages: Range<u64>) -> u64 {
 
 /// Returns the bits of the group's pages that are in the page cache.
 #[inline(never)]
-fn ask_kernel(map: &MapView, group: u64) -> u64 {
+fn resident_pages(map: &MapView, group: u64) -> u64 {
     let page_bytes = PAGE_BYTES as u64;
     let start = group * GROUP_PAGES * page_bytes;
     let len = (GROUP_PAGES * page_bytes).min(map.reserved() - start);

@@ -112,7 +112,7 @@ impl Shrinker {
             return Ok(ShrinkStep::Checkpoint);
         }
         cut(file, space, options, target)?;
-        let next = self.go_on(space, target, urgency);
+        let next = self.advance(space, target, urgency);
         if matches!(next, ShrinkStep::Done | ShrinkStep::Stuck) {
             self.stop(space);
             let wait = if next == ShrinkStep::Stuck { RETRY_TIMES } else { 1 };
@@ -149,11 +149,12 @@ impl Shrinker {
         }
         let since = *self.over_since_ms.get_or_insert(now_ms);
         let old = now_ms.saturating_sub(since) >= options.shrink_after_ms;
-        urgency == ShrinkUrgency::Goal || old && now_ms >= self.from_ms
+        let is_due_in_background = old && now_ms >= self.from_ms;
+        urgency == ShrinkUrgency::Goal || is_due_in_background
     }
 
     /// Returns the next step of the present attempt, or begins a new one.
-    fn go_on(&mut self, space: &mut SpaceMap, target: u64, urgency: ShrinkUrgency) -> ShrinkStep {
+    fn advance(&mut self, space: &mut SpaceMap, target: u64, urgency: ShrinkUrgency) -> ShrinkStep {
         let len = space.len_pages();
         if len <= target {
             return ShrinkStep::Done;
@@ -192,7 +193,7 @@ impl Shrinker {
         }
         // This tail was cut. [`ShrinkUrgency::Goal`] continues with the next one at once, and the background later.
         self.end_attempt(space);
-        if urgency == ShrinkUrgency::Goal { self.go_on(space, target, urgency) } else { ShrinkStep::Done }
+        if urgency == ShrinkUrgency::Goal { self.advance(space, target, urgency) } else { ShrinkStep::Done }
     }
 
     /// Ends the present attempt, and restarts the clock that measures how long the file has been too large.

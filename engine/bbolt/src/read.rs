@@ -340,7 +340,8 @@ impl<R: ReadAt> Cursor<'_, '_, R> {
     }
 
     fn next_element(&mut self) -> Result<Option<LeafElement>> {
-        if !std::mem::replace(&mut self.begun, true) {
+        if !self.begun {
+            self.begun = true;
             let root = self.bucket.root()?;
             self.path.push((root, 0));
         }

@@ -281,7 +281,9 @@ impl<'c> CompareSweep<'c> {
 
     fn decide(&mut self, i: usize) {
         let one = &mut self.ranged[i];
-        if !std::mem::replace(&mut one.decided, true) && one.begun {
+        let was_open = one.begun && !one.decided;
+        one.decided = true;
+        if was_open {
             self.open -= 1;
             self.open_values -= usize::from(reads_value(one.compare));
         }
@@ -394,7 +396,7 @@ fn take_below<V: Ord + Borrow<Q>, Q: Ord + ?Sized>(
     out: &mut Vec<usize>,
 ) {
     while let Some(first) = map.first_entry()
-        && (first.key().borrow() < field || at_too && first.key().borrow() == field)
+        && (first.key().borrow() < field || (at_too && first.key().borrow() == field))
     {
         out.extend(first.remove());
     }
@@ -408,7 +410,7 @@ fn take_above<V: Ord + Borrow<Q>, Q: Ord + ?Sized>(
     out: &mut Vec<usize>,
 ) {
     while let Some(last) = map.last_entry()
-        && (last.key().borrow() > field || at_too && last.key().borrow() == field)
+        && (last.key().borrow() > field || (at_too && last.key().borrow() == field))
     {
         out.extend(last.remove());
     }

@@ -100,7 +100,9 @@ impl Iterator for SortedGarbage {
                 Some(next) => *head = Reverse((next, index)),
                 None => _ = PeekMut::pop(head),
             }
-            if self.last.replace(revision) != Some(revision) {
+            // A sweep that repeats a step after an error inserts its revisions twice.
+            if self.last != Some(revision) {
+                self.last = Some(revision);
                 return Some(revision);
             }
         }

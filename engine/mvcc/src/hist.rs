@@ -68,7 +68,8 @@ impl<'a> HistEntry<'a> {
     pub(crate) fn decode(at: Revision, bytes: &'a [u8]) -> Option<HistEntry<'a>> {
         let (&flags, mut rest) = bytes.split_first()?;
         let known = flags & !(DELETE | PREV | CREATE | KEY_IN_RECORD) == 0;
-        if !known || flags & DELETE != 0 && flags & (CREATE | KEY_IN_RECORD) != 0 {
+        let is_delete_with_flags_of_a_put = flags & DELETE != 0 && flags & (CREATE | KEY_IN_RECORD) != 0;
+        if !known || is_delete_with_flags_of_a_put {
             return None;
         }
         let mut number = || varint::take(&mut rest);

@@ -178,7 +178,8 @@ impl InspectedStore {
             if superseded.len() == SUPERSEDED_MAX && superseded.last().is_some_and(|last| *last < at) {
                 superseded = self.superseded(at).map_err(OpError::from)?;
             }
-            let purged = change.delete && at.main < compact || superseded.binary_search(&at).is_ok();
+            let is_old_tombstone = change.delete && at.main < compact;
+            let purged = is_old_tombstone || superseded.binary_search(&at).is_ok();
             if !purged {
                 each(change)?;
             }

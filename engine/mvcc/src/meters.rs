@@ -77,8 +77,12 @@ impl Meter {
         growth.keys > 0 && self.usage.keys + growth.keys > self.max.keys
     }
 
+    fn lacks_bytes_for(&self, growth: PrefixUsage) -> bool {
+        growth.bytes > 0 && self.usage.bytes + growth.bytes > self.max.bytes
+    }
+
     pub(crate) fn would_exceed(&self, growth: PrefixUsage) -> bool {
-        self.lacks_keys_for(growth) || growth.bytes > 0 && self.usage.bytes + growth.bytes > self.max.bytes
+        self.lacks_keys_for(growth) || self.lacks_bytes_for(growth)
     }
 }
 

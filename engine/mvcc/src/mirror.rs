@@ -122,8 +122,9 @@ impl Batch<'_> {
         let mut last = Revision::end_of(self.revision());
         for StoredChange { revision, delete, kv } in survivors {
             let placed = *revision > last && revision.main <= to && (0..REVISION_MAX).contains(&revision.sub);
-            let possible = *delete
-                || (1..=revision.main).contains(&kv.create) && (1..REVISION_MAX).contains(&kv.version);
+            let is_valid_put =
+                (1..=revision.main).contains(&kv.create) && (1..REVISION_MAX).contains(&kv.version);
+            let possible = *delete || is_valid_put;
             let free = stale.contains(kv.key) || self.life(kv.key)?.is_none();
             if !placed || !possible || !free || kv.modified != revision.main || kv.key.is_empty() {
                 return Ok(false);

@@ -211,18 +211,7 @@ fn measure(
     revision: i64,
     first_bytes_max: usize,
 ) -> Result<PartialRange> {
-    let done = RangeDone { revision, kvs: Vec::new(), count: 0, more: false };
-    let mut measured = PartialRange {
-        done,
-        first: Pairs::default(),
-        noted: VecDeque::new(),
-        rest: None,
-        left: 0,
-        largest: 0,
-        field_bytes: 0,
-        left_bytes: 0,
-        scanned: 0,
-    };
+    let mut measured = PartialRange::empty(revision);
     if op.count_only {
         measured.done.count = count_of(snapshot, op, at)?;
         measured.scanned = snapshot.scanned();
@@ -304,6 +293,21 @@ fn pair_at(revision: Revision) -> LazyPair<'static> {
 }
 
 impl PartialRange {
+    /// Returns a range without pairs, at the store's `revision`.
+    fn empty(revision: i64) -> PartialRange {
+        PartialRange {
+            done: RangeDone { revision, kvs: Vec::new(), count: 0, more: false },
+            first: Pairs::default(),
+            noted: VecDeque::new(),
+            rest: None,
+            left: 0,
+            largest: 0,
+            field_bytes: 0,
+            left_bytes: 0,
+            scanned: 0,
+        }
+    }
+
     #[inline]
     fn add(&mut self, bytes: usize, later: bool) {
         self.field_bytes += Pairs::bytes_of(bytes) as u64;

@@ -123,32 +123,44 @@ impl PageHeader {
             birth: u64_at(head, 32),
             uuid: u64_at(head, 40),
         };
-        if header.flags & !FLAGS != 0 {
-            return Err(DecodeError::new("flags", 7, FLAGS.into(), header.flags.into()));
-        }
-        let pages_max = if kind == HeaderKind::Blob { EXTENT_PAGES_MAX } else { NODE_PAGES_MAX };
-        if header.npages == 0 || header.npages > pages_max {
-            return Err(DecodeError::new("page count", 16, pages_max.into(), header.npages.into()));
-        }
-        if header.used as usize > usize::from(header.npages) * PAGE_BYTES {
-            let capacity = usize::from(header.npages) * PAGE_BYTES;
-            return Err(DecodeError::new("used bytes", 12, capacity as u64, header.used.into()));
-        }
-        if (kind == HeaderKind::Branch) != (header.level > 0) {
-            return Err(DecodeError::new(
-                "level",
-                5,
-                (kind == HeaderKind::Branch).into(),
-                header.level.into(),
-            ));
-        }
-        if (kind == HeaderKind::Blob) != (header.count == 0) {
-            return Err(DecodeError::new("count", 8, (kind != HeaderKind::Blob).into(), header.count.into()));
-        }
+        header.check_fields()?;
         if head[48..] != [0; HEADER_BYTES - 48] {
             return Err(DecodeError::new("reserved bytes", 48, 0, 1));
         }
         Ok(header)
+    }
+
+    /// Checks that the fields are within their bounds and agree with the kind.
+    #[inline]
+    fn check_fields(&self) -> Result<(), DecodeError> {
+        if self.flags & !FLAGS != 0 {
+            return Err(DecodeError::new("flags", 7, FLAGS.into(), self.flags.into()));
+        }
+        let pages_max = if self.kind == HeaderKind::Blob { EXTENT_PAGES_MAX } else { NODE_PAGES_MAX };
+        if self.npages == 0 || self.npages > pages_max {
+            return Err(DecodeError::new("page count", 16, pages_max.into(), self.npages.into()));
+        }
+        if self.used as usize > usize::from(self.npages) * PAGE_BYTES {
+            let capacity = usize::from(self.npages) * PAGE_BYTES;
+            return Err(DecodeError::new("used bytes", 12, capacity as u64, self.used.into()));
+        }
+        if (self.kind == HeaderKind::Branch) != (self.level > 0) {
+            return Err(DecodeError::new(
+                "level",
+                5,
+                (self.kind == HeaderKind::Branch).into(),
+                self.level.into(),
+            ));
+        }
+        if (self.kind == HeaderKind::Blob) != (self.count == 0) {
+            return Err(DecodeError::new(
+                "count",
+                8,
+                (self.kind != HeaderKind::Blob).into(),
+                self.count.into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Returns true if a node refers to any blob, for a value or for the rest of a key.

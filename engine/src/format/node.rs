@@ -434,16 +434,7 @@ pub(crate) fn encode<'a>(
 ) -> Vec<u8> {
     let leaf = level == 0;
     let first = usize::from(!leaf);
-    let mut sums = NodeSums { count, ..NodeSums::default() };
-    for index in 0..count {
-        let cell = cell(index);
-        if index >= first {
-            sums.long_keys += usize::from(cell.tail.is_some());
-            sums.keys += cell.key.len() + if cell.tail.is_some() { BLOB_REF_BYTES } else { 0 };
-        }
-        sums.blobs += usize::from(cell.blob);
-        sums.values += cell.value.len();
-    }
+    let sums = sums_of(leaf, count, &cell);
     let used = node_bytes(leaf, &sums, prefix.len());
     let npages = u16::try_from(used.div_ceil(PAGE_BYTES)).expect("a node's pages fit its header");
     assert!(count > 0 && npages <= NODE_PAGES_MAX, "a node of {count} entries and {npages} pages");
@@ -466,28 +457,7 @@ pub(crate) fn encode<'a>(
     if sums.blobs > 0 {
         put_bits(&mut out, count, |index| cell(index).blob);
     }
-    let put_end = |out: &mut Vec<u8>, end: usize| {
-        let end = u32::try_from(end).expect("an end is within the node").to_le_bytes();
-        out.extend_from_slice(if wide { &end } else { &end[..2] });
-    };
-    let mut end = 0;
-    for index in 0..count {
-        if index >= first {
-            let cell = cell(index);
-            end += cell.key.len() - prefix.len() + if cell.tail.is_some() { BLOB_REF_BYTES } else { 0 };
-        }
-        put_end(&mut out, end);
-    }
-    let mut end = 0;
-    for index in 0..count {
-        let value = cell(index).value;
-        if leaf {
-            end += value.len();
-            put_end(&mut out, end);
-        } else {
-            out.extend_from_slice(value);
-        }
-    }
+    put_arrays(&mut out, leaf, wide, prefix.len(), count, &cell);
     out.extend_from_slice(prefix);
     for index in first..count {
         let cell = cell(index);
@@ -505,6 +475,56 @@ pub(crate) fn encode<'a>(
     assert_eq!(out.len(), used, "a node came out at another size than computed");
     out.resize(usize::from(npages) * PAGE_BYTES, 0);
     out
+}
+
+/// Adds up the cells of a node. A branch does not store its first key.
+fn sums_of<'a>(leaf: bool, count: usize, cell: &impl Fn(usize) -> NodeCell<'a>) -> NodeSums {
+    let first = usize::from(!leaf);
+    let mut sums = NodeSums { count, ..NodeSums::default() };
+    for index in 0..count {
+        let cell = cell(index);
+        if index >= first {
+            sums.long_keys += usize::from(cell.tail.is_some());
+            sums.keys += cell.key.len() + if cell.tail.is_some() { BLOB_REF_BYTES } else { 0 };
+        }
+        sums.blobs += usize::from(cell.blob);
+        sums.values += cell.value.len();
+    }
+    sums
+}
+
+/// Writes the ends of the keys, and then the ends of a leaf's values or the pointers of a branch.
+fn put_arrays<'a>(
+    out: &mut Vec<u8>,
+    leaf: bool,
+    wide: bool,
+    prefix_len: usize,
+    count: usize,
+    cell: &impl Fn(usize) -> NodeCell<'a>,
+) {
+    let first = usize::from(!leaf);
+    let put_end = |out: &mut Vec<u8>, end: usize| {
+        let end = u32::try_from(end).expect("an end is within the node").to_le_bytes();
+        out.extend_from_slice(if wide { &end } else { &end[..2] });
+    };
+    let mut end = 0;
+    for index in 0..count {
+        if index >= first {
+            let cell = cell(index);
+            end += cell.key.len() - prefix_len + if cell.tail.is_some() { BLOB_REF_BYTES } else { 0 };
+        }
+        put_end(out, end);
+    }
+    let mut end = 0;
+    for index in 0..count {
+        let value = cell(index).value;
+        if leaf {
+            end += value.len();
+            put_end(out, end);
+        } else {
+            out.extend_from_slice(value);
+        }
+    }
 }
 
 fn put_bits(out: &mut Vec<u8>, count: usize, bit: impl Fn(usize) -> bool) {

@@ -47,7 +47,8 @@ impl CheckpointCopy {
     /// read or write.
     pub fn catch_up(&mut self, store: Store, progress: &mut dyn FnMut(u64)) -> Result<Store> {
         let source = Some((store.superblock.uuid, store.superblock.install));
-        if std::mem::replace(&mut self.source, source) != source {
+        if self.source != source {
+            self.source = source;
             self.complete.clear();
         }
         self.complete.resize(self.complete.len().max(store.pages as usize), 0);

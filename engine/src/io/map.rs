@@ -23,7 +23,7 @@ use super::fallback::{Fallback, is_refusal, unless_refused};
 use super::sys::{self, MapRegistration};
 
 /// Most pages that one system call asks about.
-const PAGES_ASKED_MAX: usize = 256;
+const QUERY_PAGES_MAX: usize = 256;
 
 /// A whole file, mapped. Clones share the mapping.
 #[derive(Clone, Debug)]
@@ -206,9 +206,9 @@ fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
     let page = sys::kernel_page_bytes() as usize;
     let mut absent = Vec::<Range<usize>>::new();
     let end = range.end.div_ceil(page);
-    for first in (range.start / page..end).step_by(PAGES_ASKED_MAX) {
-        let mut states = [0; PAGES_ASKED_MAX];
-        let states = &mut states[..(end - first).min(PAGES_ASKED_MAX)];
+    for first in (range.start / page..end).step_by(QUERY_PAGES_MAX) {
+        let mut states = [0; QUERY_PAGES_MAX];
+        let states = &mut states[..(end - first).min(QUERY_PAGES_MAX)];
         let found = sys::find_resident(map.as_ptr().wrapping_add(first * page), states);
         if !matches!(unless_refused(Fallback::Mincore, "mincore", found), Ok(Some(()))) {
             continue;

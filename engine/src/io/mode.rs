@@ -148,8 +148,10 @@ pub(crate) fn set_reads_cold_data(is_cold: bool) {
 
 /// Calls `read` with this thread's window on the file.
 pub(crate) fn with_window<T>(version: FileVersion, read: impl FnOnce(&mut ReadWindow) -> T) -> T {
-    let kept = WINDOW.take().filter(|(kept, _)| *kept == version);
-    let mut window = kept.map(|(_, window)| window).unwrap_or_default();
+    let mut window = match WINDOW.take() {
+        Some((cached_version, window)) if cached_version == version => window,
+        _ => ReadWindow::default(),
+    };
     let done = read(&mut window);
     WINDOW.set(Some((version, window)));
     done

@@ -110,10 +110,14 @@ impl CellBuffer {
 
     fn replace<'m>(&mut self, cells: impl Iterator<Item = PackedCell<'m>>) {
         self.bytes.clear();
-        self.is_full = cells.enumerate().any(|(before, packed)| {
+        self.is_full = false;
+        for (before, packed) in cells.enumerate() {
             self.bytes.extend_from_slice(packed.0);
-            before + 1 == self.wanted || self.bytes.len() >= BYTES_MAX
-        });
+            if before + 1 == self.wanted || self.bytes.len() >= BYTES_MAX {
+                self.is_full = true;
+                break;
+            }
+        }
     }
 }
 

@@ -74,10 +74,22 @@ impl OrderedHalf {
         runs.take(RUNS_A_MERGE).sum()
     }
 
-    /// Returns bytes and entries of the maps, without the cells that still lie on top.
-    fn size(&self) -> (usize, usize) {
-        self.maps.iter().fold((0, 0), |(bytes, n), map| (bytes + map.bytes(), n + map.len()))
+    /// Returns the size of the maps, without the cells that still lie on top.
+    fn size(&self) -> MapsSize {
+        let mut size = MapsSize::default();
+        for map in &self.maps {
+            size.bytes += map.bytes();
+            size.entries += map.len();
+        }
+        size
     }
+}
+
+/// The size of the ordered maps, or its growth.
+#[derive(Clone, Copy, Default)]
+struct MapsSize {
+    bytes: usize,
+    entries: usize,
 }
 
 /// The writes of one transaction. They are private until it commits.
@@ -142,29 +154,37 @@ impl Overlay {
             bytes += new.iter().map(|(_, value)| value.len() + APPEND_OVERHEAD).sum::<usize>();
             log.extend(new);
         }
-        let cells: usize = batch.ordered.iter().map(OrderedMap::len).sum();
-        let mut left = Some((batch.ordered, stamp));
-        let mut moved = 0;
-        let mut grown = (0_usize, 0);
-        while moved < cells || left.is_some() {
+        let grown = self.merge_ordered(batch.ordered, stamp);
+        self.bytes.fetch_add(bytes.wrapping_add(grown.bytes) as u64, Ordering::Relaxed);
+        self.entries.fetch_add((entries + grown.entries) as u64, Ordering::Relaxed);
+    }
+
+    /// Moves the ordered writes of a batch into the maps, and lets readers in between the steps. Returns the growth.
+    fn merge_ordered(&self, writes: Vec<OrderedMap>, stamp: u64) -> MapsSize {
+        let mut cells_left: usize = writes.iter().map(OrderedMap::len).sum();
+        let mut unseen = Some(writes);
+        let mut grown = MapsSize::default();
+        loop {
             let mut half = self.ordered.write().expect("no writer panics while it merges a batch");
             let _hold = self.holds.begin(LockKind::Merge);
-            if let Some((ordered, stamp)) = left.take() {
-                half.incoming = ordered;
+            // The first hold shows the whole batch together with its stamp. Later ones change nothing for a reader.
+            if let Some(writes) = unseen.take() {
+                half.incoming = writes;
                 half.stamp = stamp;
             }
             let before = half.size();
-            let now = half.settle();
+            let moved = half.settle();
             let after = half.size();
             // A batch can shrink the overlay, for example with a tombstone over a large value. The difference then
             // wraps, and the final sum is still right.
-            grown.0 = after.0.wrapping_sub(before.0).wrapping_add(grown.0);
-            grown.1 += after.1 - before.1;
-            self.holds.entries(now as u64);
-            moved += now;
+            grown.bytes = grown.bytes.wrapping_add(after.bytes.wrapping_sub(before.bytes));
+            grown.entries += after.entries - before.entries;
+            self.holds.entries(moved as u64);
+            cells_left -= moved;
+            if cells_left == 0 {
+                return grown;
+            }
         }
-        self.bytes.fetch_add(bytes.wrapping_add(grown.0) as u64, Ordering::Relaxed);
-        self.entries.fetch_add((entries + grown.1) as u64, Ordering::Relaxed);
     }
 
     /// Returns the weight that this overlay adds to a range of the ordered tree at `tree_index`, and the stamp at which

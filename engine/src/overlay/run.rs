@@ -104,7 +104,9 @@ impl CellRun {
     }
 
     pub(super) fn is_too_large(&self) -> bool {
-        self.len() > RUN_CELLS || self.len() > 1 && self.buffer.len() - self.replaced_bytes > RUN_BYTES
+        let live_bytes = self.buffer.len() - self.replaced_bytes;
+        // A single cell cannot be split, however large it is.
+        self.len() > RUN_CELLS || (self.len() > 1 && live_bytes > RUN_BYTES)
     }
 
     pub(super) fn cell(&self, index: usize) -> RunCell<'_> {

@@ -238,7 +238,11 @@ impl Explorer {
             let hash = point.image(selection).hash();
             self.distinct.insert(hash);
             for cause in [cause(selection), point.phase] {
-                if !cause.is_empty() && self.by_cause.insert((cause, hash)) {
+                if cause.is_empty() {
+                    continue;
+                }
+                let is_new = self.by_cause.insert((cause, hash));
+                if is_new {
                     *self.report.by_cause.entry(cause).or_default() += 1;
                 }
             }

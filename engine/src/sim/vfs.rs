@@ -473,7 +473,8 @@ impl Vfs for SimVfs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        if !self.state().locks.insert(path.to_path_buf()) {
+        let was_free = self.state().locks.insert(path.to_path_buf());
+        if !was_free {
             return Err(ErrorKind::WouldBlock.into());
         }
         Ok(Box::new(SimLock { disk: self.clone(), path: path.to_path_buf() }))

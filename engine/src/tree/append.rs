@@ -8,7 +8,7 @@
 use super::TreeContext;
 use super::build::{NodeWriter, Separator};
 use super::items::{ItemPayload, ItemQueue, separator};
-use super::read::open_root;
+use super::read::{Node, open_root};
 use crate::error::Error;
 use crate::format::DecodeError;
 use crate::format::node::ValueCell;
@@ -109,8 +109,18 @@ where
             separator = own;
             level -= 1;
             ptr = node.child(ctx, count - 1)?;
-            node = super::read::Node::open(src, ctx, &ptr, level, node.birth())?;
+            node = Node::open(src, ctx, &ptr, level, node.birth())?;
         }
+        self.load_leaf(&node, ptr, separator)?;
+        // The walk went down from the root, and the leaf belongs first.
+        self.levels.reverse();
+        Ok(())
+    }
+
+    /// Loads the entries of the last leaf.
+    fn load_leaf(&mut self, node: &Node, ptr: NodePtr, separator: Separator) -> Result<(), Error> {
+        let src = self.writer.src;
+        let ctx = self.writer.ctx;
         let mut items = ItemQueue::new(0);
         let mut key = Vec::new();
         for index in 0..node.count() {
@@ -132,7 +142,6 @@ where
         }
         self.last = Some(key);
         self.levels.push(EdgeNode { items, separator, old: Some((ptr, node.count())) });
-        self.levels.reverse();
         Ok(())
     }
 

@@ -248,23 +248,33 @@ where
             }
         }
         if open {
-            // The last children are too small for a node of their own, so the node before them takes them in. This is
-            // only needed if the run has written no node yet.
-            if run.nodes == 0
-                && let Some((key, tail, ptr)) = out.pop()
-            {
-                let rest = std::mem::replace(&mut run, NodePacker::new(node.level() - 1));
-                let upper =
-                    rest.separator.as_ref().map_or_else(|| rest.items.key(0), |separator| &separator.key);
-                self.absorb(&mut run, &mut out, Separator { key, tail }, &ptr, node.birth(), Some(upper))?;
-                if let Some(separator) = rest.separator {
-                    self.release_separator(&separator)?;
-                }
-                run.items.append(rest.items);
-            }
+            self.join_with_previous(&mut run, &mut out, node.birth())?;
             self.close(&mut run, &mut out)?;
         }
         Ok(out)
+    }
+
+    /// Lets the node before `run` take it in: the last children of a branch are too small for a node of their own. This
+    /// is only needed if the run has written no node yet.
+    fn join_with_previous(
+        &mut self,
+        run: &mut NodePacker,
+        out: &mut ItemQueue,
+        parent_birth: u64,
+    ) -> Result<(), Error> {
+        if run.nodes > 0 {
+            return Ok(());
+        }
+        let Some((key, tail, ptr)) = out.pop() else { return Ok(()) };
+        let level = run.level;
+        let rest = std::mem::replace(run, NodePacker::new(level));
+        let upper = rest.separator.as_ref().map_or_else(|| rest.items.key(0), |separator| &separator.key);
+        self.absorb(run, out, Separator { key, tail }, &ptr, parent_birth, Some(upper))?;
+        if let Some(separator) = rest.separator {
+            self.release_separator(&separator)?;
+        }
+        run.items.append(rest.items);
+        Ok(())
     }
 
     fn close(&mut self, run: &mut NodePacker, out: &mut ItemQueue) -> Result<(), Error> {

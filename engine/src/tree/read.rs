@@ -236,7 +236,8 @@ impl ExtentBuf {
         if !verified {
             if !is_copy {
                 // Of a large leaf a reader may need only one value.
-                if want.npages > 1 && (want.blob || want.level > 0 || want.npages <= WHOLE_LEAF_PAGES_MAX) {
+                let is_read_whole = want.blob || want.level > 0 || want.npages <= WHOLE_LEAF_PAGES_MAX;
+                if want.npages > 1 && is_read_whole {
                     src.read_ahead(want.page, want.npages.into());
                 }
                 src.probe(want.page, 1)?;
@@ -328,7 +329,8 @@ impl ExtentBuf {
             let bytes = self.buf.get(at..at + PAGE_BYTES).ok_or_else(outside)?;
             if !self.probed.get() {
                 let end = usize::from(self.head.npages).min(last + 1);
-                if end > page + 1 && self.requested_end.replace(end) != end {
+                if end > page + 1 && self.requested_end.get() != end {
+                    self.requested_end.set(end);
                     src.read_ahead(id, (end - page) as u32);
                 }
                 src.probe(id, 1)?;

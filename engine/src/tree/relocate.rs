@@ -102,9 +102,13 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> RelocateWalk<'_, '_, S, K> {
             let upper = if last { upper } else { Some(&separator[..]) };
             let child = self.node(&node.child(ctx, index)?, level - 1, node.birth(), upper)?;
             changed.extend(child.map(|child| (index, child)));
-            if !self.stopped && level == 1 && !(self.more)(std::mem::take(&mut self.read)) {
-                self.stopped = true;
-                self.next = upper.map(<[u8]>::to_vec);
+            if !self.stopped && level == 1 {
+                let pages_read = std::mem::take(&mut self.read);
+                let goes_on = (self.more)(pages_read);
+                if !goes_on {
+                    self.stopped = true;
+                    self.next = upper.map(<[u8]>::to_vec);
+                }
             }
             if self.stopped {
                 break;

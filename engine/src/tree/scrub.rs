@@ -165,7 +165,7 @@ impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
 
     fn leaf(&mut self, node: &Node, low: &[u8], high: Option<&[u8]>) -> Result<Stop, Error> {
         let mut key = Vec::new();
-        let mut got_on = false;
+        let mut has_read_blob = false;
         for index in 0..node.count() {
             let src = self.src;
             let ctx = self.ctx;
@@ -185,14 +185,14 @@ impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
             }
             let blobs = [tail, if let ValueCell::Blob(blob) = value { Some(blob) } else { None }];
             for blob in blobs.iter().flatten() {
-                if got_on && self.done.pages >= self.part.pages_max {
+                if has_read_blob && self.done.pages >= self.part.pages_max {
                     return Ok(Some(key));
                 }
                 let mut end = key.clone();
                 end.push(0);
                 self.blob(blob, node.birth(), &key, Some(&end))?;
             }
-            got_on |= blobs.iter().any(Option::is_some);
+            has_read_blob |= blobs.iter().any(Option::is_some);
         }
         Ok(self.stop(high))
     }

@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use self::cache::EntryCache;
 use self::files::{LogFiles, SegmentFile};
 use self::index::{BatchMap, LogOutline};
-use self::recover::ReadExtent;
+use self::recover::{ReadExtent, RunSegment};
 use self::writer::{PendingBatch, SegmentWriter};
 use crate::error::{Error, Result};
 use crate::io::{Budget, OpenHow, Progress, VFile, Vfs};
@@ -284,18 +284,7 @@ impl Wal {
         let mut shared = WalShared::new(&options, found.index.clone());
         shared.batches = found.batches;
         let newest = found.run.last().expect("a recovered log has a segment");
-        for run in &found.run {
-            let file = handles[run.file].clone().expect("each segment of the run was loaded");
-            let path = names[run.file].clone();
-            // The newest segment is cut to its end below.
-            let file_bytes = if run.seq == newest.seq {
-                run.end
-            } else {
-                file.size().map_err(|e| Error::io("measure", &path, None, e))?
-            };
-            let segment = Arc::new(SegmentFile { path, file, seq: run.seq, salt: run.salt, bytes: 0 });
-            shared.segments.push_back(LiveSegment { segment, max_index: run.max_index, file_bytes });
-        }
+        shared.segments = live_segments(&found.run, &names, &handles)?;
         let sized = (2 * newest.end).next_power_of_two().min(DOUBLING_BYTES);
         shared.next_segment_bytes = sized.max(options.first_segment_bytes).min(options.segment_bytes);
         let start = writer::WritePosition {
@@ -533,6 +522,29 @@ impl WalShared {
     fn base_pending(&self) -> bool {
         self.durable.batch_no < self.base_no
     }
+}
+
+/// Returns the segments that an open has found. `names` and `handles` are by place in the list of files.
+fn live_segments(
+    run: &[RunSegment],
+    names: &[PathBuf],
+    handles: &[Option<Arc<dyn VFile>>],
+) -> Result<VecDeque<LiveSegment>> {
+    let mut segments = VecDeque::new();
+    for (at, found) in run.iter().enumerate() {
+        let file = handles[found.file].clone().expect("each segment of the run was loaded");
+        let path = names[found.file].clone();
+        // The open cuts the newest segment to its end.
+        let is_newest = at + 1 == run.len();
+        let file_bytes = if is_newest {
+            found.end
+        } else {
+            file.size().map_err(|e| Error::io("measure", &path, None, e))?
+        };
+        let segment = Arc::new(SegmentFile { path, file, seq: found.seq, salt: found.salt, bytes: 0 });
+        segments.push_back(LiveSegment { segment, max_index: found.max_index, file_bytes });
+    }
+    Ok(segments)
 }
 
 fn replay(index: &LogOutline, evidence: &Evidence, tail: TailState) -> Replay {

@@ -358,9 +358,11 @@ impl<'a> LogScanner<'a> {
             }
         }
         let block = &rest[..rest.len().min(BLOCK_BYTES)];
-        let never_begun = block.iter().all(|b| *b == 0)
-            || batch::decode_header(block, header.former_salt, offset)
-                .is_some_and(|_| header.former_salt != 0);
+        let is_blank = block.iter().all(|b| *b == 0);
+        // A recycled file still has the batches of its former life, under its former salt.
+        let is_former_batch =
+            header.former_salt != 0 && batch::decode_header(block, header.former_salt, offset).is_some();
+        let never_begun = is_blank || is_former_batch;
         if never_begun && !later {
             hit("log-clean");
             return Ok(TailState::Clean);

@@ -75,7 +75,7 @@ pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
         search.segment(path, &bytes, Some(*seq) == newest)?;
     }
     let BatchSearch { mut salvage, install, fresh, beyond, .. } = search;
-    let gap_closed = salvage.damage.is_empty() || !fresh && !beyond;
+    let gap_closed = salvage.damage.is_empty() || (!fresh && !beyond);
     salvage.complete = gap_closed && salvage.known_index >= base.index;
     salvage.complete &= salvage.known_index <= salvage.part.last_index();
     if install.is_some_and(|install| install != base.install) {

@@ -40,8 +40,10 @@ pub(super) struct PendingBatch {
     buffer: Vec<u8>,
     records: u32,
     range: BatchRange,
-    /// The smallest and the largest index of any entry in it; `(u64::MAX, 0)` if it has none.
-    span: (u64, u64),
+    /// The smallest index of any entry in it; `u64::MAX` if it has none.
+    min_index: u64,
+    /// The largest one; 0 if it has none.
+    max_index: u64,
     /// True if it has a base, which voids all entries before it.
     resets: bool,
     /// The state of the log after this batch.
@@ -114,7 +116,8 @@ impl Wal {
                 buffer,
                 records: 0,
                 range: BatchRange::default(),
-                span: (u64::MAX, 0),
+                min_index: u64::MAX,
+                max_index: 0,
                 resets: false,
                 end: shared.index.carry(),
             });
@@ -137,7 +140,8 @@ impl Wal {
                     );
                     shared.index.push(index, term).unwrap_or_else(|e| panic!("entry {index}: {e:?}"));
                     pending.range.entry(index);
-                    pending.span = (pending.span.0.min(index), pending.span.1.max(index));
+                    pending.min_index = pending.min_index.min(index);
+                    pending.max_index = pending.max_index.max(index);
                     shared.cache.push(entry);
                 }
                 Record::HardState(state) => shared.index.hard_state = state,
@@ -207,7 +211,7 @@ impl Wal {
         if !writer.dirty {
             shared.durable = DurablePoint { batch_no: writer.written, last_index: writer.end.last_index };
         }
-        let unwritten = shared.queue.iter().map(|pending| pending.span.0).min().unwrap_or(u64::MAX);
+        let unwritten = shared.queue.iter().map(|pending| pending.min_index).min().unwrap_or(u64::MAX);
         shared.cache.evict_below(unwritten);
         Ok(shared.durable)
     }
@@ -247,7 +251,7 @@ impl WalShared {
     /// Records the place of a written batch, and keeps its buffer for the next one.
     fn take_written(&mut self, pending: PendingBatch, location: BatchLocation) {
         let live = self.segments.back_mut().expect("a log has a segment");
-        live.max_index = live.max_index.max(pending.span.1);
+        live.max_index = live.max_index.max(pending.max_index);
         if pending.resets {
             self.batches.void_from(1);
         }
@@ -320,13 +324,13 @@ impl SegmentWriter {
     /// Returns how many batches at the front of `queue` fit the segment, with room for a seal after them.
     fn fitting(&self, queue: &VecDeque<PendingBatch>) -> usize {
         let mut end = self.offset + BLOCK;
-        queue
-            .iter()
-            .take_while(|pending| {
-                end += pending.bytes();
-                end <= self.capacity
-            })
-            .count()
+        for (before, pending) in queue.iter().enumerate() {
+            end += pending.bytes();
+            if end > self.capacity {
+                return before;
+            }
+        }
+        queue.len()
     }
 
     /// Writes batches one after the other, with one call.
