@@ -37,6 +37,8 @@ struct DbParts {
     install: InstallId,
     file: Arc<TreeFile>,
     shared: DbShared,
+    /// The standard lock, for its poison: after a panic in a checkpoint the space map may be half changed, and no later
+    /// checkpoint may write by it.
     checkpointer: Mutex<Checkpointer>,
     /// The time at which a commit was first seen to wait for a checkpoint, in the owner's time; `NEVER` if none
     /// waits.

@@ -55,8 +55,9 @@ pub use there::{FailAction as Act, FailTerm as Term, FailpointError as Missing};
 #[cfg(feature = "failpoints")]
 mod there {
     use std::collections::BTreeMap;
-    use std::sync::{Mutex, MutexGuard, PoisonError};
     use std::time::Duration;
+
+    use parking_lot::{Mutex, MutexGuard};
 
     /// Every point, sorted by name. The names are etcd's, for each moment that Cairn has too
     /// (`tests/rules/failpoints.tsv`).
@@ -145,7 +146,7 @@ mod there {
     static ENDS: Mutex<()> = Mutex::new(());
 
     fn set_now() -> MutexGuard<'static, BTreeMap<&'static str, ActiveTerms>> {
-        SET.lock().expect("nothing fails under this lock")
+        SET.lock()
     }
 
     fn known(name: &str) -> Result<&'static str, FailpointError> {
@@ -202,7 +203,7 @@ mod there {
     pub struct EndsWait(#[expect(dead_code, reason = "it is held")] MutexGuard<'static, ()>);
 
     pub fn ends_wait() -> EndsWait {
-        EndsWait(ENDS.lock().unwrap_or_else(PoisonError::into_inner))
+        EndsWait(ENDS.lock())
     }
 
     /// Carries out the terms of the point `name`, which the code has reached.

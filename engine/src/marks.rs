@@ -7,7 +7,10 @@
 //!           they are created.
 
 #[cfg(feature = "sim")]
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
+
+#[cfg(feature = "sim")]
+use parking_lot::Mutex;
 
 /// Every branch of the engine's recovery, and when it is taken.
 #[cfg(feature = "sim")]
@@ -41,13 +44,13 @@ static TAKEN: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 #[cfg(feature = "sim")]
 pub fn hit_of(all: &[(&str, &str)], name: &'static str) {
     debug_assert!(all.iter().any(|(known, _)| *known == name), "{name} is not in the list");
-    *TAKEN.lock().expect("nothing fails under this lock").entry(name).or_default() += 1;
+    *TAKEN.lock().entry(name).or_default() += 1;
 }
 
 /// Returns how often each branch was taken.
 #[cfg(feature = "sim")]
 pub fn taken() -> BTreeMap<&'static str, u64> {
-    TAKEN.lock().expect("nothing fails under this lock").clone()
+    TAKEN.lock().clone()
 }
 
 /// The old name of [`hit_of`].

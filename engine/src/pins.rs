@@ -7,7 +7,9 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use crate::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
@@ -29,14 +31,14 @@ enum PinState {
 impl SnapshotPin {
     /// Returns the checkpoint. Its pages stay in place as long as the caller holds it.
     pub(crate) fn checkpoint(&self) -> Result<Arc<Checkpoint>> {
-        match &*self.held.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.held.lock() {
             PinState::Checkpoint(checkpoint) => Ok(Arc::clone(checkpoint)),
             PinState::Gone(reason) => Err(Error::SnapshotEnded { seq: self.seq, why: reason }),
         }
     }
 
     fn let_go(&self, reason: &'static str) {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = PinState::Gone(reason);
+        *self.held.lock() = PinState::Gone(reason);
     }
 }
 
@@ -61,19 +63,19 @@ impl SnapshotPins {
             frames: AtomicU64::new(0),
         });
         let watched = PinEntry { pin: Arc::downgrade(&pin), frames: 0, moved_ms: None };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(watched);
+        self.0.lock().push(watched);
         pin
     }
 
     /// The number of snapshots that hold a checkpoint.
     pub(crate) fn count(&self) -> u64 {
-        let pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pins = self.0.lock();
         pins.iter().filter(|watched| watched.pin.strong_count() > 0).count() as u64
     }
 
     /// Lets go of stalled snapshots, and of the oldest one if `too_much` is pinned. Returns how many it let go.
     pub(crate) fn limit(&self, now_ms: u64, stall_ms: u64, too_much: bool) -> u64 {
-        let mut pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pins = self.0.lock();
         let mut ended = 0;
         let oldest = pins.iter().filter_map(|watched| Some(watched.pin.upgrade()?.seq)).min();
         pins.retain_mut(|watched| {

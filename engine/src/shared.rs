@@ -5,8 +5,10 @@
 //! Holds     the published state is replaced as a whole, under a lock that is held for one clone.
 //! Never     writes to the file, or waits for the checkpointer.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
@@ -24,7 +26,9 @@ use crate::space::SpaceStats;
 pub(crate) struct DbShared {
     options: Options,
     published: RwLock<Arc<PublishedState>>,
-    writer: Mutex<WriterState>,
+    /// The standard lock, for its poison: after a panic in a commit the overlay may have a part of a batch, which no
+    /// later commit may publish and no checkpoint may take.
+    writer: std::sync::Mutex<WriterState>,
     purges: Mutex<Vec<PendingPurge>>,
     checkpoint_stats: Mutex<CheckpointStats>,
     /// The newest commit that was frozen, or that is in the checkpoint found at open.
@@ -97,7 +101,7 @@ impl DbShared {
             overlay_limit: AtomicU64::new(overlaysize::first_limit(&options)),
             options,
             published: RwLock::new(Arc::new(published)),
-            writer: Mutex::new(WriterState { last_keys }),
+            writer: std::sync::Mutex::new(WriterState { last_keys }),
             purges: Mutex::new(Vec::new()),
             checkpoint_stats: Mutex::new(CheckpointStats::default()),
             frozen_seq: AtomicU64::new(0),
@@ -120,10 +124,10 @@ impl DbShared {
     }
 
     pub(crate) fn published(&self) -> Arc<PublishedState> {
-        Arc::clone(&self.published.read().expect("no one panics while publishing"))
+        Arc::clone(&self.published.read())
     }
 
-    pub(crate) fn writer(&self) -> MutexGuard<'_, WriterState> {
+    pub(crate) fn writer(&self) -> std::sync::MutexGuard<'_, WriterState> {
         self.writer.lock().expect("no writer panics in a transaction")
     }
 
@@ -156,7 +160,7 @@ impl DbShared {
 
     /// Replaces the published state with the result of `change`.
     pub(crate) fn publish<R>(&self, change: impl FnOnce(&mut PublishedState) -> R) -> R {
-        let mut slot = self.published.write().expect("no one panics while publishing");
+        let mut slot = self.published.write();
         let hold = self.holds.begin(LockKind::Publish);
         let mut next = PublishedState::clone(&slot);
         let out = change(&mut next);
@@ -198,7 +202,7 @@ impl DbShared {
     }
 
     fn purge_list(&self) -> MutexGuard<'_, Vec<PendingPurge>> {
-        self.purges.lock().expect("no one panics while changing the list of purges")
+        self.purges.lock()
     }
 
     pub(crate) fn add_purge(&self, purge: PendingPurge) {
@@ -230,11 +234,11 @@ impl DbShared {
     }
 
     pub(crate) fn checkpoint_stats(&self) -> CheckpointStats {
-        *self.checkpoint_stats.lock().expect("no one panics while storing statistics")
+        *self.checkpoint_stats.lock()
     }
 
     pub(crate) fn set_checkpoint_stats(&self, stats: CheckpointStats) {
-        *self.checkpoint_stats.lock().expect("no one panics while storing statistics") = stats;
+        *self.checkpoint_stats.lock() = stats;
     }
 
     pub(crate) fn needs(&self) -> SpaceNeeds {

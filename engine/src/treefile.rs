@@ -11,7 +11,9 @@ use std::io::{ErrorKind, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::{Corruption, Error, Result};
 use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
@@ -202,7 +204,7 @@ impl TreeFile {
     }
 
     fn cold_writes(&self) -> MutexGuard<'_, Vec<Range<u64>>> {
-        self.cold_writes.lock().expect("nothing fails under this lock")
+        self.cold_writes.lock()
     }
 
     /// Starts writing the pages back to the disk. The next sync, which other users of the same disk wait for, then

@@ -5,7 +5,8 @@
 //! Never     computes a hash: `hash.rs` does.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 /// The number of remembered hashes of compactions.
 pub const HASHES_MAX: usize = 10;
@@ -28,15 +29,15 @@ pub(crate) struct HashCache(Mutex<BTreeMap<i64, HashDone>>);
 
 impl HashCache {
     pub(crate) fn get(&self, revision: i64) -> Option<HashDone> {
-        self.0.lock().expect("no one panics while looking up a hash").get(&revision).copied()
+        self.0.lock().get(&revision).copied()
     }
 
     pub(crate) fn all(&self) -> Vec<HashDone> {
-        self.0.lock().expect("no one panics while looking up a hash").values().copied().collect()
+        self.0.lock().values().copied().collect()
     }
 
     pub(crate) fn remember(&self, done: HashDone) {
-        let mut hashes = self.0.lock().expect("no one panics while storing a hash");
+        let mut hashes = self.0.lock();
         hashes.insert(done.hash_revision, done);
         while hashes.len() > HASHES_MAX {
             hashes.pop_first();

@@ -9,7 +9,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Debug)]
 struct HoldsState {
@@ -21,13 +23,16 @@ struct HoldsState {
 #[derive(Debug)]
 pub(crate) struct RevisionHolds(Mutex<HoldsState>);
 
+// A caller may keep a hold across `catch_unwind`: no panic can leave the counts half changed.
+impl std::panic::RefUnwindSafe for RevisionHolds {}
+
 impl RevisionHolds {
     pub(crate) fn new(floor: i64) -> Arc<RevisionHolds> {
         Arc::new(RevisionHolds(Mutex::new(HoldsState { floor, readers: BTreeMap::new() })))
     }
 
     fn state(&self) -> MutexGuard<'_, HoldsState> {
-        self.0.lock().expect("no one panics while counting readers")
+        self.0.lock()
     }
 
     /// Takes a hold on everything that a read at `main` needs. Returns `None` if that is gone.

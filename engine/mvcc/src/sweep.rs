@@ -9,10 +9,11 @@
 //! Never     decides when a compaction may be purged, or cuts `hist`.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use cairn_engine::failpoints::failpoint;
 use cairn_engine::{AppendKey, CommitSeq, Db, PurgeRequest, Result, View};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::counts::{Counts, SharedCounts};
 use crate::garbage::{GarbageSet, SortedGarbage};
@@ -113,7 +114,7 @@ impl SharedSweep {
     }
 
     fn step(&self, db: &Db, counters: &SharedCounts, entries: usize) -> Result<SweepProgress> {
-        let mut sweep = self.sweep.lock().expect("no one panics in a sweep");
+        let mut sweep = self.sweep.lock();
         let SweepOrder::Open(compact) = *self.order() else { return Ok(SweepProgress::Idle) };
         if sweep.sorted.is_none() {
             sweep.scan(db, compact, entries, self.wake.get().is_some())?;
@@ -126,7 +127,7 @@ impl SharedSweep {
     }
 
     fn order(&self) -> MutexGuard<'_, SweepOrder> {
-        self.order.lock().expect("nothing fails under this lock")
+        self.order.lock()
     }
 }
 

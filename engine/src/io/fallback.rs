@@ -6,9 +6,9 @@
 //! Never     logs: the engine's owner asks, and tells its operator.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 /// Something that the engine works without, at a cost.
@@ -102,11 +102,11 @@ static REFUSALS: Mutex<BTreeMap<Fallback, String>> = Mutex::new(BTreeMap::new())
 
 /// Returns each fallback that a refused system call has caused in this process, with its first cause.
 pub fn refused_calls() -> Vec<(Fallback, String)> {
-    REFUSALS.lock().unwrap_or_else(PoisonError::into_inner).clone().into_iter().collect()
+    REFUSALS.lock().clone().into_iter().collect()
 }
 
 pub(super) fn record(fallback: Fallback, cause: impl fmt::Display) {
-    let mut refusals = REFUSALS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut refusals = REFUSALS.lock();
     refusals.entry(fallback).or_insert_with(|| cause.to_string());
 }
 

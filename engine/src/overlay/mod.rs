@@ -39,6 +39,7 @@ const APPEND_OVERHEAD: usize = 64;
 pub(crate) struct Overlay {
     /// By index in the schema. `None` for ordered trees.
     append: Vec<Option<AppendLog>>,
+    /// The standard lock, for its poison: after a panic in a merge cells may be missing, and no reader may see that.
     ordered: RwLock<OrderedHalf>,
     bytes: AtomicU64,
     entries: AtomicU64,

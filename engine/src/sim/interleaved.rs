@@ -8,7 +8,9 @@
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::SimVfs;
 use crate::io::{FileLock, MapView, OpenHow, VFile, Vfs};
@@ -24,6 +26,10 @@ pub struct InterleavedVfs {
     disk: SimVfs,
     step: Arc<Step>,
 }
+
+// A test may catch a panic and then look at the disk.
+impl std::panic::UnwindSafe for InterleavedVfs {}
+impl std::panic::RefUnwindSafe for InterleavedVfs {}
 
 impl InterleavedVfs {
     /// Calls `step` before each block that is read, with the block's offset in its file.
@@ -92,7 +98,7 @@ impl VFile for InterleavedFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         for (n, block) in bytes.chunks_mut(BLOCK).enumerate() {
             let at = offset + (n * BLOCK) as u64;
-            (self.step.lock().expect("no step panics"))(at);
+            (self.step.lock())(at);
             self.file.read_at(block, at)?;
         }
         Ok(())

@@ -9,7 +9,9 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::blocks::BlockUsage;
 use super::crash::CrashPoint;
@@ -45,6 +47,10 @@ pub struct CallCounts {
 /// A file system in memory that can lose power. Clones are handles to the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct SimVfs(Arc<Mutex<VfsState>>);
+
+// A test may catch a panic and then look at the disk.
+impl std::panic::UnwindSafe for SimVfs {}
+impl std::panic::RefUnwindSafe for SimVfs {}
 
 #[derive(Debug, Default)]
 struct VfsState {
@@ -287,8 +293,7 @@ impl SimVfs {
     }
 
     fn state(&self) -> MutexGuard<'_, VfsState> {
-        // A panic under the lock means a test that has failed already. Its state is still worth reporting.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -10,7 +10,9 @@
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::segment::{BLOCK, spare_name};
 use crate::error::{Error, Result};
@@ -225,8 +227,8 @@ impl LogFiles {
         Ok(SpareFile { path, file, bytes, former_salt: 0 })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, SparePool> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, SparePool> {
+        self.spares.lock()
     }
 }
 

@@ -27,7 +27,9 @@ mod writer;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::cache::EntryCache;
 use self::files::{LogFiles, SegmentFile};
@@ -476,7 +478,7 @@ impl Wal {
     }
 
     fn shared(&self) -> MutexGuard<'_, WalShared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::batch::{self, LogBase, Record, SegmentCarry};
 use super::files::{LogFiles, SegmentFile, SpareFile};
@@ -176,7 +176,7 @@ impl Wal {
     /// As [`Wal::sync`].
     pub fn seal(&self) -> Result<()> {
         self.write(false)?;
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         if !writer.sealed && !writer.dirty {
             writer.write_seal().map_err(|e| self.poison_unless_full(e))?;
             writer.count(&mut self.shared());
@@ -185,7 +185,7 @@ impl Wal {
     }
 
     fn write(&self, sync: bool) -> Result<DurablePoint> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         let mut queue = {
             let mut shared = self.shared();
             shared.healthy()?;
