@@ -225,6 +225,7 @@ impl Checkpointer {
         let tight = shared.tight.load(Ordering::Relaxed);
         self.space.set_tight(tight);
         let seq = self.newest().seq + 1;
+        // A reader can get only the published checkpoint, so no older one gains a reader after this.
         self.forget_unheld();
         let readers: Vec<u64> = self.retained.iter().map(|retained| retained.checkpoint.seq.0).collect();
         self.space.begin(seq, &readers);
@@ -314,12 +315,7 @@ impl Checkpointer {
         let building = self.building.take().expect("a checkpoint was built");
         let before = self.newest();
         let seq = before.seq + 1;
-        let durable = shared.log_durable();
-        assert!(
-            building.meta.applied_index <= durable,
-            "I1: applied {} is not durable in the log yet, {durable} is",
-            building.meta.applied_index
-        );
+        assert_complete(shared, &building);
         if building.relocation.is_none() {
             self.shrinker.checkpoint_took(self.space.taken_pages());
         }
@@ -340,14 +336,15 @@ impl Checkpointer {
         };
         let bytes = slot.encode(self.uuid);
         if planted("slot-before-data") {
-            self.file.write(slot::position(seq), &[IoSlice::new(&bytes)])?;
+            self.write_slot(seq, &bytes)?;
         }
         failpoint("beforeCommit");
         if !planted("checkpoint-without-sync") {
             self.file.sync()?;
         }
+        // That sync has also made the slot before this one durable.
         self.confirmed = before.seq;
-        self.file.write(slot::position(seq), &[IoSlice::new(&bytes)])?;
+        self.write_slot(seq, &bytes)?;
         failpoint("afterCommit");
         self.written.push_back(WrittenSlot { seq, applied: slot.meta.applied_index, crc: slot::crc(&bytes) });
         while self.written.len() > slot::SLOTS as usize {
@@ -362,6 +359,13 @@ impl Checkpointer {
         self.publish(shared, building, slot);
         unmap(&source, &replaced);
         Ok(())
+    }
+
+    /// Step 3: writes the slot of checkpoint `seq`, without a sync.
+    fn write_slot(&self, seq: u64, bytes: &[u8]) -> Result<()> {
+        // The slot may reach the disk at any moment from now on, and a restart would then follow its roots.
+        assert!(self.file.is_synced(), "slot {seq} is written only after its pages are durable");
+        self.file.write(slot::position(seq), &[IoSlice::new(bytes)])
     }
 
     /// Chooses the size of the overlay at which the next checkpoint is due.
@@ -435,6 +439,13 @@ impl Checkpointer {
         if planted("log-released-beyond-the-fold") {
             floor = shared.published().meta.applied_index;
         }
+        // If the confirmed slot rots, a restart falls back to the one before it and replays the log from there.
+        let fallbacks = self.written.iter().filter(|written| written.seq < self.confirmed);
+        let floor_max = fallbacks.map(|written| written.applied).max().unwrap_or(0);
+        assert!(
+            floor <= floor_max,
+            "I4: the log floor {floor} passes the fallback checkpoint at {floor_max}"
+        );
         shared.log_floor.fetch_max(floor, Ordering::AcqRel);
     }
 
@@ -503,6 +514,24 @@ impl Checkpointer {
     fn holds_log(&self, shared: &DbShared) -> bool {
         shared.log_floor.load(Ordering::Acquire) < self.newest().applied
     }
+}
+
+/// Asserts that a build may get its slot.
+fn assert_complete(shared: &DbShared, building: &CheckpointBuild) {
+    assert!(building.queue.borrow().is_empty(), "every node is written before the sync");
+    let applied = building.meta.applied_index;
+    let durable = shared.log_durable();
+    assert!(applied <= durable, "I1: applied {applied} is not durable in the log yet, {durable} is");
+    // Only the end of this build replaces the frozen overlay or the published checkpoint.
+    let state = shared.published();
+    let is_of_its_commits = if building.repeats {
+        building.meta == state.checkpoint.meta && building.stamp == state.checkpoint.stamp
+    } else {
+        let frozen =
+            state.frozen.as_ref().expect("an overlay stays frozen until its checkpoint is published");
+        building.meta == frozen.meta && building.stamp == frozen.stamp
+    };
+    assert!(is_of_its_commits, "I2: a slot describes the commits in its trees, not applied {applied}");
 }
 
 /// Takes runs of replaced pages out of the process's resident memory. Otherwise it would keep every place that the

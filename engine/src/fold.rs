@@ -164,6 +164,7 @@ impl CheckpointBuild {
         let output = Cell::new(0);
         let next = Cell::new(from);
         let log = self.frozen.overlay.append_log(tree_index);
+        assert_eq!(log.len(), len, "a frozen overlay never changes");
         let entries = (from..len).map_while(|i| {
             if output.get() >= SLICE_BYTES {
                 return None;

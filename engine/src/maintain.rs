@@ -61,7 +61,9 @@ impl Checkpointer {
             if left == 0 {
                 return Ok(Progress::More);
             }
-            if !self.file.punch(start, n)? {
+            assert!(self.space.is_free(start, n), "I3: a hole at page {start} takes pages that are not free");
+            let is_punched = self.file.punch(start, n)?;
+            if !is_punched {
                 self.punch_from_ms = now_ms + options.punch_after_ms;
                 break;
             }

@@ -177,6 +177,7 @@ impl DbShared {
         // Only a freeze replaces the active overlay, and it needs the writer lock too.
         let overlay = Arc::clone(&self.published().active.overlay);
         overlay.apply(batch, stamp);
+        // Readers see the appended entries only once these lengths are published.
         let append_lens = overlay.append_lens();
         self.publish(|next| {
             next.seq = CommitSeq(next.seq.0 + 1);

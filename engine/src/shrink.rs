@@ -237,6 +237,9 @@ pub(crate) fn cut(file: &TreeFile, space: &mut SpaceMap, options: &Options, leas
     if after >= before {
         return Ok(0);
     }
+    // A cut cannot be taken back, so these come before it.
+    assert!(!space.is_used_from(after), "I3: a cut at page {after} takes pages in use");
+    assert!(!space.is_pending_from(after), "I3: a cut at page {after} takes pending pages");
     file.cut(before, after)?;
     space.truncate(after);
     Ok(before - after)

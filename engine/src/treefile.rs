@@ -67,6 +67,8 @@ pub(crate) struct TreeFile {
     verified: VerifiedBits,
     /// Changes with each sync, and so between the last write of a checkpoint and its first reader.
     generation: AtomicU64,
+    /// Pages were written since the last sync.
+    has_unsynced_pages: AtomicBool,
     /// Readers use the file through the page cache.
     is_mapped: AtomicBool,
     /// Ranges of bytes that leave the page cache after the next sync. Only the writer takes this lock.
@@ -83,6 +85,7 @@ impl TreeFile {
             poisoned: OnceLock::new(),
             verified: VerifiedBits::new(),
             generation: AtomicU64::new(next_generation()),
+            has_unsynced_pages: AtomicBool::new(false),
             is_mapped: AtomicBool::new(false),
             cold_writes: Mutex::default(),
             residency: Residency::default(),
@@ -164,6 +167,7 @@ impl TreeFile {
         self.forget(first, bytes.div_ceil(PAGE_BYTES as u64));
         let offset = first.byte_offset();
         count(&self.counters.bytes_written, bytes);
+        self.has_unsynced_pages.store(true, Ordering::Relaxed);
         let written = if bytes > FOLIO_BYTES_MAX as u64 && self.is_mapped.load(Ordering::Relaxed) {
             self.write_in_folios(parts, offset)
         } else {
@@ -223,12 +227,18 @@ impl TreeFile {
         }
     }
 
+    /// Returns true if every page that was written through this handle is durable.
+    pub(crate) fn is_synced(&self) -> bool {
+        !self.has_unsynced_pages.load(Ordering::Relaxed)
+    }
+
     /// Makes all earlier writes durable.
     pub(crate) fn sync(&self) -> Result<()> {
         self.healthy()?;
         count(&self.counters.syncs, 1);
         self.generation.store(next_generation(), Ordering::Relaxed);
         self.file.sync_data().map_err(|source| self.fatal("sync", None, source))?;
+        self.has_unsynced_pages.store(false, Ordering::Relaxed);
         let cold = std::mem::take(&mut *self.cold_writes());
         cold.into_iter().for_each(|range| self.file.evict(range.start, range.end - range.start));
         Ok(())

@@ -39,6 +39,8 @@ impl WriteQueue {
     }
 
     fn push(&mut self, first: PageId, bytes: Vec<u8>) {
+        let end = first.get() + (bytes.len() / PAGE_BYTES) as u64;
+        debug_assert!(self.extents.range(first.get()..end).next().is_none(), "queued extents are disjoint");
         let before = self.extents.insert(first.get(), bytes.into());
         assert!(before.is_none(), "page {first} is written twice");
     }

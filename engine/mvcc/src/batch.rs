@@ -209,10 +209,13 @@ impl<'s> Batch<'s> {
         if let Some(failed) = self.failed {
             return Err(failed);
         }
+        // `StoreMeta::read` would refuse these revisions as damage, also after a restart.
+        assert!(self.meta.compact <= self.meta.revision, "the compact revision is not in the future");
         let meta = CommitMeta { applied_index, applied_term, owner: self.meta.encode() };
         self.txn.commit(meta, self.meta.revision as u64)?;
         self.tally.add_scanned(self.scanned.load(Relaxed));
         self.shared.counters.add(self.tally.counts());
+        // The purge hears of a compaction only after its commit, so a dropped batch removes nothing.
         for compaction in self.compactions {
             self.purger.enqueue(compaction);
         }
@@ -228,6 +231,8 @@ impl<'s> Batch<'s> {
         if let Err(OpError::Engine(error)) = &done {
             self.failed.get_or_insert_with(|| error.clone());
         }
+        let is_refused = done.is_err() && self.failed.is_none();
+        debug_assert!(!is_refused || self.events.is_empty(), "a refused request has written nothing");
         done
     }
 
@@ -260,6 +265,7 @@ impl<'s> Batch<'s> {
     /// Fixes what a range of the current transaction sees: everything written before it.
     pub(crate) fn defer(&mut self, op: &RangeOp) -> Result<DeferredRange, OpError> {
         self.tally.ranges(1);
+        debug_assert!(op.revision <= self.meta.revision, "a range was checked before the transaction ran");
         let at = if op.revision > 0 {
             Revision::end_of(op.revision)
         } else if self.events.is_empty() {

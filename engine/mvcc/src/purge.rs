@@ -103,6 +103,7 @@ impl Purger {
     }
 
     pub(crate) fn enqueue(&mut self, compaction: AppliedCompaction) {
+        assert!(compaction.prev < compaction.revision, "the compact revision only grows");
         let remember = self.jobs.is_empty();
         self.jobs.push_back(PurgeJob { compaction, phase: PurgePhase::Begin, remember });
     }
@@ -126,6 +127,7 @@ impl Purger {
                     shared.holds.force(revision);
                 }
                 let floor = shared.holds.raise(revision);
+                // The purge begins only once the floor is at its revision: no intact hold needs what it removes.
                 if floor < revision {
                     return Ok(PurgeProgress::Held(floor));
                 }

@@ -159,6 +159,9 @@ impl Sweep {
         let view = db.view();
         let mut dead = DeadKeys::default();
         let next = self.find(&view, compact, entries, &mut dead)?;
+        // A watcher may begin at the compact revision, and must get the deletions in it.
+        let are_compacted = dead.iter().all(|(_, tombstone)| tombstone.main < compact);
+        assert!(are_compacted, "a purged tombstone is below the compact revision {compact}");
         if beside_writer {
             // The writer waits during the deletion, so the pages are loaded before it.
             dead.iter().try_for_each(|(key, _)| view.get(&IDX, key).map(drop))?;
@@ -258,6 +261,7 @@ impl DeadKeys {
 fn delete_cells(db: &Db, dead: &DeadKeys) -> Result<CommitSeq> {
     let mut txn = db.begin()?;
     for (key, tombstone) in dead.iter() {
+        // A put may have created the key again since its tombstone. Its cell then stays.
         if let Some(cell) = txn.get(&IDX, key)?
             && cell_of(&cell)?.newest == tombstone
         {

@@ -170,6 +170,10 @@ impl Overlay {
             let _hold = self.holds.begin(LockKind::Merge);
             // The first hold shows the whole batch together with its stamp. Later ones change nothing for a reader.
             if let Some(writes) = unseen.take() {
+                debug_assert!(
+                    half.incoming.iter().all(|map| map.len() == 0),
+                    "one batch is merged at a time"
+                );
                 half.incoming = writes;
                 half.stamp = stamp;
             }

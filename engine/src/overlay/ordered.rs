@@ -74,6 +74,8 @@ impl OrderedMap {
         let half = run.len() / 2;
         let below = run.cell(half - 1).key;
         let above = run.cell(half).key;
+        debug_assert!(below < above, "the cells of a run are in key order");
+        // The shortest key that parts the halves.
         let middle: Box<[u8]> = above[..=shared_len(below, above)].into();
         // All keys between two bounds begin with the bytes that the bounds share.
         let low = run.part(0..half, shared_len(&start, &middle));

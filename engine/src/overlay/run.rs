@@ -154,6 +154,7 @@ impl CellRun {
         cell.pack(&mut self.buffer);
         self.replaced_bytes += replaced.map_or(0, |bytes| HEADER_BYTES + bytes);
         if self.replaced_bytes > self.buffer.len() / 2 {
+            // The copy leaves the replaced cells behind.
             *self = self.part(0..self.len(), self.shared);
         }
         replaced

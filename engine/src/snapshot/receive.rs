@@ -365,6 +365,7 @@ impl ReceivedSnapshot<'_> {
     pub fn install(self, path: &Path, install: InstallId) -> Result<InstalledStore> {
         self.complete(install)?;
         let SnapshotReceiver { temp, options, .. } = self.receiver;
+        // The file is durable by now, so a crash leaves the old store or the whole new one under this name.
         options.vfs.rename(temp, path).map_err(|e| Error::io("rename", temp, None, e))?;
         sync_parent(&*options.vfs, path)?;
         Ok(InstalledStore {
@@ -383,6 +384,7 @@ impl ReceivedSnapshot<'_> {
 
     /// Turns the received pages into a whole and durable tree file, still under its temporary name.
     fn complete(&self, install: InstallId) -> Result<()> {
+        assert!(self.receiver.verified, "only a snapshot that was walked becomes a store");
         let SnapshotReceiver { file, live, .. } = self.receiver;
         file.reserve(0, FIRST_DATA)?;
         for (page, bytes) in pages_around(self.header, self.trailer, live, install, REUSE_AFTER) {

@@ -217,6 +217,7 @@ impl SnapshotStream<'_> {
         let header = &self.snapshot.header;
         let (head, body) = bytes.split_at_mut(FRAME_HEADER_BYTES);
         let frame = FrameHeader::new(header, self.at.frames, PageId::new(first), body);
+        assert!(u64::from(frame.npages) <= run, "a frame has only pages of the checkpoint");
         head.copy_from_slice(&frame.encode(header));
         self.at = self.at.after(header, &frame);
         if let PageGuard::Pinned(pin) = &self.snapshot.pages {
@@ -350,6 +351,7 @@ impl Db {
         checkpointer.confirm(shared)?;
         checkpointer.publish_stats(shared);
         let state = shared.published();
+        // Under the checkpointer's lock, the space map and the published checkpoint belong together.
         let live = checkpointer.space.live();
         let checkpoint = Arc::clone(&state.checkpoint);
         let header = StreamHeader {

@@ -26,6 +26,13 @@ impl FreeExtents {
         self.by_start.last_key_value().map(|(start, n)| (*start, *n))
     }
 
+    /// Returns true if all `n` pages from `start` are free.
+    pub(crate) fn contains(&self, start: u64, n: u64) -> bool {
+        // Neighbours are one extent, so a free run lies in a single one.
+        let around = self.by_start.range(..=start).next_back();
+        around.is_some_and(|(first, size)| start + n <= first + size)
+    }
+
     /// Takes `n` pages from the smallest extent that has them below `end`. Among equal extents, takes the lowest.
     pub(crate) fn take(&mut self, n: u64, end: u64) -> Option<u64> {
         let (size, start) = *self.by_size.range((n, 0)..).find(|(_, start)| start + n <= end)?;

@@ -171,7 +171,11 @@ impl SpaceMap {
     pub(crate) fn begin(&mut self, seq: u64, readers: &[u64]) {
         assert!(self.taken.is_empty() && self.released.is_empty(), "one checkpoint is built at a time");
         for dead in self.pending.reusable(seq, readers) {
-            self.give_back(dead.start, dead.n);
+            let ReleasedExtent { start, n, birth, death } = dead;
+            assert!(death + REUSE_AFTER <= seq, "I3: page {start} is reused while a crash can return to it");
+            let has_reader = readers.iter().any(|reader| (birth..death).contains(reader));
+            assert!(!has_reader, "I3: page {start} is reused under a reader");
+            self.give_back(start, n);
         }
     }
 
@@ -249,6 +253,17 @@ impl SpaceMap {
         self.high_water() > first
     }
 
+    /// Returns true if any page from `first` on waits for later checkpoints or for a reader.
+    pub(crate) fn is_pending_from(&self, first: u64) -> bool {
+        self.pending.iter().any(|dead| dead.start + dead.n > first)
+    }
+
+    /// Returns true if all `n` pages from `start` can be allocated now.
+    pub(crate) fn is_free(&self, start: u64, n: u64) -> bool {
+        let (region, at) = locate(start);
+        self.regions[region].free.contains(at, n)
+    }
+
     /// Returns true if any page from `first` on becomes free after later checkpoints.
     pub(crate) fn is_waiting_from(&self, first: u64) -> bool {
         self.pending.is_waiting_from(first)
@@ -301,6 +316,7 @@ impl SpaceMap {
     /// write to it that is still waiting.
     pub(crate) fn release(&mut self, first: PageId, n: u64, birth: u64) -> bool {
         if self.taken.get(&first.get()) == Some(&n) {
+            // No slot and no reader has ever reached these pages, so they need not wait.
             self.taken.remove(&first.get());
             self.give_back(first.get(), n);
             return true;
@@ -369,6 +385,8 @@ impl SpaceMap {
                 Some(version) if planted("bitmap-in-place") => version.copy,
                 Some(version) => (version.copy + 1) % bitmap::COPIES,
             };
+            let is_in_place = region.version.as_ref().is_some_and(|version| version.copy == copy);
+            assert!(!is_in_place, "I5: the bitmap of region {i} is written over its newest version");
             let (bytes, crc) = bitmap::encode(&region.used, self.uuid, i as u64, seq);
             pages.push(MapPage { page: bitmap::map_page(i as u64, copy), bytes });
             region.version = Some(BitmapVersion { seq, copy, crc });

@@ -126,6 +126,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> NodeWriter<'w, S, K> {
     fn write_extent(&mut self, mut bytes: Vec<u8>) -> Result<(PageId, u16, u32), Error> {
         let npages = u16::try_from(bytes.len() / PAGE_BYTES).expect("an extent's pages fit its header");
         let page = self.sink.allocate(npages.into())?;
+        // The checksums include the page number, so they can be made only now.
         let crc = seal(&mut bytes, self.ctx.uuid, page, self.ctx.seq);
         self.sink.write(page, bytes)?;
         Ok((page, npages, crc))

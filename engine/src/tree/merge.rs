@@ -135,10 +135,13 @@ where
                 }
             }
         }
+        // The last leaf has no upper bound, so it takes all changes that are left.
+        assert!(self.changes.next.is_none(), "every change reaches a leaf");
         pack.finish(&mut self.writer, &mut nodes)?;
         if let Some(separator) = pack.separator.take() {
             self.release_separator(&separator)?;
         }
+        // The tree grows by a level until one node is left.
         while nodes.len() > 1 {
             level = level.checked_add(1).ok_or(Error::TooLarge {
                 what: "height of a tree",
@@ -152,6 +155,7 @@ where
         }
         let Some((key, tail, mut ptr)) = nodes.pop() else { return Ok(TreeRoot::EMPTY) };
         self.release_separator(&Separator { key, tail })?;
+        // Deletes may have left a root with one child, which then takes its place.
         while level > 0
             && let Some(child) = self.only_child(&ptr, level)?
         {

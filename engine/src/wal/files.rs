@@ -132,6 +132,7 @@ impl LogFiles {
             .file
             .write_direct(&[IoSlice::new(blocks)], 0)
             .map_err(|e| Error::io("write", &spare.path, Some(0), e))?;
+        // An open takes a named segment without a whole header for damage, so the sync comes before the name.
         if !planted("wal-segment-named-before-sync") {
             spare.file.sync_data().map_err(|e| Error::io("sync", &spare.path, None, e))?;
         }
@@ -195,6 +196,7 @@ impl LogFiles {
                 Err(read) => self.remove(&read.path)?,
             }
         }
+        // A crash must not bring back the old name of a file whose bytes have changed.
         if !recycled.is_empty() && !planted("wal-recycled-before-its-name-is-gone") {
             self.sync_dir()?;
         }

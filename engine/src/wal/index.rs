@@ -172,6 +172,7 @@ pub(super) struct BatchMap {
 impl BatchMap {
     /// Adds a batch that was written after all others. It voids the entries in its range and above.
     pub(super) fn push(&mut self, location: BatchLocation) {
+        assert!(location.first <= location.last, "a batch in the map has an entry");
         self.void_from(location.first);
         self.locations.push_back(location);
     }

@@ -283,6 +283,7 @@ impl Wal {
         let retained = options.entries_kept;
         let found = recover::recover(&names, options.member_id, Some(&evidence), retained, load)?;
 
+        assert_eq!(found.index.base.install, evidence.install, "a recovered log belongs to its tree file");
         let mut shared = WalShared::new(&options, found.index.clone());
         shared.batches = found.batches;
         let newest = found.run.last().expect("a recovered log has a segment");
@@ -307,6 +308,7 @@ impl Wal {
         }
         let writer = SegmentWriter::begin(&options, &files, start, &mut shared)?;
         writer.count(&mut shared);
+        // The cut comes after the new segment is durable: an open refuses a newest segment that is too short.
         trim(&names[newest.file], handles[newest.file].as_deref(), newest.end)?;
         for leftover in &found.leftovers {
             files.remove(&names[*leftover])?;
@@ -421,6 +423,8 @@ impl Wal {
             let passed = shared.segments.iter().take_while(|live| live.max_index <= floor).count() + early;
             // A crash may still lose a base that is not durable yet. The entries that it voids are needed then.
             let can_go = if shared.base_pending() { 0 } else { passed.min(shared.segments.len() - 1) };
+            let needed = shared.segments.range(..can_go).find(|live| live.max_index > floor);
+            assert!(needed.is_none(), "a released segment has no entry above the floor {floor}");
             let retired: Vec<_> = shared.segments.drain(..can_go).map(|live| live.segment).collect();
             let oldest = shared.segments.front().expect("the newest segment stays").segment.seq;
             if let Some(last) = shared.batches.forget_before(oldest) {

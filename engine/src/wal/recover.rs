@@ -429,6 +429,9 @@ impl<'a> LogScanner<'a> {
             index.revive(&before.0);
             self.batches.revive(&before.1);
         }
+        if let Some((_, last)) = range.0 {
+            assert!(index.last() == last, "entry {last} voids every entry after it");
+        }
         self.last_no = header.batch_no;
         self.chain = header.crc;
         Ok(())
@@ -453,6 +456,7 @@ impl<'a> LogScanner<'a> {
                 term: evidence.applied_term,
                 install: evidence.install,
             };
+            // A snapshot or a restore has replaced the tree file, and the entries belong to the one before it.
             hit("log-rebased");
             index.reset(base);
             new_base = Some(base);

@@ -186,11 +186,12 @@ impl Wal {
 
     fn write(&self, sync: bool) -> Result<DurablePoint> {
         let mut writer = self.writer.lock();
-        let mut queue = {
-            let mut shared = self.shared();
-            shared.healthy()?;
-            std::mem::take(&mut shared.queue)
-        };
+        // The queue leaves the lock, so that appends can go on during the write.
+        let mut shared = self.shared();
+        shared.healthy()?;
+        let appended = shared.appended;
+        let mut queue = std::mem::take(&mut shared.queue);
+        drop(shared);
         let done = self.write_queue(&mut writer, &mut queue, sync);
         let mut shared = self.shared();
         writer.count(&mut shared);
@@ -199,6 +200,7 @@ impl Wal {
             while let Some(pending) = queue.pop_back() {
                 shared.queue.push_front(pending);
             }
+            // Only a full disk that left no write in doubt allows another try.
             if error.is_full() && !writer.dirty {
                 return Err(error);
             }
@@ -209,8 +211,13 @@ impl Wal {
             return Err(if error.is_full() { poisoned } else { error });
         }
         if !writer.dirty {
+            assert!(writer.written >= shared.durable.batch_no, "the durable point never goes back");
             shared.durable = DurablePoint { batch_no: writer.written, last_index: writer.end.last_index };
         }
+        if sync {
+            assert!(shared.durable.batch_no >= appended, "a sync covers every append before it");
+        }
+        // The cache is the only place from which an entry can be read until it is written.
         let unwritten = shared.queue.iter().map(|pending| pending.min_index).min().unwrap_or(u64::MAX);
         shared.cache.evict_below(unwritten);
         Ok(shared.durable)
@@ -296,6 +303,8 @@ impl SegmentWriter {
         start: &WritePosition,
         last: (u64, u32),
     ) -> SegmentWriter {
+        // Behind the torn tail of a recovered segment may lie whole batches of the earlier process.
+        assert!(segment.bytes > 0, "the log writes only to segments that this process made");
         let base = start.new_base;
         let end = base.map_or(start.carry, |base| SegmentCarry {
             base,
@@ -366,6 +375,7 @@ impl SegmentWriter {
             self.end = pending.end;
             slices.push(IoSlice::new(&pending.buffer));
         }
+        assert!(self.offset + BLOCK <= self.capacity, "batches leave space for a seal");
         // Set before the write, because a failed write may have changed any part of the file.
         self.dirty = true;
         self.unsynced = true;
@@ -402,6 +412,7 @@ impl SegmentWriter {
 
     /// Writes an empty batch, whose header says what is durable.
     fn write_seal(&mut self) -> Result<()> {
+        assert!(!self.dirty, "a seal follows only durable records");
         assert!(self.offset + BLOCK <= self.capacity, "each segment keeps room for a seal");
         let mut block = Vec::with_capacity(BLOCK_BYTES);
         batch::begin(&mut block);

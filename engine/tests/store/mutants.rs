@@ -30,6 +30,21 @@ const CAUGHT_BY: &[(&str, &str, Search)] = &[
     ("write-after-failed-sync", "store::faults", failing_calls),
 ];
 
+/// The mistakes that an assertion stops before they reach the disk, and a part of its message.
+const STOPPED_BY: &[(&str, &str)] = &[
+    ("slot-before-data", "is written only after its pages are durable"),
+    ("checkpoint-without-sync", "is written only after its pages are durable"),
+    ("extent-reused-one-checkpoint-early", "is reused while a crash can return to it"),
+    ("readers-not-asked", "is reused under a reader"),
+    ("punch-early", "takes pages that are not free"),
+    ("truncate-early", "takes pending pages"),
+    ("bitmap-in-place", "is written over its newest version"),
+    ("log-released-one-checkpoint-early", "I4: the log floor"),
+    ("log-released-to-the-unconfirmed", "I4: the log floor"),
+    ("log-released-beyond-the-fold", "I4: the log floor"),
+    ("meta-from-newest-commit", "I2: a slot describes the commits in its trees"),
+];
+
 fn explorer(images_per_point: usize) -> Explorer {
     Explorer::new(0x5ab0, SearchLimits { images_per_point, recovery_one_in: 0, ..crash::limits() })
 }
@@ -84,8 +99,15 @@ fn every_planted_mistake_is_caught() {
     for (name, what) in mutants::ALL.iter().filter(|(name, _)| !elsewhere(name)) {
         let search = CAUGHT_BY.iter().find(|(known, ..)| known == name);
         let (_, by, search) = search.unwrap_or_else(|| panic!("{name}: no search is named that finds it"));
-        if mutants::is_wanted(name) && mutants::search_for_planted(name, by, search).is_none() {
+        if !mutants::is_wanted(name) {
+            continue;
+        }
+        let Some(finding) = mutants::search_for_planted(name, by, search) else {
             missed.push((name, what));
+            continue;
+        };
+        if let Some((_, message)) = STOPPED_BY.iter().find(|(known, _)| known == name) {
+            assert!(finding.contains(message), "{name} got past its assertion: {finding}");
         }
     }
     assert!(missed.is_empty(), "not caught: {missed:?}");

@@ -10,6 +10,13 @@ use crate::wal::damage;
 /// Size of the log whose newest segment is flipped byte by byte.
 const FLIPPED_BYTES: u64 = 64 << 10;
 
+/// The mistakes that an assertion stops, and a part of its message.
+const STOPPED_BY: &[(&str, &str)] = &[
+    ("wal-segment-released-early", "a released segment has no entry above the floor"),
+    ("wal-append-to-a-recovered-tail", "the log writes only to segments that this process made"),
+    ("wal-voided-entries-revived", "voids every entry after it"),
+];
+
 /// Searches with failing calls first, then with random lives of a log.
 fn search() -> Result<(), String> {
     let mut explorer = Explorer::new(1, SearchLimits { recovery_one_in: 4, ..SearchLimits::default() });
@@ -40,8 +47,15 @@ fn every_planted_mistake_is_caught() {
             "wal-loss-taken-for-a-torn-tail" => ("wal::damage", flips),
             _ => ("wal::crash", search),
         };
-        if mutants::is_wanted(name) && mutants::search_for_planted(name, by, search).is_none() {
+        if !mutants::is_wanted(name) {
+            continue;
+        }
+        let Some(finding) = mutants::search_for_planted(name, by, search) else {
             missed.push((name, what));
+            continue;
+        };
+        if let Some((_, message)) = STOPPED_BY.iter().find(|(known, _)| known == name) {
+            assert!(finding.contains(message), "{name} got past its assertion: {finding}");
         }
     }
     assert!(missed.is_empty(), "not caught: {missed:?}");
