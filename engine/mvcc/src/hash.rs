@@ -104,7 +104,7 @@ impl Reader {
                 let done = uncached(|| scan.step(SCANNED_PER_SLICE as usize));
                 self.shared.counters.add(&Counts { looked: scan.scanned - scanned, ..Counts::default() });
                 match done {
-                    Ok(None) if self.may_go_on() => {}
+                    Ok(None) if self.may_continue() => {}
                     Ok(None) => break Error::Abandoned.into(),
                     Ok(Some(done)) => return Ok(done),
                     Err(error) => break error,

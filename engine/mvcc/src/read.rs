@@ -74,7 +74,7 @@ impl Reader {
     }
 
     /// Waits for the next turn of a long read. Returns `false` if the caller no longer waits for the read.
-    pub(crate) fn may_go_on(&self) -> bool {
+    pub(crate) fn may_continue(&self) -> bool {
         self.scheduler.as_deref().is_none_or(ReadScheduler::next)
     }
 

@@ -460,11 +460,14 @@ impl Wal {
     pub fn floor_within(&self, bytes: u64) -> u64 {
         let shared = self.shared();
         let mut total = 0;
-        let beyond = shared.segments.iter().rev().skip_while(|live| {
+        let mut floor = 0;
+        for live in shared.segments.iter().rev() {
             total += live.file_bytes;
-            total <= bytes
-        });
-        beyond.map(|live| live.max_index).max().unwrap_or(0)
+            if total > bytes {
+                floor = floor.max(live.max_index);
+            }
+        }
+        floor
     }
 
     /// Returns how many spares are made ahead. A second one must be small, or a small part of the log.

@@ -445,7 +445,6 @@ impl<'a> LogScanner<'a> {
         };
         let first = self.run.first().expect("the index comes from a segment of the run");
         let last = self.run.last().expect("the index comes from a segment of the run");
-        let at_end = |what: String| Error::from(Corruption::new(&self.files[last.file], what).at(last.end));
         let carry = index.carry();
         let mut new_base = None;
         if let Some(evidence) = evidence
@@ -461,30 +460,17 @@ impl<'a> LogScanner<'a> {
             index.reset(base);
             new_base = Some(base);
         }
-        if let Some(applied) = evidence.map(|e| e.applied_index).filter(|applied| *applied > index.last()) {
-            let last = index.last();
-            return Err(at_end(format!(
-                "the log ends at index {last}, and the tree file holds index {applied}"
-            )));
+        if let Some(what) = end_mismatch(&index, evidence) {
+            return Err(Corruption::new(&self.files[last.file], what).at(last.end).into());
         }
-        if index.hard_state.commit > index.last() {
-            let commit = index.hard_state.commit;
-            let last = index.last();
-            return Err(at_end(format!("the log ends at index {last}, and index {commit} was committed")));
-        }
-        if let Some(Evidence { applied_index: applied, applied_term: theirs, .. }) = evidence {
-            if let Some(term) = index.term(*applied).filter(|term| term != theirs) {
-                return Err(at_end(format!(
-                    "index {applied} has term {term} in the log and term {theirs} in the tree file"
-                )));
-            }
-            if index.first() > applied.saturating_add(1) {
-                let gap = format!(
-                    "the log begins at index {}, and the tree file ends at {applied}: a segment before this one is missing",
-                    index.first()
-                );
-                return Err(Corruption::new(&self.files[first.file], gap).at(0).into());
-            }
+        if let Some(Evidence { applied_index: applied, .. }) = evidence
+            && index.first() > applied.saturating_add(1)
+        {
+            let gap = format!(
+                "the log begins at index {}, and the tree file ends at {applied}: a segment before this one is missing",
+                index.first()
+            );
+            return Err(Corruption::new(&self.files[first.file], gap).at(0).into());
         }
         let batches = if new_base.is_some() { BatchMap::default() } else { self.batches };
         Ok(RecoveredLog {
@@ -500,6 +486,26 @@ impl<'a> LogScanner<'a> {
             carry,
         })
     }
+}
+
+/// Describes how the end of the log contradicts its own hard state or the tree file. Returns `None` if it does not.
+fn end_mismatch(index: &LogOutline, evidence: Option<&Evidence>) -> Option<String> {
+    let last = index.last();
+    if let Some(Evidence { applied_index: applied, .. }) = evidence
+        && *applied > last
+    {
+        return Some(format!("the log ends at index {last}, and the tree file holds index {applied}"));
+    }
+    let commit = index.hard_state.commit;
+    if commit > last {
+        return Some(format!("the log ends at index {last}, and index {commit} was committed"));
+    }
+    let Evidence { applied_index: applied, applied_term, .. } = evidence?;
+    let term = index.term(*applied)?;
+    if term == *applied_term {
+        return None;
+    }
+    Some(format!("index {applied} has term {term} in the log and term {applied_term} in the tree file"))
 }
 
 fn out_of_order(index: u64, term: u64, reason: OutOfOrder) -> String {

@@ -109,18 +109,7 @@ impl Wal {
         shared.appended.0 += 1;
         let bytes_left = self.options.batch_bytes_max.saturating_sub(added);
         if shared.queue.back().is_none_or(|pending| pending.buffer.len() > bytes_left) {
-            let mut buffer = shared.buffers.pop().unwrap_or_default();
-            batch::begin(&mut buffer);
-            shared.queue.push_back(PendingBatch {
-                no: shared.appended,
-                buffer,
-                records: 0,
-                range: BatchRange::default(),
-                min_index: u64::MAX,
-                max_index: 0,
-                resets: false,
-                end: shared.index.carry(),
-            });
+            shared.begin_batch();
         }
         let pending = shared.queue.back_mut().expect("pushed above");
         pending.no = shared.appended;
@@ -255,6 +244,22 @@ impl PendingBatch {
 }
 
 impl WalShared {
+    /// Adds an empty batch to the queue.
+    fn begin_batch(&mut self) {
+        let mut buffer = self.buffers.pop().unwrap_or_default();
+        batch::begin(&mut buffer);
+        self.queue.push_back(PendingBatch {
+            no: self.appended,
+            buffer,
+            records: 0,
+            range: BatchRange::default(),
+            min_index: u64::MAX,
+            max_index: 0,
+            resets: false,
+            end: self.index.carry(),
+        });
+    }
+
     /// Records the place of a written batch, and keeps its buffer for the next one.
     fn take_written(&mut self, pending: PendingBatch, location: BatchLocation) {
         let live = self.segments.back_mut().expect("a log has a segment");
