@@ -520,8 +520,6 @@ impl Checkpointer {
 fn assert_complete(shared: &DbShared, building: &CheckpointBuild) {
     assert!(building.queue.borrow().is_empty(), "every node is written before the sync");
     let applied = building.meta.applied_index;
-    let durable = shared.log_durable();
-    assert!(applied <= durable, "I1: applied {applied} is not durable in the log yet, {durable} is");
     // Only the end of this build replaces the frozen overlay or the published checkpoint.
     let state = shared.published();
     let is_of_its_commits = if building.repeats {
@@ -532,6 +530,8 @@ fn assert_complete(shared: &DbShared, building: &CheckpointBuild) {
         building.meta == frozen.meta && building.stamp == frozen.stamp
     };
     assert!(is_of_its_commits, "I2: a slot describes the commits in its trees, not applied {applied}");
+    let durable = shared.log_durable();
+    assert!(applied <= durable, "I1: applied {applied} is not durable in the log yet, {durable} is");
 }
 
 /// Takes runs of replaced pages out of the process's resident memory. Otherwise it would keep every place that the

@@ -212,6 +212,8 @@ impl CheckpointBuild {
         self.roots[tree_index] =
             tree::merge(&source, &mut sink, &self.ctxs[tree_index], &self.roots[tree_index], changes)?;
         self.rewritten_bytes += replaced.get();
+        // Without a last key, the next slice would begin at the first change again.
+        assert!(ended.get() || last.get().is_some(), "a slice folds at least one change");
         self.at = if ended.get() {
             FoldAt::tree(tools.trees, tree_index + 1)
         } else {
@@ -226,6 +228,7 @@ impl CheckpointBuild {
             self.purge_budget_rises = false;
             self.purge_bytes_left = self.purge_bytes_left.max(tools.space.taken_pages() * PAGE_BYTES as u64);
         }
+        // Until these trees have the commit that a purge names, a restart may still need its keys.
         let due = match self.purges.iter().rposition(|purge| purge.after <= self.seq) {
             Some(due) if self.purge_bytes_left > 0 => due,
             _ => {

@@ -116,6 +116,7 @@ pub(crate) fn create(
     file.write(slot::position(slot.seq), &[IoSlice::new(&slot.encode(superblock.uuid))])?;
     file.sync()?;
     if building != &path {
+        // A crash before the rename leaves no store, and one after it leaves a whole one.
         vfs.rename(&temp, &path).map_err(|e| Error::io("rename", &temp, None, e))?;
     }
     open_locked(dir, trees, options, lock)

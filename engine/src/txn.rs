@@ -124,6 +124,7 @@ impl<'db> WriteTxn<'db> {
         }
         let before = self.view.meta.applied_index;
         assert!(before <= meta.applied_index, "applied index goes back: {before} to {}", meta.applied_index);
+        debug_assert!(self.shared.published().seq == self.view.seq, "no commit passes an open transaction");
         for (last, new) in self.writer.last_keys.iter_mut().zip(&self.batch.append) {
             if let Some((key, _)) = new.last() {
                 *last = Some(*key);

@@ -209,6 +209,8 @@ impl<'s> Batch<'s> {
         if let Some(failed) = self.failed {
             return Err(failed);
         }
+        // The next batch would otherwise give the revision of these changes out again.
+        assert!(self.events.is_empty(), "every request has ended before the commit");
         // `StoreMeta::read` would refuse these revisions as damage, also after a restart.
         assert!(self.meta.compact <= self.meta.revision, "the compact revision is not in the future");
         let meta = CommitMeta { applied_index, applied_term, owner: self.meta.encode() };

@@ -180,8 +180,10 @@ pub(crate) fn after(
     let mut newer = newest.main;
     let mut count = 0;
     let more = loop {
-        let unread = past.revision.main <= floor;
-        if unread && past.tombstone {
+        // A read at the floor sees this revision, so no read needs an older one.
+        let is_oldest_needed = past.revision.main <= floor;
+        // Such a tombstone can go too: without it a read finds nothing, which means the same.
+        if is_oldest_needed && past.tombstone {
             break false;
         }
         if count == OLDER_MAX {
@@ -197,7 +199,7 @@ pub(crate) fn after(
         }
         newer = past.revision.main;
         count += 1;
-        if unread {
+        if is_oldest_needed {
             break false;
         }
         if pasts.left == 0 {

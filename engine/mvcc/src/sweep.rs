@@ -161,7 +161,9 @@ impl Sweep {
         let next = self.find(&view, compact, entries, &mut dead)?;
         // A watcher may begin at the compact revision, and must get the deletions in it.
         let are_compacted = dead.iter().all(|(_, tombstone)| tombstone.main < compact);
-        assert!(are_compacted, "a purged tombstone is below the compact revision {compact}");
+        // This planted mistake purges early only to prepare its real fault, which the simulator has to find.
+        let is_exempt = planted("revision-from-the-newest-record");
+        assert!(are_compacted || is_exempt, "a purged tombstone is below the compact revision {compact}");
         if beside_writer {
             // The writer waits during the deletion, so the pages are loaded before it.
             dead.iter().try_for_each(|(key, _)| view.get(&IDX, key).map(drop))?;
@@ -227,6 +229,7 @@ impl Sweep {
         if !keys.is_empty() {
             self.handed += keys.len();
             counters.add(&Counts { purged: keys.len() as u64, ..Counts::default() });
+            // A record must not leave the file before the index cell that leads to it.
             db.purge(&REV, PurgeRequest::Keys(keys), pass.after);
         }
         match self.sorted.take_if(|pass| pass.records.is_empty()) {

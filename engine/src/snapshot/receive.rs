@@ -364,8 +364,9 @@ impl ReceivedSnapshot<'_> {
     /// A full disk, or a failed write, sync or rename. Then the old file at `path` is unchanged.
     pub fn install(self, path: &Path, install: InstallId) -> Result<InstalledStore> {
         self.complete(install)?;
-        let SnapshotReceiver { temp, options, .. } = self.receiver;
-        // The file is durable by now, so a crash leaves the old store or the whole new one under this name.
+        let SnapshotReceiver { file, temp, options, .. } = self.receiver;
+        // A crash must leave the old store or the whole new one under this name.
+        assert!(file.is_synced(), "a received file is durable before it replaces a store");
         options.vfs.rename(temp, path).map_err(|e| Error::io("rename", temp, None, e))?;
         sync_parent(&*options.vfs, path)?;
         Ok(InstalledStore {

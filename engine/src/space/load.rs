@@ -136,6 +136,7 @@ fn used_before(
 fn pending(space: &SpaceMap, chosen: SlotMapInfo, before: Option<Vec<Vec<RegionBits>>>) -> PendingExtents {
     let mut pending = PendingExtents::default();
     let mut add = |region: usize, runs: Vec<(u64, u64)>, death: u64| {
+        // A bitmap does not say when a page was written. With a birth of 0, every older reader holds it.
         for (start, n) in runs {
             pending.add(ReleasedExtent { start: region as u64 * REGION_PAGES + start, n, birth: 0, death });
         }

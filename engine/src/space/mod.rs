@@ -370,6 +370,7 @@ impl SpaceMap {
             region.dirty = true;
             self.used_pages += n;
         }
+        // The earlier checkpoints still reach the released pages, so these become pending and not free.
         for (start, n, birth) in std::mem::take(&mut self.released) {
             let (region, at) = locate(start);
             let region = &mut self.regions[region];

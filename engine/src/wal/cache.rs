@@ -30,7 +30,9 @@ impl EntryCache {
             self.bytes -= cost(last);
             self.entries.pop_back();
         }
-        debug_assert!(self.entries.back().is_none_or(|last| last.index + 1 == entry.index));
+        // `get` finds an entry by its distance from the first one.
+        let follows = self.entries.back().is_none_or(|last| last.index + 1 == entry.index);
+        debug_assert!(follows, "the cache has no gap");
         self.bytes += cost(&entry);
         self.entries.push_back(entry);
     }

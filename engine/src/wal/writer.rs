@@ -222,6 +222,7 @@ impl Wal {
             let fitting = writer.fitting(queue);
             if fitting == 0 {
                 let bytes_min = next.bytes() + OVERHEAD_BYTES;
+                // An open accepts a torn tail only in the newest segment.
                 writer.sync_all()?;
                 writer.change_segment(self, bytes_min)?;
                 continue;
