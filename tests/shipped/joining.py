@@ -151,7 +151,7 @@ frozen.send_signal(signal.SIGCONT)
 says(fifth.join_line(voters[0]) + " --learner", "is a learner")
 assert fifth.name not in fifth.voters() and fifth.ctl("put through learner") == "OK"
 
-# docs/design.md: all machines are lost.
+# docs/recovery.md: all machines are lost.
 fifth.ctl("snapshot save last.db")
 anew = Machine()
 sh(f"cairnctl snapshot restore last.db --data-dir={anew.dir}/old.etcd; echo 'name: old' >{anew.dir}/cairn.yml")

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The exit statuses of the process.
 //!
-//! Owns      the statuses and their meanings, as `--help` and docs/operating.md list them, and the other ways in
+//! Owns      the statuses and their meanings, as `--help` lists them, and the other ways in
 //!           which a run ends.
 //! Never     ends the process.
 

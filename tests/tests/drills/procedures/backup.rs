@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! docs/files.md: back up beside a writer, lose every member, and restore.
+//! docs/recovery.md: back up beside a writer, lose every member, and restore.
 //!
 //! Owns      the steps with `cairnctl backup`, and those with `engine backup`.
 //! Holds     a backup has every write that was acknowledged before its command began.

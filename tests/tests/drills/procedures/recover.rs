@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! docs/cluster.md: recover from a lost quorum, and reset root's password.
+//! docs/recovery.md: recover from a lost quorum, and reset root's password.
 //!
 //! Owns      the loss of members, and the steps with `cairnctl recover`.
 //! Holds     the new cluster lacks only writes of which the command has said that they may be lost.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! docs/operating.md: a full quota and a full disk.
+//! docs/recovery.md: a full quota and a full disk.
 //!
 //! Owns      the filling of both, and the steps that give space back.
 //! Holds     full members restart, serve all their data, and take writes again after these steps.
