@@ -226,7 +226,7 @@ pub const FLAGS: &[Flag] = &[
     flag("memory-budget-bytes", Member, Uint, "0", "memory-budget-bytes", Own,
         "memory for the requests, responses and watchers of all clients; at least 64MiB; 0 = a quarter of the memory limit, at most 1GiB"),
     flag("scrub-rate", Member, Uint, "10000000", "scrub-rate", Own,
-        "bytes a second at which the store is read from the disk and its checksums verified, in passes an hour apart; damage raises the CORRUPT alarm; 0 = off"),
+        "bytes a second at which the store is read from the disk and its checksums verified, in passes an hour apart; a damaged member repairs itself, or raises the CORRUPT alarm if the others have no quorum; 0 = off"),
     flag("bootstrap-defrag-threshold-megabytes", Member, Uint, "0", "bootstrap-defrag-threshold-megabytes", AsEtcd,
         "defragment at boot if that frees at least this many MB; 0 = never"),
     flag("listen-peer-urls", Listeners, Urls, "http://localhost:2380", "listen-peer-urls", AsEtcd,
