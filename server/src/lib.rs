@@ -13,14 +13,13 @@ pub mod config;
 pub mod daemon;
 mod enrollment;
 mod insight;
-pub mod log;
-pub mod member;
-mod memory;
-pub mod net;
-pub mod process;
-pub mod security;
 mod setting_values;
 pub mod telemetry;
+
+use cairn_host::memory;
+pub use cairn_host::{log, net, process};
+pub use cairn_member as member;
+pub use compat::aliases::security;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::root::*;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The released functions that write to a [`Log`], or take one.
+//! The released functions that take a [`Log`].
 //!
 //! Owns      their signatures.
 //! Holds     a function that takes a log installs it, so the events of the code behind it reach that log.
@@ -11,47 +11,14 @@ use crate::{
         discovery::{DiscoveryService, SrvDomain},
     },
     daemon::discovery::{self, DiscoveryError, service::ServiceError, srv::SrvError},
-    log::{Field, Log, LogLevel},
-    security::tls::{ReloadingTls, TlsSource, handshake_error::HandshakeError, load::TlsError},
+    log::Log,
+    security::tls::{ReloadingTls, TlsSource},
     telemetry::{
         cert_expiry,
         metrics::{CertificateRole, Metrics},
     },
 };
-use std::{panic::Location, sync::Arc};
-
-macro_rules! level_methods {
-    ($($method:ident: $level:ident),*) => {
-        impl Log {$(
-            #[doc(hidden)]
-            #[deprecated = "use the macros of `tracing`, and `Log::install`"]
-            #[track_caller]
-            pub fn $method(&self, message: &str, fields: &[Field<'_>]) {
-                self.write(LogLevel::$level, Location::caller(), message, fields);
-            }
-        )*}
-    };
-}
-
-level_methods!(debug: Debug, info: Info, warn: Warn, error: Error);
-
-impl<S: TlsSource> ReloadingTls<S> {
-    #[doc(hidden)]
-    #[deprecated = "only the daemon needs it"]
-    pub fn open(settings: S, log: Log) -> Result<ReloadingTls<S>, TlsError> {
-        log.install();
-        ReloadingTls::new(settings)
-    }
-}
-
-impl HandshakeError {
-    #[doc(hidden)]
-    #[deprecated = "only the daemon needs it"]
-    pub fn log(&self, log: &Log, by_peer: bool, remote: &str) {
-        log.install();
-        self.log_rejection(by_peer, remote);
-    }
-}
+use std::sync::Arc;
 
 #[deprecated = "only the daemon needs it"]
 pub async fn complete(config: Config, log: &Log) -> Result<Config, DiscoveryError> {

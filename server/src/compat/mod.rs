@@ -11,8 +11,6 @@ pub mod aliases;
 mod api;
 mod hyper_limits;
 mod log_handles;
-mod member_config;
-mod member_peers;
 #[rustfmt::skip]
 mod methods;
 mod parsers;

@@ -1,66 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The released functions that parse or open something, and fail with a text or with `None`.
+//! The released functions that parse a config file, and fail with a text.
 //!
 //! Owns      their signatures.
 //! Never     does more than call the new function, and convert its error.
 
-use crate::{
-    config::{
-        file::FileSettings,
-        flags::Flag,
-        tree::{self, ConfigNode},
-    },
-    log::{Log, LogConfig, LogLevel},
-    net::urls::{ListenUrl, PeerUrl},
-    security::{
-        jwt::SigningMethod,
-        tls::{
-            handshake_error::HandshakeError,
-            settings::{SuiteSupport, TlsVersion},
-        },
-    },
+use crate::config::{
+    file::FileSettings,
+    flags::Flag,
+    tree::{self, ConfigNode},
 };
-use std::{io, rc::Rc};
-
-macro_rules! named {
-    ($($type:ty),*) => {$(
-        impl $type {
-            #[doc(hidden)]
-            #[deprecated = "use `str::parse`"]
-            pub fn named(name: &str) -> Option<$type> {
-                name.parse().ok()
-            }
-        }
-    )*};
-}
-
-named!(LogLevel, SigningMethod, SuiteSupport, TlsVersion);
-
-impl Log {
-    #[doc(hidden)]
-    #[deprecated = "use `new`"]
-    pub fn open(config: &LogConfig) -> Result<Log, String> {
-        Log::new(config).map_err(|error| error.to_string())
-    }
-}
-
-impl HandshakeError {
-    #[doc(hidden)]
-    #[deprecated = "use `from`"]
-    pub fn of(error: &io::Error) -> HandshakeError {
-        error.into()
-    }
-}
-
-#[deprecated = "use `str::parse`"]
-pub fn parse_listen(text: &str) -> Result<ListenUrl, String> {
-    text.parse::<ListenUrl>().map_err(|error| error.to_string())
-}
-
-#[deprecated = "use `PeerUrl::try_from`"]
-pub fn parse_peer(text: &str) -> Result<PeerUrl<'_>, String> {
-    PeerUrl::try_from(text).map_err(|error| error.to_string())
-}
+use std::rc::Rc;
 
 #[deprecated = "use `str::parse`"]
 pub fn find(text: &str) -> Result<FileSettings, String> {
@@ -75,10 +24,4 @@ pub fn read(text: &str) -> Result<Vec<(&'static Flag, String)>, String> {
 #[deprecated = "parse a `FileSettings`"]
 pub fn parse(text: &str) -> Result<Rc<ConfigNode>, String> {
     tree::parse_document(text).map_err(|error| error.0)
-}
-
-#[cfg(feature = "failpoints")]
-#[deprecated = "use `init`"]
-pub fn begin() -> Result<(), String> {
-    crate::process::failpoints::init().map_err(|error| error.to_string())
 }

@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The log: one line for each event, with etcd's keys, so that tools for etcd's logs can read it.
+//!
+//! Code logs through the macros of `tracing`, and [`Log::install`] makes their events lines.
+//!
+//! Owns      levels, the two formats (LG-1, LG-2), sampling (LG-4), and the outputs (LG-3).
+//! Holds     1. a line is written whole, in one write, or not at all;
+//!           2. if a line cannot be written, it is lost, and the member continues;
+//!           3. the length of a line is bounded, and it has no character that controls a terminal.
+//! Never     formats a key's value or a password: callers only pass fields that may be seen.
+
+mod config;
+mod file;
+mod line;
+mod sampler;
+mod sink;
+mod subscriber;
+mod text;
+mod throttle;
+
+pub use config::{LogConfig, LogOutput, LogRotation};
+pub use file::LogFile;
+pub use line::timestamp;
+pub use serde_json::Value;
+pub use sink::first_write_error;
+pub use subscriber::{LINE_HOOK, json};
+pub use text::{key, sent};
+pub use throttle::LogThrottle;
+
+use cairn_syntax::UnknownName;
+use parking_lot::Mutex;
+use sampler::LogSampler;
+use sink::LogSink;
+use std::{
+    io,
+    panic::Location,
+    str::FromStr,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
+    time::SystemTime,
+};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::log::*;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum LogLevel {
+    Debug,
+    Info,
+    Warn,
+    Error,
+    Panic,
+    Fatal,
+}
+
+impl LogLevel {
+    const NAMES: [(&'static str, LogLevel); 6] = [
+        ("debug", LogLevel::Debug),
+        ("info", LogLevel::Info),
+        ("warn", LogLevel::Warn),
+        ("error", LogLevel::Error),
+        ("panic", LogLevel::Panic),
+        ("fatal", LogLevel::Fatal),
+    ];
+
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize].0
+    }
+}
+
+/// Parses a level as zap does: in upper or lower case, and an empty name is `info`. `dpanic` means `panic`, from which
+/// it only differs in tests.
+impl FromStr for LogLevel {
+    type Err = UnknownName;
+
+    fn from_str(name: &str) -> Result<LogLevel, UnknownName> {
+        match name.to_ascii_lowercase().as_str() {
+            "" => Ok(LogLevel::Info),
+            "warning" => Ok(LogLevel::Warn),
+            "dpanic" => Ok(LogLevel::Panic),
+            name => Self::NAMES
+                .iter()
+                .find(|(known, _)| *known == name)
+                .map(|(_, level)| *level)
+                .ok_or(UnknownName),
+        }
+    }
+}
+
+/// A key and its value.
+pub type Field<'a> = (&'a str, Value);
+
+/// A handle to the log. All clones write to the same outputs.
+#[derive(Clone)]
+pub struct Log {
+    shared: Arc<LogState>,
+}
+
+struct LogState {
+    /// A [`LogLevel`].
+    level: AtomicU8,
+    console: bool,
+    outputs: Mutex<LogSinks>,
+}
+
+struct LogSinks {
+    sinks: Vec<LogSink>,
+    sampler: LogSampler,
+}
+
+impl Log {
+    /// Opens every output. If one cannot be opened, the error names it.
+    pub fn new(config: &LogConfig) -> io::Result<Log> {
+        let sinks = config.outputs.iter().map(LogSink::open).collect::<Result<Vec<_>, _>>()?;
+        Ok(Self::with(config.level, config.console, sinks))
+    }
+
+    /// Returns a log on standard error, for use before the configuration is read.
+    pub fn fallback() -> Log {
+        Self::with(LogLevel::Info, false, vec![LogSink::Stderr])
+    }
+
+    fn with(level: LogLevel, console: bool, sinks: Vec<LogSink>) -> Log {
+        let outputs = Mutex::new(LogSinks { sinks, sampler: LogSampler::default() });
+        Log { shared: Arc::new(LogState { level: AtomicU8::new(level as u8), console, outputs }) }
+    }
+
+    /// Returns true if lines of this level are written. Ask before you build fields that cost much.
+    pub fn enabled(&self, level: LogLevel) -> bool {
+        level as u8 >= self.shared.level.load(Relaxed)
+    }
+
+    pub fn set_level(&self, level: LogLevel) {
+        self.shared.level.store(level as u8, Relaxed);
+        tracing::callsite::rebuild_interest_cache();
+    }
+
+    /// Rotates the log's files from now on.
+    pub fn rotate_by(&self, rotation: LogRotation) -> io::Result<()> {
+        self.each_file(|file| file.rotate_by(rotation))
+    }
+
+    /// Opens the files again under their names. A file that cannot be opened stays as it is.
+    pub fn reopen(&self) {
+        match self.each_file(LogFile::reopen) {
+            Ok(()) => self.write(LogLevel::Info, Location::caller(), "reopened the log files", &[]),
+            Err(error) => {
+                let fields = [("error", error.to_string().into())];
+                self.write(LogLevel::Warn, Location::caller(), "cannot reopen a log file", &fields);
+            }
+        }
+    }
+
+    /// Changes every file, also after an error, and returns the first error.
+    fn each_file(&self, change: impl Fn(&mut LogFile) -> io::Result<()>) -> io::Result<()> {
+        let mut result = Ok(());
+        for sink in &mut self.shared.outputs.lock().sinks {
+            if let LogSink::File(file) = sink {
+                result = result.and(change(file));
+            }
+        }
+        result
+    }
+
+    /// Writes the last line of a process that cannot continue. The caller then ends the process.
+    #[track_caller]
+    pub fn fatal(&self, message: &str, fields: &[Field<'_>]) {
+        self.write(LogLevel::Fatal, Location::caller(), message, fields);
+    }
+
+    /// Writes a line that `tracing` cannot carry: one above its levels, or one whose keys vary.
+    pub fn write(&self, level: LogLevel, location: &Location<'_>, message: &str, fields: &[Field<'_>]) {
+        self.write_line(level, (location.file(), location.line()), message, fields);
+    }
+
+    fn write_line(&self, level: LogLevel, (file, number): (&str, u32), message: &str, fields: &[Field<'_>]) {
+        if !self.enabled(level) {
+            return;
+        }
+        let caller = &line::caller(file, number);
+        let now = SystemTime::now();
+        let text = if self.shared.console {
+            line::console(now, level, caller, message, fields)
+        } else {
+            line::json(now, level, caller, message, fields)
+        };
+        let mut outputs = self.shared.outputs.lock();
+        if outputs.sampler.admits(level, message, now) {
+            for sink in &mut outputs.sinks {
+                sink.write(level, &text);
+            }
+        }
+    }
+}

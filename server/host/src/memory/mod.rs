@@ -1,0 +1,19 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The budget for all memory that clients make the process use.
+//!
+//! Code that allocates for a client first takes a [`Reservation`] from that client's [`Account`]. The [`MemoryBudget`]
+//! is divided into pools, so that a request never waits for memory that only its own response could free.
+//!
+//! Owns      the pools, the shares of connections, addresses and users, and the default size.
+//! Holds     the promises at the top of each file.
+//! Never     allocates for a client, or knows what the bytes are for.
+
+mod account;
+mod budget;
+mod limit;
+#[cfg(test)]
+mod tests;
+
+pub use account::{Account, Reservation};
+pub use budget::{MemoryBudget, MemoryPool, PoolStats};
+pub use limit::{budget_bytes, default_budget_bytes, overlay_bytes_max};

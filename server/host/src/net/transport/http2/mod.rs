@@ -1,0 +1,341 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The task of an HTTP/2 connection: moves bytes between a socket and `cairn-http2`, and runs the requests.
+//!
+//! Owns      the socket, the clock, and the turn: read what is there, work on each stream that is ready, and write
+//!           all responses with one call.
+//! Holds     1. a turn is short. After it the thread looks at its other sockets;
+//!           2. an idle connection has no buffer for reading;
+//!           3. frames that the socket does not take keep the memory of their responses for at most a second, and
+//!              no longer than a turn while a response waits for memory.
+//! Never     parses a frame, or knows what a request means.
+
+mod adapter;
+mod flow;
+mod near_timer;
+mod ready;
+mod streams;
+#[cfg(test)]
+mod tests;
+
+pub use adapter::adapt;
+#[cfg(test)]
+pub use flow::STREAM_BYTES;
+
+use super::{
+    connection::ConnectionState, reply::ServiceResponse, response_memory::Room, slow_reader::CHECK_INTERVAL,
+    upload::IncomingBody,
+};
+use crate::memory::Account;
+use cairn_http2::{
+    Connection, ErrorCode, InputAction, RequestHead, Settings,
+    budget::ListenerDebt,
+    limits::{FIRST_WINDOW_BYTES, OUTPUT_BYTES},
+};
+use flow::FlowController;
+use futures_util::future::BoxFuture;
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    io::{self, IoSlice},
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+use streams::StreamSet;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
+    task::yield_now,
+    time::{Instant, Sleep, sleep, timeout},
+};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::net_transport_http2::*;
+
+/// A turn stops reading after this many bytes.
+const READ_BYTES: usize = 64 << 10;
+/// The only stream of a connection fills this much for one write, while little memory is reserved for responses. Longer
+/// writes wake the client less often, but the response of another stream would wait behind them.
+const LONE_OUTPUT_BYTES: usize = 512 << 10;
+/// One write has at most this many slices. That is enough for [`LONE_OUTPUT_BYTES`] in the frames of any client.
+const SLICES_MAX: usize = 72;
+/// A turn begins work on no further stream after this time.
+const TURN_TIME_MAX: Duration = Duration::from_micros(500);
+/// After its last frame, the server reads on until the client closes or is silent for `LINGER_SILENCE` and a round
+/// trip, within the two other bounds. Bytes that arrive at a closed socket reset it, and the client may then lose the
+/// last frames.
+const LINGER_SILENCE: Duration = Duration::from_millis(250);
+const LINGER: Duration = Duration::from_secs(2);
+const LINGER_BYTES: u64 = 64 << 10;
+
+thread_local! {
+    static READ: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
+/// What the connections of one listener share.
+#[derive(Clone)]
+pub struct Http2Server {
+    pub settings: Settings,
+    /// `None` for connections between members, which have no budget.
+    pub debts: Option<Arc<ListenerDebt>>,
+    /// The account of the connection's client. A default one puts no limit on what the client sends.
+    pub room: Arc<Room>,
+}
+
+impl Http2Server {
+    /// Serves requests until the client leaves, or until `closing` and the end of all streams. `first` has the bytes
+    /// that were already read.
+    ///
+    /// # Errors
+    /// If the socket fails, or the client breaks a rule.
+    pub async fn serve<F: Future<Output = ServiceResponse>>(
+        &self,
+        socket: impl AsyncRead + AsyncWrite + Unpin,
+        first: &[u8],
+        traffic: &ConnectionState,
+        handler: impl FnMut(&RequestHead, IncomingBody) -> F,
+        closing: BoxFuture<'static, ()>,
+    ) -> io::Result<()> {
+        let now = Instant::now();
+        let account = self.room.account();
+        let flow = account.is_limited().then(|| FlowController::new(account, now));
+        let mut machine = match flow {
+            Some(_) => {
+                Connection::with_window(self.settings, self.debts.clone(), now.into_std(), FIRST_WINDOW_BYTES)
+            }
+            None => Connection::new(self.settings, self.debts.clone(), now.into_std()),
+        };
+        if flow.is_none() && self.debts.is_none() {
+            machine.expect_member();
+        }
+        if socket.is_write_vectored() {
+            machine.share_payloads();
+        }
+        let mut task = ConnectionTask {
+            socket,
+            machine,
+            streams: StreamSet::new(handler, flow.is_some()),
+            flow,
+            account,
+            closing: Some(closing),
+            timer: Box::pin(sleep(CHECK_INTERVAL)),
+            next_check: None,
+            near_wake: None,
+        };
+        let ended = match task.receive(first) {
+            Ok(()) => poll_fn(|context| task.poll(context)).await,
+            Err(end) => end,
+        };
+        let ConnectionTask { socket, mut machine, streams, flow, .. } = task;
+        drop((streams, flow));
+        if machine.has_answered() {
+            traffic.answered_with_message();
+        }
+        machine.copy_payloads();
+        // The client may be gone, or may not read.
+        let silence = LINGER_SILENCE + machine.round_trip();
+        drop(timeout(LINGER, close(socket, machine.output(), silence)).await);
+        match ended {
+            CloseReason::Closed => Ok(()),
+            // Many clients leave without closing TLS properly. Frames have lengths, so nothing was cut off unseen.
+            CloseReason::Socket(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            CloseReason::Socket(error) => Err(error),
+            CloseReason::Refused(error) => {
+                if error.code == ErrorCode::EnhanceYourCalm {
+                    traffic.condemn();
+                }
+                Err(io::Error::other(error))
+            }
+        }
+    }
+}
+
+async fn close(
+    mut socket: impl AsyncRead + AsyncWrite + Unpin,
+    last: &[u8],
+    silence: Duration,
+) -> io::Result<()> {
+    socket.write_all(last).await?;
+    socket.shutdown().await?;
+    let mut rest = socket.take(LINGER_BYTES);
+    let mut dropped = vec![0; 4 << 10];
+    while timeout(silence, rest.read(&mut dropped)).await?? > 0 {}
+    Ok(())
+}
+
+enum CloseReason {
+    Closed,
+    Socket(io::Error),
+    Refused(cairn_http2::ConnectionError),
+}
+
+struct ConnectionTask<'s, S, H, F> {
+    socket: S,
+    machine: Connection,
+    streams: StreamSet<H, F>,
+    /// `None` for a connection between members.
+    flow: Option<FlowController>,
+    account: &'s Account,
+    closing: Option<BoxFuture<'static, ()>>,
+    timer: Pin<Box<Sleep>>,
+    /// When to look for streams whose client reads nothing.
+    next_check: Option<Instant>,
+    /// Set while this connection keeps the near timer of its thread.
+    near_wake: Option<Instant>,
+}
+
+impl<S, H, F> ConnectionTask<'_, S, H, F>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    H: FnMut(&RequestHead, IncomingBody) -> F,
+    F: Future<Output = ServiceResponse>,
+{
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<CloseReason> {
+        match self.turn(context) {
+            Err(end) => return Poll::Ready(end),
+            Ok(false) if self.streams.sleep(context.waker()) => {}
+            // This wakes the task after the thread has looked at its sockets. A plain wake-up would come before.
+            Ok(_) => assert!(pin!(yield_now()).poll(context).is_pending()),
+        }
+        Poll::Pending
+    }
+
+    /// Returns true if work is left for which nothing else will wake the task.
+    fn turn(&mut self, context: &mut Context<'_>) -> Result<bool, CloseReason> {
+        let now = Instant::now();
+        self.streams.wake_up();
+        self.machine.tick(now.into_std());
+        if let Some(closing) = &mut self.closing
+            && closing.as_mut().poll(context).is_ready()
+        {
+            self.closing = None;
+            self.machine.shut_down();
+        }
+        if self.machine.output_bytes() > 0 {
+            // The streams may have used up tokio's budget for the last turn, so that its write was put off.
+            self.write(context).map_err(CloseReason::Socket)?;
+        }
+        self.near_wake.take_if(|wake| *wake <= now);
+        let waits_for_bytes = self.read(context, now)?;
+        self.machine.expire().map_err(CloseReason::Refused)?;
+        self.refuse_excess_streams(now);
+        self.machine.set_output_limit(self.output_limit());
+        self.streams.run(&mut self.machine, now + TURN_TIME_MAX);
+        if self.next_check.is_some_and(|check| check <= now) {
+            self.next_check = None;
+            self.machine.copy_payloads();
+            self.streams.end_unread(&mut self.machine, self.account);
+        }
+        if let Some(flow) = &mut self.flow {
+            flow.adjust(&mut self.machine, now);
+        }
+        self.write(context).map_err(CloseReason::Socket)?;
+        self.watch_unread(now);
+        if self.machine.is_finished() {
+            return Err(CloseReason::Closed);
+        }
+        let (can_read, pause) = match self.machine.next_input() {
+            InputAction::Read => (!waits_for_bytes, None),
+            InputAction::Yield => (true, None),
+            InputAction::WaitUntil(time) => (false, Some(time.into())),
+            InputAction::Write => (false, None),
+        };
+        Ok(can_read || self.machine.can_fill() || self.is_timer_due(context, now, pause))
+    }
+
+    fn output_limit(&self) -> usize {
+        let is_lone = self.machine.open_streams() == 1 && self.socket.is_write_vectored();
+        if is_lone && self.account.may_read_ahead() { LONE_OUTPUT_BYTES } else { OUTPUT_BYTES }
+    }
+
+    /// Plans the next look at data that the client has not taken.
+    fn watch_unread(&mut self, now: Instant) {
+        if self.machine.has_shared_payloads()
+            && (self.account.is_congested() || self.account.blocks_responses())
+        {
+            self.machine.copy_payloads();
+        }
+        if self.machine.unsent_bytes() > 0 || self.machine.has_shared_payloads() {
+            self.next_check.get_or_insert(now + CHECK_INTERVAL);
+        }
+    }
+
+    /// Refuses the newest streams that have not begun, until the others have memory.
+    fn refuse_excess_streams(&mut self, now: Instant) {
+        let Some(flow) = &mut self.flow else { return };
+        while !flow.covers_streams(&self.machine) {
+            let has_refused = self.streams.refuse_newest(&mut self.machine);
+            if !has_refused {
+                break;
+            }
+            flow.refused_stream(&mut self.machine, now);
+        }
+    }
+
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
+        self.machine.receive(bytes, &mut |id, event| self.streams.on(id, event)).map_err(CloseReason::Refused)
+    }
+
+    /// Returns true if the socket is empty, and will wake the task.
+    fn read(&mut self, context: &mut Context<'_>, now: Instant) -> Result<bool, CloseReason> {
+        self.receive(&[])?;
+        READ.with_borrow_mut(|bytes| {
+            let mut total = 0;
+            while total < READ_BYTES && self.machine.next_input() == InputAction::Read {
+                let mut buffer = ReadBuf::new(bytes);
+                match Pin::new(&mut self.socket)
+                    .poll_read(context, &mut buffer)
+                    .map_err(CloseReason::Socket)?
+                {
+                    Poll::Pending => return Ok(true),
+                    Poll::Ready(()) if buffer.filled().is_empty() => return Err(CloseReason::Closed),
+                    Poll::Ready(()) => self.receive(buffer.filled())?,
+                }
+                self.near_wake = self.near_wake.or_else(|| near_timer::claim(now));
+                total += buffer.filled().len();
+            }
+            Ok(false)
+        })
+    }
+
+    /// Writes until the output is empty, or until the socket will wake the task.
+    fn write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while self.machine.output_bytes() > 0 {
+            match self.poll_write(context)? {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(len) => self.machine.wrote(len),
+            }
+        }
+        // Each turn flushes, so one that is not complete continues in the next.
+        let _flushed = Pin::new(&mut self.socket).poll_flush(context)?;
+        Ok(())
+    }
+
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let socket = Pin::new(&mut self.socket);
+        if !self.machine.has_shared_payloads() {
+            return socket.poll_write(context, self.machine.output());
+        }
+        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        let mut count = 0;
+        for (slice, bytes) in slices.iter_mut().zip(self.machine.output_slices()) {
+            *slice = IoSlice::new(bytes);
+            count += 1;
+        }
+        socket.poll_write_vectored(context, &slices[..count])
+    }
+
+    /// Makes sure that the timer wakes the task in time. Returns true if that time has come.
+    fn is_timer_due(&mut self, context: &mut Context<'_>, now: Instant, pause: Option<Instant>) -> bool {
+        let flow = self.flow.as_ref().and_then(FlowController::deadline);
+        let times =
+            [self.machine.deadline().map(Instant::from), self.next_check, self.near_wake, pause, flow];
+        let Some(due) = times.into_iter().flatten().min() else { return false };
+        // Each read moves the time of the next ping. An early wake-up costs less than moving the timer each time.
+        if due < self.timer.deadline() || self.timer.deadline() <= now {
+            self.timer.as_mut().reset(due);
+        }
+        self.timer.as_mut().poll(context).is_ready()
+    }
+}

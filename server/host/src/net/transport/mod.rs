@@ -1,0 +1,24 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the ports for clients and for peers both need of HTTP.
+//!
+//! Owns      the tasks of connections, the bodies of requests and responses, and the bounds on responses that
+//!           nobody reads.
+//! Holds     the promises at the top of each file.
+//! Never     knows a member or the meaning of a request.
+
+pub mod body;
+pub mod buckets;
+pub mod connection;
+mod half_close;
+pub mod http1;
+pub mod http2;
+pub mod path;
+pub mod protocol;
+pub mod reply;
+pub mod response_memory;
+pub mod slow_reader;
+pub mod stall;
+pub mod upload;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::net_transport::*;

@@ -1,0 +1,10 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Certificates and signed tokens.
+//!
+//! Owns      the keys of this process, and their reloading when the files change.
+//! Never     decides what a user may do: `cairn-core` does.
+
+mod file_stamps;
+pub mod jwt;
+pub mod pki;
+pub mod tls;

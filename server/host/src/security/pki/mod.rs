@@ -1,0 +1,171 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The directory of `--pki-dir`: the authority of a cluster that `cairn init` made, and one member's certificates.
+//!
+//! Owns      how its files are read and written, and the settings of the member.
+//! Holds     a file is replaced whole, and belongs to the owner of the directory.
+//! Never     decides what a certificate says.
+
+pub mod authority;
+pub mod params;
+pub mod renewal;
+pub mod token;
+
+use super::tls::load::{TlsError, certificates};
+use cairn_insight::MembersFile;
+use rcgen::KeyPair;
+use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Write as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown},
+    path::PathBuf,
+};
+use zeroize::Zeroizing;
+
+pub const SETTINGS_FILE: &str = "member.json";
+
+/// How others know a member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemberAddress {
+    pub name: String,
+    pub host: String,
+    pub client_port: u16,
+    pub peer_port: u16,
+}
+
+impl MemberAddress {
+    pub fn client_url(&self) -> String {
+        format!("https://{}", host_and_port(&self.host, self.client_port))
+    }
+
+    pub fn peer_url(&self) -> String {
+        format!("https://{}", host_and_port(&self.host, self.peer_port))
+    }
+}
+
+pub fn host_and_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct PkiSettings {
+    pub member: MemberAddress,
+    pub certificate_ttl_s: u64,
+    /// The client URLs of the cluster when this member joined. The founder has none.
+    pub endpoints: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PkiDir(pub PathBuf);
+
+impl PkiDir {
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    pub fn read(&self, name: &str) -> Result<Zeroizing<String>, TlsError> {
+        let file = self.file(name);
+        fs::read_to_string(&file).map(Zeroizing::new).map_err(|source| TlsError::Read { file, source })
+    }
+
+    /// Replaces a file durably. Makes the directory if it is missing.
+    pub fn write(&self, name: &str, text: &str) -> Result<(), TlsError> {
+        let write = || -> io::Result<()> {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
+            let mut new = tempfile::NamedTempFile::new_in(&self.0)?;
+            let dir = File::open(&self.0)?;
+            if rustix::process::geteuid().is_root() {
+                let owner = dir.metadata()?;
+                fchown(&new, Some(owner.uid()), Some(owner.gid()))?;
+            }
+            new.write_all(text.as_bytes())?;
+            // The content is durable before it gets the name, so a crash leaves the old file or the whole new one.
+            new.as_file().sync_all()?;
+            new.persist(self.file(name))?;
+            dir.sync_all()
+        };
+        write().map_err(|source| TlsError::Write { file: self.file(name), source })
+    }
+
+    /// Removes a file durably, if it is there.
+    pub fn remove(&self, name: &str) -> Result<(), TlsError> {
+        let removed = match fs::remove_file(self.file(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| File::open(&self.0)?.sync_all()),
+        };
+        removed.map_err(|source| TlsError::Write { file: self.file(name), source })
+    }
+
+    /// Keeps other threads and commands from changing keys and certificates while the result lives.
+    pub fn lock(&self) -> Result<File, TlsError> {
+        let locked = File::open(&self.0).and_then(|dir| dir.lock().map(|()| dir));
+        locked.map_err(|source| TlsError::Read { file: self.0.clone(), source })
+    }
+
+    pub fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, TlsError> {
+        serde_json::from_str(&self.read(name)?)
+            .map_err(|error| TlsError::Content { file: self.file(name), why: error.to_string() })
+    }
+
+    pub fn write_json(&self, name: &str, value: &impl Serialize) -> Result<(), TlsError> {
+        self.write(name, &(serde_json::to_string_pretty(value).expect("all keys are text") + "\n"))
+    }
+
+    pub fn settings(&self) -> Result<PkiSettings, TlsError> {
+        self.read_json(SETTINGS_FILE)
+    }
+
+    /// Returns `None` until [`PkiDir::set_settings`] has completed the directory.
+    pub fn settings_if_any(&self) -> Result<Option<PkiSettings>, TlsError> {
+        match self.settings() {
+            Err(TlsError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// The directory must have its authority.
+    pub fn set_settings(&self, settings: &PkiSettings) -> Result<(), TlsError> {
+        self.write_json(SETTINGS_FILE, settings)
+    }
+
+    /// Returns what the member has written down about its cluster. It writes a missing or damaged file again.
+    pub fn members(&self) -> MembersFile {
+        self.read_json(MembersFile::NAME).unwrap_or_default()
+    }
+
+    /// Removes what would let this machine sign certificates or admit members.
+    pub fn give_up_authority(&self) -> Result<(), TlsError> {
+        self.remove(authority::KEYS_FILE)?;
+        self.withdraw_tokens(|_| true).map(drop)
+    }
+
+    pub fn certificate(&self, name: &str) -> Result<CertificateDer<'static>, TlsError> {
+        let file = self.file(&format!("{name}.pem"));
+        let first = certificates(&file)?.into_iter().next();
+        first.ok_or_else(|| TlsError::Content { file, why: "no certificate in PEM".into() })
+    }
+
+    fn key(&self, name: &str) -> Result<KeyPair, TlsError> {
+        let name = format!("{name}.key");
+        KeyPair::from_pem(&self.read(&name)?)
+            .map_err(|error| TlsError::Content { file: self.file(&name), why: error.to_string() })
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    pub fn founded() -> (tempfile::TempDir, PkiDir) {
+        let home = tempfile::tempdir().expect("a directory");
+        let pki = PkiDir(home.path().join("pki"));
+        let member =
+            MemberAddress { name: "a".into(), host: "10.0.0.1".into(), client_port: 1, peer_port: 2 };
+        pki.make_authority().expect("made");
+        pki.set_settings(&PkiSettings { member, certificate_ttl_s: 9000, endpoints: Vec::new() })
+            .expect("written");
+        assert_eq!(pki.renew().expect("made"), 3);
+        (home, pki)
+    }
+}

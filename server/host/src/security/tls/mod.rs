@@ -1,0 +1,161 @@
+// SPDX-License-Identifier: Apache-2.0
+//! TLS for the listeners, and for connections to other members.
+//!
+//! Owns      [`ListenerTls`], one for clients and one for peers, and [`DialTls`]. They hold the settings of handshakes, and load
+//!           them again when a file has changed.
+//! Holds     1. a handshake uses the current content of the files (TL-3). If the files do not belong together, the
+//!              last good content stays in force, and a log line says so;
+//!           2. a change does not affect existing connections.
+//! Never     writes a key, except into the file that was asked for.
+
+pub mod accept;
+mod clients;
+pub mod dial;
+pub mod expiries;
+pub mod gather;
+pub mod handshake_error;
+pub mod load;
+mod policy;
+mod reverse;
+pub mod self_signed;
+mod servers;
+pub mod settings;
+#[cfg(test)]
+mod table;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::security_tls::*;
+/// Reads certificates.
+pub mod x509 {
+    #[doc(hidden)]
+    pub use crate::compat::aliases::security_tls_x509::*;
+    pub use cairn_tls::x509::*;
+}
+
+use crate::{log::json, security::file_stamps::FileStamps};
+use expiries::{CertificateExpiry, ClientExpiries};
+use load::TlsError;
+use parking_lot::Mutex;
+use settings::{DialTlsSettings, ListenerTlsSettings};
+use std::{path::Path, time::SystemTime};
+use tracing::{info, warn};
+use x509::CertificateInfo;
+
+/// The TLS settings for the listeners of one kind.
+pub type ListenerTls = ReloadingTls<ListenerTlsSettings>;
+/// The TLS settings for connections to other members.
+pub type DialTls = ReloadingTls<DialTlsSettings>;
+
+/// Settings that can load their files.
+pub trait TlsSource {
+    type Loaded: Clone;
+
+    /// Returns the files to watch for changes. If one of them is the certificate to show, it comes first.
+    fn files(&self) -> Vec<&Path>;
+
+    /// Returns the facts of the certificate to show, if any.
+    fn own(loaded: &Self::Loaded) -> Option<&CertificateInfo>;
+
+    /// Returns the file of the certificate to show, in which authorities may follow that certificate.
+    fn chain_file(&self) -> Option<&Path> {
+        None
+    }
+
+    /// Returns the file of the trusted authorities.
+    fn trusted_file(&self) -> Option<&Path> {
+        None
+    }
+
+    /// Returns a warning for the operator, if one is needed.
+    fn remark(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// If they cannot be read, or do not belong together.
+    fn load(&self) -> Result<Self::Loaded, TlsError>;
+}
+
+/// Loaded settings that follow their files.
+pub struct ReloadingTls<S: TlsSource> {
+    settings: S,
+    state: Mutex<TlsState<S::Loaded>>,
+    clients: Mutex<ClientExpiries>,
+}
+
+struct TlsState<L> {
+    /// The state of every file, taken before it was read.
+    stamps: FileStamps,
+    loaded: L,
+    /// The loaded authority that ends first.
+    authority: Option<CertificateExpiry>,
+}
+
+impl<S: TlsSource> ReloadingTls<S> {
+    /// Loads the files that the settings name.
+    ///
+    /// # Errors
+    /// As [`TlsSource::load`].
+    pub fn new(settings: S) -> Result<ReloadingTls<S>, TlsError> {
+        let stamps = stamps(&settings);
+        let (loaded, authority) = load_with_authority(&settings)?;
+        if let Some(warning) = settings.remark() {
+            warn!("{warning}");
+        }
+        let state = Mutex::new(TlsState { stamps, loaded, authority });
+        Ok(ReloadingTls { settings, state, clients: Mutex::default() })
+    }
+
+    pub fn settings(&self) -> &S {
+        &self.settings
+    }
+
+    /// Returns the settings for the current content of the files. It looks at every file, so call it from a thread
+    /// that may block.
+    pub fn current(&self) -> S::Loaded {
+        let mut state = self.state.lock();
+        let stamps = stamps(&self.settings);
+        if stamps != state.stamps {
+            state.stamps = stamps;
+            let files = self.settings.files();
+            let files = json(Vec::from_iter(files.iter().map(|file| file.display().to_string())));
+            match load_with_authority(&self.settings) {
+                Ok(loaded) => {
+                    (state.loaded, state.authority) = loaded;
+                    info!(files, "loaded changed TLS files");
+                }
+                Err(error) => {
+                    warn!(files, %error, "cannot load changed TLS files; those loaded before stay in force")
+                }
+            }
+        }
+        state.loaded.clone()
+    }
+
+    /// Returns the loaded authority that ends first. It may wait for a thread that loads the files.
+    pub fn first_authority(&self) -> Option<CertificateExpiry> {
+        self.state.lock().authority.clone()
+    }
+
+    /// Returns the certificate of an accepted client that ends first.
+    pub fn first_client(&self) -> Option<CertificateExpiry> {
+        let now_s = x509::unix_seconds(SystemTime::now());
+        self.clients.lock().first(now_s)
+    }
+
+    fn record_client(&self, facts: &CertificateInfo) {
+        self.clients.lock().record(facts);
+    }
+}
+
+fn load_with_authority<S: TlsSource>(
+    settings: &S,
+) -> Result<(S::Loaded, Option<CertificateExpiry>), TlsError> {
+    Ok((settings.load()?, expiries::first_authority(settings.trusted_file(), settings.chain_file())?))
+}
+
+fn stamps(settings: &impl TlsSource) -> FileStamps {
+    FileStamps::read(settings.files().into_iter())
+}

@@ -1,0 +1,442 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the daemon gives to a member before it starts, and what the member reports to the daemon.
+//!
+//! Owns      the configuration, the reasons not to start, the observer.
+//! Holds     each reason is one line: what, where, and what to do.
+//! Never     reads a flag or a file: the daemon did.
+
+use super::{
+    auth::AuthConfig,
+    cluster::compare::CompareConfig,
+    disk::space::DiskShortage,
+    peers::{PeerStats, dialer::PeerDialer},
+};
+use crate::peers::PeerTimeouts;
+use cairn_core::{
+    AutoCompaction, ClusterId, MemberId, Version,
+    boot::{BootConfig, BootError, StartMode, election_ticks, request_timeout_ms},
+    command::CommandKind,
+    repair::is_of_store,
+    replica::{ReplicaError, log::LogError},
+    state::{FatalError, LeaseChanges},
+    watch::HistoryError,
+};
+use cairn_engine::{Error as EngineError, Options, ScrubStep, Stats, wal::WalOptions};
+use cairn_host::security::jwt::KeyError;
+use cairn_mvcc::{Counts, OpError};
+use cairn_proto::etcdserverpb as pb;
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, DerefMut},
+    panic::Location,
+    path::PathBuf,
+    time::Duration,
+};
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "released")]
+pub use super::compat::observer::Level;
+#[doc(hidden)]
+pub use crate::compat::aliases::config::*;
+
+/// The quota if `--quota-backend-bytes` is 0.
+pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
+/// The default of `--snapshot-catchup-entries`.
+pub(crate) const CATCH_UP_ENTRIES_DEFAULT: u64 = 5000;
+/// The overlay's size at which a checkpoint is due in a small store.
+const OVERLAY_BYTES_MIN: u64 = 12 << 20;
+
+/// What a member does beyond the defaults. [`MemberConfig`] is released, so it can get no field.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct MemberRoles {
+    /// `--leader-priority`.
+    pub leader_priority: i64,
+    /// `--learner-serves-clients`.
+    pub serves_as_learner: bool,
+    pub own_settings: super::setting::OwnSettings,
+}
+
+/// Everything that a member needs to know before it starts. The fields of `boot` can be used as its own.
+#[derive(Clone, PartialEq, Debug)]
+pub struct MemberConfig {
+    /// What the core needs. The member sets the directories and the sizes of files when it opens.
+    pub boot: BootConfig,
+    pub name: String,
+    /// The data directory. The member's own files are below `member/` in it.
+    pub data_dir: PathBuf,
+    /// `--wal-dir`: another directory for the log.
+    pub wal_dir: Option<PathBuf>,
+    /// `--advertise-client-urls`.
+    pub advertise_client: Vec<String>,
+    /// The URLs of other members by id. They are used until this member has applied its own membership.
+    pub known_peers: BTreeMap<u64, Vec<String>>,
+    /// `--initial-cluster`: the URLs of the other members. They may confirm members that this one does not know
+    /// yet.
+    pub named_peers: Vec<String>,
+    /// `--initial-cluster`: the name of the member at each URL. Log lines use it until the member has published its
+    /// name.
+    pub names: BTreeMap<String, String>,
+    /// How this member reaches the others.
+    pub reach: PeerDialer,
+    /// `--quota-backend-bytes` as given: 0 means 2 GiB, and a negative number means no quota.
+    pub quota_bytes: i64,
+    /// `--quota-auto-disarm`: the alarm NOSPACE ends once there is room again.
+    pub quota_auto_disarm: bool,
+    pub max_request_bytes: usize,
+    pub max_txn_ops: usize,
+    /// `--scrub-rate`: the bytes that the scrub reads in a second. 0 turns it off.
+    pub scrub_bytes_s: u64,
+    pub compare: CompareConfig,
+    /// `--snapshot-catchup-entries`: applied entries that the log keeps for followers that are a little behind.
+    pub catch_up_entries: u64,
+    pub auto_compaction: AutoCompaction,
+    pub progress_interval: Duration,
+    pub auth: AuthConfig,
+    /// `--strict-reconfig-check`: refuses changes of the membership that would endanger the quorum.
+    pub strict_reconfig: bool,
+    /// `--downgrade-check-time`. If it is zero, the operator has to say when a downgrade is over.
+    pub downgrade_check: Duration,
+    /// `--max-learners`.
+    pub learners_max: u32,
+}
+
+impl MemberConfig {
+    /// Returns etcd's defaults for a member with its files in `data_dir`. Each start needs a fresh `seed`.
+    pub fn new(data_dir: PathBuf, seed: u64) -> MemberConfig {
+        let mut options = Options::default();
+        options.overlay_bytes_min = OVERLAY_BYTES_MIN;
+        let boot = BootConfig {
+            dir: data_dir.join("member"),
+            wal_dir: data_dir.join("member/wal"),
+            peer_urls: vec!["http://localhost:2380".to_owned()],
+            cluster_token: "etcd-cluster".to_owned(),
+            start: StartMode::New { others: Vec::new() },
+            force_new_cluster: false,
+            heartbeat_ms: 100,
+            election_ms: 1000,
+            pre_vote: true,
+            lease_checkpoints: true,
+            seed,
+            wal_options: WalOptions::new(options.vfs.clone(), 0, 0),
+            options,
+        };
+        MemberConfig {
+            boot,
+            name: "default".to_owned(),
+            data_dir,
+            wal_dir: None,
+            advertise_client: vec!["http://localhost:2379".to_owned()],
+            known_peers: BTreeMap::new(),
+            named_peers: Vec::new(),
+            names: BTreeMap::new(),
+            reach: PeerDialer::default(),
+            quota_bytes: 0,
+            quota_auto_disarm: true,
+            max_request_bytes: 1_572_864,
+            max_txn_ops: 128,
+            scrub_bytes_s: 10_000_000,
+            compare: CompareConfig::default(),
+            catch_up_entries: CATCH_UP_ENTRIES_DEFAULT,
+            downgrade_check: Duration::from_secs(5),
+            auto_compaction: AutoCompaction::Off,
+            progress_interval: Duration::from_secs(600),
+            auth: AuthConfig::default(),
+            strict_reconfig: true,
+            learners_max: 1,
+        }
+    }
+
+    /// Returns the quota as etcd reports it: the default for 0, otherwise the configured value.
+    pub fn effective_quota(&self) -> i64 {
+        if self.quota_bytes == 0 { QUOTA_BYTES_DEFAULT } else { self.quota_bytes }
+    }
+
+    /// Returns the quota of these settings in bytes, or `None` if there is none (QU-1).
+    pub(crate) fn quota(&self) -> Option<u64> {
+        u64::try_from(self.effective_quota()).ok()
+    }
+
+    /// Returns the election timeout in heartbeats.
+    pub(crate) fn election_ticks(&self) -> u64 {
+        election_ticks(self.heartbeat_ms, self.election_ms)
+    }
+
+    /// Returns how long a request may take (LIMIT-5).
+    pub(crate) fn request_timeout_ms(&self) -> u64 {
+        request_timeout_ms(self.heartbeat_ms, self.election_ms)
+    }
+
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_millis(self.request_timeout_ms())
+    }
+
+    pub fn peer_timeouts(&self) -> PeerTimeouts {
+        PeerTimeouts::new(&self.boot)
+    }
+}
+
+impl Deref for MemberConfig {
+    type Target = BootConfig;
+
+    fn deref(&self) -> &BootConfig {
+        &self.boot
+    }
+}
+
+impl DerefMut for MemberConfig {
+    fn deref_mut(&mut self) -> &mut BootConfig {
+        &mut self.boot
+    }
+}
+
+/// Why a member did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("{} was made by etcd and is left untouched: choose another --data-dir, or copy it with `cairnctl migrate from-data-dir`", .0.display())]
+    MadeByEtcd(PathBuf),
+    #[error("data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
+    InUse(PathBuf),
+    #[error("cannot access data directory {}: {source}", dir.display())]
+    Access { dir: PathBuf, source: std::io::Error },
+    /// The keys for tokens cannot be used.
+    #[error("--auth-token: {0}")]
+    Keys(#[from] KeyError),
+    #[error("{0}")]
+    Boot(#[from] BootError),
+    /// The store differs from the stores of peers (CO-1).
+    #[error(
+        "checkInitialHashKV failed: {member_id} found data inconsistency with peers: at revision {revision} its data \
+         differ from {differs_from}: remove the member and add it again with an empty data directory"
+    )]
+    Diverged { member_id: MemberId, differs_from: String, revision: i64 },
+    /// The member failed while it was starting.
+    #[error("{}", .0.text)]
+    Ended(MemberFailure),
+    /// The member ended while it was starting, without a failure.
+    #[error("the member ended while it was starting")]
+    Again(EndReason),
+}
+
+/// Why a member ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum EndReason {
+    /// By [`super::Member::stop`].
+    Stopped,
+    /// The member was removed from its cluster (CL-4).
+    Removed,
+    /// A snapshot has to replace the store: the caller runs [`super::Member::install`], and then starts the member
+    /// again.
+    Replaced,
+    /// The store is damaged, and the other members can continue without this one. The caller has to quarantine the
+    /// store. The next start then gets one from a peer.
+    Damaged(MemberFailure),
+    Failed(MemberFailure),
+}
+
+/// Why a member ended on its own.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberFailure {
+    pub kind: FailureKind,
+    /// One line: what, where, and what to do.
+    pub text: String,
+}
+
+/// What the operator has to see to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FailureKind {
+    /// There was no room for a write.
+    DiskFull,
+    /// A file is damaged.
+    Damaged,
+    /// The store is damaged. As far as is known, the log is not.
+    StoreDamaged,
+    /// The files were removed while the member ran.
+    FilesGone,
+    Other,
+}
+
+impl MemberFailure {
+    pub(crate) fn other(text: impl Into<String>) -> MemberFailure {
+        MemberFailure { kind: FailureKind::Other, text: text.into() }
+    }
+}
+
+impl From<EngineError> for MemberFailure {
+    fn from(error: EngineError) -> MemberFailure {
+        let kind = match &error {
+            full if full.is_full() => FailureKind::DiskFull,
+            damaged if is_of_store(damaged) => FailureKind::StoreDamaged,
+            damaged if damaged.is_corrupt() => FailureKind::Damaged,
+            _ => FailureKind::Other,
+        };
+        MemberFailure { kind, text: error.to_string() }
+    }
+}
+
+impl From<LogError> for MemberFailure {
+    fn from(error: LogError) -> MemberFailure {
+        match error {
+            LogError::Engine(error) => error.into(),
+            other => MemberFailure::other(other.to_string()),
+        }
+    }
+}
+
+impl From<ReplicaError> for MemberFailure {
+    fn from(reason: ReplicaError) -> MemberFailure {
+        match reason {
+            ReplicaError::Log(error) => error.into(),
+            lost @ ReplicaError::EntriesLost { .. } => {
+                MemberFailure { kind: FailureKind::Damaged, text: lost.to_string() }
+            }
+        }
+    }
+}
+
+impl From<FatalError> for MemberFailure {
+    fn from(fatal: FatalError) -> MemberFailure {
+        match fatal {
+            FatalError::Engine(error) => error.into(),
+            other => MemberFailure::other(other.to_string()),
+        }
+    }
+}
+
+impl From<HistoryError> for MemberFailure {
+    fn from(error: HistoryError) -> MemberFailure {
+        match error {
+            HistoryError::Failed(OpError::Engine(error)) => error.into(),
+            other => MemberFailure::other(format!("the watch history cannot be read: {other}")),
+        }
+    }
+}
+
+/// Receives measurements from the member's threads, for the daemon.
+pub trait Observer: Send + Sync + 'static {
+    /// Receives the member's log lines in place of the log. All values are text.
+    #[doc(hidden)]
+    #[deprecated = "subscribe to `tracing`, or call `Log::install`"]
+    #[expect(deprecated, reason = "released")]
+    fn log(&self, _: &Location<'_>, _: Level, _message: &str, _fields: &[(&'static str, String)]) {
+        super::compat::observer::decline_lines();
+    }
+    /// A group commit of the log was synced in this time.
+    fn wal_synced(&self, _seconds: f64) {}
+    /// A committed batch was applied.
+    fn applied(&self, _entries: usize, _seconds: f64) {}
+    /// A request was applied as a part of its batch.
+    fn request_applied(&self, _kind: CommandKind, _succeeded: bool, _seconds: f64) {}
+    /// A request of a client, or of the member itself, was answered.
+    fn answered(&self, _kind: RequestKind, _succeeded: bool, _seconds: f64) {}
+    /// A range was read.
+    fn ranged(&self, _succeeded: bool, _seconds: f64) {}
+    /// Leases were changed.
+    fn leases_changed(&self, _changes: &LeaseChanges) {}
+    /// A lease was renewed.
+    fn lease_renewed(&self) {}
+    /// A checkpoint of the tree file was made in this time.
+    fn checkpointed(&self, _seconds: f64) {}
+    /// A step of the scrub was done.
+    fn scrubbed(&self, _step: &ScrubStep) {}
+    /// This member's data were compared with its peers'.
+    fn compared(&self, _differ: bool) {}
+    /// This many bytes of the store were hashed for the comparison in slices.
+    fn slice_hashed(&self, _bytes: u64) {}
+    /// The round of that comparison is this far. The last one with all members ended at this Unix time, or 0.
+    fn comparison_advanced(&self, _percent: u8, _finished_s: i64) {}
+    /// A slice of a purge held up the state's stage for this time.
+    fn purge_slice(&self, _seconds: f64) {}
+    /// A compaction was purged, this long after it was applied.
+    fn compacted(&self, _seconds: f64) {}
+    /// An exchange with a peer took this time.
+    fn peer_timed(&self, _peer: u64, _what: PeerTime, _seconds: f64) {}
+    /// This leader sends the heartbeats for this many peers a whole interval late.
+    fn heartbeats_late(&self, _peers: usize) {}
+    /// The member begins to verify and install a snapshot that it has received, or gives that up.
+    fn installing(&self, _is: bool) {}
+}
+
+/// The exchanges with a peer whose time is measured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PeerTime {
+    RoundTrip,
+    SnapshotSent,
+    SnapshotReceived,
+}
+
+/// The kind of a request, for statistics of its time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RequestKind {
+    Range,
+    ReadonlyTxn,
+    Proposal(CommandKind),
+}
+
+impl MemberStatus {
+    /// Returns the quota as etcd reports it. Without one, that is the negative value of the flag.
+    pub fn reported_quota(&self, config: &MemberConfig) -> i64 {
+        self.quota_bytes.map_or(config.effective_quota(), u64::cast_signed)
+    }
+}
+
+/// The member's statistics for Status, health and metrics. They cost a few loads and locks.
+#[derive(Clone, Debug)]
+pub struct MemberStatus {
+    pub cluster_id: ClusterId,
+    pub member_id: MemberId,
+    /// 0 if no leader is known.
+    pub leader: u64,
+    pub is_leader: bool,
+    pub is_learner: bool,
+    pub revision: i64,
+    pub compact_revision: i64,
+    pub raft_term: u64,
+    /// The term of the last applied entry.
+    pub applied_term: u64,
+    pub committed_index: u64,
+    pub applied_index: u64,
+    pub db_size: i64,
+    pub db_size_in_use: i64,
+    /// The quota in effect; `None` without one.
+    pub quota_bytes: Option<u64>,
+    /// `None` until it is decided.
+    pub cluster_version: Option<Version>,
+    /// The version that the store is ready for. `None` below 3.6, because those stores do not record a version.
+    pub storage_version: Option<Version>,
+    /// The target of a downgrade that is under way.
+    pub downgrade: Option<Version>,
+    pub alarms: Vec<pb::AlarmMember>,
+    pub leases: usize,
+    pub watchers: usize,
+    pub watch_streams: usize,
+    pub slow_watchers: usize,
+    pub events_delivered: u64,
+    pub pending_events: usize,
+    pub long_reads: u64,
+    pub pending_proposals: usize,
+    /// Proposals that Raft refused, or that were not applied in time.
+    pub failed_proposals: u64,
+    /// Reads that no leader answered. `slow_read_indexes` counts the rounds that had to be repeated.
+    pub failed_read_indexes: u64,
+    pub slow_read_indexes: u64,
+    pub leader_changes: u64,
+    pub auth_revision: u64,
+    pub peers: Vec<PeerStats>,
+    /// Callers that were refused at the peer port. `peer_messages_refused` counts messages that no member sends.
+    pub peer_callers_refused: u64,
+    pub peer_messages_refused: u64,
+    pub learners_promoted: u64,
+    /// Refused promotions, by the text of the refusal.
+    pub promotions_refused: Vec<(&'static str, u64)>,
+    /// The number of live keys.
+    pub keys: i64,
+    pub counts: Counts,
+    /// Bytes that were written to the log since the start.
+    pub wal_written_bytes: u64,
+    /// The storage engine's statistics.
+    pub store: Stats,
+    /// Set while the disk has no room for writes.
+    pub shortage: Option<DiskShortage>,
+    /// Writes that were refused since the start because the disk had no room.
+    pub refused_for_space: u64,
+}

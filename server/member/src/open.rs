@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Opens the files of a member, before anything runs.
+//!
+//! Owns      the options of the store and the log, as they follow from the quota and the size of the disk.
+//! Holds     the data directory is locked before a file in it changes.
+//! Never     starts a thread.
+
+use super::config::MemberRoles;
+use super::{
+    TokenKind,
+    config::{FailureKind, MemberConfig, MemberFailure, StartError},
+    disk::{
+        copy_on_write,
+        datadir::DataDir,
+        reserve::ReserveFiles,
+        reserved::ReservedVfs,
+        space::{self, SpaceTracker},
+    },
+    shared::{ReadWaiter, ReplyTo, SNAPSHOT_FILE},
+};
+use cairn_core::{
+    boot::{BootConfig, BootError, BootedMember, boot},
+    repair,
+};
+use cairn_engine::{Error as EngineError, Stopwatch, io::Vfs};
+use cairn_host::security::jwt::JwtProvider;
+use std::{sync::Arc, time::Instant};
+
+/// Some space is freed only by further checkpoints. An idle member makes them once that space is this part of its
+/// quota.
+const TIDY_PART: u64 = 8;
+
+/// An open data directory, and the parts of the member that work in it.
+pub(crate) struct OpenMember {
+    pub config: MemberConfig,
+    pub roles: MemberRoles,
+    pub dir: DataDir,
+    pub overlay_bytes: u64,
+    pub space: SpaceTracker,
+    pub booted: BootedMember<ReplyTo, ReadWaiter>,
+    pub jwt: Option<JwtProvider>,
+}
+
+/// The clock with which the engine measures how long its locks are held.
+#[derive(Debug)]
+struct LockClock(Instant);
+
+impl Stopwatch for LockClock {
+    fn now_ns(&self) -> u64 {
+        u64::try_from(self.0.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+}
+
+pub(crate) fn open(config: MemberConfig, roles: MemberRoles) -> Result<OpenMember, StartError> {
+    let jwt = match &config.auth.tokens {
+        TokenKind::Jwt(keys) => Some(JwtProvider::open(keys.clone())?),
+        TokenKind::Simple | TokenKind::None => None,
+    };
+    let dir = DataDir::take(&config)?;
+    let mut options = config.options.clone();
+    options.stopwatch = Some(Arc::new(LockClock(Instant::now())));
+    options.lazy_space_map = true;
+    if let Some(quota) = config.quota() {
+        options.tidy_bytes = options.tidy_bytes.min(quota / TIDY_PART);
+    }
+    let mut wal_options = config.wal_options.clone();
+    wal_options.entries_kept = config.catch_up_entries;
+    let reserve_bytes = space::reserve_bytes(&*config.options.vfs, &dir.member);
+    space::fit(reserve_bytes, &mut options, &mut wal_options);
+    remove_partial_snapshot(&*options.vfs, &dir)?;
+    copy_on_write::rewrite_old_files(&dir);
+    let reserves = Arc::new(ReserveFiles::open(options.vfs.clone(), &dir, reserve_bytes));
+    options.vfs = Arc::new(ReservedVfs::new(options.vfs, reserves.clone(), &dir));
+    wal_options.vfs = options.vfs.clone();
+    let overlay_bytes = options.overlay_bytes;
+    let booted = boot(BootConfig {
+        dir: dir.member.clone(),
+        wal_dir: dir.wal.clone(),
+        options,
+        wal_options,
+        ..config.boot.clone()
+    })
+    .map_err(start_error)?;
+    reserves.started();
+    let space = SpaceTracker::new(reserve_bytes, reserves, &dir);
+    Ok(OpenMember { config, roles, dir, overlay_bytes, space, booted, jwt })
+}
+
+/// Removes the part of a snapshot that an earlier process received beside its store. No transfer continues it.
+fn remove_partial_snapshot(vfs: &dyn Vfs, dir: &DataDir) -> Result<(), StartError> {
+    let partial = dir.member.join(SNAPSHOT_FILE);
+    let remove = || {
+        let is_left = vfs.exists(&partial)? && vfs.exists(&repair::store_file(&dir.member))?;
+        if is_left { vfs.remove(&partial) } else { Ok(()) }
+    };
+    remove().map_err(|source| StartError::Access { dir: dir.member.clone(), source })
+}
+
+/// Returns the error of a failed boot. The engine's advice for a full disk needs a running member, so it is replaced.
+fn start_error(error: BootError) -> StartError {
+    let BootError::Engine(EngineError::NoSpace { file }) = &error else { return error.into() };
+    let text = format!(
+        "no space left on the device for {}, and no reserve is left: free some space there (4 MiB is enough), or \
+         enlarge the disk, then start the member again",
+        file.display()
+    );
+    StartError::Ended(MemberFailure { kind: FailureKind::DiskFull, text })
+}

@@ -1,0 +1,199 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a member and its cluster remember of continuous backups.
+//!
+//! Owns      the holds that keep the next changes of each backup, what a backup has last said about itself, and the
+//!           entries that give the history an id.
+//! Holds     1. a backup that has gone keeps nothing for longer than [`HOLD_TIME`];
+//!           2. no entry is proposed before every member has said that it knows such entries.
+//! Never     reads a change.
+
+use super::{facts::printable, proposer::Proposer};
+use crate::{RpcError, shared::ClusterState};
+use cairn_core::{
+    admission::ClientId,
+    history::{History, HistoryEntry, HistoryRecord},
+};
+use cairn_insight::{BackupFacts, message};
+use cairn_mvcc::RevisionHold;
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+use tracing::{debug, info};
+
+/// How long a purge waits for the next call of a backup.
+const HOLD_TIME: Duration = Duration::from_secs(5);
+/// Further backups get their changes too, but a compaction may overtake them.
+const HOLDS_MAX: usize = 16;
+/// After this member has proposed entries for a backup, it waits this long before it tries again.
+const PROPOSAL_PAUSE: Duration = Duration::from_secs(10);
+
+const MEMBER_TOO_OLD: RpcError = RpcError {
+    symbol: "HistoryUnsupported",
+    text: "cairn: a member is down, or its version remembers no backup: start all with this version of Cairn",
+    code: tonic::Code::FailedPrecondition as u32,
+};
+
+pub(crate) struct BackupTracker {
+    /// Tells the cursors of this process from those of others.
+    pub process: u64,
+    started_ms: i64,
+    cluster: Arc<ClusterState>,
+    proposer: Arc<Proposer>,
+    history: Arc<std::sync::Mutex<History>>,
+    holds: Mutex<BTreeMap<u32, (Instant, RevisionHold)>>,
+    report: Mutex<Option<BackupReport>>,
+    /// When a proposal began that has failed, or has not ended yet.
+    proposed_at: Mutex<Option<Instant>>,
+}
+
+struct BackupReport {
+    facts: BackupFacts,
+    /// As in the history's record at that time. An operator may have ended the backup since, at another member.
+    backups_forgotten: u64,
+}
+
+pub(super) fn unix_ms() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+impl BackupTracker {
+    pub fn new(
+        cluster: Arc<ClusterState>,
+        proposer: Arc<Proposer>,
+        history: Arc<std::sync::Mutex<History>>,
+    ) -> BackupTracker {
+        BackupTracker {
+            process: fastrand::u64(1..),
+            started_ms: unix_ms(),
+            cluster,
+            proposer,
+            history,
+            holds: Mutex::default(),
+            report: Mutex::default(),
+            proposed_at: Mutex::default(),
+        }
+    }
+
+    pub fn history_record(&self) -> HistoryRecord {
+        History::lock(&self.history).record
+    }
+
+    pub fn facts(&self) -> Option<BackupFacts> {
+        let record = self.history_record();
+        let report = self.report.lock();
+        let mut facts = match report.as_ref() {
+            Some(report) if report.backups_forgotten == record.backups_forgotten => report.facts.clone(),
+            _ if record.has_backup => {
+                message!(BackupFacts { reported_ms: self.started_ms, is_unheard: true })
+            }
+            _ => return None,
+        };
+        facts.is_remembered = record.has_backup;
+        Some(facts)
+    }
+
+    /// Of two backups that run at once, the one with the newer point counts.
+    pub fn record(&self, mut facts: BackupFacts) {
+        facts.reported_ms = unix_ms();
+        facts.error = printable(&facts.error);
+        facts.is_unheard = false;
+        let backups_forgotten = self.history_record().backups_forgotten;
+        let mut known = self.report.lock();
+        let is_better = |known: &BackupReport| {
+            let is_fresh = facts.reported_ms - known.facts.reported_ms < HOLD_TIME.as_millis() as i64;
+            is_fresh && known.facts.point_ms > facts.point_ms && known.backups_forgotten == backups_forgotten
+        };
+        if !known.as_ref().is_some_and(is_better) {
+            *known = Some(BackupReport { facts, backups_forgotten });
+        }
+    }
+
+    /// Makes the cluster remember its backup, and gives the history an id if it has none, or has `forked_id`. The
+    /// member must have caught up. The backup works without all this, so a failure is no error.
+    pub async fn register(&self, forked_id: u64) {
+        let seen_index = self.cluster.raft.applied_index.load(Ordering::Relaxed);
+        let record = self.history_record();
+        let mut entries = Vec::new();
+        if record.id == 0 || record.id == forked_id {
+            entries.push(HistoryEntry::Name { id: fastrand::u64(1..), seen_index });
+        }
+        if !record.has_backup {
+            entries.push(HistoryEntry::RememberBackup);
+        }
+        if entries.is_empty() || !self.all_members_know_entries() {
+            return;
+        }
+        let may_propose = self.begin_proposal();
+        if !may_propose {
+            return;
+        }
+        for entry in entries {
+            if let Err(error) = self.propose(entry).await {
+                return debug!(error = error.text, "failed to note a backup in the log");
+            }
+        }
+        *self.proposed_at.lock() = None;
+    }
+
+    /// Ends the warnings about a backup that has stopped, on all members.
+    pub async fn forget(&self) -> Result<(), RpcError> {
+        if !self.all_members_know_entries() {
+            return Err(MEMBER_TOO_OLD);
+        }
+        self.propose(HistoryEntry::ForgetBackup).await?;
+        info!("the cluster has forgotten its continuous backup");
+        Ok(())
+    }
+
+    /// Returns false during the pause after a failure. A member that cannot write then still serves its changes.
+    fn begin_proposal(&self) -> bool {
+        let mut proposed_at = self.proposed_at.lock();
+        if proposed_at.is_some_and(|at| at.elapsed() < PROPOSAL_PAUSE) {
+            return false;
+        }
+        *proposed_at = Some(Instant::now());
+        true
+    }
+
+    fn all_members_know_entries(&self) -> bool {
+        let knows = |id: u64| id == self.cluster.member_id.0 || self.cluster.peers.knows_history(id);
+        self.cluster.view().members.iter().all(|member| knows(member.id))
+    }
+
+    async fn propose(&self, entry: HistoryEntry) -> Result<(), RpcError> {
+        let id = self.proposer.ids.draw();
+        self.proposer.propose_bytes(ClientId::default(), id, entry.encode(id)).await.map(drop)
+    }
+
+    /// Replaces the hold of a backup, and ends it after [`HOLD_TIME`].
+    pub fn keep(self: &Arc<Self>, caller: u32, hold: RevisionHold) {
+        let mut holds = self.holds.lock();
+        let is_new = !holds.contains_key(&caller);
+        if is_new && holds.len() == HOLDS_MAX {
+            return;
+        }
+        holds.insert(caller, (Instant::now() + HOLD_TIME, hold));
+        assert!(holds.len() <= HOLDS_MAX, "the holds of backups are bounded");
+        if is_new {
+            let tracker = Arc::downgrade(self);
+            tokio::spawn(async move {
+                while let Some(end) = tracker.upgrade().and_then(|tracker| tracker.expire(caller)) {
+                    tokio::time::sleep_until(end.into()).await;
+                }
+            });
+        }
+    }
+
+    /// Drops a hold whose time is over. Otherwise returns when that will be.
+    fn expire(&self, caller: u32) -> Option<Instant> {
+        let mut holds = self.holds.lock();
+        let end = holds.get(&caller).map(|(end, _)| *end).filter(|end| *end > Instant::now());
+        if end.is_none() {
+            holds.remove(&caller);
+        }
+        end
+    }
+}

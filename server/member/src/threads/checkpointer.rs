@@ -1,0 +1,538 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The checkpointer's thread: folds the overlay (the changes in memory) into the tree file, and looks after the log's
+//! files.
+//!
+//! Owns      when a checkpoint begins, the release of log segments after it, the pace at which the tree file shrinks,
+//!           the turns of the purge, and the space that is given back on a disk that is nearly full.
+//! Holds     1. the log keeps what the tree file needs (`Db::log_floor`). While there is room, it also keeps the
+//!              entries that Raft would read for a follower that is a little behind;
+//!           2. after a clean stop the newest checkpoint has everything, if the time was enough.
+//! Never     holds up a writer: it works in short steps, and rests between them while no thread waits for a
+//!           checkpoint.
+
+use super::{backlog::OverlayBacklog, defragment::Defragmentation, purger::PurgePacer, scrubber::Scrubber};
+use crate::{
+    config::EndReason,
+    disk::{quota::QuotaMonitor, reserve::SurplusPolicy, space::SpaceNeeds},
+    peers::{held_log_floor, lagging_log_floor, snapshot_limits},
+    shared::{CheckpointMessage, SharedState, StateMessage},
+};
+use cairn_engine::{
+    Error, LogSize, ShrinkStep, ShrinkUrgency,
+    failpoints::failpoint,
+    io::{Budget, Progress},
+};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+/// How often the thread looks for work.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The work of one step. It takes about a millisecond, and then the disk is free for a sync of the log.
+const STEP: Budget = Budget::bytes(512 << 10);
+/// A rest is this many times as long as the step before it.
+const REST_TIMES: u32 = 7;
+/// The longest rest. A slow disk makes the steps long, but does not need longer rests.
+const REST_MAX: Duration = Duration::from_millis(50);
+/// The least time between two checkpoints that only make the file smaller, while no caller waits for one.
+const SHRINK_EVERY: Duration = Duration::from_secs(2);
+/// The least time between two checkpoints that only make room on a disk that is nearly full.
+const TIGHT_EVERY: Duration = Duration::from_secs(1);
+/// On a disk that is nearly full the overlay is folded sooner: when it has this part of its usual size.
+const TIGHT_PART: u64 = 4;
+/// The pause after a checkpoint that found no room.
+const FULL_RETRY: Duration = Duration::from_secs(1);
+/// How often the thread checks that the data directory still exists.
+const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// This much of a stop's time is kept free, because the last step of the last checkpoint may take so long.
+const LAST_STEP: Duration = Duration::from_millis(500);
+/// If an overlay finds no room, at most this many checkpoints are made without it before the next try. They free
+/// what the checkpoints before them replaced.
+const REPEATS_MAX: u32 = 4;
+/// Most bytes of the tree file's free space that are given back at a time.
+const RELEASED_BYTES_MAX: u64 = 256 << 20;
+/// Up to this size, the log of a cluster's only member keeps entries for members that may be added.
+const LONE_LOG_BYTES: u64 = 64 << 20;
+
+pub(crate) fn run(shared: &Arc<SharedState>) {
+    let mut messages = Vec::new();
+    let mut scrubber = Scrubber::new(shared);
+    let mut scheduler = CheckpointScheduler::new(shared);
+    let mut defragmentation = Defragmentation::default();
+    // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.
+    fail_on_error(shared, shared.disk.db.read_space_map().map(drop));
+    shared.disk.db.raise_size();
+    let mut timeout = Duration::ZERO;
+    loop {
+        let is_open = shared.queues.checkpointer.drain(&mut messages, timeout);
+        if !is_open || shared.life.has_failed() {
+            break;
+        }
+        let mut waiters = Vec::new();
+        for message in messages.drain(..) {
+            match message {
+                CheckpointMessage::Defragment(to) => {
+                    defragmentation.request(to);
+                    scheduler.defragment_after = shared.reads.reader.compact_revision().unwrap_or_default();
+                }
+                CheckpointMessage::Checkpoint => scheduler.is_wanted = true,
+                CheckpointMessage::DurableCheckpoint(to) => waiters.push(to),
+                CheckpointMessage::Purge => {}
+            }
+        }
+        let rest = scheduler.work(shared, defragmentation.is_requested());
+        timeout = match rest {
+            Ok(Some(rest)) => rest,
+            Ok(None) | Err(_) => POLL_INTERVAL,
+        };
+        fail_on_error(shared, rest.map(drop));
+        fail_on_error(shared, durable_checkpoint(shared, waiters));
+        if let Some(scrubber) = &mut scrubber {
+            scrubber.work(shared);
+        }
+        if scheduler.delays_defragmentation(shared) {
+            continue;
+        }
+        let progress = defragmentation.step(shared);
+        if let Ok(Progress::More) = progress {
+            timeout = Duration::ZERO;
+        }
+        fail_on_error(shared, progress.map(drop));
+    }
+    // Only a clean stop gets a last checkpoint. After a failure nothing more is written.
+    if matches!(shared.life.ended.get(), Some(EndReason::Stopped)) {
+        fail_on_error(shared, last_checkpoint(shared));
+        fail_on_error(shared, keep_reserves(shared, SurplusPolicy::Free));
+    }
+    shared.queues.checkpointer.abandon();
+}
+
+/// Ends the member if a write or a sync failed.
+fn fail_on_error(shared: &SharedState, result: Result<(), Error>) {
+    match result {
+        // Without room nothing was written. A later try may find enough.
+        Ok(()) | Err(Error::NoSpace { .. }) => {}
+        Err(error) => shared.life.fail(shared.disk.failure_of(error)),
+    }
+}
+
+/// Work that comes again and again, and when it was done last.
+struct CheckpointScheduler {
+    quota: QuotaMonitor,
+    log_size: LogSize,
+    purge: PurgePacer,
+    /// The compact revision when a defragmentation was last asked for.
+    defragment_after: i64,
+    /// A write waits for the room that a purge makes.
+    reclaims: bool,
+    /// A caller waits for a checkpoint.
+    is_wanted: bool,
+    checkpointed: Instant,
+    /// The last checkpoint found no room, so none is tried before this time.
+    retry_at: Instant,
+    /// When the data directory was checked last.
+    directory_checked: Instant,
+}
+
+impl CheckpointScheduler {
+    fn new(shared: &SharedState) -> CheckpointScheduler {
+        let now = Instant::now();
+        CheckpointScheduler {
+            quota: QuotaMonitor::default(),
+            log_size: LogSize::default(),
+            purge: PurgePacer::new(shared),
+            defragment_after: 0,
+            reclaims: false,
+            is_wanted: false,
+            checkpointed: now,
+            retry_at: now,
+            directory_checked: now,
+        }
+    }
+
+    /// Does the work that is due. If some is left, returns how long to rest before the next call.
+    fn work(&mut self, shared: &SharedState, defragments: bool) -> Result<Option<Duration>, Error> {
+        self.check_directory(shared);
+        let db = &shared.disk.db;
+        keep_reserves(shared, SurplusPolicy::Keep)?;
+        let needs = shared.disk.measure_space(0);
+        let tight = needs.is_tight() || shared.disk.space.is_short();
+        db.set_tight(tight);
+        if shared.disk.space.is_short() {
+            // Moving pages takes room first, and holes give the same space back.
+            db.stop_shrinking();
+        }
+        let mut step = StepTimer::begin();
+        let spare = prepare_spare(shared, &needs);
+        let mut rest = step.rest();
+        uncache_log(shared);
+        self.purge.adjust(shared, tight || defragments || self.reclaims);
+        let search_rest = self.purge.search(shared)?;
+        // Checked even if there was no room for a spare segment: a checkpoint lets the log release segments.
+        let made = self.checkpoint_if_due(shared, tight, defragments)?;
+        self.reclaims = self.quota.check(shared);
+        self.is_wanted |= self.reclaims;
+        db.note_readers(shared.now_ms());
+        let ended = db.limit_snapshots(shared.now_ms(), snapshot_limits(shared, tight));
+        if ended > 0 {
+            warn!(snapshots = ended, "a snapshot held space for too long and was ended");
+        }
+        step = StepTimer::begin();
+        let holes = db.punch(shared.now_ms(), STEP)?;
+        rest += step.rest();
+        let purge_goes_on = made && (self.purge.is_searching() || self.purge.wants_checkpoint(shared));
+        let spare = spare?;
+        let has_more =
+            spare == Progress::More || holes == Progress::More || search_rest.is_some() || purge_goes_on;
+        Ok(has_more.then_some(rest + search_rest.unwrap_or_default().min(REST_MAX)))
+    }
+
+    /// Makes a checkpoint if one is due, or if the purge has time for one. Returns whether it made one.
+    fn checkpoint_if_due(
+        &mut self,
+        shared: &SharedState,
+        tight: bool,
+        defragments: bool,
+    ) -> Result<bool, Error> {
+        let db = &shared.disk.db;
+        let due = self.due(shared, tight, defragments)?;
+        if due.is_none() {
+            let waits_for_space = Instant::now() < self.retry_at;
+            if waits_for_space || !self.purge.wants_checkpoint(shared) {
+                return Ok(false);
+            }
+        }
+        let pace = if self.purge.hurries() && db.purges_waiting() > 0 {
+            CheckpointPace::Hurried
+        } else {
+            due.unwrap_or(CheckpointPace::Rested)
+        };
+        let before = db.stats().checkpoints;
+        self.is_wanted = false;
+        let mut run = CheckpointRun { shared, pace, tight, purge: Some(&mut self.purge) };
+        // An early fold would rewrite the index for few changes. On a nearly full disk it makes room, though.
+        let may_skip_fold = due.is_none() && !tight;
+        let only_purges = if may_skip_fold { db.begin_purge_checkpoint()? } else { false };
+        let made = if only_purges { run.purge_alone() } else { run.checkpoint() };
+        self.checkpointed = Instant::now();
+        if let Err(Error::NoSpace { .. }) = made {
+            // Only an ordinary checkpoint frees what can be freed.
+            self.is_wanted = only_purges;
+            self.retry_at = Instant::now() + if only_purges { Duration::ZERO } else { FULL_RETRY };
+        }
+        made?;
+        keep_reserves(shared, SurplusPolicy::Keep)?;
+        Ok(db.stats().checkpoints > before)
+    }
+
+    /// Returns whether a defragmentation waits for the purge of an earlier compaction. On a full disk it does not.
+    fn delays_defragmentation(&self, shared: &SharedState) -> bool {
+        self.purge.is_searching()
+            && *shared.reads.purged.borrow() < self.defragment_after
+            && Instant::now() >= self.retry_at
+    }
+
+    /// Returns whether a checkpoint is due, and at which pace. During a defragmentation this does not ask the store
+    /// whether the file can shrink: the defragmentation asks, and the store gives each answer only once.
+    fn due(
+        &mut self,
+        shared: &SharedState,
+        tight: bool,
+        defragments: bool,
+    ) -> Result<Option<CheckpointPace>, Error> {
+        let db = &shared.disk.db;
+        let since = self.checkpointed.elapsed();
+        let shrinks = if defragments {
+            false
+        } else {
+            db.shrink(shared.now_ms(), ShrinkUrgency::Background)? == ShrinkStep::Checkpoint
+        };
+        if Instant::now() < self.retry_at {
+            return Ok(None);
+        }
+        let tidies = if shrinks { since >= SHRINK_EVERY } else { !defragments && db.tidy_due() };
+        let overlay = db.overlay_bytes();
+        let soon = since >= TIGHT_EVERY
+            || shared.disk.space.is_short()
+            || overlay > shared.disk.overlay_bytes / TIGHT_PART;
+        let frees_space = tight && overlay > 0 && soon;
+        let for_log = self.log_size.adjust(db, &shared.disk.wal, shared.now_ms())?;
+        if self.is_wanted || frees_space {
+            return Ok(Some(CheckpointPace::Hurried));
+        }
+        let is_due = tidies || for_log || db.checkpoint_due(shared.now_ms()).is_some();
+        Ok(is_due.then_some(CheckpointPace::Rested))
+    }
+
+    /// Ends a member whose files were removed. It would acknowledge writes that no restart can find.
+    fn check_directory(&mut self, shared: &SharedState) {
+        if self.directory_checked.elapsed() < DIRECTORY_CHECK_INTERVAL {
+            return;
+        }
+        self.directory_checked = Instant::now();
+        if let Some(gone) = shared.disk.check_files_exist() {
+            shared.life.fail(gone);
+        }
+    }
+}
+
+/// Prepares the log's next segment, unless the disk has other needs.
+fn prepare_spare(shared: &SharedState, needs: &SpaceNeeds) -> Result<Progress, Error> {
+    if !needs.admits_spare() {
+        return Ok(Progress::Done);
+    }
+    let spare = shared.disk.wal.prepare_spare(STEP);
+    shared.disk.space.set_spare_refused(matches!(spare, Err(Error::NoSpace { .. })));
+    spare
+}
+
+/// Brings the reserve files to their sizes. On a nearly full disk, the log and the tree file first give back what they
+/// do not use, so that the room serves whichever needs it next.
+pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Result<(), Error> {
+    let space = &shared.disk.space;
+    space.set_deletion_bytes(shared.reads.reader.deletion_bytes()?);
+    let needs = shared.disk.measure_space(0);
+    let tight = needs.is_tight() || space.is_short();
+    if tight {
+        release(shared, tight)?;
+        if needs.wants_spares() || space.reserves.log_missing_bytes() > 0 {
+            shared.disk.wal.give_back_spares()?;
+        }
+        shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
+    }
+    let surplus = if tight { SurplusPolicy::Free } else { surplus };
+    if let Some(error) = space.reserves.fit(shared.disk.store_reserve(tight), surplus) {
+        let advice = "the member may not start on a full disk: mend the cause, and start it again";
+        warn!(%error, advice, "cannot keep a reserve of disk space");
+    }
+    Ok(())
+}
+
+/// How fast a checkpoint is made. `Hurried` is for callers that wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CheckpointPace {
+    Hurried,
+    /// The thread rests after each step. A new message ends the rests, and so does a large backlog.
+    Rested,
+}
+
+/// When a step began.
+struct StepTimer(Instant);
+
+impl StepTimer {
+    fn begin() -> StepTimer {
+        StepTimer(Instant::now())
+    }
+
+    fn rest(&self) -> Duration {
+        (self.0.elapsed() * REST_TIMES).min(REST_MAX)
+    }
+}
+
+/// Makes one whole checkpoint whose purges are not paced.
+pub(super) fn checkpoint(shared: &SharedState, pace: CheckpointPace, tight: bool) -> Result<(), Error> {
+    CheckpointRun { shared, pace, tight, purge: None }.checkpoint()
+}
+
+/// One checkpoint, and how it is made.
+struct CheckpointRun<'a> {
+    shared: &'a SharedState,
+    pace: CheckpointPace,
+    tight: bool,
+    purge: Option<&'a mut PurgePacer>,
+}
+
+impl CheckpointRun<'_> {
+    /// Makes the whole checkpoint, and releases the log segments that are no longer needed. If there is no room for it,
+    /// frees what can be freed and tries once more.
+    fn checkpoint(&mut self) -> Result<(), Error> {
+        let shared = self.shared;
+        let mut folded = self.fold();
+        if matches!(folded, Err(Error::NoSpace { .. })) {
+            free_for_fold(shared)?;
+            folded = CheckpointRun { shared, pace: CheckpointPace::Hurried, tight: true, purge: None }.fold();
+        }
+        shared.disk.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
+        log_checkpoint_result(shared, folded.as_ref().err());
+        folded?;
+        confirm(shared, self.tight)
+    }
+
+    /// Ends a checkpoint that was begun for purges alone.
+    fn purge_alone(&mut self) -> Result<(), Error> {
+        self.run_steps(true)?;
+        confirm(self.shared, self.tight)
+    }
+
+    /// Freezes the overlay and folds it.
+    fn fold(&mut self) -> Result<(), Error> {
+        let disk = &self.shared.disk;
+        let written = disk.db.stats().bytes_written;
+        disk.db.log_durable(disk.wal.durable().last_index);
+        // If a full disk cut the last checkpoint short, its overlay is still frozen, and this continues with it.
+        disk.db.freeze()?;
+        self.run_steps(false)?;
+        disk.space.folded(disk.db.stats().bytes_written - written);
+        Ok(())
+    }
+
+    /// Does the steps of the checkpoint. Its purges end when their time is used up.
+    fn run_steps(&mut self, only_purges: bool) -> Result<(), Error> {
+        let shared = self.shared;
+        let db = &self.shared.disk.db;
+        let mut worked = Duration::ZERO;
+        let mut purged = Duration::ZERO;
+        loop {
+            let step = StepTimer::begin();
+            let progress = db.checkpoint_step(STEP)?;
+            let took = step.0.elapsed();
+            let mut rest = step.rest();
+            worked += took;
+            if let Some(purge) = &mut self.purge
+                && (only_purges || db.is_purging())
+            {
+                purged += took;
+                rest = purge.spend(took).min(REST_MAX);
+                // A checkpoint for purges alone must not keep a due fold waiting.
+                let delays_fold = || only_purges && db.checkpoint_due(shared.now_ms()).is_some();
+                if !purge.allows(purged) || delays_fold() {
+                    db.postpone_purges();
+                }
+            }
+            if progress == Progress::Done {
+                break;
+            }
+            if self.pace == CheckpointPace::Rested {
+                self.between_steps(rest)?;
+            }
+        }
+        // The rests do not count: alerts are made from the time that the checkpoint used the disk and the processors.
+        shared.observer.checkpointed(worked.as_secs_f64());
+        Ok(())
+    }
+
+    /// Does the work that cannot wait for the end of a long checkpoint, and rests if the overlay allows it.
+    fn between_steps(&mut self, rest: Duration) -> Result<(), Error> {
+        let shared = self.shared;
+        // The log grows meanwhile, and needs its next segment.
+        if !self.tight {
+            match shared.disk.wal.prepare_spare(STEP) {
+                Ok(_) | Err(Error::NoSpace { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        uncache_log(shared);
+        if let Some(purge) = &mut self.purge {
+            purge.search(shared)?;
+        }
+        if OverlayBacklog::measure(shared).allows_rest() {
+            shared.queues.checkpointer.wait(rest);
+        }
+        Ok(())
+    }
+}
+
+/// Frees all the space that the log and the tree file can do without, after a checkpoint found no room.
+fn free_for_fold(shared: &SharedState) -> Result<(), Error> {
+    let db = &shared.disk.db;
+    shared.disk.space.set_fold_waits(true);
+    db.set_tight(true);
+    db.stop_shrinking();
+    for _ in 0..REPEATS_MAX {
+        match db.repeat_checkpoint() {
+            Ok(true) => confirm(shared, true)?,
+            Ok(false) => break,
+            // The next one purges less.
+            Err(Error::NoSpace { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    shared.disk.wal.give_back_spares()?;
+    keep_reserves(shared, SurplusPolicy::Free)
+}
+
+/// Makes the newest checkpoint durable, releases the log behind it, and wakes the thread that waits for it.
+pub(super) fn confirm(shared: &SharedState, tight: bool) -> Result<(), Error> {
+    // The log may release what the previous checkpoint has only when this one is durable.
+    shared.disk.db.confirm()?;
+    release(shared, tight)?;
+    failpoint("raftAfterWALRelease");
+    shared.disk.db.raise_size();
+    // The state's stage may wait for a smaller overlay, or its purge for this checkpoint.
+    shared.queues.overlay_freed.extend([()]);
+    shared.queues.state.extend([StateMessage::Wake]);
+    Ok(())
+}
+
+/// Logs the first checkpoint that fails, and the next one that succeeds.
+fn log_checkpoint_result(shared: &SharedState, error: Option<&Error>) {
+    let failed = shared.disk.checkpoint_failed.swap(error.is_some(), Ordering::Relaxed);
+    match error {
+        Some(error) if !failed => {
+            warn!(%error, "checkpoint failed");
+        }
+        None if failed => info!("checkpoints succeed again"),
+        _ => {}
+    }
+}
+
+/// Lets the log of a cluster's only member drop applied entries from its memory. Only followers would read them.
+fn uncache_log(shared: &SharedState) {
+    if shared.cluster.view().members.iter().count() == 1 {
+        shared.disk.wal.uncache_through(shared.raft.applied_index.load(Ordering::Acquire));
+    }
+}
+
+/// Makes the last checkpoint of a clean stop. With it the next start has nothing to replay, and the tree file has
+/// everything that was acknowledged. Gives up when the time of the stop is over, because the log has everything too.
+fn last_checkpoint(shared: &SharedState) -> Result<(), Error> {
+    let until = shared.life.stop_by.get().map_or_else(Instant::now, |until| *until - LAST_STEP);
+    shared.disk.db.log_durable(shared.disk.wal.durable().last_index);
+    shared.disk.db.freeze()?;
+    while shared.disk.db.checkpoint_step(STEP)? == Progress::More {
+        if Instant::now() > until {
+            info!("no time was left for a last checkpoint; the next start replays the log");
+            return Ok(());
+        }
+    }
+    shared.disk.db.confirm()
+}
+
+/// Makes a durable checkpoint and answers the callers that wait for it. Without room they get no answer, and ask
+/// again.
+fn durable_checkpoint(shared: &SharedState, waiters: Vec<oneshot::Sender<()>>) -> Result<(), Error> {
+    if waiters.is_empty() {
+        return Ok(());
+    }
+    checkpoint(shared, CheckpointPace::Hurried, false)?;
+    for to in waiters {
+        // The receiver is gone if the member ends.
+        to.send(()).ok();
+    }
+    Ok(())
+}
+
+/// Releases log segments. On a disk that is nearly full it keeps few for followers that are a little behind. A member
+/// without followers keeps none then, nor if its log is large.
+fn release(shared: &SharedState, tight: bool) -> Result<(), Error> {
+    let applied = shared.raft.applied_index.load(Ordering::Acquire);
+    let wal = &shared.disk.wal;
+    let for_followers = applied.saturating_sub(shared.config.catch_up_entries);
+    let is_alone = shared.cluster.view().members.iter().count() == 1;
+    let follower_floor = if is_alone {
+        if tight || wal.stats().log_bytes > LONE_LOG_BYTES { applied } else { for_followers }
+    } else if tight {
+        for_followers.max(wal.floor_within(shared.disk.space.log_bytes_max()))
+    } else {
+        for_followers.min(lagging_log_floor(shared))
+    };
+    // A restart replays the log from the store's floor, so no shortage of space may release more than that.
+    let store_floor = shared.disk.db.log_floor();
+    let snapshot_floor = held_log_floor(shared, tight);
+    wal.release(store_floor.min(follower_floor).min(snapshot_floor))?;
+    shared.disk.space.reserves.refill_log();
+    Ok(())
+}

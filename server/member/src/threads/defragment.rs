@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A defragmentation: folds everything, and makes the tree file as small as its goal, its readers and its disk allow.
+//!
+//! Owns      the callers that wait for it, its phases, and its answer.
+//! Holds     1. it consists of ordinary checkpoints with other work between them, so writers and readers continue;
+//!           2. the size of the file bounds the number of checkpoints;
+//!           3. on a full disk it moves no pages, and gives the free ones back as holes. It fails only if the changes
+//!              in memory do not fit.
+//! Never     has a thread: the checkpointer calls it.
+
+use super::checkpointer::{CheckpointPace, checkpoint, confirm, keep_reserves};
+use crate::{DiskShortage, disk::reserve::SurplusPolicy, shared::SharedState};
+use cairn_engine::{
+    Error, ShrinkStep, ShrinkUrgency,
+    failpoints::{failpoint, returned},
+    io::Progress,
+};
+use cairn_proto::errors;
+use tokio::sync::oneshot;
+use tracing::info;
+
+/// A defragmentation begins with this many checkpoints. Only later checkpoints give space back: the third one frees
+/// what the first one replaced.
+const FOLDS: u32 = 3;
+/// This many checkpoints may move pages, and one more for each `BYTES_A_MOVE` of the file.
+const MOVES_MIN: u64 = 64;
+const BYTES_A_MOVE: u64 = 1 << 20;
+
+/// Why a defragmentation did not finish. Clients get the text.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DefragmentError {
+    #[error(
+        "cannot defragment: {0}; nothing is lost: free some space there, and the member continues by itself"
+    )]
+    NoSpace(DiskShortage),
+    #[error("{0}")]
+    Engine(Error),
+    #[error("{0}")]
+    Failpoint(String),
+    #[error("{}", errors::STOPPED.text)]
+    Stopped,
+}
+
+/// The defragmentation that callers wait for, if there are any.
+#[derive(Default)]
+pub(super) struct Defragmentation {
+    waiters: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
+    folds_left: u32,
+    /// The checkpoints that were made to move pages, and their bound.
+    moves: u64,
+    moves_max: u64,
+}
+
+impl Defragmentation {
+    pub fn request(&mut self, to: oneshot::Sender<Result<(), DefragmentError>>) {
+        self.waiters.push(to);
+        self.folds_left = FOLDS;
+        self.moves = 0;
+        self.moves_max = 0;
+    }
+
+    pub fn is_requested(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
+    /// Makes one checkpoint towards the goal, if a caller has asked for a defragmentation.
+    pub fn step(&mut self, shared: &SharedState) -> Result<Progress, Error> {
+        if self.waiters.is_empty() {
+            return Ok(Progress::Done);
+        }
+        if let Some(reason) = self.planted() {
+            self.respond(&Err(DefragmentError::Failpoint(reason)));
+            return Ok(Progress::Done);
+        }
+        let result = self.checkpoint(shared);
+        match &result {
+            Ok(Progress::More) => {}
+            Ok(Progress::Done) => self.respond(&Ok(())),
+            Err(Error::NoSpace { .. }) => {
+                self.respond(&Err(DefragmentError::NoSpace(shared.disk.present_shortage())))
+            }
+            Err(error) => self.respond(&Err(DefragmentError::Engine(error.clone()))),
+        }
+        result
+    }
+
+    /// Returns the error that a test has planted.
+    fn planted(&self) -> Option<String> {
+        if self.folds_left == FOLDS {
+            failpoint("defragBeforeCopy");
+            return returned("defragOpenFileError");
+        }
+        returned("defragdbFail")
+    }
+
+    fn respond(&mut self, result: &Result<(), DefragmentError>) {
+        for to in self.waiters.drain(..) {
+            // The caller may be gone.
+            to.send(result.clone()).ok();
+        }
+    }
+
+    fn checkpoint(&mut self, shared: &SharedState) -> Result<Progress, Error> {
+        if self.folds_left > 0 {
+            self.folds_left -= 1;
+            fold(shared)?;
+            return Ok(Progress::More);
+        }
+        if self.move_pages(shared)? == Progress::More {
+            return Ok(Progress::More);
+        }
+        // No more space can be given back. One more checkpoint records that, so that a restart knows it.
+        failpoint("defragBeforeRename");
+        shared.disk.db.lower_size();
+        checkpoint(shared, CheckpointPace::Hurried, false)?;
+        keep_reserves(shared, SurplusPolicy::Free)?;
+        Ok(Progress::Done)
+    }
+
+    /// Makes one checkpoint that empties the tail of the file, unless that is done or cannot be done.
+    fn move_pages(&mut self, shared: &SharedState) -> Result<Progress, Error> {
+        let db = &shared.disk.db;
+        if self.moves == 0 {
+            self.moves_max = MOVES_MIN + db.stats().file_bytes / BYTES_A_MOVE;
+        }
+        if db.shrink(shared.now_ms(), ShrinkUrgency::Goal)? != ShrinkStep::Checkpoint {
+            return Ok(Progress::Done);
+        }
+        let is_full = shared.disk.space.is_short();
+        if is_full || self.moves == self.moves_max {
+            db.stop_shrinking();
+            let reason = if is_full { "the disk has no room to move pages" } else { "its tail stays in use" };
+            info!(
+                reason,
+                checkpoints = self.moves,
+                "the tree file keeps its length, and its free pages become holes"
+            );
+            return Ok(Progress::Done);
+        }
+        assert!(self.moves < self.moves_max, "the size of the file bounds the moves");
+        self.moves += 1;
+        checkpoint(shared, CheckpointPace::Hurried, false)?;
+        Ok(Progress::More)
+    }
+}
+
+/// Makes one checkpoint, also in a store without new commits. Only further checkpoints free the pages and the log
+/// that the newest one replaced.
+fn fold(shared: &SharedState) -> Result<(), Error> {
+    let db = &shared.disk.db;
+    let before = db.stats().checkpoints;
+    checkpoint(shared, CheckpointPace::Hurried, false)?;
+    if db.stats().checkpoints != before {
+        return Ok(());
+    }
+    let has_repeated = db.repeat_checkpoint()?;
+    if has_repeated {
+        confirm(shared, false)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,126 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The log's stage: makes one write and one sync for everything that was appended since the last one.
+//!
+//! Owns      the calls of `Wal::sync` and `Wal::seal`.
+//! Holds     an entry is reported as durable only after a sync that covers it.
+//! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
+
+use crate::{
+    config::Observer,
+    shared::{CheckpointMessage, GuardedStage, IDLE, Lifecycle, MemberDisk, RaftStatus, ThreadQueues},
+};
+use cairn_core::replica::Input;
+use cairn_engine::{Error, wal::Wal};
+use cairn_scheduler::stage::{NextTurn, Runner, Stage};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// After this time without an append the newest batch is sealed. Then damage to it can be proven.
+const QUIET: Duration = Duration::from_millis(100);
+/// The pause before the next try on a full disk.
+const FULL_RETRY: Duration = Duration::from_millis(200);
+
+/// The parts of the member that the log's stage uses.
+pub(crate) struct LogParts {
+    pub observer: Arc<dyn Observer>,
+    pub raft: Arc<RaftStatus>,
+    pub queues: Arc<ThreadQueues>,
+    pub life: Arc<Lifecycle>,
+    pub disk: Arc<MemberDisk>,
+}
+
+struct LogStage {
+    parts: LogParts,
+    requests: Vec<()>,
+    /// When to seal the newest batch. `None` if it is sealed.
+    seal_at: Option<Instant>,
+}
+
+pub(crate) fn start(parts: LogParts) {
+    let queues = parts.queues.clone();
+    let life = parts.life.clone();
+    let stage = LogStage { parts, requests: Vec::new(), seal_at: None };
+    queues.log.start(Box::new(GuardedStage { name: "log", life, stage }), NextTurn::Now);
+}
+
+impl Stage for LogStage {
+    fn turn(&mut self, _: Runner) -> NextTurn {
+        let parts = &self.parts;
+        // The queue is emptied before the sync, so an append that the sync misses leaves a request for the next turn.
+        self.requests.clear();
+        let is_open = parts.queues.log.drain(&mut self.requests);
+        // After a failure nothing more is written: the next start recovers from what is durable.
+        if parts.life.has_failed() {
+            return NextTurn::Never;
+        }
+        if !is_open {
+            sync(parts);
+            seal(parts);
+            return NextTurn::Never;
+        }
+        if !self.requests.is_empty() {
+            if let Some(batch) = sync(parts) {
+                // The replica's turn may commit entries. This thread then applies them, and wakes no other.
+                parts.queues.log.end_turn_soon();
+                // A closed queue means that the member ends, and then no stage needs this message.
+                parts.queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
+            }
+            self.seal_at = Some(Instant::now() + QUIET);
+        } else if self.seal_at.is_some_and(|time| time <= Instant::now()) {
+            self.seal_at = None;
+            seal(parts);
+        }
+        NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))
+    }
+}
+
+/// Returns the number of the newest durable batch, or `None` if the member has failed.
+fn sync(parts: &LogParts) -> Option<u64> {
+    let started = Instant::now();
+    let mut failures: u32 = 0;
+    loop {
+        match parts.disk.time_log_write(Wal::sync) {
+            Ok(point) => {
+                parts.disk.space.set_log_waits(false);
+                parts.disk.space.reserves.log_failed(0);
+                parts.observer.wal_synced(started.elapsed().as_secs_f64());
+                parts.raft.syncs.lock().record(point.last_index, started..Instant::now());
+                parts.disk.db.log_durable(point.last_index);
+                return Some(point.batch_no.0);
+            }
+            // The next try may take room from the reserve.
+            Err(Error::NoSpace { .. }) if failures == 0 => {
+                failures = 1;
+                parts.disk.space.reserves.log_failed(failures);
+            }
+            // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
+            Err(error @ Error::NoSpace { .. }) => {
+                parts.disk.space.set_log_waits(true);
+                parts.disk.measure_space(0);
+                // The checkpointer knows what can be given back.
+                parts.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+                if parts.life.is_ended() {
+                    parts.life.fail(error);
+                    return None;
+                }
+                std::thread::sleep(FULL_RETRY);
+                failures = failures.saturating_add(1);
+                parts.disk.space.reserves.log_failed(failures);
+            }
+            Err(error) => {
+                parts.life.fail(parts.disk.failure_of(error));
+                return None;
+            }
+        }
+    }
+}
+
+fn seal(parts: &LogParts) {
+    match parts.disk.time_log_write(Wal::seal) {
+        Ok(()) => {}
+        Err(Error::NoSpace { .. }) => {}
+        Err(error) => parts.life.fail(parts.disk.failure_of(error)),
+    }
+}

@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The stages and the background threads of a member. Each drives a part of the core or of the engine, and decides
+//! nothing.
+//!
+//! The first three rows are stages (`docs/threads.md`). `replica` has a thread of its own, and lets a thread that sends
+//! it a small message run the turn. `log` and `state` share the two threads `storage-0` and `storage-1`.
+//!
+//! | name | does | never |
+//! |---|---|---|
+//! | replica | runs Raft and its ticks, gathers writes, appends to the log | applies, or waits for a disk |
+//! | log | writes and syncs what was appended | delays a batch: the next one forms during the sync |
+//! | state | applies committed entries, revokes leases, begins purges | holds Raft or the log back |
+//! | checkpointer | folds the overlay, purges, prepares and releases log segments, scrubs | holds up other threads |
+//! | catchup | reads the history for watchers that lag | holds the hub's lock while it reads |
+
+mod backlog;
+pub(crate) mod catchup;
+pub(crate) mod checkpointer;
+pub(crate) mod defragment;
+mod gather;
+pub(crate) mod log;
+mod purger;
+pub(crate) mod replica;
+mod scrubber;
+pub(crate) mod state;
+
+/// A thread carries a batch with at most this many parts and bytes through the next stage itself. It hands a larger one
+/// over, so that the stages work side by side.
+const SMALL_BATCH_PARTS: usize = 8;
+const SMALL_BATCH_BYTES: usize = 128 << 10;
+
+/// Returns whether a batch whose parts have these sizes is small.
+fn is_small_batch(mut sizes: impl Iterator<Item = usize>) -> bool {
+    sizes.by_ref().take(SMALL_BATCH_PARTS).sum::<usize>() <= SMALL_BATCH_BYTES && sizes.next().is_none()
+}

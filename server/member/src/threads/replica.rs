@@ -1,0 +1,433 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The replica's stage. It handles all messages that came since its last turn at once, so they cost one append, and one
+//! message to each peer.
+//!
+//! Owns      the replica and its ticks, and which turns are short enough for a guest.
+//! Holds     1. effects are performed in the order in which the replica gave them;
+//!           2. a guest runs no turn that may read old entries from the disk.
+//! Never     waits for another stage.
+
+use super::{gather::WriteGatherer, is_small_batch};
+use crate::{
+    config::{EndReason, MemberConfig, Observer},
+    peers::Peers,
+    requests::admission::AdmissionQueue,
+    shared::{
+        ClusterState, GuardedStage, Lifecycle, LocalProposal, MemberClock, MemberDisk, RaftStatus,
+        ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage, ThreadQueues,
+    },
+    stages::RequestStage,
+};
+use cairn_core::{
+    EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
+    replica::{
+        Effects, Input, Leadership, Proposal, Replica,
+        message::{MessageKind, PeerEntry, PeerMessage},
+    },
+};
+use cairn_engine::failpoints::{self, failpoint};
+use cairn_scheduler::{
+    inline::run_woken,
+    stage::{NextTurn, Runner, Stage},
+};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+type MemberReplica = Replica<LocalProposal, ReadWaiter>;
+type MemberEffects = Effects<LocalProposal, ReadWaiter>;
+
+/// A member that is at most this many entries behind needs only entries that the log has in memory.
+const RECENT_ENTRIES: u64 = 64;
+
+/// The parts of the member that the replica's stage uses.
+pub(crate) struct ReplicaParts {
+    pub config: Arc<MemberConfig>,
+    pub observer: Arc<dyn Observer>,
+    pub clock: MemberClock,
+    pub raft: Arc<RaftStatus>,
+    pub peers: Arc<Peers>,
+    pub queues: Arc<ThreadQueues>,
+    pub admission: Arc<AdmissionQueue>,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    /// Begins to send a peer the newest checkpoint, and returns at once.
+    pub send_snapshot: Box<dyn Fn(MemberId) + Send>,
+    pub disk: Arc<MemberDisk>,
+}
+
+struct ReplicaStage {
+    parts: ReplicaParts,
+    replica: MemberReplica,
+    tick: Duration,
+    next_tick: Instant,
+    /// The applied index that the replica was told last.
+    applied: u64,
+    /// Messages that left the queue. A guest leaves them here if they are too many.
+    messages: Vec<ReplicaMessage>,
+    gatherer: WriteGatherer,
+    /// Proposals that wait for the next batch: this member's own, and messages with those of other members.
+    proposals: Vec<Proposal<LocalProposal>>,
+    forwarded: Vec<ReplicaInput>,
+    effects: MemberEffects,
+}
+
+/// The messages of one turn, by kind.
+#[derive(Default)]
+struct InputBatch {
+    proposals: Vec<Proposal<LocalProposal>>,
+    reads: Vec<ReadWaiter>,
+    durable: Option<u64>,
+    conf: Vec<ReplicaInput>,
+    /// Messages from peers, and events about them.
+    inputs: Vec<ReplicaInput>,
+    /// The room that messages from peers have in the queue. It is free once the replica has taken them in.
+    permits: Vec<OwnedSemaphorePermit>,
+    snapshots: Vec<(EntryId, oneshot::Sender<bool>)>,
+    progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
+}
+
+pub(crate) fn start(parts: ReplicaParts, replica: MemberReplica) {
+    let queues = parts.queues.clone();
+    let life = parts.life.clone();
+    let tick = Duration::from_millis(parts.config.heartbeat_ms);
+    let next_tick = Instant::now() + tick;
+    let stage = ReplicaStage {
+        parts,
+        replica,
+        tick,
+        next_tick,
+        applied: 0,
+        messages: Vec::new(),
+        gatherer: WriteGatherer::new(Instant::now()),
+        proposals: Vec::new(),
+        forwarded: Vec::new(),
+        effects: Effects::default(),
+    };
+    let stage = GuardedStage { name: "replica", life, stage };
+    queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
+}
+
+impl Stage for ReplicaStage {
+    fn turn(&mut self, runner: Runner) -> NextTurn {
+        let is_open = self.parts.queues.replica.drain(&mut self.messages);
+        if runner == Runner::Guest && !self.is_short_turn() {
+            // The messages stay in `self.messages`, ahead of those that the pool's turn will add.
+            return NextTurn::Now;
+        }
+        let mut batch = sort(&mut self.messages);
+        self.gather(&mut batch);
+        time_batch(&self.parts, &self.replica, &batch, self.next_tick + self.tick);
+        let now_ms = self.parts.clock.now_ms();
+        self.replica.set_time(jiff::Timestamp::now().as_second());
+        self.take_in(now_ms, &mut batch);
+        self.answer_queries(now_ms, batch);
+        // The commit index is published before the state gets the entries up to it.
+        self.publish_status();
+        perform(&self.parts, &mut self.effects);
+        failpoint("raftBeforeAdvance");
+        if !is_open || self.parts.life.is_ended() {
+            self.close();
+            return NextTurn::Never;
+        }
+        let due = self.replica.due_ms().map(|ms| self.parts.clock.instant_at(ms));
+        NextTurn::At(due.into_iter().chain(self.gatherer.deadline()).fold(self.next_tick, Instant::min))
+    }
+}
+
+impl ReplicaStage {
+    /// Returns whether the messages are few and small, and neither this member nor a sender is far behind.
+    fn is_short_turn(&self) -> bool {
+        let last = self.parts.disk.wal.last_index();
+        let is_recent = |index: u64| last <= index + RECENT_ENTRIES;
+        let is_behind = |id| self.replica.progress().any(|(peer, index)| peer == id && !is_recent(index));
+        let size = |message: &ReplicaMessage| match message {
+            ReplicaMessage::Input(Input::Propose(all)) => Some(all.iter().map(|one| one.data.len()).sum()),
+            ReplicaMessage::Input(Input::Read(_) | Input::Durable { .. }) => Some(0),
+            ReplicaMessage::FromPeer { messages, .. } => {
+                let is_short = is_small(messages) && !messages.iter().any(|message| is_behind(message.from));
+                is_short.then(|| messages.iter().map(entry_bytes).sum())
+            }
+            _ => None,
+        };
+        is_recent(self.parts.raft.applied_index.load(Ordering::Relaxed))
+            && is_small_batch(self.messages.iter().map(|message| size(message).unwrap_or(u32::MAX as usize)))
+            // A failpoint may sleep.
+            && !failpoints::any_set()
+    }
+
+    /// Keeps the proposals of a batch back while they should wait, and adds those that have waited enough.
+    fn gather(&mut self, batch: &mut InputBatch) {
+        let now = Instant::now();
+        if self.replica.leadership().leads && self.parts.raft.gathers_writes.load(Ordering::Relaxed) {
+            batch.proposals.iter().for_each(|proposal| self.gatherer.add(now, proposal.data.len()));
+            for input in batch.inputs.extract_if(.., |input| !forwarded_entries(input).is_empty()) {
+                for entry in forwarded_entries(&input) {
+                    self.gatherer.add(now, entry.data.len());
+                }
+                self.forwarded.push(input);
+            }
+        }
+        self.proposals.append(&mut batch.proposals);
+        let must_wait = self.gatherer.should_wait(now);
+        if !must_wait {
+            batch.proposals = std::mem::take(&mut self.proposals);
+            batch.inputs.splice(..0, self.forwarded.drain(..));
+        }
+    }
+
+    /// Gives the replica the inputs of a batch, and a tick if one is due.
+    fn take_in(&mut self, now_ms: u64, batch: &mut InputBatch) {
+        let mut step = |input| self.replica.take_in(now_ms, input, &mut self.effects);
+        if let Some(batch) = batch.durable {
+            failpoint("raftAfterSave");
+            step(Input::Durable { batch });
+        }
+        let index = self.parts.raft.applied_index.load(Ordering::Acquire);
+        if index > self.applied && batch.conf.is_empty() {
+            self.applied = index;
+            step(Input::Applied { index });
+        }
+        for input in batch.conf.drain(..).chain(batch.inputs.drain(..)) {
+            step(input);
+        }
+        batch.permits.clear();
+        if !batch.reads.is_empty() {
+            step(Input::Read(std::mem::take(&mut batch.reads)));
+        }
+        if !batch.proposals.is_empty() {
+            step(Input::Propose(std::mem::take(&mut batch.proposals)));
+        }
+        if Instant::now() >= self.next_tick {
+            step(Input::Tick);
+            if self.parts.disk.detect_hung_write() {
+                step(Input::LogHangs);
+            }
+            self.next_tick = (self.next_tick + self.tick).max(Instant::now());
+        }
+        self.replica.settle(now_ms, &mut self.effects);
+    }
+
+    fn answer_queries(&mut self, now_ms: u64, batch: InputBatch) {
+        for (EntryId { index: LogIndex(index), term: Term(term) }, to) in batch.snapshots {
+            failpoint("raftBeforeApplySnap");
+            self.replica.step(now_ms, Input::SnapshotReceived { index, term }, &mut self.effects);
+            failpoint("raftAfterApplySnap");
+            let must_install = std::mem::take(&mut self.effects.install);
+            // The receiver is gone if the member ends.
+            to.send(must_install).ok();
+        }
+        for to in batch.progress {
+            // The caller may be gone.
+            to.send(self.replica.progress().collect()).ok();
+        }
+    }
+
+    fn publish_status(&mut self) {
+        let parts = &self.parts;
+        let replica = &self.replica;
+        if self.effects.removed {
+            self.effects.removed = false;
+            parts.life.end(EndReason::Removed);
+        }
+        parts.raft.set_committed(replica.committed());
+        let slowest = replica.progress().map(|(_, matched)| matched).min().unwrap_or(u64::MAX);
+        parts.raft.slowest_follower.store(slowest, Ordering::Release);
+        for removed in parts.cluster.removals.durable(LogIndex(replica.durable_commit())) {
+            parts.peers.notify_removed(removed);
+        }
+        parts.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
+    }
+
+    /// Refuses all that waits, and ends the stages that follow.
+    fn close(&mut self) {
+        let queues = &self.parts.queues;
+        // The queue is closed first, so no proposal can come behind the last drain and stay without an answer.
+        queues.replica.close();
+        queues.replica.drain(&mut self.messages);
+        let unseen = self.proposals.drain(..).chain(sort(&mut self.messages).proposals);
+        self.effects.refused.extend(unseen.map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
+        self.replica.drain(&mut self.effects);
+        perform(&self.parts, &mut self.effects);
+        queues.state.close();
+        queues.log.close();
+    }
+}
+
+/// Returns the entries that another member proposes with this input.
+fn forwarded_entries(input: &ReplicaInput) -> &[PeerEntry] {
+    match input {
+        Input::Received(message) if message.kind() == Some(MessageKind::Propose) => &message.entries,
+        _ => &[],
+    }
+}
+
+fn entry_bytes(message: &PeerMessage) -> usize {
+    message.entries.iter().map(|entry| entry.data.len()).sum()
+}
+
+fn is_small(messages: &[PeerMessage]) -> bool {
+    is_small_batch(messages.iter().map(entry_bytes))
+}
+
+fn sort(messages: &mut Vec<ReplicaMessage>) -> InputBatch {
+    let mut sorted = InputBatch::default();
+    for message in messages.drain(..) {
+        match message {
+            ReplicaMessage::Input(Input::Propose(proposals)) => sorted.proposals.extend(proposals),
+            ReplicaMessage::Input(Input::Read(waiters)) => sorted.reads.extend(waiters),
+            ReplicaMessage::Input(Input::Durable { batch }) => {
+                sorted.durable = sorted.durable.max(Some(batch))
+            }
+            ReplicaMessage::Input(applied @ Input::ConfApplied { .. }) => sorted.conf.push(applied),
+            ReplicaMessage::Input(other) => sorted.inputs.push(other),
+            ReplicaMessage::FromPeer { messages, permit } => {
+                sorted.inputs.extend(messages.into_iter().map(|m| Input::Received(Box::new(m))));
+                sorted.permits.push(permit);
+            }
+            ReplicaMessage::CheckSnapshot { last, to } => sorted.snapshots.push((last, to)),
+            ReplicaMessage::GetProgress(to) => sorted.progress.push(to),
+        }
+    }
+    sorted
+}
+
+/// Ends the wait of proposals in the queue. Reports a leader's heartbeats as late if the turn begins after `late`.
+fn time_batch(parts: &ReplicaParts, replica: &MemberReplica, sorted: &InputBatch, late: Instant) {
+    let now = Instant::now();
+    for stopwatch in sorted.proposals.iter().filter_map(|proposal| proposal.carried.answer.stopwatch()) {
+        stopwatch.enter(RequestStage::Raft, now);
+    }
+    if now > late {
+        parts.observer.heartbeats_late(replica.progress().skip(1).count());
+    }
+}
+
+fn time_commits(parts: &ReplicaParts, effects: &MemberEffects) {
+    let syncs = parts.raft.syncs.lock();
+    let now = Instant::now();
+    for committed in &effects.committed {
+        if let Some(stopwatch) = committed.carried.as_ref().and_then(|context| context.answer.stopwatch()) {
+            stopwatch.committed(committed.entry.index, &syncs, now);
+        }
+    }
+}
+
+/// Notes when an election should be over, if it began while this member still had a leader. A hand-over makes such
+/// an election. A member that is cut off loses its leader within the same term.
+fn time_election(parts: &ReplicaParts, now: Leadership) {
+    let raft = &parts.raft;
+    if now.leader == 0 && raft.leader.load(Ordering::Relaxed) != 0 {
+        let is_election = now.term > raft.term.load(Ordering::Relaxed);
+        let due_ms = if is_election { parts.clock.now_ms() + parts.config.election_ms } else { 0 };
+        raft.election_due_ms.store(due_ms, Ordering::Release);
+    }
+}
+
+fn perform(parts: &ReplicaParts, effects: &mut MemberEffects) {
+    if let Some(reason) = effects.failed.take() {
+        parts.life.fail(reason);
+    }
+    // The sync is requested first, so that it runs while the peers receive the same entries.
+    if effects.sync {
+        effects.sync = false;
+        failpoint("raftBeforeSave");
+        parts.queues.log.extend([()]);
+    }
+    let is_direct = !effects.messages.is_empty() && is_small(&effects.messages);
+    let mut pass_on = || {
+        send_to_peers(parts, effects);
+        send_to_state(parts, effects);
+    };
+    // A turn may write to the sockets of peers. It never polls a client's connection, whose work may be long.
+    if is_direct {
+        run_woken(pass_on)
+    } else {
+        pass_on()
+    }
+    respond(parts, effects);
+}
+
+fn send_to_peers(parts: &ReplicaParts, effects: &mut MemberEffects) {
+    if !effects.messages.is_empty() {
+        if failpoints::ON {
+            let leads = parts.raft.leads.load(Ordering::Acquire);
+            failpoint(if leads { "raftBeforeLeaderSend" } else { "raftBeforeFollowerSend" });
+        }
+        let not_sent = parts.peers.dispatch(effects.messages.drain(..));
+        parts.queues.replica.extend(not_sent);
+    }
+    for peer in effects.snapshots.drain(..) {
+        (parts.send_snapshot)(MemberId(peer));
+    }
+    for (from, reason) in effects.misbehaved.drain(..) {
+        parts.peers.accuse(MemberId(from), reason);
+    }
+}
+
+fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
+    let raft = &parts.raft;
+    // It compares with the old term and leader, so it comes first.
+    time_election(parts, leadership);
+    let term_before = raft.term.swap(leadership.term, Ordering::AcqRel);
+    assert!(term_before <= leadership.term, "the term goes back: {term_before} to {}", leadership.term);
+    let leader_before = raft.leader.swap(leadership.leader, Ordering::AcqRel);
+    let has_leader = leadership.leader != 0;
+    if has_leader && leadership.leader != leader_before {
+        *raft.elected.lock() = Some(Instant::now());
+        raft.leader_changes.fetch_add(1, Ordering::Relaxed);
+    }
+    parts.life.led.send_if_modified(|led| {
+        let is_first_leader = has_leader && !*led;
+        *led |= has_leader;
+        is_first_leader
+    });
+    raft.leads.store(leadership.leads, Ordering::Release);
+    // Reads without a round must end at once. Only the state's stage lets them begin.
+    if !(leadership.leads && leadership.alone) {
+        raft.reads_alone.store(false, Ordering::Release);
+    }
+}
+
+fn send_to_state(parts: &ReplicaParts, effects: &mut MemberEffects) {
+    let mut messages = Vec::new();
+    if let Some(leadership) = effects.leadership.take() {
+        publish_leadership(parts, leadership);
+        messages.push(StateMessage::Leadership(leadership));
+    }
+    if !effects.committed.is_empty() {
+        time_commits(parts, effects);
+        messages.push(StateMessage::Committed(std::mem::take(&mut effects.committed)));
+    }
+    // The other reads stay in `effects`, and `respond` answers them without a turn of the state.
+    let readable = parts.raft.readable_index.load(Ordering::Acquire);
+    let early = effects.reads.extract_if(.., |(index, _)| *index > readable);
+    messages.extend(early.map(|(index, waiters)| StateMessage::Reads(LogIndex(index), waiters)));
+    if !messages.is_empty() {
+        parts.queues.state.extend(messages);
+    }
+}
+
+/// Answers the reads that need not wait for the state, and all that the replica has refused.
+fn respond(parts: &ReplicaParts, effects: &mut MemberEffects) {
+    for waiter in effects.reads.drain(..).flat_map(|(_, waiters)| waiters) {
+        // The caller may be gone.
+        waiter.send(Ok(())).ok();
+    }
+    let failed = effects.refused.len() as u64;
+    let slow = std::mem::take(&mut effects.slow_reads);
+    parts.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
+    parts.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
+    for (context, error) in effects.refused.drain(..) {
+        if let ReplyTo::Client { to, permit, .. } = context.answer {
+            parts.admission.release(permit);
+            // The caller may be gone.
+            to.send(Err(error)).ok();
+        }
+    }
+    for (waiter, error) in effects.refused_reads.drain(..) {
+        waiter.send(Err(error)).ok();
+    }
+}

@@ -1,0 +1,185 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The scrub, which reads a member's store in the background to find damage.
+//!
+//! Owns      the position and the pace of the scrub, and the request for the alarm.
+//! Holds     1. in any second the scrub reads no more than its rate and the steps that it owes;
+//!           2. damage is logged and counted. If the other members can do without this one, it ends and gets a new
+//!              store from a peer. If they cannot, it raises CORRUPT for itself, again after each pass that finds
+//!              damage;
+//!           3. damage that it finds at the start waits for the connections to the peers, because the alarm would stop
+//!              the writes of the whole cluster;
+//!           4. a page that the disk refuses to read waits for the peers without a limit. It gives no client a wrong
+//!              value, so the failed disk of one member never stops the writes of a majority;
+//!           5. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
+//!              reaches the end of a store of any size, however often it restarts.
+//! Never     ends a member that is alone: its clients may never read the damaged part.
+
+use crate::{
+    config::EndReason,
+    disk::scrub_position::ScrubPositionFile,
+    shared::{ReplyTo, SharedState},
+};
+use cairn_core::Command;
+use cairn_engine::{
+    Damage, Error, Scrub,
+    io::{Budget, Pacer},
+};
+use cairn_proto::etcdserverpb as pb;
+use tracing::error;
+
+/// A pass begins at least this long after the previous one began.
+const PASS_EVERY_MS: u64 = 3_600_000;
+/// Steps in a second, if the thread looks for work that often.
+const STEPS_S: u64 = 10;
+/// A step that is late makes up for at most this many, because checkpoints keep the thread busy for long.
+const STEPS_OWED_MAX: u64 = 8;
+const STEP_BYTES_MAX: u64 = 16 << 20;
+/// A pass that lasts this long saves its position, and again after each such time.
+const SAVE_EVERY_MS: u64 = 2_000;
+/// How long the scrub waits for the alarm before it asks for it again.
+const ALARM_EVERY_MS: u64 = 5_000;
+/// Most bytes of a key in a line of the log.
+const LOGGED_KEY_BYTES_MAX: usize = 128;
+
+pub(super) struct Scrubber {
+    pacer: Pacer,
+    step_bytes: u64,
+    scrub: Scrub,
+    position_file: ScrubPositionFile,
+    saved_ms: u64,
+    /// An earlier process began this pass.
+    is_resumed: bool,
+    /// When the next step is due. `began_ms` is when the pass began.
+    due_ms: u64,
+    began_ms: u64,
+    /// Damage that a peer's store would repair.
+    repairable: Option<Error>,
+    /// Until this time, wrong bytes may wait for the peers.
+    peers_due_ms: u64,
+    alarm_wanted: bool,
+    alarm_proposed_ms: Option<u64>,
+}
+
+impl Scrubber {
+    /// Returns `None` at a rate of 0.
+    pub(super) fn new(shared: &SharedState) -> Option<Scrubber> {
+        let bytes_s = shared.config.scrub_bytes_s;
+        if bytes_s == 0 {
+            return None;
+        }
+        let now_ms = shared.now_ms();
+        let position_file =
+            ScrubPositionFile::new(shared.config.options.vfs.clone(), &shared.disk.dir.member);
+        let resumed = position_file.load(&shared.disk.db);
+        let step = (bytes_s / STEPS_S).clamp(1, STEP_BYTES_MAX);
+        Some(Scrubber {
+            pacer: Pacer::new(bytes_s, step * STEPS_OWED_MAX, now_ms),
+            step_bytes: step,
+            is_resumed: resumed.is_some(),
+            scrub: resumed.unwrap_or_default(),
+            position_file,
+            saved_ms: now_ms,
+            due_ms: now_ms,
+            began_ms: now_ms,
+            repairable: None,
+            peers_due_ms: now_ms + shared.config.peer_timeouts().silence().as_millis() as u64,
+            alarm_wanted: false,
+            alarm_proposed_ms: None,
+        })
+    }
+
+    /// Does one step if it is due.
+    pub(super) fn work(&mut self, shared: &SharedState) {
+        let now_ms = shared.now_ms();
+        if now_ms >= self.due_ms {
+            self.step(shared, now_ms);
+        }
+        self.repair(shared, now_ms);
+        self.raise(shared, now_ms);
+    }
+
+    fn step(&mut self, shared: &SharedState, now_ms: u64) {
+        let steps = (((now_ms - self.due_ms) * STEPS_S).div_ceil(1000)).clamp(1, STEPS_OWED_MAX);
+        let budget = Budget::bytes((steps * self.step_bytes).min(STEP_BYTES_MAX));
+        let step = shared.disk.db.scrub(&mut self.scrub, budget);
+        self.due_ms = now_ms + self.pacer.take(step.bytes, now_ms);
+        if step.pass_ended {
+            let period_ms = if self.is_resumed { 0 } else { PASS_EVERY_MS };
+            self.is_resumed = false;
+            self.began_ms = self.due_ms.max(self.began_ms + period_ms);
+            self.due_ms = self.began_ms;
+        }
+        if step.pass_ended || now_ms >= self.saved_ms.max(self.began_ms) + SAVE_EVERY_MS {
+            self.position_file.save(&self.scrub);
+            self.saved_ms = now_ms;
+        }
+        for damage in &step.damage {
+            log_damage(damage);
+            self.record_damage(&damage.error);
+        }
+        shared.observer.scrubbed(&step);
+    }
+
+    fn record_damage(&mut self, error: &Error) {
+        if error.is_corrupt() {
+            // Wrong bytes replace an unreadable page, because they may need the alarm.
+            self.repairable = Some(error.clone());
+        } else if matches!(error, Error::Io(_)) {
+            self.repairable.get_or_insert_with(|| error.clone());
+        }
+        // Any other error reports a write that has failed. The next checkpoint ends the member for it.
+    }
+
+    /// Ends the member for a repair if the others can do without it, and otherwise wants the alarm.
+    fn repair(&mut self, shared: &SharedState, now_ms: u64) {
+        let Some(error) = self.repairable.take() else { return };
+        if shared.cluster.has_quorum_without_self() {
+            shared.life.end(EndReason::Damaged(error.into()));
+            return;
+        }
+        let may_wait = !error.is_corrupt() || now_ms < self.peers_due_ms;
+        if may_wait && are_others_a_majority(shared) {
+            self.repairable = Some(error);
+        } else {
+            self.alarm_wanted = true;
+        }
+    }
+
+    /// Asks for the alarm until it is on, because a proposal may get lost.
+    fn raise(&mut self, shared: &SharedState, now_ms: u64) {
+        if !self.alarm_wanted {
+            return;
+        }
+        if shared.cluster.view().alarms.is_on(shared.member_id.0, pb::AlarmType::Corrupt) {
+            self.alarm_wanted = false;
+            self.alarm_proposed_ms = None;
+        } else if self.alarm_proposed_ms.is_none_or(|proposed_ms| now_ms >= proposed_ms + ALARM_EVERY_MS) {
+            self.alarm_proposed_ms = Some(now_ms);
+            let alarm = pb::AlarmRequest {
+                action: pb::alarm_request::AlarmAction::Activate as i32,
+                member_id: shared.member_id.0,
+                alarm: pb::AlarmType::Corrupt as i32,
+            };
+            shared.proposer.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
+        }
+    }
+}
+
+/// Returns whether the other voters are a majority of all voters, connected or not.
+fn are_others_a_majority(shared: &SharedState) -> bool {
+    let voters = shared.cluster.view().members.voters_and_learners().0;
+    let others = voters.iter().filter(|id| **id != shared.member_id.0);
+    others.count() > voters.len() / 2
+}
+
+fn log_damage(damage: &Damage) {
+    let printed = |key: &[u8]| key[..key.len().min(LOGGED_KEY_BYTES_MAX)].escape_ascii().to_string();
+    let keys = damage.keys.as_ref();
+    error!(
+        error = %damage.error,
+        tree = keys.map(|(tree, _)| *tree),
+        "from-key" = keys.map(|(_, keys)| printed(&keys.low)),
+        "to-key" = keys.map(|(_, keys)| keys.high.as_deref().map_or_else(String::new, printed)),
+        "the scrub found damage"
+    );
+}
