@@ -51,10 +51,14 @@ pub fn console(
     text::escaped(out)
 }
 
-/// Returns `directory/file.rs:line`.
+/// Returns `directory/file.rs:line`. For a file at the top of a crate, that is the crate's directory and not `src`.
 pub fn caller(path: &str, line: u32) -> String {
-    let from = path.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
-    format!("{}:{line}", &path[from..])
+    let mut parts = path.rsplit('/');
+    let file = parts.next().unwrap_or_default();
+    match parts.find(|directory| *directory != "src") {
+        Some(directory) => format!("{directory}/{file}:{line}"),
+        None => format!("{path}:{line}"),
+    }
 }
 
 /// Formats a time as `2024-03-05T11:22:33.123456Z`.
@@ -120,5 +124,7 @@ mod tests {
         let (path, line) = text.split_once(':').expect("a colon");
         assert_eq!(path, "log/line.rs");
         assert!(line.parse::<u32>().is_ok());
+        assert_eq!(caller("server/member/src/open.rs", 7), "member/open.rs:7");
+        assert_eq!(caller("src/main.rs", 7), "src/main.rs:7");
     }
 }
