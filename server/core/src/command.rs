@@ -259,6 +259,9 @@ impl Command {
         if let Some(command) = AuthCommand::take(&mut r) {
             return Ok((Command::Auth(Box::new(command)), by));
         }
+        if let Some(command) = Command::decode_extension(&r, &bytes)? {
+            return Ok((command, by));
+        }
         let pb::InternalRaftRequest {
             put,
             delete_range,
@@ -273,25 +276,6 @@ impl Command {
             downgrade_info_set,
             ..
         } = r;
-        if lease_revoke.is_some() {
-            let RevokeEntry { id, granted_index } =
-                ExtendedRequest::decode(bytes.clone())?.revoke.unwrap_or_default();
-            if granted_index != 0 {
-                return Ok((Command::LeaseEnd { id, granted_index }, by));
-            }
-        } else if compaction.is_some() {
-            let CompactionEntry { skip, .. } =
-                ExtendedRequest::decode(bytes.clone())?.compaction.unwrap_or_default();
-            if skip != 0 {
-                return Ok((Command::Skip { by: skip }, by));
-            }
-        } else if alarm.is_some() {
-            let AlarmEntry { ends_with_space, member_id, .. } =
-                ExtendedRequest::decode(bytes.clone())?.alarm.unwrap_or_default();
-            if ends_with_space {
-                return Ok((Command::NoRoom { member_id }, by));
-            }
-        }
         let known = None
             .or(put.map(Command::Put))
             .or(delete_range.map(Command::DeleteRange))
@@ -314,6 +298,26 @@ impl Command {
             },
         };
         Ok((command, by))
+    }
+
+    /// Returns the command if it is one of etcd's requests with a field that only Cairn has. `bytes` are those of `r`.
+    fn decode_extension(r: &pb::InternalRaftRequest, bytes: &Bytes) -> Result<Option<Command>, BadCommand> {
+        if r.lease_revoke.is_some() {
+            let RevokeEntry { id, granted_index } =
+                ExtendedRequest::decode(bytes.clone())?.revoke.unwrap_or_default();
+            return Ok((granted_index != 0).then_some(Command::LeaseEnd { id, granted_index }));
+        }
+        if r.compaction.is_some() {
+            let CompactionEntry { skip, .. } =
+                ExtendedRequest::decode(bytes.clone())?.compaction.unwrap_or_default();
+            return Ok((skip != 0).then_some(Command::Skip { by: skip }));
+        }
+        if r.alarm.is_some() {
+            let AlarmEntry { ends_with_space, member_id, .. } =
+                ExtendedRequest::decode(bytes.clone())?.alarm.unwrap_or_default();
+            return Ok(ends_with_space.then_some(Command::NoRoom { member_id }));
+        }
+        Ok(None)
     }
 }
 
