@@ -9,8 +9,14 @@ use regex::Regex;
 /// The first module imports the second.
 type Imports = BTreeSet<(String, String)>;
 
-const CRATES: [&str; 5] =
-    ["server/src/", "server/core/src/", "engine/mvcc/src/", "engine/src/", "benches/rivals/src/"];
+const CRATES: [&str; 6] = [
+    "server/src/",
+    "server/host/src/",
+    "server/core/src/",
+    "engine/mvcc/src/",
+    "engine/src/",
+    "benches/rivals/src/",
+];
 
 /// Returns a source without its comments and its tests.
 fn code_of(source: &str) -> String {

@@ -2,7 +2,7 @@
 //! The checks of certificates that the daemon and the tools share.
 //!
 //! Owns      which chains are trusted, which keys can be used, and the reasons in Go's words.
-//! Holds     a chain gets the verdict of Go's `crypto/x509`. The tests in `server/src/security/tls/table.rs` list the
+//! Holds     a chain gets the verdict of Go's `crypto/x509`. The tests in `server/host/src/security/tls/table.rs` list the
 //!           exceptions.
 //! Never     reads a file, opens a socket, or knows a flag.
 
