@@ -412,7 +412,7 @@ impl Member {
     }
 
     /// Pretends that there is no leader. A member that is alone never loses its own.
-    #[cfg(test)]
+    #[cfg(feature = "test-support")]
     pub fn forget_leader(&self) {
         self.shared().raft.leader.store(0, Ordering::Relaxed);
     }

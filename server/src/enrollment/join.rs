@@ -347,7 +347,7 @@ fn check_chain(chain: &[CertificateDer<'_>], token: &JoinToken) -> Result<(), Jo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::pki::tests::founded;
+    use crate::security::pki::test_support::founded;
 
     #[test]
     fn only_a_member_of_the_pinned_authority_gets_the_token() {

@@ -213,6 +213,7 @@ mod tests {
             let features = features_of(program, "normal,features");
             assert!(!features.contains("mutants") && !features.contains("sim"), "{program}: {features}");
             assert!(!features.contains("feature \"next\""), "{program}: {features}");
+            assert!(!features.contains("test-support"), "{program}: {features}");
         }
     }
 

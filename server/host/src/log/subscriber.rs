@@ -44,8 +44,8 @@ impl Log {
     }
 
     /// Makes this log the target of the current thread's events, until the guard is dropped.
-    #[cfg(test)]
-    pub(crate) fn install_on_thread(&self) -> tracing::subscriber::DefaultGuard {
+    #[cfg(any(test, feature = "test-support"))]
+    pub fn install_on_thread(&self) -> tracing::subscriber::DefaultGuard {
         // With only one subscriber, `tracing` caches for all threads what the current thread's subscriber wants.
         static SECOND: OnceLock<tracing::Dispatch> = OnceLock::new();
         SECOND.get_or_init(|| tracing::subscriber::NoSubscriber::new().into());

@@ -153,8 +153,8 @@ impl PkiDir {
     }
 }
 
-#[cfg(test)]
-pub mod tests {
+#[cfg(any(test, feature = "test-support"))]
+pub mod test_support {
     use super::*;
 
     pub fn founded() -> (tempfile::TempDir, PkiDir) {

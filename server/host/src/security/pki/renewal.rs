@@ -242,7 +242,7 @@ fn is_fresh(left_s: i64, ttl_s: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::founded, *};
+    use super::{super::test_support::founded, *};
 
     #[test]
     fn a_certificate_is_due_after_a_third_of_its_time_and_after_a_jump_of_the_clock() {

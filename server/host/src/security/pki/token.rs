@@ -244,7 +244,7 @@ impl PkiDir {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::founded, *};
+    use super::{super::test_support::founded, *};
 
     const TTL: Duration = Duration::from_secs(900);
 

@@ -18,7 +18,7 @@ mod streams;
 mod tests;
 
 pub use adapter::adapt;
-#[cfg(test)]
+#[cfg(any(test, feature = "test-support"))]
 pub use flow::STREAM_BYTES;
 
 use super::{
