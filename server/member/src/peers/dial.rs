@@ -274,8 +274,11 @@ async fn stream_messages(
         let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
         Ok::<_, DialError>((connection, responses, welcome.protocol))
     };
-    let (connection, mut responses, protocol) =
-        timeout(timeouts.handshake(), opening).await.unwrap_or(Err(DialError::Late))?;
+    let (connection, mut responses, protocol) = tokio::select! {
+        opened = timeout(timeouts.handshake(), opening) => opened.unwrap_or(Err(DialError::Late))?,
+        // A member that starts knows the URLs of its last checkpoint. An address that was given up may stay silent.
+        () = peer.wait_until_left(url) => return Err(DialError::Late),
+    };
     let outbox = peer.outbox(lane);
     outbox.set_open(true);
     if lane == Lane::Urgent {

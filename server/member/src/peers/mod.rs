@@ -222,6 +222,7 @@ struct Peer {
     urls: Mutex<Vec<String>>,
     /// Where the peer says that it has moved to, by a change that is not applied here.
     moved_to: Mutex<Vec<String>>,
+    urls_changed: Notify,
     data: PeerOutbox,
     urgent: PeerOutbox,
     /// The last measured round trip, or zero.
@@ -231,11 +232,38 @@ struct Peer {
 }
 
 impl Peer {
+    fn new(id: MemberId, urls: Vec<String>, counters: Arc<PeerCounters>) -> Peer {
+        Peer {
+            id,
+            urls: Mutex::new(urls),
+            moved_to: Mutex::default(),
+            urls_changed: Notify::new(),
+            data: PeerOutbox::default(),
+            urgent: PeerOutbox::default(),
+            round_trip: Mutex::default(),
+            counters,
+            tasks: Mutex::default(),
+        }
+    }
+
     fn set_urls(&self, urls: Vec<String>) {
         let mut own = self.urls.lock();
         if *own != urls {
             *own = urls;
             self.moved_to.lock().clear();
+            self.urls_changed.notify_waiters();
+        }
+    }
+
+    /// Returns once a change of the membership has taken `url` from the peer.
+    async fn wait_until_left(&self, url: &str) {
+        loop {
+            // The future is made before the check, so a change between the two still wakes it.
+            let changed = self.urls_changed.notified();
+            if !self.urls_to_dial().iter().any(|own| own == url) {
+                return;
+            }
+            changed.await;
         }
     }
 
@@ -351,16 +379,7 @@ impl Peers {
 
     fn start(&self, shared: &Arc<SharedState>, id: u64, urls: Vec<String>) -> Arc<Peer> {
         let counters = self.counters.lock().entry(id).or_default().clone();
-        let peer = Arc::new(Peer {
-            id: MemberId(id),
-            urls: Mutex::new(urls),
-            moved_to: Mutex::default(),
-            data: PeerOutbox::default(),
-            urgent: PeerOutbox::default(),
-            round_trip: Mutex::default(),
-            counters,
-            tasks: Mutex::default(),
-        });
+        let peer = Arc::new(Peer::new(MemberId(id), urls, counters));
         let tasks = [Lane::Data, Lane::Urgent]
             .map(|lane| self.runtime.spawn(InlineTask::new(dial::run(shared.clone(), peer.clone(), lane))));
         peer.tasks.lock().extend(tasks);
@@ -525,9 +544,22 @@ fn log_rejection(rejections: &RejectionCounter, message: &str, from: Option<Memb
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt as _;
 
     fn message(bytes: usize) -> PeerMessage {
         PeerMessage { context: vec![1; bytes].into(), ..Default::default() }
+    }
+
+    #[test]
+    fn a_dial_is_given_up_only_when_the_peer_has_left_its_url() {
+        let urls = |names: &[&str]| Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
+        let peer = Peer::new(MemberId(1), urls(&["old"]), Arc::default());
+        let mut left = std::pin::pin!(peer.wait_until_left("old"));
+        assert_eq!(left.as_mut().now_or_never(), None);
+        peer.set_urls(urls(&["old", "new"]));
+        assert_eq!(left.as_mut().now_or_never(), None);
+        peer.set_urls(urls(&["new"]));
+        assert_eq!(left.now_or_never(), Some(()));
     }
 
     #[tokio::test]
