@@ -271,6 +271,7 @@ impl ApiState {
     /// Lets requests reach the member, which is now ready.
     pub fn open(&self, member: Member) {
         assert!(self.member.set(member).is_ok(), "a member becomes ready once");
+        self.insight.note_ready();
         self.set_unhealthy(UnhealthyReason::Starting, false);
     }
 

@@ -26,7 +26,10 @@ use crate::{
 };
 use cairn_insight::{CertificateEnd, MemberFacts, message};
 use parking_lot::Mutex;
-use std::sync::{Arc, OnceLock};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 pub(crate) struct Insight {
     pub load: LoadTracker,
@@ -35,6 +38,7 @@ pub(crate) struct Insight {
     pub clients: clients::ClientCertificates,
     /// `None` without `--pki-dir`. Otherwise the error of the last renewal, which is empty after a success.
     renewal_error: Mutex<Option<String>>,
+    serves_clients: AtomicBool,
     audit: OnceLock<Arc<AuditLog>>,
     history: history::SampleHistory,
     metrics: Arc<Metrics>,
@@ -52,6 +56,7 @@ impl Insight {
             latency: Default::default(),
             clients: Default::default(),
             renewal_error: Mutex::default(),
+            serves_clients: AtomicBool::new(false),
             audit: audit.map_or_else(OnceLock::new, OnceLock::from),
             history: Default::default(),
             metrics,
@@ -67,6 +72,10 @@ impl Insight {
 
     pub fn set_audit(&self, audit: Arc<AuditLog>) {
         assert!(self.audit.set(audit).is_ok(), "a process has one audit log");
+    }
+
+    pub fn note_ready(&self) {
+        self.serves_clients.store(true, Relaxed);
     }
 
     pub fn note_renewal(&self, error: Option<String>) {
@@ -93,6 +102,7 @@ impl Insight {
         let renewal_error = self.renewal_error.lock().clone();
         facts.renews_certificates = renewal_error.is_some();
         facts.renewal_error = printable(renewal_error.unwrap_or_default());
+        facts.is_starting = !self.serves_clients.load(Relaxed);
         facts.client_certificates = self.clients.list();
         facts.unconnected_ids = self.history.unconnected(member).iter().map(MemberId::to_string).collect();
         facts.certificates = self.certified.iter().flat_map(|role| self.certificate_ends(*role)).collect();

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Findings about members: the quorum, absence, links, lag, elections and clocks.
+//! Findings about members: the quorum, absence, links, starts, lag, elections and clocks.
 //!
 //! Owns      their limits and their words.
 //! Never     looks at a disk or a client.
@@ -135,6 +135,19 @@ pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
         Some(finding.then(format!(
             "If the lag does not shrink, check the disk of {name} and its link to the leader."
         )))
+    })
+}
+
+/// Finds members that follow the leader closely, and still serve no clients. Other findings explain the rest.
+pub(super) fn starting(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
+    let follows = |member: &&MemberFacts| {
+        facts.leader().is_some() && !member.leader_id.is_empty() && member.lag_entries <= LAG_ENTRIES_MAX
+    };
+    facts.members.iter().filter(|member| member.is_starting).filter(follows).map(|member| {
+        let name = &member.name;
+        Finding::new("member-starting", Severity::Warning, format!("{name} does not serve clients yet."))
+            .measured(format!("it has run for {}", span(member.uptime_s as f64 * 1000.0)))
+            .then(format!("Ask again in a few seconds. If that lasts, read the log of {name}."))
     })
 }
 

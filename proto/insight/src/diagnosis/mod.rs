@@ -119,6 +119,7 @@ impl Diagnosis {
         findings.extend(storage::no_backup(facts));
         findings.extend(clients::flood(facts, is_held_up));
         findings.extend(members::lagging(facts));
+        findings.extend(members::starting(facts));
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));
         findings.extend(facts.members.iter().filter_map(clients::dropped_audit_lines));

@@ -51,6 +51,16 @@ fn a_missing_learner_costs_no_quorum() {
 }
 
 #[test]
+fn a_cluster_is_not_healthy_while_a_member_that_follows_the_leader_serves_no_clients() {
+    assert_eq!(ids(|facts| facts.members[2].is_starting = true), ["member-starting"]);
+    let without_leader = |facts: &mut ClusterFacts| {
+        facts.members[2].is_starting = true;
+        facts.members[2].leader_id.clear();
+    };
+    assert_eq!(ids(without_leader), ["member-lags"]);
+}
+
+#[test]
 fn the_alarm_nospace_is_blamed_on_what_has_raised_it() {
     let alarmed = |store: StoreFacts, wanted_bytes| {
         ids(|facts| {
