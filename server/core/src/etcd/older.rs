@@ -46,9 +46,12 @@ pub fn convert(source: impl ReadAt, version: Version, out: &mut dyn Write) -> Re
                     (META, STORAGE_VERSION) | (CLUSTER, CLUSTER_VERSION) if is_newer(value) => {
                         pairs.pair(key, version.to_string().as_bytes())?;
                     }
-                    (LEASE, _) if let Ok(LeaseRecord { id, ttl_s, .. }) = LeaseRecord::decode(value) => {
-                        pairs.pair(key, &LeaseRecord::with_whole_ttl(id, ttl_s).encode_to_vec())?;
-                    }
+                    (LEASE, _) => match LeaseRecord::decode(value) {
+                        Ok(LeaseRecord { id, ttl_s, .. }) => {
+                            pairs.pair(key, &LeaseRecord::with_whole_ttl(id, ttl_s).encode_to_vec())?;
+                        }
+                        Err(_) => pairs.pair(key, value)?,
+                    },
                     _ => pairs.pair(key, value)?,
                 }
             }

@@ -70,7 +70,8 @@ impl<W, R> Replica<W, R> {
         // nothing from that, so this member keeps reporting.
         let fits = self.announcing && raft.raft_log.match_term(message.index, message.log_term);
         let committed = raft.raft_log.committed;
-        let accepted = (!message.reject).then_some(message.index);
+        let is_accepted = !message.reject;
+        let index = message.index;
         // An error means that the message is outdated. Raft sends another.
         self.node.step(message.into_raft(kind)).ok();
         if kind == MessageKind::Append {
@@ -87,7 +88,7 @@ impl<W, R> Replica<W, R> {
         match kind {
             MessageKind::Append if followed && fits => self.announcing = false,
             MessageKind::Heartbeat if followed && self.announcing => self.announce(from, effects),
-            MessageKind::AppendResponse if from_follower && let Some(index) = accepted => {
+            MessageKind::AppendResponse if from_follower && is_accepted => {
                 self.on_acknowledgement(from, index);
             }
             MessageKind::HeartbeatResponse if from_follower => self.on_heartbeat_response(from),
