@@ -4,7 +4,9 @@
 //! Owns      the bounds for a member alone, a leader and a follower.
 //! Holds     1. the logs are in memory, so no sync adds a wake-up;
 //!           2. a timer, a contended lock or a busy machine adds wake-ups to some puts, and a hand-over adds them to
-//!              all. So the 20th percentile of many puts counts.
+//!              all. So the 20th percentile of many puts counts;
+//!           3. the members run under `SCHED_BATCH`, so a thread that wakes another keeps its core. On a busy machine
+//!              the woken thread would take that core, find the work half done, and sleep once more in every put.
 //! Never     judges a time.
 
 use cairn_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
@@ -49,7 +51,9 @@ async fn start(count: usize) -> Option<(Vec<Server>, TempDir)> {
     };
     let member = |number| {
         let program = Program::cairn().arg(format!("--wal-dir={}/{number}", logs.path().display()));
-        Server::idle(TIMERS.into_iter().fold(program, Program::arg))
+        let program = TIMERS.into_iter().fold(program, Program::arg);
+        let within = ["chrt", "--batch", "0"].map(String::from).to_vec();
+        Server::idle_within(program, "127.0.0.1".to_owned(), within)
     };
     let mut members: Vec<Server> = (0..count).map(member).collect();
     Server::found_cluster(&mut members).await;
