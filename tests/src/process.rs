@@ -153,12 +153,15 @@ pub fn url_flags(client: &str, peer: &str, listen_peer: &str) -> [String; 4] {
 /// Returns a free port that no other test of this process gets. It lies below the range for outgoing connections, so
 /// a killed server finds its own ports free again.
 pub fn free_port() -> u16 {
-    const PORTS: std::ops::Range<u16> = 10_000..32_000;
+    // `cargo xtask test` runs two programs at a time, and marks one. Neither knows which ports the other has taken.
+    let is_second = std::env::var_os("CAIRN_SECOND_LANE").is_some();
+    let ports = if is_second { 21_000..32_000 } else { 10_000..21_000 };
     // Members of one cluster get their ports before any of them runs, so remember the taken ones.
     static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let is_new = |port: &u16| TAKEN.lock().insert(*port);
     let is_free = |port: &u16| is_new(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    std::iter::repeat_with(|| rand::rng().random_range(PORTS)).find(is_free).expect("an endless iterator")
+    let mut candidates = std::iter::repeat_with(|| rand::rng().random_range(ports.clone()));
+    candidates.find(is_free).expect("an endless iterator")
 }
 
 /// Returns the resident memory of a process that belongs to no file, in bytes.

@@ -2,13 +2,15 @@
 //! `cargo xtask test`: runs every check of the repository, and prints one line that sums them up.
 //!
 //! Owns      the list of parts, and when each runs. Tests of servers mostly wait, so the parts that only compute
-//!           run at the same time with a low priority, and so does the build of the release daemon.
+//!           run at the same time with a low priority, and so does the build of the release daemon. The process
+//!           tests that wait most run beside the others.
 //! Holds     all parts run, even after one has failed, unless a tool is missing or the code does not compile.
 //! Never     runs the large numbers: `full` does.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -52,7 +54,7 @@ const PARTS: &[Part] = &[
     Part { name: "python",  lane: Lane::First,      minutes: 0, work: PartWork::Check(python) },
     Part { name: "unit",    lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
     Part { name: "daemon",  lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
-    Part { name: "process", lane: Lane::Foreground, minutes: 17, work: PartWork::Tests },
+    Part { name: "process", lane: Lane::Foreground, minutes: 15, work: PartWork::Tests },
     Part { name: "fuzz",    lane: Lane::Background, minutes: 2, work: PartWork::Tests },
     Part { name: "loom",    lane: Lane::Background, minutes: 1, work: PartWork::Cargo(loom) },
     Part { name: "lint",    lane: Lane::Background, minutes: 2, work: PartWork::Cargo(lint) },
@@ -63,6 +65,20 @@ const PARTS: &[Part] = &[
 
 /// The parts of `cargo xtask test quick`.
 const QUICK: [&str; 4] = ["licence", "fmt", "unit", "lint"];
+/// The programs of the part `process` that compute for under a third of their time. They run beside the others.
+const SECOND_LANE: [&str; 11] = [
+    "backups",
+    "distant",
+    "drills",
+    "insight",
+    "moving",
+    "partitions",
+    "roles",
+    "scripts",
+    "streams",
+    "tour",
+    "watches",
+];
 /// The lowest priority of a thread.
 const NICEST: i32 = 19;
 
@@ -213,31 +229,60 @@ impl TestRun {
         Ok((part.name, begin.elapsed(), result))
     }
 
-    fn tests(&self, part: &Part, daemons: &Variables, announce: impl Fn(&str)) -> Outcome<CheckResult> {
+    fn tests(
+        &self,
+        part: &Part,
+        daemons: &Variables,
+        announce: impl Fn(&str) + Sync,
+    ) -> Outcome<CheckResult> {
         let mut tests: Vec<&Program> =
             self.programs.tests.iter().filter(|test| part_of(test) == part.name).collect();
         if tests.is_empty() {
             return Err(TaskError::Malformed(format!("the part {} has no tests: see `part_of`", part.name)));
         }
         tests.sort_by_key(|test| prefetch::USERS.contains(&test.name.as_str()));
-        let run =
-            if part.lane == Lane::Background { runner::tests_in_background } else { runner::timed_tests };
-        let mut sum = CheckResult::default();
-        for (test, number) in tests.iter().zip(1..) {
-            let name = format!("{} in {}", test.name, test.folder);
-            announce(&format!(" {number} of {}: {name}", tests.len()));
-            let mut command = self.programs.command(&self.root, test);
-            command.envs(daemons.clone()).env("PATH", setup::search_path());
-            let (mut result, timing) = run(&self.root, command)?;
-            self.timings.record(&format!("{}: {name}", part.name), timing);
-            if result.counts.failed > 0 && result.failures.is_empty() {
-                // The program crashed before it could name a test.
-                result.failures.push(TestFailure::new(name));
+        let count = tests.len();
+        let started = AtomicUsize::new(0);
+        let run_all = |tests: Vec<&Program>| -> Outcome<CheckResult> {
+            let mut sum = CheckResult::default();
+            for test in tests {
+                let number = started.fetch_add(1, Ordering::Relaxed) + 1;
+                announce(&format!(" {number} of {count}: {} in {}", test.name, test.folder));
+                sum += self.test_program(part, test, daemons)?;
             }
-            sum += result;
-        }
-        Ok(sum)
+            Ok(sum)
+        };
+        let (second_lane, first_lane) = tests.into_iter().partition(|test| is_in_second_lane(test));
+        std::thread::scope(|scope| {
+            let second = scope.spawn(|| run_all(second_lane));
+            let mut sum = run_all(first_lane)?;
+            sum += second.join().expect("a part does not panic")?;
+            Ok(sum)
+        })
     }
+
+    fn test_program(&self, part: &Part, test: &Program, daemons: &Variables) -> Outcome<CheckResult> {
+        let name = format!("{} in {}", test.name, test.folder);
+        let mut command = self.programs.command(&self.root, test);
+        command.envs(daemons.clone()).env("PATH", setup::search_path());
+        if is_in_second_lane(test) {
+            // The tests then take their ports from another range.
+            command.env("CAIRN_SECOND_LANE", "1");
+        }
+        let prints_at_once = part.lane != Lane::Background && !is_in_second_lane(test);
+        let run = if prints_at_once { runner::timed_tests } else { runner::tests_in_background };
+        let (mut result, timing) = run(&self.root, command)?;
+        self.timings.record(&format!("{}: {name}", part.name), timing);
+        if result.counts.failed > 0 && result.failures.is_empty() {
+            // The program crashed before it could name a test.
+            result.failures.push(TestFailure::new(name));
+        }
+        Ok(result)
+    }
+}
+
+fn is_in_second_lane(test: &Program) -> bool {
+    part_of(test) == "process" && SECOND_LANE.contains(&test.name.as_str())
 }
 
 /// Checks that each source file names its licence.
