@@ -8,7 +8,11 @@
 //!           3. patching changes only the bytes of the key.
 //! Never     sends anything.
 
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::Bytes;
+use cairn_engine::random::SplitMix;
 use cairn_proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
@@ -69,7 +73,8 @@ impl Operation {
     }
 
     fn encode(self, key: Bytes, shape: &DataShape) -> Vec<u8> {
-        let put = || PutRequest { key: key.clone(), value: value(shape.value_bytes), ..Default::default() };
+        let value = || Bytes::from(vec![VALUE_PLACEHOLDER; shape.value_bytes]);
+        let put = || PutRequest { key: key.clone(), value: value(), ..Default::default() };
         let get = || RangeRequest { key: key.clone(), ..Default::default() };
         match self {
             Operation::Put => put().encode_to_vec(),
@@ -124,17 +129,23 @@ impl DataShape {
     }
 }
 
-/// The frame of one operation. The key is patched into it.
+/// The byte of which a template's value consists.
+const VALUE_PLACEHOLDER: u8 = b'v';
+
+/// The frame of one operation. The key and a new random value are patched into it.
 pub struct RequestTemplate {
     operation: Operation,
     frame: Vec<u8>,
     key_bytes: usize,
     key_at: Vec<usize>,
+    /// Empty if the request has no value.
+    value_at: Range<usize>,
+    frames_made: AtomicU64,
 }
 
 impl RequestTemplate {
     pub fn new(operation: Operation, shape: &DataShape) -> RequestTemplate {
-        // Only this key gives a run of 0xff: values are printable, and tags are small.
+        // Only this key gives a run of 0xff: the value is printable, and tags are small.
         let placeholder = vec![0xff; shape.key_bytes];
         let frame = add_grpc_head(&operation.encode(Bytes::from(placeholder.clone()), shape));
         let mut key_at = Vec::new();
@@ -148,7 +159,20 @@ impl RequestTemplate {
             }
         }
         assert_eq!(key_at.len(), operation.keys(), "keys found in a {} request", operation.name());
-        RequestTemplate { operation, frame, key_bytes: shape.key_bytes, key_at }
+        // A put's value follows its key, behind a tag and a length.
+        let put_key_at = match operation {
+            _ if shape.value_bytes == 0 => None,
+            Operation::Put => Some(key_at[0]),
+            Operation::Txn => Some(key_at[1]),
+            _ => None,
+        };
+        let value_at = put_key_at.map_or(0..0, |key_at| {
+            let start = key_at + shape.key_bytes + 1 + prost::length_delimiter_len(shape.value_bytes);
+            start..start + shape.value_bytes
+        });
+        assert!(frame[value_at.clone()].iter().all(|byte| *byte == VALUE_PLACEHOLDER), "the value is found");
+        let frames_made = AtomicU64::new(0);
+        RequestTemplate { operation, frame, key_bytes: shape.key_bytes, key_at, value_at, frames_made }
     }
 
     pub fn operation(&self) -> Operation {
@@ -163,6 +187,10 @@ impl RequestTemplate {
             for &at in others {
                 frame.copy_within(first..first + self.key_bytes, at);
             }
+        }
+        if !self.value_at.is_empty() {
+            let number = self.frames_made.fetch_add(1, Ordering::Relaxed);
+            SplitMix::new(scatter(scatter(index) ^ number)).fill(&mut frame[self.value_at.clone()]);
         }
         Bytes::from(frame)
     }
@@ -232,16 +260,11 @@ pub fn scatter(index: u64) -> u64 {
     cairn_engine::random::draw(index, 1)
 }
 
-/// Returns a value of printable bytes without a pattern that a disk or a tree could compress.
-pub fn value(bytes: usize) -> Bytes {
-    let mut value = Vec::with_capacity(bytes + 8);
-    let mut block = 0;
-    while value.len() < bytes {
-        value.extend(scatter(block).to_le_bytes().map(|b| b'!' + b % 94));
-        block += 1;
-    }
-    value.truncate(bytes);
-    Bytes::from(value)
+/// Returns a value of random bytes. A store compresses by what values share, so each value needs its own seed.
+pub fn random_value(seed: u64, bytes: usize) -> Bytes {
+    let mut value = vec![0; bytes];
+    SplitMix::new(scatter(seed)).fill(&mut value);
+    value.into()
 }
 
 #[cfg(test)]
@@ -271,10 +294,10 @@ mod tests {
         .map(|operation| format!("{}: {}", operation.name(), dump(operation)))
         .join("\n");
         expect![[r#"
-            put: \x00\x00\x00\x00 \n\x18/bench/910a2dec89025cc1f\x12\x04r2>>
+            put: \x00\x00\x00\x00 \n\x18/bench/910a2dec89025cc1f\x12\x04\xc3\x86\x8dm
             get: \x00\x00\x00\x00\x1a\n\x18/bench/910a2dec89025cc1f
             get-serializable: \x00\x00\x00\x00\x1c\n\x18/bench/910a2dec89025cc1f8\x01
-            txn: \x00\x00\x00\x00d\n \x08\x01\x10\x02\x1a\x18/bench/910a2dec89025cc1f0\x00\x12\"\x12 \n\x18/bench/910a2dec89025cc1f\x12\x04r2>>\x1a\x1c\n\x1a\n\x18/bench/910a2dec89025cc1f
+            txn: \x00\x00\x00\x00d\n \x08\x01\x10\x02\x1a\x18/bench/910a2dec89025cc1f0\x00\x12\"\x12 \n\x18/bench/910a2dec89025cc1f\x12\x04\xc3\x86\x8dm\x1a\x1c\n\x1a\n\x18/bench/910a2dec89025cc1f
             range: \x00\x00\x00\x00&\n\x18/bench/910a2dec89025cc1f\x12\x07/bench0\x18\xf4\x03
             list: \x00\x00\x00\x00\x12\n\x07/bench/\x12\x07/bench0
             count: \x00\x00\x00\x00\x14\n\x07/bench/\x12\x07/bench0H\x01"#]].assert_eq(&all);
@@ -295,6 +318,15 @@ mod tests {
             };
             assert_eq!((put.key.as_ref(), put.value.len()), (key.as_slice(), 256));
         }
+    }
+
+    #[test]
+    fn no_two_puts_have_the_same_value_even_for_one_key() {
+        let template = RequestTemplate::new(Operation::Put, &DataShape { value_bytes: 300, ..SHAPE });
+        let value = |_| PutRequest::decode(&template.frame(1)[GRPC_HEAD_BYTES..]).expect("a put").value;
+        let values: Vec<Bytes> = (0..100).map(value).collect();
+        let words: HashSet<&[u8]> = values.iter().flat_map(|value| value.chunks_exact(8)).collect();
+        assert_eq!(words.len(), 100 * (300 / 8));
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::kubernetes::model::{KubeResource, LEASE_BYTES};
 use crate::load::with_peak_memory;
 use crate::measurement::{Metric, Metrics};
-use crate::request::value;
+use crate::request::random_value;
 use crate::response;
 use crate::table::as_mib;
 use FloodKind::{LargePuts, Lists, SmallPuts};
@@ -106,7 +106,7 @@ fn resources(plan: &MatrixPlan) -> [KubeResource; 3] {
     let others = (plan.floods.store_mib << 20).saturating_sub(used_bytes) / POD_BYTES as u64;
     [("leases", nodes, LEASE_BYTES), ("pods", pods, POD_BYTES), ("others", others, POD_BYTES)].map(
         |(name, keys, bytes)| KubeResource {
-            make_value: |_, bytes| value(bytes),
+            make_value: random_value,
             ..KubeResource::new(name, keys, bytes)
         },
     )

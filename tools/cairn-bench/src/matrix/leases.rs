@@ -23,7 +23,7 @@ use crate::client::RpcStream;
 use crate::driver::{LoadTarget, StopCondition};
 use crate::error::Result;
 use crate::measurement::{Metric, Metrics};
-use crate::request::{encode_frame, key, value};
+use crate::request::{encode_frame, key, random_value};
 use crate::response::{self, InvalidResponse};
 
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
@@ -107,7 +107,8 @@ async fn grant_expiring_leases(target: &LoadTarget, count: u64, ttl: i64) -> Res
     granted.await?;
     // The puts beside the measurement have other keys.
     let key = |n| key(SMALL_SHAPE.keys + n, SMALL_SHAPE.key_bytes);
-    let put = |n| PutRequest { key: key(n), value: value(32), lease: n as i64 + 1, ..Default::default() };
+    let put =
+        |n| PutRequest { key: key(n), value: random_value(n, 32), lease: n as i64 + 1, ..Default::default() };
     put_in_batches(target, count, &put).await?;
     let watchers = WatcherSet::open(target, 1, 1, &deletions).await?;
     let connections = target.connect(1).await?;

@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::load::repeat;
 use crate::measurement::Metrics;
 use crate::request::{
-    DataShape, Operation, RequestTemplate, encode_frame, guarded_request, key, scatter, value,
+    DataShape, Operation, RequestTemplate, encode_frame, guarded_request, key, random_value, scatter,
 };
 use crate::response;
 
@@ -74,8 +74,8 @@ pub async fn reads(run: &mut GroupRun<'_>) -> Result {
 
 /// Puts each key once, in transactions.
 pub async fn load_keys(target: &LoadTarget, shape: DataShape) -> Result {
-    let value = value(shape.value_bytes);
-    let put = |n| PutRequest { key: key(n, shape.key_bytes), value: value.clone(), ..Default::default() };
+    let value = |n| random_value(n, shape.value_bytes);
+    let put = |n| PutRequest { key: key(n, shape.key_bytes), value: value(n), ..Default::default() };
     put_in_batches(target, shape.keys, &put).await
 }
 
@@ -137,12 +137,11 @@ async fn deletions(target: &LoadTarget) -> Result<Metrics> {
 /// Each client has its own keys, and puts one if it still has the revision that the client knows.
 pub async fn updates(target: &LoadTarget, keys_each: u64) -> Result<Metrics> {
     let revisions = vec![Cell::new(0); CLIENTS * keys_each as usize];
-    let value = value(1 << 10);
     let updated = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         let index = client.number * keys_each + scatter(n) % keys_each;
         let key = key(index, 64);
         let known = &revisions[index as usize];
-        let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+        let put = PutRequest { key: key.clone(), value: random_value(n, 1 << 10), ..Default::default() };
         let txn = guarded_request(key, known.get(), Request::RequestPut(put));
         let body = client.call(Operation::Txn.path(), encode_frame(&txn)).await?;
         known.set(response::check(Operation::Txn, &body)?.revision as i64);
