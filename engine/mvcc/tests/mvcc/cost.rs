@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use cairn_mvcc::{
-    Compare, CompareResult, CompareTarget, DeleteOp, HistoryBudget, KeyRange, Op, PutOp, RangeEnd, RangeOp,
-    TxnOp,
+    Compare, CompareResult, CompareTarget, DeleteOp, HistoryBudget, KeyRange, KvRef, Op, PutOp, RangeEnd,
+    RangeOp, TxnOp,
 };
 
 use crate::world::World;
@@ -169,4 +169,79 @@ fn the_prefixes_that_hold_most_are_found_at_a_cost_that_does_not_follow_the_stor
     }
     let (small, large) = (found[0].0, found[1].0);
     assert!(large < small + small / 2, "{large} extents of a store of twice the size, {small} before");
+}
+
+/// A store in which the key 0 has 20,000 changes.
+struct HotKey {
+    world: World,
+    /// The revision of each change, and whether it is a put.
+    changes: Vec<(i64, bool)>,
+}
+
+impl HotKey {
+    /// `others` returns the number of puts of other keys before a change. `deletes` says whether it is a deletion.
+    fn new(value_bytes: usize, others: impl Fn(usize) -> usize, deletes: impl Fn(usize) -> bool) -> HotKey {
+        let mut world = World::new();
+        let mut changes = Vec::new();
+        let mut revision = 1;
+        let put = |n| PutOp {
+            key: key(n),
+            value: Some(vec![7; value_bytes].into()),
+            lease: Some(0),
+            prev_kv: false,
+        };
+        let (done, _) = world.apply(|batch, leases| {
+            for change in 0..20_000 {
+                for other in 0..others(change) {
+                    batch.put(&put(1 + (change + other) % 500), leases)?;
+                }
+                if deletes(change) {
+                    batch.delete_range(&DeleteOp {
+                        keys: KeyRange { key: key(0), end: RangeEnd::Single },
+                        prev_kv: false,
+                    })?;
+                } else {
+                    batch.put(&put(0), leases)?;
+                }
+                revision += others(change) as i64 + 1;
+                changes.push((revision, !deletes(change)));
+            }
+            Ok(())
+        });
+        done.expect("applies");
+        world.checkpoint();
+        HotKey { world, changes }
+    }
+
+    /// Reads the key at and just before some changes. Returns the most entries that one read has looked at.
+    fn most_looked_at(&self) -> u64 {
+        let reader = self.world.reader();
+        let mut most = 0;
+        for revision in self.changes.iter().step_by(37).flat_map(|(revision, _)| [revision - 1, *revision]) {
+            let seen = self.changes[..self.changes.partition_point(|(at, _)| *at <= revision)].last();
+            let expected = seen.and_then(|(at, is_put)| is_put.then_some(*at));
+            let before = reader.counts().looked;
+            let found = reader.get_at(&key(0), revision).expect("reads");
+            most = most.max(reader.counts().looked - before);
+            let found = found.map(|message| KvRef::decode(&message).expect("a pair").modified);
+            assert_eq!(found, expected, "at revision {revision}");
+        }
+        most
+    }
+}
+
+#[test]
+fn an_old_version_among_twenty_thousand_is_found_by_a_search() {
+    let never = |_| false;
+    for (what, store, bound) in [
+        ("alone", HotKey::new(5, |_| 0, never), 150),
+        ("among others", HotKey::new(5, |_| 5, never), 600),
+        ("with keys in the history", HotKey::new(300, |_| 2, never), 300),
+        ("deleted again and again", HotKey::new(5, |_| 1, |change| change % 3 == 2), 300),
+        ("after a quiet time", HotKey::new(5, |change| if change < 20 { 2000 } else { 0 }, never), 300),
+    ] {
+        let looked_at = store.most_looked_at();
+        println!("{what}: {looked_at}");
+        assert!(looked_at <= bound, "{what}: {looked_at} entries");
+    }
 }

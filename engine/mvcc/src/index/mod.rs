@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads the key index: which revision of a key a reader sees, in which order, and how many keys exist.
 //!
-//! Owns      the walk over an interval of keys at a revision, the links into `hist`, and the counts.
+//! Owns      the walk over an interval of keys at a revision, and the counts.
 //! Holds     1. an index cell may be newer than the reader's view, so every cell is resolved at an explicit revision;
 //!           2. a count is the weight of the index minus the later changes in `hist`, or it comes from a walk. The
 //!              shorter way is taken, and both give the same number.
 //! Never     reads a record, except for fields that the cell of an old revision lacks, and for keys that are only in
 //!           records.
+
+mod older;
 
 use std::cell::{Cell as StdCell, RefCell};
 use std::ops::Bound;
@@ -305,6 +307,7 @@ pub(crate) fn revision_of(tree: &'static str, key: &[u8]) -> Result<Revision> {
 #[inline(always)]
 pub(crate) fn resolve<T: TreeSource>(
     trees: &T,
+    key: &[u8],
     cell: &IndexCell<'_>,
     at: Revision,
 ) -> Result<Option<KeyVersion>> {
@@ -314,23 +317,7 @@ pub(crate) fn resolve<T: TreeSource>(
         VisibleRevision::Newest(life) => Ok(Some(KeyVersion { revision: cell.newest, life: Some(life) })),
         VisibleRevision::Older(revision) => Ok(Some(KeyVersion { revision, life: None })),
         VisibleRevision::Before(oldest) => {
-            Ok(follow(trees, oldest, at)?.map(|revision| KeyVersion { revision, life: None }))
-        }
-    }
-}
-
-/// Follows the links from `newer` to the newest change of a key at or before `at`. Returns `None` if that is a
-/// tombstone, or if there is none.
-fn follow<T: TreeSource>(trees: &T, mut newer: Revision, at: Revision) -> Result<Option<Revision>> {
-    loop {
-        // A purge keeps entries above the compact revision, and a reader is at or above it.
-        let value = trees.get(&HIST, &newer.to_key())?;
-        let value = value.ok_or_else(|| damaged("hist", format!("no entry of revision {newer}")))?;
-        let entry = entry_of(newer, &value)?;
-        match entry.prev {
-            None => return Ok(None),
-            Some(prev) if prev <= at => return Ok((!entry.creates()).then_some(prev)),
-            Some(prev) => newer = prev,
+            Ok(older::find(trees, key, oldest, at)?.map(|revision| KeyVersion { revision, life: None }))
         }
     }
 }
@@ -339,7 +326,7 @@ fn follow<T: TreeSource>(trees: &T, mut newer: Revision, at: Revision) -> Result
 pub(crate) fn find<T: TreeSource>(trees: &T, key: &[u8], at: Revision) -> Result<Option<KeyVersion>> {
     match trees.get(&IDX, key)? {
         None => Ok(None),
-        Some(bytes) => resolve(trees, &cell_of(&bytes)?, at),
+        Some(bytes) => resolve(trees, key, &cell_of(&bytes)?, at),
     }
 }
 
@@ -362,7 +349,7 @@ pub(crate) fn each_key(
             }
             steps += 1;
             snapshot.count_scanned()?;
-            match resolve(snapshot, &cell_of(cell)?, at)? {
+            match resolve(snapshot, key, &cell_of(cell)?, at)? {
                 Some(found) => see(key, found),
                 None => Ok(true),
             }
@@ -431,7 +418,7 @@ impl<'a, T: TreeSource> KeyWalk<'a, T> {
             }
             step(&mut self.steps, &mut self.last, key);
             self.trees.count_scanned()?;
-            if let Some(found) = resolve(self.trees, &cell_of(value)?, self.at)? {
+            if let Some(found) = resolve(self.trees, key, &cell_of(value)?, self.at)? {
                 self.key.clear();
                 self.key.extend_from_slice(key);
                 return Ok(Some((&self.key, found)));
@@ -451,7 +438,7 @@ impl<'a, T: TreeSource> KeyWalk<'a, T> {
             }
             step(&mut self.steps, &mut self.last, key);
             self.trees.count_scanned()?;
-            if let Some(found) = resolve(self.trees, &cell_of(value)?, self.at)? {
+            if let Some(found) = resolve(self.trees, key, &cell_of(value)?, self.at)? {
                 self.key.clear();
                 self.key.extend_from_slice(key);
                 return Ok(Some((&self.key, found)));
