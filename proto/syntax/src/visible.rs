@@ -20,6 +20,10 @@ pub fn is_hidden(c: char) -> bool {
 
 /// Returns bytes as one line of text. Hidden characters, backslashes and bytes that are not UTF-8 become escapes.
 pub fn escape_bytes(bytes: &[u8]) -> String {
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\\';
+    if bytes.iter().all(is_plain) {
+        return String::from_utf8_lossy(bytes).into_owned();
+    }
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {

@@ -9,7 +9,8 @@
 use std::collections::HashMap;
 
 pub(super) struct TopSketch<V> {
-    entries: HashMap<Box<[u8]>, SketchEntry<V>>,
+    /// Every request looks up five names. The capacity bounds what names that collide can cost.
+    entries: HashMap<Box<[u8]>, SketchEntry<V>, foldhash::fast::RandomState>,
     capacity: usize,
     has_dropped: bool,
 }
@@ -22,7 +23,7 @@ struct SketchEntry<V> {
 
 impl<V: Default> TopSketch<V> {
     pub fn new(capacity: usize) -> TopSketch<V> {
-        TopSketch { entries: HashMap::new(), capacity, has_dropped: false }
+        TopSketch { entries: HashMap::default(), capacity, has_dropped: false }
     }
 
     /// Adds a weight to a name, and lets `add` change its sum.

@@ -346,7 +346,7 @@ impl MemberDisk {
         needs
     }
 
-    fn needs(&self) -> SpaceNeeds {
+    pub fn needs(&self) -> SpaceNeeds {
         let space = &self.space;
         let log = self.wal.stats();
         let store = self.db.stats();
@@ -355,8 +355,10 @@ impl MemberDisk {
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
         let free =
             |dir: &Path| self.config.options.vfs.room(dir).ok().flatten().map(|found| found.free_bytes);
-        let log_free = free(&self.dir.wal);
         let tree_free = free(&self.dir.member);
+        // A directory of its own may have a quota of its own, even on the same disk.
+        let shares_room = space.one_disk && self.dir.wal.starts_with(&self.dir.member);
+        let log_free = if shares_room { tree_free } else { free(&self.dir.wal) };
         // If the file system does not report its free space, a refused spare segment shows that it is full.
         let of_log = if space.spare_refused.load(Ordering::Acquire) { 0 } else { u64::MAX };
         let mut log_disk =
@@ -376,9 +378,8 @@ impl MemberDisk {
 
     /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that
     /// the store needs. Otherwise it follows the size of the store, so that a small store holds little.
-    pub fn store_reserve(&self, tight: bool) -> StoreReserve {
+    pub fn store_reserve(&self, needs: &SpaceNeeds, tight: bool) -> StoreReserve {
         let space = &self.space;
-        let needs = self.needs();
         let store = self.db.stats();
         let held = space.reserves.store_bytes();
         let needed = (held + needs.tree.lacks_bytes).saturating_sub(needs.tree.spare_bytes);

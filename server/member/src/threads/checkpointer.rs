@@ -294,7 +294,7 @@ fn prepare_spare(shared: &SharedState, needs: &SpaceNeeds) -> Result<Progress, E
 pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Result<(), Error> {
     let space = &shared.disk.space;
     space.set_deletion_bytes(shared.reads.reader.deletion_bytes()?);
-    let needs = shared.disk.measure_space(0);
+    let mut needs = shared.disk.measure_space(0);
     let tight = needs.is_tight() || space.is_short();
     if tight {
         release(shared, tight)?;
@@ -302,9 +302,10 @@ pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Res
             shared.disk.wal.give_back_spares()?;
         }
         shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
+        needs = shared.disk.needs();
     }
     let surplus = if tight { SurplusPolicy::Free } else { surplus };
-    if let Some(error) = space.reserves.fit(shared.disk.store_reserve(tight), surplus) {
+    if let Some(error) = space.reserves.fit(shared.disk.store_reserve(&needs, tight), surplus) {
         let advice = "the member may not start on a full disk: mend the cause, and start it again";
         warn!(%error, advice, "cannot keep a reserve of disk space");
     }
