@@ -1,20 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A checkpoint as its readers see it: the roots of the trees, and the source of their pages.
 //!
-//! Owns      the reads of the trees in the file.
+//! Owns      the reads of the trees in the file, and the step from a stored value to the plain one.
 //! Holds     a checkpoint never changes, and its pages are not written again while anyone holds it.
 //! Never     writes: `checkpointer.rs` makes checkpoints.
 
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::commit::{CheckpointSeq, CommitMeta};
+use crate::dictionaries::{DictionarySet, DictionarySource, codec};
 use crate::error::Result;
 use crate::format::slot::CommitSlot;
 use crate::options::{Options, PageSourceKind};
 use crate::page::{PAGE_BYTES, TreeRoot};
 use crate::prefetch;
-use crate::schema::{AppendKey, ResolvedSchema, TreeDef, TreeKind};
+use crate::schema::{AppendKey, COMPRESSED_TREE, ResolvedSchema, TreeDef, TreeKind};
 use crate::tree::{self, LeafAt, Shape, TreeContext, ValueRef, Weight};
 use crate::treefile::{FileSource, TreeFile};
 
@@ -29,17 +30,22 @@ pub(crate) struct Checkpoint {
     source: FileSource,
     /// By tree index. Only those of append trees are used.
     branches: Vec<tree::BranchCache>,
+    /// The index of the tree of dictionaries, if that has any.
+    dictionary_tree: Option<usize>,
+    dictionaries: OnceLock<DictionarySet>,
 }
 
 impl Checkpoint {
     /// Returns the checkpoint that `slot` records.
     pub(crate) fn new(
+        trees: &ResolvedSchema,
         slot: CommitSlot,
         roots: Vec<TreeRoot>,
         ctxs: Vec<TreeContext>,
         source: FileSource,
     ) -> Self {
         let branches = roots.iter().map(|_| tree::BranchCache::default()).collect();
+        let dictionary_tree = trees.dictionary_tree().filter(|tree_index| roots[*tree_index].ptr.is_some());
         Self {
             seq: CheckpointSeq(slot.seq),
             meta: slot.meta,
@@ -48,9 +54,67 @@ impl Checkpoint {
             ctxs,
             source,
             branches,
+            dictionary_tree,
+            dictionaries: OnceLock::new(),
         }
     }
 
+    /// Gives the checkpoint the dictionaries that its build has written, so that it need not read them again.
+    pub(crate) fn with_dictionaries(self, dictionaries: DictionarySet) -> Self {
+        assert_eq!(dictionaries.len() > 0, self.dictionary_tree.is_some(), "the tree has these dictionaries");
+        Self { dictionaries: dictionaries.into(), ..self }
+    }
+
+    pub(crate) fn dictionary_tree(&self) -> Option<usize> {
+        self.dictionary_tree
+    }
+
+    pub(crate) fn dictionary_source(&self) -> DictionarySource<'_> {
+        let tree = self.dictionary_tree.map(|tree_index| (&self.ctxs[tree_index], &self.roots[tree_index]));
+        DictionarySource { pages: &self.source, tree }
+    }
+
+    /// Returns the dictionaries. The first call reads their list.
+    pub(crate) fn dictionaries(&self) -> Result<&DictionarySet> {
+        if let Some(dictionaries) = self.dictionaries.get() {
+            return Ok(dictionaries);
+        }
+        let dictionaries = DictionarySet::read(self.dictionary_source())?;
+        Ok(self.dictionaries.get_or_init(|| dictionaries))
+    }
+
+    /// Returns the dictionaries if their list was read. That is always so in a store that is open for writing.
+    pub(crate) fn known_dictionaries(&self) -> Option<&DictionarySet> {
+        self.dictionaries.get()
+    }
+
+    #[inline]
+    pub(crate) fn is_compressed(&self, tree_index: usize, stored: &[u8]) -> bool {
+        self.dictionary_tree.is_some() && tree_index == COMPRESSED_TREE && codec::is_frame(stored)
+    }
+
+    /// Returns the plain bytes of the value of `key`: `stored` itself, or `buffer` after decoding into it.
+    #[inline]
+    pub(crate) fn plain<'v>(
+        &self,
+        tree_index: usize,
+        key: &[u8],
+        stored: &'v [u8],
+        buffer: &'v mut Vec<u8>,
+    ) -> Result<&'v [u8]> {
+        if !self.is_compressed(tree_index, stored) {
+            return Ok(stored);
+        }
+        self.decode(key, stored, buffer)?;
+        Ok(buffer)
+    }
+
+    /// Replaces the content of `plain` with the value of `key`, which is stored as the compressed `frame`.
+    pub(crate) fn decode(&self, key: &[u8], frame: &[u8], plain: &mut Vec<u8>) -> Result<()> {
+        self.dictionaries()?.decode(self.dictionary_source(), key, frame, plain)
+    }
+
+    /// Returns the value of `key` as it is stored.
     pub(crate) fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<ValueRef>> {
         let leaf = match (kind, key.try_into()) {
             (TreeKind::Append, Ok(key)) => self.approach(tree_index, key)?,
@@ -119,17 +183,20 @@ pub(crate) fn contexts(
     uuid: u64,
     seq: u64,
 ) -> Vec<TreeContext> {
-    let ctx = |tree: &TreeDef| {
+    let ctx = |(tree_index, tree): (usize, &TreeDef)| {
         let mut shape = match tree.kind {
             TreeKind::Append => Shape::append(tree.leaf_pages),
             TreeKind::Ordered => Shape::ordered(tree.leaf_pages),
         };
         shape.leaf_bytes = shape.leaf_bytes.min(options.node_bytes_max);
         shape.branch_bytes = shape.branch_bytes.min(options.node_bytes_max);
-        let weight = Weight::Of(tree.weight);
+        // The stored bytes of a compressed value could not be weighed, and a damaged dictionary must not be read for it.
+        let weighs_one =
+            trees.dictionary_tree().is_some_and(|at| [COMPRESSED_TREE, at].contains(&tree_index));
+        let weight = if weighs_one { Weight::One } else { Weight::Of(tree.weight) };
         TreeContext { file: Arc::clone(file.path()), uuid, seq, tree: tree.id, shape, weight }
     };
-    trees.schema().iter().map(ctx).collect()
+    trees.schema().iter().enumerate().map(ctx).collect()
 }
 
 /// Returns a source for reading the file. If the options ask for a memory map, it has room for `pages`.

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::checkpoint::{Checkpoint, contexts, mapped};
+use crate::compression::Compressor;
 use crate::error::Result;
 use crate::failpoints::failpoint;
 use crate::fold::{CheckpointBuild, FoldAt, FoldContext, join};
@@ -101,6 +102,7 @@ pub(crate) struct Checkpointer {
     /// The file system refused to punch a hole. The next attempt is at this time, in the owner's time.
     pub(crate) punch_from_ms: u64,
     shrinker: Shrinker,
+    compressor: Compressor,
     /// The number of latest checkpoints in a row that failed because the disk was full. Each success lowers it by
     /// one. It is at most [`CUT_SHORT_MAX`].
     cut_short: u32,
@@ -134,6 +136,7 @@ impl Checkpointer {
             empty_in_a_row: 0,
             punch_from_ms: 0,
             shrinker: Shrinker::default(),
+            compressor: Compressor::default(),
             cut_short: 0,
         }
     }
@@ -248,11 +251,12 @@ impl Checkpointer {
             ctxs: contexts(&state.trees, shared.options(), &self.file, self.uuid, seq),
             source: state.checkpoint.source().clone(),
             queue: RefCell::new(WriteQueue::default()),
-            at: FoldAt::tree(&state.trees, 0),
+            at: FoldAt::Start,
             purge_bytes_left: self.purge_bytes(shared.options()),
             purge_budget_rises: self.cut_short == 0 && !tight,
             relocation,
             rewritten_bytes: 0,
+            compression: None,
             frozen: frozen.captured,
             repeats,
         });
@@ -285,6 +289,7 @@ impl Checkpointer {
     /// Step 1 of the protocol: builds nodes slice by slice, and writes them into free extents.
     fn advance(&mut self, shared: &DbShared, budget: Budget) -> Result<Progress> {
         let trees = shared.trees();
+        let base = Arc::clone(&shared.published().checkpoint);
         let mut left = budget.bytes;
         loop {
             let building = self.building.as_mut().expect("a checkpoint was begun");
@@ -299,12 +304,18 @@ impl Checkpointer {
                 self.finish(shared)?;
                 return Ok(Progress::Done);
             }
-            let growth = shared.options().growth;
-            let tools = FoldContext { trees: &trees, space: &mut self.space, growth, budget_bytes: left };
-            let purged = building.slice(tools)?;
-            // A purge may read much and write nothing.
-            left = left.saturating_sub(purged);
-            if purged > 0 && left == 0 {
+            let cost = building.slice(FoldContext {
+                trees: &trees,
+                space: &mut self.space,
+                options: shared.options(),
+                base: &base,
+                compressor: &mut self.compressor,
+                compresses: shared.compresses.load(Ordering::Relaxed),
+                budget_bytes: left,
+            })?;
+            // A purge may read much and write nothing, and so may values that shrink well.
+            left = left.saturating_sub(cost);
+            if cost > 0 && left == 0 {
                 return Ok(Progress::More);
             }
         }
@@ -323,12 +334,11 @@ impl Checkpointer {
         for page in self.space.seal(seq) {
             self.file.write(page.page, &[IoSlice::new(&page.bytes)])?;
         }
-        let ids = shared.trees().schema().iter().map(|tree| tree.id).collect::<Vec<_>>();
         let slot = CommitSlot {
             seq,
             meta: building.meta.clone(),
             stamp: building.stamp,
-            roots: ids.into_iter().zip(building.roots.iter().copied()).collect(),
+            roots: shared.trees().directory(&building.roots),
             high_water: self.space.high_water(),
             map_digest: self.space.digest(),
             previous_crc: before.crc,
@@ -391,7 +401,13 @@ impl Checkpointer {
             self.shrinker.relocated(walk);
         }
         shared.replace_purges(building.purges_taken, building.purges);
-        let next = Arc::new(Checkpoint::new(slot, building.roots, building.ctxs, source));
+        let mut next = Checkpoint::new(&shared.trees(), slot, building.roots, building.ctxs, source);
+        if let Some(compression) = building.compression {
+            count(&self.file.counters.values_tried, compression.values_tried);
+            count(&self.file.counters.dictionary_repairs, compression.finish());
+            next = next.with_dictionaries(compression.dictionaries);
+        }
+        let next = Arc::new(next);
         let before = if building.repeats {
             shared.publish_repeated(next)
         } else {

@@ -94,7 +94,10 @@ impl<'t> Cursor<'t> {
                 );
             }
         }
-        layers.push(LayerCursor::Tree(Box::new(TreeLayer::new(view.checkpoint.cursor(tree_index)))));
+        layers.push(LayerCursor::Tree(Box::new(TreeLayer::new(
+            view.checkpoint.cursor(tree_index),
+            tree_index,
+        ))));
         Self {
             layers,
             gap: CursorGap::Start,
@@ -292,10 +295,16 @@ impl LayerCursor<'_> {
                 (cell.key, cell.value.map(Bytes::copy_from_slice))
             }
             LayerCursor::Tree(tree) => {
+                let tree_index = tree.tree_index;
                 let entry = tree.head()?.expect("there is a head");
                 match value.as_mut().and_then(|value| value.of_tree(checkpoint)) {
                     Some(buffer) => entry.value_into(buffer)?,
                     None => *value = Some(Value::from_tree(entry.value()?, checkpoint)),
+                }
+                if let Some(frame) =
+                    value.as_deref().filter(|stored| checkpoint.is_compressed(tree_index, stored))
+                {
+                    *value = Some(Value::decode(checkpoint, entry.key(), frame)?);
                 }
                 join_into(to, entry.key(), &[]);
                 return Ok(());
@@ -323,14 +332,15 @@ impl LayerCursor<'_> {
 /// The tree of the view's checkpoint, as a layer.
 struct TreeLayer {
     cursor: tree::Cursor<treefile::FileSource>,
+    tree_index: usize,
     direction: Direction,
     /// The entry under the cursor was taken, so the next look must move first.
     passed: bool,
 }
 
 impl TreeLayer {
-    fn new(cursor: tree::Cursor<treefile::FileSource>) -> Self {
-        Self { cursor, direction: Direction::Forward, passed: false }
+    fn new(cursor: tree::Cursor<treefile::FileSource>, tree_index: usize) -> Self {
+        Self { cursor, tree_index, direction: Direction::Forward, passed: false }
     }
 
     /// Moves to the first entry in `direction`, starting at `bound`.

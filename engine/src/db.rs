@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::checkpointer::Checkpointer;
+use crate::dictionaries::DictionarySet;
 use crate::error::Result;
 use crate::failpoints::failpoint;
 use crate::io::{Budget, FileLock, Progress};
@@ -161,12 +162,22 @@ impl Db {
         (now_ms - since >= self.shared().options().checkpoint_every_ms).then_some(CheckpointReason::Age)
     }
 
-    /// Returns true if an idle store should make a checkpoint. Reasons are a waiting purge, a file that is being made
-    /// smaller, or pending space above [`Options::tidy_bytes`]. For pending space, at
-    /// most three checkpoints follow each other.
+    /// Returns true if an idle store should make a checkpoint. Reasons are a waiting purge, a damaged copy of a
+    /// dictionary, a file that is being made smaller, or pending space above [`Options::tidy_bytes`]. For pending
+    /// space, at most three checkpoints follow each other.
     pub fn tidy_due(&self) -> bool {
         let shared = self.shared();
-        !shared.has_work() && (shared.purge_ready(shared.frozen_seq()) || shared.checkpoint_stats().untidy)
+        if shared.has_work() {
+            return false;
+        }
+        let needs_repair =
+            shared.published().checkpoint.known_dictionaries().is_some_and(DictionarySet::needs_repair);
+        needs_repair || shared.purge_ready(shared.frozen_seq()) || shared.checkpoint_stats().untidy
+    }
+
+    /// Decides whether the checkpoints that begin from now on compress new values. See [`Options::compress_values`].
+    pub fn set_compression(&self, compresses: bool) {
+        self.shared().compresses.store(compresses, Ordering::Relaxed);
     }
 
     /// Records which part of the owner's log is durable. An owner with a log calls this before each
@@ -275,6 +286,7 @@ impl Db {
         let counters = &self.0.file.counters;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let bytes = |pages: u64| pages * PAGE_BYTES as u64;
+        let dictionaries = state.checkpoint.known_dictionaries();
         Stats {
             overlay_bytes: state.overlays().map(|layer| layer.overlay.bytes()).sum(),
             overlay_entries: state.overlays().map(|layer| layer.overlay.entries()).sum(),
@@ -297,6 +309,10 @@ impl Db {
             pages_verified: read(&counters.pages_verified),
             extents_allocated: read(&counters.extents_allocated),
             bytes_punched: read(&counters.bytes_punched),
+            saved_bytes: dictionaries.map_or(0, DictionarySet::saved_bytes),
+            dictionaries: dictionaries.map_or(0, |set| set.len() as u64),
+            values_tried: read(&counters.values_tried),
+            dictionary_repairs: read(&counters.dictionary_repairs),
             locks: self.shared().holds.stats(),
         }
     }

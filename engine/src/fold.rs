@@ -3,29 +3,38 @@
 //!
 //! Owns      the position of the fold: the current tree and entry, the purges that are left, and the nodes to move.
 //! Holds     1. the work is cut into slices by the bytes they write, so a slice never holds more than a few MiB;
-//!           2. purges come after the fold of all trees, so that they find the entries to delete; nodes are moved
-//!              last.
+//!           2. purges come after the fold of all trees, so that they find the entries to delete. The dictionaries
+//!              follow, because a purge may end their use. Nodes are moved last.
 //! Never     writes to the file itself, publishes, or reports anything as durable.
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
+use crate::compression::{CompressionBuild, Compressor};
 use crate::error::Result;
-use crate::options::Growth;
+use crate::options::{Growth, Options};
 use crate::page::{PAGE_BYTES, PageId, PageSink, TreeRoot};
 use crate::published::OverlayView;
-use crate::schema::{AppendKey, ResolvedSchema, TreeKind};
+use crate::schema::{AppendKey, COMPRESSED_TREE, ResolvedSchema, TreeKind};
 use crate::space::SpaceMap;
-use crate::tree::{self, FileTail, TreeContext};
+use crate::tree::{self, DroppedValues, FileTail, TreeContext};
 use crate::treefile::FileSource;
 use crate::writequeue::{BuildSource, QueueSink, WriteQueue};
 
 /// A slice of the fold ends once it has written this much.
 const SLICE_BYTES: u64 = 8 << 20;
+
+/// A slice also ends once it has compressed this many plain bytes, because it may write few for them.
+const SLICE_PLAIN_BYTES: u64 = 4 << 20;
+
+/// Compressing this many bytes counts as much in a step's budget as writing one.
+const PLAIN_BYTES_PER_WRITTEN: u64 = 8;
 
 /// A slice of a purge also ends once it has replaced as much as its step may do, or this much if that is more. Each
 /// slice writes the branches above it again.
@@ -83,6 +92,8 @@ pub(crate) struct CheckpointBuild {
     pub(crate) relocation: Option<Relocation>,
     /// Bytes of the nodes of ordered trees that the fold has replaced.
     pub(crate) rewritten_bytes: u64,
+    /// `None` before the first slice, and if the schema has no dictionaries.
+    pub(crate) compression: Option<CompressionBuild>,
 }
 
 /// A walk over all trees that moves their pages out of the tail.
@@ -113,19 +124,23 @@ impl Relocation {
 /// The position of the fold.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FoldAt {
+    Start,
     /// In the append tree with this index, at this entry of its log.
     Append(usize, usize),
     /// In the ordered tree with this index, after this key.
     Ordered(usize, Option<Bytes>),
     Purges,
+    Dictionaries,
     Relocation,
     Done,
 }
 
 impl FoldAt {
     /// Returns the start of the tree at `tree_index`, or the step after the last tree.
-    pub(crate) fn tree(trees: &ResolvedSchema, tree_index: usize) -> Self {
+    fn tree(trees: &ResolvedSchema, tree_index: usize) -> Self {
         match trees.schema().get(tree_index).map(|tree| tree.kind) {
+            // What an owner has written there, for example by copying all trees of another store, fits no value here.
+            Some(_) if trees.dictionary_tree() == Some(tree_index) => FoldAt::tree(trees, tree_index + 1),
             Some(TreeKind::Append) => FoldAt::Append(tree_index, 0),
             Some(TreeKind::Ordered) => FoldAt::Ordered(tree_index, None),
             None => FoldAt::Purges,
@@ -137,7 +152,11 @@ impl FoldAt {
 pub(crate) struct FoldContext<'b> {
     pub(crate) trees: &'b ResolvedSchema,
     pub(crate) space: &'b mut SpaceMap,
-    pub(crate) growth: Growth,
+    pub(crate) options: &'b Options,
+    /// The checkpoint before the one that is being built.
+    pub(crate) base: &'b Arc<Checkpoint>,
+    pub(crate) compressor: &'b mut Compressor,
+    pub(crate) compresses: bool,
     /// What is left of the budget of the step.
     pub(crate) budget_bytes: u64,
 }
@@ -147,34 +166,57 @@ impl CheckpointBuild {
         self.at == FoldAt::Done
     }
 
-    /// Does the next slice. The nodes that it builds are queued. Returns the bytes of the nodes that a purge replaced.
+    /// Does the next slice. The nodes that it builds are queued. Returns what it has cost besides their
+    /// bytes: the nodes that a purge replaced, or a share of the values that were compressed.
     pub(crate) fn slice(&mut self, tools: FoldContext<'_>) -> Result<u64> {
         match self.at.clone() {
-            FoldAt::Append(tree_index, from) => self.fold_append(tools, tree_index, from)?,
+            FoldAt::Start => self.start(tools)?,
+            FoldAt::Append(tree_index, from) => return self.fold_append(tools, tree_index, from),
             FoldAt::Ordered(tree_index, after) => self.fold_ordered(tools, tree_index, after)?,
             FoldAt::Purges => return crate::io::uncached(|| self.purge(tools)),
+            FoldAt::Dictionaries => self.write_dictionaries(tools)?,
             FoldAt::Relocation => crate::io::uncached(|| self.relocate(tools))?,
             FoldAt::Done => {}
         }
         Ok(0)
     }
 
-    fn fold_append(&mut self, tools: FoldContext<'_>, tree_index: usize, from: usize) -> Result<()> {
+    fn start(&mut self, tools: FoldContext<'_>) -> Result<()> {
+        if tools.trees.dictionary_tree().is_some() {
+            let log = self.frozen.overlay.append_log(COMPRESSED_TREE);
+            let base = Arc::clone(tools.base);
+            let build =
+                CompressionBuild::begin(tools.compressor, base, log, tools.options, tools.compresses)?;
+            self.compression = Some(build);
+        }
+        self.at = FoldAt::tree(tools.trees, 0);
+        Ok(())
+    }
+
+    fn fold_append(&mut self, tools: FoldContext<'_>, tree_index: usize, from: usize) -> Result<u64> {
         let len = self.frozen.append_lens[tree_index];
         let output = Cell::new(0);
         let next = Cell::new(from);
         let log = self.frozen.overlay.append_log(tree_index);
         assert_eq!(log.len(), len, "a frozen overlay never changes");
+        let mut compression = if tree_index == COMPRESSED_TREE { self.compression.as_mut() } else { None };
+        let mut compressed_bytes = 0;
         let entries = (from..len).map_while(|i| {
-            if output.get() >= SLICE_BYTES {
+            if output.get() >= SLICE_BYTES || compressed_bytes >= SLICE_PLAIN_BYTES {
                 return None;
             }
             next.set(i + 1);
             let entry = log.entry(i);
-            Some((&entry.key, &entry.value))
+            let frame = match &mut compression {
+                Some(build) => build.encode(tools.compressor, tools.options, &entry.value),
+                None => None,
+            };
+            let Some(frame) = frame else { return Some((&entry.key, Cow::Borrowed(&entry.value[..]))) };
+            compressed_bytes += entry.value.len() as u64;
+            Some((&entry.key, Cow::Owned(frame)))
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
-        let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let mut sink = sink(tools.space, &self.source, &self.queue, tools.options.growth, &output);
         self.roots[tree_index] =
             tree::append(&source, &mut sink, &self.ctxs[tree_index], &self.roots[tree_index], entries)?;
         self.at = if next.get() < len {
@@ -182,7 +224,7 @@ impl CheckpointBuild {
         } else {
             FoldAt::tree(tools.trees, tree_index + 1)
         };
-        Ok(())
+        Ok(compressed_bytes / PLAIN_BYTES_PER_WRITTEN)
     }
 
     fn fold_ordered(
@@ -207,7 +249,7 @@ impl CheckpointBuild {
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let replaced = Cell::new(0);
-        let sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let sink = sink(tools.space, &self.source, &self.queue, tools.options.growth, &output);
         let mut sink = ReplacingSink { sink, replaced: &replaced };
         self.roots[tree_index] =
             tree::merge(&source, &mut sink, &self.ctxs[tree_index], &self.roots[tree_index], changes)?;
@@ -232,7 +274,7 @@ impl CheckpointBuild {
         let due = match self.purges.iter().rposition(|purge| purge.after <= self.seq) {
             Some(due) if self.purge_bytes_left > 0 => due,
             _ => {
-                self.at = FoldAt::Relocation;
+                self.at = FoldAt::Dictionaries;
                 return Ok(0);
             }
         };
@@ -255,13 +297,19 @@ impl CheckpointBuild {
                 return None;
             }
             done.set(done.get() + 1);
-            Some(key)
+            Some((key, None::<&[u8]>))
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
-        let sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let sink = sink(tools.space, &self.source, &self.queue, tools.options.growth, &output);
         let mut sink = ReplacingSink { sink, replaced: &replaced };
+        let dropped = match &mut self.compression {
+            Some(build) if tree_index == COMPRESSED_TREE && build.dictionaries.len() > 0 => {
+                DroppedValues::Report(&mut |key, start, bytes| build.note_purged(key, start, bytes))
+            }
+            _ => DroppedValues::Release,
+        };
         self.roots[tree_index] =
-            tree::delete_sorted(&source, &mut sink, &self.ctxs[tree_index], &root, some)?;
+            tree::merge_with(&source, &mut sink, &self.ctxs[tree_index], &root, some, dropped)?;
         self.purge_bytes_left = self.purge_bytes_left.saturating_sub(output.get());
         let ended = match Arc::make_mut(&mut self.purges[due].request) {
             PurgeRequest::Keys(keys) => {
@@ -290,6 +338,23 @@ impl CheckpointBuild {
         Ok(keys)
     }
 
+    /// Brings the tree of dictionaries level with the values.
+    fn write_dictionaries(&mut self, tools: FoldContext<'_>) -> Result<()> {
+        self.at = FoldAt::Relocation;
+        let Some((tree_index, build)) = tools.trees.dictionary_tree().zip(self.compression.as_mut()) else {
+            return Ok(());
+        };
+        let source = BuildSource { source: &self.source, queue: &self.queue };
+        build.drop_unused();
+        let changes = build.tree_changes()?;
+        let output = Cell::new(0);
+        let mut sink = sink(tools.space, &self.source, &self.queue, tools.options.growth, &output);
+        let ctx = &self.ctxs[tree_index];
+        let root = &mut self.roots[tree_index];
+        *root = tree::merge_with(&source, &mut sink, ctx, root, changes, DroppedValues::ReleaseUnread)?;
+        Ok(())
+    }
+
     /// Does the next slice of the walk that empties the tail of the file.
     fn relocate(&mut self, tools: FoldContext<'_>) -> Result<()> {
         let Some(walk) = &mut self.relocation else {
@@ -314,7 +379,7 @@ impl CheckpointBuild {
             output.get() < stop && read < SLICE_PAGES_READ && !spilled.get()
         };
         let source = BuildSource { source: &self.source, queue: &self.queue };
-        let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let mut sink = sink(tools.space, &self.source, &self.queue, tools.options.growth, &output);
         sink.spilled = Some(&spilled);
         let moved = tree::relocate(
             &source,

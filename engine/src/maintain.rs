@@ -106,7 +106,7 @@ impl Db {
     /// Leaves the remaining purges to later checkpoints, if the present one [`is_purging`](Db::is_purging).
     pub fn postpone_purges(&self) {
         if let Some(building) = self.checkpointer().purging() {
-            building.at = FoldAt::Relocation;
+            building.at = FoldAt::Dictionaries;
         }
     }
 

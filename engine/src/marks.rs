@@ -24,6 +24,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("log-passed-over", "no more of a segment is read than how it begins"),
     ("log-replaced", "entries of one leader give way to those of another"),
     ("log-rebased", "the log begins anew behind a store that came by a snapshot"),
+    ("dictionary-trained", "a checkpoint begins to compress with a new dictionary"),
 ];
 
 /// Records that the branch `name` of recovery is taken.

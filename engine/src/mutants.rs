@@ -60,6 +60,7 @@ pub const ALL: &[(&str, &str)] = &[
         "a slot takes its applied index from the newest commit, not from the overlay",
     ),
     ("write-after-failed-sync", "a failed sync does not stop later writes"),
+    ("dictionary-dropped-early", "a dictionary is dropped while one value still needs it"),
     ("tree-parent-checksum-ignored", "a node is read though its header page is not what its parent says"),
     ("tree-page-checksum-ignored", "a page of a node is read though it is not what its header page says"),
     ("tree-stale-node-taken", "a node of an older checkpoint is taken for the one that its parent means"),

@@ -63,6 +63,14 @@ pub struct Options {
     /// Most bytes of content in a leaf or a branch, even if its tree allows more. Small values make deep trees from
     /// few entries.
     pub node_bytes_max: usize,
+    /// Checkpoints compress new values, if the schema has the tree [`DICTIONARIES`](crate::DICTIONARIES). The store
+    /// becomes format 2 once it has trained a dictionary. [`Db::set_compression`](crate::Db::set_compression) changes
+    /// this later. Compressed values can always be read.
+    pub compress_values: bool,
+    /// Shorter values stay plain.
+    pub compress_bytes_min: usize,
+    /// The store first tries to train a dictionary after it has written this many bytes of longer values.
+    pub dictionary_sample_bytes: u64,
 }
 
 /// How the tree file grows.
@@ -110,6 +118,9 @@ impl Default for Options {
             punch_bytes: 1 << 20,
             punch_after_ms: 60_000,
             node_bytes_max: usize::MAX,
+            compress_values: false,
+            compress_bytes_min: 257,
+            dictionary_sample_bytes: 1 << 20,
         }
     }
 }

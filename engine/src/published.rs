@@ -99,7 +99,19 @@ impl PublishedState {
                 return Ok(found.map(Value::from));
             }
         }
-        Ok(self.checkpoint.get(kind, tree_index, key)?.map(|value| Value::from_tree(value, &self.checkpoint)))
+        let Some(stored) = self.checkpoint.get(kind, tree_index, key)? else { return Ok(None) };
+        if self.checkpoint.is_compressed(tree_index, &stored) {
+            return Value::decode(&self.checkpoint, key, &stored).map(Some);
+        }
+        Ok(Some(Value::from_tree(stored, &self.checkpoint)))
+    }
+
+    /// Brings the pages of a value into memory, and decodes nothing.
+    pub(crate) fn load(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<()> {
+        if self.overlays().any(|layer| layer.get(kind, tree_index, key).is_some()) {
+            return Ok(());
+        }
+        self.checkpoint.get(kind, tree_index, key).map(drop)
     }
 
     pub(crate) fn weight(
@@ -155,6 +167,13 @@ impl Value {
 
     pub(crate) fn from_tree(value: ValueRef, checkpoint: &Arc<Checkpoint>) -> Self {
         Self(ValueBytes::Tree { value, checkpoint: Arc::clone(checkpoint) })
+    }
+
+    /// Returns the value of `key`, which `checkpoint` stores as the compressed `frame`.
+    pub(crate) fn decode(checkpoint: &Checkpoint, key: &[u8], frame: &[u8]) -> Result<Self> {
+        let mut plain = Vec::new();
+        checkpoint.decode(key, frame, &mut plain)?;
+        Ok(Bytes::from(plain).into())
     }
 
     /// Returns the place that holds a value of `checkpoint`'s trees, so the caller can replace it with another value.

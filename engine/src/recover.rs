@@ -107,7 +107,7 @@ pub(crate) fn create(
         seq: 1,
         meta: CommitMeta::default(),
         stamp: 0,
-        roots: trees.schema().iter().map(|tree| (tree.id, TreeRoot::EMPTY)).collect(),
+        roots: trees.directory(&vec![TreeRoot::EMPTY; trees.len()]),
         high_water: space.high_water(),
         map_digest: space.digest(),
         previous_crc: 0,
@@ -171,7 +171,9 @@ fn open_locked(
     let roots = match_schema(&file, trees, chosen)?;
     let ctxs = contexts(trees, options, &file, superblock.uuid, chosen.seq);
     let source = mapped(options, &file, pages)?;
-    let checkpoint = Arc::new(Checkpoint::new(chosen.clone(), roots, ctxs, source));
+    let checkpoint = Arc::new(Checkpoint::new(trees, chosen.clone(), roots, ctxs, source));
+    // The statistics never wait for the disk, so the list of dictionaries is read now.
+    checkpoint.dictionaries()?;
 
     let whole = |seq| ring.whole(seq).filter(|slot| slot.high_water <= pages).map(previous);
     let before = [1, 2].map(|n| whole(chosen.seq.checked_sub(n)?));

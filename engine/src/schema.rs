@@ -5,6 +5,8 @@
 //! Holds     tree ids are unique, and every definition that a caller passes belongs to this store.
 //! Never     knows what a key or a value means: the owner supplies the function that weighs an entry.
 
+use crate::page::TreeRoot;
+
 /// How the entries of a tree arrive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TreeKind {
@@ -31,6 +33,22 @@ pub struct TreeDef {
 /// All trees of a store. The tree directory on disk has the same order: append to it, never reorder it.
 pub type Schema = &'static [TreeDef];
 
+/// The tree of dictionaries. A schema that has it allows [compression](crate::Options::compress_values) of its first
+/// tree.
+///
+/// That first tree must be an append tree in which every entry weighs 1. None of its values may begin with the magic
+/// number of zstd, `28 b5 2f fd`. Only the store writes the dictionaries: a checkpoint drops the owner's writes to them.
+pub const DICTIONARIES: TreeDef =
+    TreeDef { id: 255, name: "dict", kind: TreeKind::Ordered, leaf_pages: 1, weight: |_, _| 1 };
+
+/// The index in the schema of the tree whose values may be compressed.
+pub(crate) const COMPRESSED_TREE: usize = 0;
+
+/// A schema from before format 2 may use the id for a tree of its own, so the name counts too.
+fn is_dictionaries(tree: &TreeDef) -> bool {
+    tree.id == DICTIONARIES.id && tree.name == DICTIONARIES.name
+}
+
 /// Identifies the current content of a data directory. It is drawn at random when a store is created or a snapshot is
 /// installed. Tree file and log must name the same id; otherwise the log's entries belong to another state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -50,6 +68,8 @@ const _: () = assert!(TREES_MAX < ABSENT as usize, "a place in the schema fits a
 pub(crate) struct ResolvedSchema {
     schema: Schema,
     indexes: [u8; 256],
+    /// The index of the tree of dictionaries, if the schema allows compression.
+    dictionary_tree: Option<usize>,
 }
 
 impl ResolvedSchema {
@@ -67,7 +87,10 @@ impl ResolvedSchema {
             assert!(*slot == ABSENT, "tree id {} is used twice", tree.id);
             *slot = index as u8;
         }
-        Self { schema, indexes }
+        let dictionary_tree = schema.iter().position(is_dictionaries);
+        let is_compressible = || schema[COMPRESSED_TREE].kind == TreeKind::Append;
+        assert!(dictionary_tree.is_none() || is_compressible(), "only an append tree can be compressed");
+        Self { schema, indexes, dictionary_tree }
     }
 
     pub(crate) fn schema(&self) -> Schema {
@@ -76,6 +99,19 @@ impl ResolvedSchema {
 
     pub(crate) fn len(&self) -> usize {
         self.schema.len()
+    }
+
+    pub(crate) fn dictionary_tree(&self) -> Option<usize> {
+        self.dictionary_tree
+    }
+
+    /// Returns the roots with the ids of their trees, as a slot or a snapshot lists them. An empty tree of dictionaries
+    /// is left out, so that builds without it can read the store.
+    pub(crate) fn directory(&self, roots: &[TreeRoot]) -> Vec<(u8, TreeRoot)> {
+        assert_eq!(roots.len(), self.schema.len(), "each tree has a root");
+        let trees = self.schema.iter().zip(roots);
+        let listed = trees.filter(|(tree, root)| root.ptr.is_some() || !is_dictionaries(tree));
+        listed.map(|(tree, root)| (tree.id, *root)).collect()
     }
 
     /// Returns the place of `tree` in the schema.

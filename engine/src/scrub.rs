@@ -8,11 +8,13 @@
 //!              store;
 //!           3. each step reads the checkpoint that is the newest at that moment, so a pass holds no pages between
 //!              steps. Data that a checkpoint writes behind the pass was checked when it was written.
-//! Never     repairs, waits for the disk while it holds a lock that others need, or sets its own speed.
+//! Never     repairs. It only asks the next checkpoint to replace a damaged copy of a dictionary. It never waits
+//!           for the disk while it holds a lock that others need, and never sets its own speed.
 
 use crate::checkpoint::Checkpoint;
 use crate::commit::CheckpointSeq;
 use crate::db::Db;
+use crate::dictionaries::DictionarySet;
 use crate::error::{Error, Result};
 use crate::format::slot::{self, CommitSlot};
 use crate::format::superblock::{SUPERBLOCKS, Superblock};
@@ -133,6 +135,9 @@ impl Db {
         let tree::ScrubResult { pages, reread, next } = done.expect("the reporter ends no walk");
         scrubbed.bytes += pages * PAGE_BYTES as u64;
         scrubbed.reread += reread;
+        if checkpoint.dictionary_tree() == Some(tree_index) && !scrubbed.damage.is_empty() {
+            excuse_damaged_copies(checkpoint, scrubbed);
+        }
         next
     }
 
@@ -164,6 +169,18 @@ impl Db {
             };
             check_page(file, version.page, "bitmap of the space map", is, scrubbed);
         }
+    }
+}
+
+/// Takes back the reports of a step in the tree of dictionaries, if the next checkpoint can write all of them again.
+fn excuse_damaged_copies(checkpoint: &Checkpoint, scrubbed: &mut ScrubStep) {
+    let repair = || {
+        // A checkpoint replaces blobs without reading them, but it needs the leaf.
+        DictionarySet::read(checkpoint.dictionary_source())?;
+        checkpoint.dictionaries()?.request_repair(checkpoint.dictionary_source())
+    };
+    if repair().is_ok() {
+        scrubbed.damage.clear();
     }
 }
 

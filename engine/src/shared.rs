@@ -43,6 +43,8 @@ pub(crate) struct DbShared {
     pub(crate) overlay_limit: AtomicU64,
     /// True while the disk is nearly full.
     pub(crate) tight: AtomicBool,
+    /// True while checkpoints compress new values.
+    pub(crate) compresses: AtomicBool,
     /// The log is large and takes few writes.
     pub(crate) log_rests: AtomicBool,
     pub(crate) holds: Arc<LockTimes>,
@@ -99,6 +101,7 @@ impl DbShared {
         };
         DbShared {
             overlay_limit: AtomicU64::new(overlaysize::first_limit(&options)),
+            compresses: AtomicBool::new(options.compress_values),
             options,
             published: RwLock::new(Arc::new(published)),
             writer: std::sync::Mutex::new(WriterState { last_keys }),

@@ -44,6 +44,14 @@ pub struct Stats {
     pub pages_verified: u64,
     pub extents_allocated: u64,
     pub bytes_punched: u64,
+    /// How much longer the values in the newest checkpoint would be without compression.
+    pub saved_bytes: u64,
+    /// The dictionaries of the newest checkpoint. A store that has one is of format 2.
+    pub dictionaries: u64,
+    /// Values that checkpoints have tried to compress.
+    pub values_tried: u64,
+    /// Dictionaries that were written again after damage to a copy.
+    pub dictionary_repairs: u64,
     /// How long locks were held that a reader or the writer may wait for.
     pub locks: LockStats,
 }

@@ -52,6 +52,8 @@ pub(crate) struct FileCounters {
     pub(crate) extents_allocated: AtomicU64,
     pub(crate) checkpoints: AtomicU64,
     pub(crate) bytes_punched: AtomicU64,
+    pub(crate) values_tried: AtomicU64,
+    pub(crate) dictionary_repairs: AtomicU64,
 }
 
 pub(crate) fn count(counter: &AtomicU64, n: u64) {

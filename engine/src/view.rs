@@ -51,6 +51,7 @@ impl View {
                 .map(|layer| (layer.overlay.append_log(tree_index), layer.append_lens[tree_index]))
         };
         self.load_ahead(tree, keys);
+        let mut decoded = Vec::new();
         for keys in keys.chunks(READS_TOGETHER) {
             let mut leaves = [const { None }; READS_TOGETHER];
             for (key, leaf) in keys.iter().zip(&mut leaves) {
@@ -64,10 +65,19 @@ impl View {
                 *value = logs().find_map(|(log, len)| log.get(len, key)).map(|value| &value[..]);
                 if value.is_none() {
                     *held = self.0.checkpoint.get_in(leaf, tree_index, key)?;
-                    *value = held.as_deref();
                 }
             }
-            keys.iter().zip(prefetch::values(&values)).try_for_each(|(key, value)| see(key, value))?;
+            for (value, held) in values.iter_mut().zip(&held) {
+                *value = value.or(held.as_deref());
+            }
+            for ((key, value), held) in keys.iter().zip(prefetch::values(&values)).zip(&held) {
+                match held {
+                    Some(stored) => {
+                        see(key, Some(self.0.checkpoint.plain(tree_index, key, stored, &mut decoded)?))?
+                    }
+                    None => see(key, value)?,
+                }
+            }
         }
         Ok(())
     }
@@ -76,7 +86,8 @@ impl View {
     #[inline]
     pub fn load_ahead(&self, tree: &TreeDef, keys: &[AppendKey]) {
         if self.reads_ahead() {
-            load_together(keys, |key| self.get(tree, key).map(drop));
+            let tree_index = self.0.trees.index_of(tree);
+            load_together(keys, |key| self.0.load(tree.kind, tree_index, key));
         }
     }
 
@@ -127,6 +138,12 @@ impl View {
     /// Returns the root of a tree in the view's checkpoint. Its counts lack the overlays.
     pub fn root(&self, tree: &TreeDef) -> crate::page::TreeRoot {
         self.0.checkpoint.roots[self.0.trees.index_of(tree)]
+    }
+
+    /// Returns how much longer the values in the view's checkpoint would be without compression. [`View::root`] counts
+    /// them as they are stored.
+    pub fn saved_bytes(&self) -> Result<u64> {
+        Ok(self.0.checkpoint.dictionaries()?.saved_bytes())
     }
 
     /// Returns the owner's stamp of the newest commit in the view.

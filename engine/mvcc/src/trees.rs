@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use cairn_engine::{Corruption, Schema, TreeDef, TreeKind};
+use cairn_engine::{Corruption, DICTIONARIES, Schema, TreeDef, TreeKind};
 
 use crate::cell;
 
@@ -34,8 +34,9 @@ const MEMBER: TreeDef =
 const AUTH: TreeDef = TreeDef { id: 8, name: "auth", kind: TreeKind::Ordered, leaf_pages: 1, weight: one };
 const META: TreeDef = TreeDef { id: 9, name: "meta", kind: TreeKind::Ordered, leaf_pages: 1, weight: one };
 
-/// The schema for the [`Db`](cairn_engine::Db) of a store.
-pub const SCHEMA: Schema = &[REV, HIST, IDX, ATTACH, LEASE, ALARM, MEMBER, AUTH, META];
+/// The schema for the [`Db`](cairn_engine::Db) of a store. The engine may compress the records of `rev`: each
+/// weighs one, and begins with the byte 0 or 1.
+pub const SCHEMA: Schema = &[REV, HIST, IDX, ATTACH, LEASE, ALARM, MEMBER, AUTH, META, DICTIONARIES];
 
 /// Small ordered trees for the caller's own data. They are written in the same transactions as the keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

@@ -62,7 +62,7 @@ impl Reader {
         end(&hold, history_step(&snapshot, revisions, &wanted, &mut see))
     }
 
-    /// Estimates the bytes of the records that are not the newest of a live key.
+    /// Estimates the bytes of the records that are not the newest of a live key, as if none were compressed.
     pub fn history_bytes(&self) -> Result<u64, OpError> {
         let view = self.shared.db.view();
         let count = |tree| view.weight(tree, Bound::Unbounded, Bound::Unbounded).map(|(weight, _)| weight);
@@ -75,7 +75,13 @@ impl Reader {
         // The overlay knows only the memory of all its trees together.
         let in_memory =
             self.shared.db.overlay_bytes().max(records.saturating_sub(in_file.entries) * REVISION_BYTES);
-        Ok((in_file.bytes + in_memory).saturating_sub(StoreMeta::read(&view)?.live_bytes as u64))
+        let plain_bytes = in_file.bytes + view.saved_bytes()? + in_memory;
+        Ok(plain_bytes.saturating_sub(StoreMeta::read(&view)?.live_bytes as u64))
+    }
+
+    /// Returns how much longer the stored records would be without compression.
+    pub fn saved_bytes(&self) -> Result<u64, OpError> {
+        Ok(self.shared.db.view().saved_bytes()?)
     }
 
     /// Returns up to 64 changes of a key that a read can still see, the newest first. Each has its main revision, and

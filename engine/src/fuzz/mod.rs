@@ -6,6 +6,7 @@
 //!           2. a body returns whether it accepted the input, so that a run can see how far it gets.
 //! Never     is part of a release. The targets live here because the byte layouts do.
 
+mod compressed;
 mod decode;
 mod log;
 mod store;
@@ -43,6 +44,8 @@ pub const TARGETS: &[Target] = &[
     stream::TRAILER,
     stream::RECEIVER,
     store::OPEN_AND_WALK,
+    compressed::VALUE,
+    compressed::OPEN_AND_READ,
 ];
 
 /// Returns the offsets of all pages.

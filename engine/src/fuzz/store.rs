@@ -29,8 +29,8 @@ use crate::sim::SimVfs;
 use crate::space::fuzz as bitmap;
 use crate::view::View;
 
-const DIR: &str = "/fuzz";
-const FILE: &str = "/fuzz/engine.db";
+pub(super) const DIR: &str = "/fuzz";
+pub(super) const FILE: &str = "/fuzz/engine.db";
 
 fn length(_: &[u8], value: &[u8]) -> u64 {
     value.len() as u64
@@ -161,7 +161,7 @@ pub(super) fn expect_data_error<T>(result: Result<T>) -> Option<T> {
 }
 
 /// Corrects every checksum of a tree file, from the leaves up.
-fn fix(image: &mut Vec<u8>) {
+pub(super) fn fix(image: &mut Vec<u8>) {
     let pages = (image.len() / PAGE_BYTES).max(16);
     image.resize(pages * PAGE_BYTES, 0);
     for copy in 0..2 {

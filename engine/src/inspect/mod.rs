@@ -181,6 +181,11 @@ impl Store {
         &self.slot
     }
 
+    /// The format of this checkpoint: 2 if it has dictionaries for compressed values, and otherwise 1.
+    pub fn format(&self) -> u32 {
+        if self.checkpoint.dictionary_tree().is_some() { 2 } else { 1 }
+    }
+
     /// The pages of the ring, and their content.
     pub fn ring(&self) -> impl Iterator<Item = (PageId, RingPosition<'_>)> {
         self.ring.positions.iter().map(|at| {
@@ -203,9 +208,14 @@ impl Store {
         self.pages
     }
 
-    /// The trees of the store, in the order of the directory.
+    /// The trees of the store, in the order of the directory. In format 1 the dictionaries are left out, if they are the
+    /// schema's last tree.
     pub fn schema(&self) -> Schema {
-        self.trees.schema()
+        let schema = self.trees.schema();
+        match self.trees.dictionary_tree() {
+            Some(last) if last + 1 == schema.len() && self.format() == 1 => &schema[..last],
+            _ => schema,
+        }
     }
 
     /// Returns the checkpoint as a normal view.
@@ -297,7 +307,7 @@ fn checkpoint(
     let roots = match_schema(file, trees, slot)?;
     let ctxs = contexts(trees, options, file, uuid, slot.seq);
     let source = mapped(options, file, pages)?;
-    Ok(Arc::new(Checkpoint::new(slot.clone(), roots, ctxs, source)))
+    Ok(Arc::new(Checkpoint::new(trees, slot.clone(), roots, ctxs, source)))
 }
 
 impl SlotRing {

@@ -39,6 +39,9 @@ pub use crate::compat::aliases::snapshot_format::*;
 /// The format that this build writes and reads.
 pub const FORMAT: u32 = 1;
 
+/// A required flag: the pages are those of a store of format 2. An older build so refuses them before it receives any.
+pub(super) const FLAG_COMPRESSED: u64 = 1;
+
 pub const HEADER_BYTES: usize = 1024;
 pub const FRAME_HEADER_BYTES: usize = 32;
 pub const TRAILER_BYTES: usize = 2048;
@@ -115,11 +118,16 @@ impl StreamHeader {
     /// # Panics
     /// If the owner's part is larger than a commit can have.
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with_flags(0)
+    }
+
+    pub(super) fn encode_with_flags(&self, required_flags: u64) -> Vec<u8> {
         assert!(self.meta.owner.len() <= OWNER_META_BYTES_MAX);
         let mut out = vec![0; HEADER_BYTES];
         out[0..8].copy_from_slice(HEADER_MAGIC);
         out[8..12].copy_from_slice(&FORMAT.to_le_bytes());
         out[12..16].copy_from_slice(&(PAGE_BYTES as u32).to_le_bytes());
+        put64(&mut out, 16, required_flags);
         let fields = [
             self.uuid,
             self.seq,
@@ -151,7 +159,7 @@ impl StreamHeader {
         for (what, found, supported) in [
             ("format of a snapshot", u32_at(bytes, 8).into(), u64::from(FORMAT)),
             ("page size of a snapshot", u32_at(bytes, 12).into(), PAGE_BYTES as u64),
-            ("required flags of a snapshot", u64_at(bytes, 16), 0),
+            ("required flags of a snapshot", u64_at(bytes, 16) & !FLAG_COMPRESSED, 0),
         ] {
             if found != supported {
                 return Err(HeaderError::Other { what, found, supported });

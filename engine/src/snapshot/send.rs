@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::format::{FRAME_HEADER_BYTES, FrameHeader, StreamHeader, Trailer, digest};
+use super::format::{FLAG_COMPRESSED, FRAME_HEADER_BYTES, FrameHeader, StreamHeader, Trailer, digest};
 use super::window::PageWindow;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
@@ -36,6 +36,8 @@ const FRAME_PAGES: u64 = 256;
 pub struct Snapshot {
     header: StreamHeader,
     roots: Vec<(u8, TreeRoot)>,
+    /// The checkpoint is of format 2.
+    is_compressed: bool,
     live: LivePages,
     pages: PageGuard,
     frame_pages: u64,
@@ -105,6 +107,7 @@ impl Snapshot {
         Ok(Snapshot {
             header,
             roots,
+            is_compressed: store.format() == 2,
             live,
             pages: PageGuard::Inspected(Box::new(store)),
             frame_pages: FRAME_PAGES,
@@ -194,7 +197,8 @@ impl SnapshotStream<'_> {
     pub fn next(&mut self) -> Result<Option<&[u8]>> {
         match self.next {
             NextPiece::Header => {
-                self.buf = self.snapshot.header.encode();
+                let flags = if self.snapshot.is_compressed { FLAG_COMPRESSED } else { 0 };
+                self.buf = self.snapshot.header.encode_with_flags(flags);
                 self.next = NextPiece::Frame;
             }
             NextPiece::Frame => match self.snapshot.live.next_run(self.at.page.max(FIRST_DATA)) {
@@ -362,10 +366,11 @@ impl Db {
             high_water: live.end().unwrap_or(FIRST_DATA),
             pages: live.count(),
         };
-        let ids = state.trees.schema().iter().map(|tree| tree.id);
-        let roots = ids.zip(checkpoint.roots.iter().copied()).collect();
+        let roots = state.trees.directory(&checkpoint.roots);
+        let is_compressed = checkpoint.dictionary_tree().is_some();
         let pin = self.pins().pin(checkpoint);
-        Ok(Snapshot { header, roots, live, pages: PageGuard::Pinned(pin), frame_pages: FRAME_PAGES })
+        let pages = PageGuard::Pinned(pin);
+        Ok(Snapshot { header, roots, is_compressed, live, pages, frame_pages: FRAME_PAGES })
     }
 
     /// Lets go of snapshots that stall, or that pin too much space. The owner calls it regularly, with its own time.

@@ -17,7 +17,7 @@ use super::read::Node;
 use super::{TreeContext, read};
 use crate::error::Error;
 use crate::format::DecodeError;
-use crate::format::blob::BlobRef;
+use crate::format::blob::{BlobRef, SEGMENT_BYTES_MAX};
 use crate::format::node::ValueCell;
 use crate::page::{NodePtr, PAGE_BYTES, PageSink, PageSource, TreeRoot};
 
@@ -41,13 +41,45 @@ where
     Key: AsRef<[u8]>,
     Value: AsRef<[u8]>,
 {
+    merge_with(src, sink, ctx, root, changes, DroppedValues::Release)
+}
+
+/// Takes the key of a value, its first bytes and its length.
+pub(crate) type ReportValue<'r> = dyn FnMut(&[u8], &[u8], u64) + 'r;
+
+/// What a merge does with the values that it deletes or replaces.
+pub(crate) enum DroppedValues<'d> {
+    /// Checks the header of each blob, and releases it.
+    Release,
+    /// Does the same, and reports each value.
+    Report(&'d mut ReportValue<'d>),
+    /// Releases a blob of one segment by what its leaf says, because the blob itself may be damaged.
+    ReleaseUnread,
+}
+
+/// Does the same as [`merge`], and treats the values that go as `dropped` says.
+pub(crate) fn merge_with<S, K, I, Key, Value>(
+    src: &S,
+    sink: &mut K,
+    ctx: &TreeContext,
+    root: &TreeRoot,
+    changes: I,
+    dropped: DroppedValues<'_>,
+) -> Result<TreeRoot, Error>
+where
+    S: PageSource + ?Sized,
+    K: PageSink + ?Sized,
+    I: IntoIterator<Item = (Key, Option<Value>)>,
+    Key: AsRef<[u8]>,
+    Value: AsRef<[u8]>,
+{
     let mut changes = ChangeInput { iter: changes.into_iter(), next: None, tree: ctx.tree };
     changes.advance()?;
     if changes.next.is_none() {
         return Ok(*root);
     }
-    TreeMerge { writer: NodeWriter::new(src, sink, ctx), changes, entries: root.entries, bytes: root.bytes }
-        .run(root)
+    let writer = NodeWriter::new(src, sink, ctx);
+    TreeMerge { writer, changes, dropped, entries: root.entries, bytes: root.bytes }.run(root)
 }
 
 /// Deletes sorted keys and skips missing ones. Joins leaves that fall below the minimum share of the shape with their
@@ -104,14 +136,15 @@ where
     }
 }
 
-struct TreeMerge<'w, S: ?Sized, K: ?Sized, I, Key, Value> {
+struct TreeMerge<'w, 'd, S: ?Sized, K: ?Sized, I, Key, Value> {
     writer: NodeWriter<'w, S, K>,
     changes: ChangeInput<I, Key, Value>,
+    dropped: DroppedValues<'d>,
     entries: u64,
     bytes: u64,
 }
 
-impl<S, K, I, Key, Value> TreeMerge<'_, S, K, I, Key, Value>
+impl<S, K, I, Key, Value> TreeMerge<'_, '_, S, K, I, Key, Value>
 where
     S: PageSource + ?Sized,
     K: PageSink + ?Sized,
@@ -389,9 +422,15 @@ where
     /// tail of its key.
     fn drop_entry(&mut self, node: &Node, index: usize, key: &[u8]) -> Result<(), Error> {
         let value_bytes = match node.value_cell(self.writer.src, self.writer.ctx, index)? {
-            ValueCell::Inline(span) => span.len() as u64,
+            ValueCell::Inline(span) => {
+                let value = &node.extent().bytes()[span];
+                if let DroppedValues::Report(report) = &mut self.dropped {
+                    report(key, value, value.len() as u64);
+                }
+                value.len() as u64
+            }
             ValueCell::Blob(blob) => {
-                self.writer.release_blob(&blob, node.birth())?;
+                self.drop_blob(key, &blob, node.birth())?;
                 blob.len.into()
             }
         };
@@ -403,6 +442,21 @@ where
         self.entries -= 1;
         self.bytes -= gone;
         Ok(())
+    }
+
+    fn drop_blob(&mut self, key: &[u8], blob: &BlobRef, parent_birth: u64) -> Result<(), Error> {
+        match &mut self.dropped {
+            DroppedValues::Report(report) => {
+                let start = read::blob_start(self.writer.src, self.writer.ctx, blob, parent_birth)?;
+                report(key, &start, blob.len.into());
+            }
+            DroppedValues::ReleaseUnread if blob.len as usize <= SEGMENT_BYTES_MAX => {
+                self.writer.sink.release(blob.page, blob.npages.into(), blob.birth);
+                return Ok(());
+            }
+            DroppedValues::Release | DroppedValues::ReleaseUnread => {}
+        }
+        self.writer.release_blob(blob, parent_birth)
     }
 
     /// Adds the next change if it is a put. Returns `tail` if it is a delete, because no node refers to the tail

@@ -29,6 +29,7 @@ pub use append::append;
 pub(crate) use branches::{BranchCache, LeafAt};
 pub use cursor::{Cursor, CursorEntry};
 pub(crate) use items::shared_len;
+pub(crate) use merge::{DroppedValues, merge_with};
 pub use merge::{delete_sorted, merge};
 pub(crate) use read::join_into;
 pub use read::{ValueRef, get, weight};

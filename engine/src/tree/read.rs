@@ -641,6 +641,30 @@ where
     Ok(())
 }
 
+/// More than the header of a compressed value has.
+const BLOB_START_BYTES: usize = 32;
+
+/// Returns the first [`BLOB_START_BYTES`] of a blob.
+pub(super) fn blob_start<S>(
+    src: &S,
+    ctx: &TreeContext,
+    blob: &BlobRef,
+    parent_birth: u64,
+) -> Result<Vec<u8>, Error>
+where
+    S: PageSource + ?Sized,
+{
+    let mut start = Vec::new();
+    walk_blob(src, ctx, blob, parent_birth, |extent, segment| {
+        let wanted = segment.bytes.len().min(BLOB_START_BYTES - start.len());
+        let span = segment.bytes.start..segment.bytes.start + wanted;
+        extent.touch(src, ctx, span.clone())?;
+        start.extend_from_slice(&extent.bytes()[span]);
+        Ok(())
+    })?;
+    Ok(start)
+}
+
 /// Returns the bytes of a blob: in place if it has one segment, otherwise joined. Memory grows only with the bytes
 /// that are really read, because a damaged length may be huge.
 pub(super) fn read_blob<S>(

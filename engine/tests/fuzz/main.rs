@@ -10,5 +10,5 @@ use cairn_engine::fuzz::TARGETS;
 
 #[test]
 fn every_target_takes_any_bytes() {
-    harness::run_all(TARGETS, "engine-fuzz", 14);
+    harness::run_all(TARGETS, "engine-fuzz", 16);
 }

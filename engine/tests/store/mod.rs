@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of the whole store: against a model, and with crashes, failures and damage.
 
+mod compression;
 mod crash;
 mod embedded;
 mod faults;

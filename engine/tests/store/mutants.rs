@@ -4,7 +4,7 @@
 use cairn_engine::mutants;
 use cairn_engine::sim::{Explorer, SearchLimits};
 
-use crate::store::{crash, faults, random, rot};
+use crate::store::{compression, crash, faults, random, rot};
 
 /// A search that finds nothing in sound code. Otherwise it returns its finding.
 type Search = fn() -> Result<(), String>;
@@ -28,6 +28,7 @@ const CAUGHT_BY: &[(&str, &str, Search)] = &[
     ("created-in-place", "store::crash", || power_loss("w")),
     ("meta-from-newest-commit", "store::crash", || power_loss("f")),
     ("write-after-failed-sync", "store::faults", failing_calls),
+    ("dictionary-dropped-early", "store::compression", last_value_of_a_dictionary),
 ];
 
 /// The mistakes that an assertion stops before they reach the disk, and a part of its message.
@@ -72,6 +73,11 @@ fn power_loss_and_rot(word: &str) -> Result<(), String> {
 
 fn failing_calls() -> Result<(), String> {
     faults::after_a_failed_write_every_writing_call_is_refused_and_reading_goes_on();
+    Ok(())
+}
+
+fn last_value_of_a_dictionary() -> Result<(), String> {
+    compression::a_dictionary_stays_for_its_last_value_and_goes_with_it();
     Ok(())
 }
 

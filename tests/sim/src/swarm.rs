@@ -132,6 +132,8 @@ pub struct Swarm {
     pub learners_max: u32,
     /// Whether clients act as users, and change users.
     pub users: bool,
+    /// Whether checkpoints compress values.
+    compresses: bool,
     overlay_entries: u64,
     overlay_bytes: u64,
     node_bytes: usize,
@@ -269,6 +271,8 @@ impl Swarm {
             segment_bytes: one_of(rng, if cluster { &[8 << 10, 32 << 10] } else { &[32 << 10, 256 << 10] }),
             batch_bytes: one_of(rng, &[4 << 10, 8 << 20]),
             cache_bytes: one_of(rng, &[0, 4 << 10, 16 << 20]),
+            // This uses a copy of the random source, so that the seeds keep their other choices.
+            compresses: rng.clone().one_in(4),
         }
     }
 
@@ -289,6 +293,8 @@ impl Swarm {
         options.overlay_bytes = self.overlay_bytes;
         options.node_bytes_max = self.node_bytes;
         options.checkpoint_every_ms = 5_000;
+        options.compress_values = self.compresses;
+        options.dictionary_sample_bytes = 16 << 10;
         options
     }
 

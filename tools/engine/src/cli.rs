@@ -141,7 +141,7 @@ pub enum Command {
     ///
     /// The member must not run, and DIR stays as it is. A running member shrinks its file on its own,
     /// without a pause, but keeps a quarter of it free. `defrag` also puts neighbouring keys together.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, arg = defrag_format_flag())]
     Defrag(DefragArgs),
 
     /// Write a store as lines of JSON, from which `import` makes another
@@ -219,6 +219,19 @@ pub struct DefragArgs {
 
     /// The data directory to make; it may exist if it has no member
     pub to: PathBuf,
+}
+
+/// Declares `defrag --format`. [`DefragArgs`] is released, so it takes no field for this flag.
+fn defrag_format_flag() -> clap::Arg {
+    clap::Arg::new("format")
+        .long("format")
+        .value_name("NUMBER")
+        .value_parser(clap::value_parser!(u32).range(1..=2))
+        .help("1 writes all values plain, for older builds; 2 compresses them [default: as DIR has it]")
+}
+
+pub(crate) fn defrag_format(matches: &clap::ArgMatches) -> Option<u32> {
+    matches.subcommand_matches("defrag")?.get_one("format").copied()
 }
 
 #[derive(Args, Debug)]

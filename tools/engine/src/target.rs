@@ -250,6 +250,14 @@ pub fn random() -> Outcome<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
+/// Returns the options for loading a store that founds a new cluster. It compresses as a member does: a backup of a
+/// store that fitted its quota must fit it again.
+pub fn store_options() -> cairn_engine::Options {
+    let mut options = cairn_engine::Options::default();
+    options.compress_values = true;
+    options
+}
+
 /// Returns a random install id for a new store and its log.
 pub fn install() -> Outcome<InstallId> {
     random().map(InstallId)

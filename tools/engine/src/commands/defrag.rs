@@ -9,7 +9,7 @@
 
 use cairn_backup::load;
 use cairn_engine::inspect::Store;
-use cairn_engine::{Db, Error, Options, TreeKind};
+use cairn_engine::{DICTIONARIES, Db, Error, Options, TreeKind};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
@@ -41,12 +41,13 @@ struct DefragReport {
 struct StoreSizes {
     file_bytes: u64,
     used_pages: u64,
+    format: u32,
 }
 
 impl StoreSizes {
     fn measure(store: &Store) -> Result<StoreSizes, Error> {
         let used = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());
-        Ok(StoreSizes { file_bytes: store.file_pages() * PAGE, used_pages: used })
+        Ok(StoreSizes { file_bytes: store.file_pages() * PAGE, used_pages: used, format: store.format() })
     }
 
     fn describe(&self) -> String {
@@ -55,7 +56,7 @@ impl StoreSizes {
     }
 }
 
-pub fn run(args: &cli::DefragArgs, output: &mut Output) -> Outcome {
+pub fn run(args: &cli::DefragArgs, format: Option<u32>, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find(&args.place)?;
     if paths.log.is_none() {
         return Err(paths.without_log());
@@ -65,7 +66,10 @@ pub fn run(args: &cli::DefragArgs, output: &mut Output) -> Outcome {
     let store = Store::open(&vfs(), &paths.store, SCHEMA)?;
     let part = log_behind(&paths, &store)?;
     let install = target::install()?;
-    let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
+    // The other members may run an older build, so only the operator makes a store format 2 here.
+    let mut options = Options::default();
+    options.compress_values = format.unwrap_or(store.format()) == 2;
+    let db = Db::create(target.store(), SCHEMA, install, options)?;
     let entries = load_all(&store, &db)?;
     load::finish(&db)?;
     drop(db);
@@ -88,6 +92,9 @@ pub fn run(args: &cli::DefragArgs, output: &mut Output) -> Outcome {
     let mut facts = FactList::default();
     facts.add("before", report.before.describe());
     facts.add("after", report.after.describe());
+    if report.before.format != report.after.format {
+        facts.add("format", format!("{}, and before {}", report.after.format, report.before.format));
+    }
     facts.add("revision", report.checkpoint.revision.to_string());
     facts.print(output)?;
     output.line("")?;
@@ -99,10 +106,12 @@ pub fn run(args: &cli::DefragArgs, output: &mut Output) -> Outcome {
 fn load_all(store: &Store, db: &Db) -> Result<u64, Error> {
     let slot = store.slot();
     let view = store.view();
-    let total: u64 = slot.roots.iter().map(|(_, root)| root.bytes).sum();
+    // The new store trains its own dictionaries.
+    let trees = || SCHEMA.iter().filter(|tree| tree.id != DICTIONARIES.id);
+    let total = trees().map(|tree| view.root(tree).bytes).sum::<u64>() + view.saved_bytes()?;
     let mut progress = Progress::new("loading", ProgressUnit::Bytes, total);
     let mut entries = 0;
-    for tree in SCHEMA {
+    for tree in trees() {
         let mut cursor = view.cursor(tree);
         let mut more = true;
         while more {

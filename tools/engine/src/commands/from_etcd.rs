@@ -14,7 +14,7 @@ use cairn_backup::load;
 use cairn_core::etcd::{
     EtcdDatabase, LoadError, LoadSummary, LogReplayer, Release, ReplayError, ReplaySummary, log::EtcdEntry,
 };
-use cairn_engine::{Db, Options};
+use cairn_engine::Db;
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
@@ -97,7 +97,7 @@ pub(super) fn make(
 ) -> Outcome<ConvertedMember> {
     let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
-    let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
+    let db = Db::create(target.store(), SCHEMA, install, target::store_options())?;
     let mut progress = Progress::new("restoring", ProgressUnit::Bytes, source.bytes());
     let loaded = source.load(&db, &mut |db, bytes| {
         progress.tick(bytes as u64);

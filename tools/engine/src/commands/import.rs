@@ -19,8 +19,8 @@ use cairn_backup::load;
 use cairn_core::boot::first_log;
 use cairn_core::lessor::StoredLease;
 use cairn_core::state::lease_entry;
+use cairn_engine::Db;
 use cairn_engine::inspect::Store;
-use cairn_engine::{Db, Options};
 use cairn_mvcc::{KvRef, LoadError, Loader, Revision, SCHEMA, SmallTree, StoredChange};
 use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 use serde::Serialize;
@@ -105,7 +105,7 @@ pub fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
     let urls: Vec<String> = args.peer_urls.split(',').map(str::to_owned).collect();
     let member_id = first_log(&target.log(), target::wal_options(0)?, &urls, &args.cluster_token, install)
         .map_err(|e| Failure::Unable(e.to_string()))?;
-    let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
+    let db = Db::create(target.store(), SCHEMA, install, target::store_options())?;
     let mut import = Importer {
         loader: Loader::new(db.clone(), head.compact_revision)?,
         db: db.clone(),

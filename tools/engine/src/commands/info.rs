@@ -9,7 +9,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use cairn_engine::Error;
-use cairn_engine::format::superblock::FORMAT;
 use cairn_engine::inspect::{Findings, RingPosition, Store, with_store};
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
@@ -158,7 +157,7 @@ fn read(store: &Store) -> Result<(InfoReport, u64), Error> {
     });
     let report = InfoReport {
         file: store.path().display().to_string(),
-        format: FORMAT,
+        format: store.format(),
         page_bytes: PAGE,
         uuid: format!("{:016x}", store.superblock().uuid),
         install: format!("{:016x}", store.superblock().install.0),

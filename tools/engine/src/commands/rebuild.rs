@@ -17,7 +17,7 @@ use cairn_core::Version;
 use cairn_core::etcd::DatabaseImage;
 use cairn_core::limits::Limit;
 use cairn_core::mirror::UsersStep;
-use cairn_engine::{Db, InstallId, Options};
+use cairn_engine::{Db, InstallId};
 use cairn_mvcc::{HashDone, InspectedStore, SCHEMA, StoredChange};
 
 use super::restore::{ClusterPlan, NewCluster, found_on_loaded};
@@ -43,7 +43,7 @@ impl NewStore {
     pub fn begin(dir: &Path, wal_dir: Option<&Path>, compact_revision: i64) -> Outcome<NewStore> {
         let target = NewDataDir::begin(dir)?.with_log_in(wal_dir)?;
         let install = target::install()?;
-        let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
+        let db = Db::create(target.store(), SCHEMA, install, target::store_options())?;
         Ok(NewStore { loader: Some(StoreLoader::new(db.clone(), compact_revision)?), db, install, target })
     }
 

@@ -47,6 +47,8 @@ struct StatsReport {
     file: String,
     checkpoint: u64,
     trees: Vec<TreeUsage>,
+    /// Without compression the tree `rev` would have this many more bytes.
+    saved_bytes: u64,
     prefixes: Vec<PrefixStats>,
     damage: Vec<DamageReport>,
     damages: u64,
@@ -142,6 +144,7 @@ fn walk(store: &Store) -> Result<StatsReport, Error> {
         file: store.path().display().to_string(),
         checkpoint: store.slot().seq,
         trees,
+        saved_bytes: if findings.count == 0 { store.view().saved_bytes()? } else { 0 },
         prefixes: Vec::new(),
         damage: damage::list(&findings, schema),
         damages: findings.count,
@@ -221,6 +224,14 @@ fn print(report: &StatsReport, output: &mut Output) -> Outcome<()> {
     output.line("")?;
     if report.damages > 0 {
         return damage::print(output, &report.damage, report.damages);
+    }
+    if report.saved_bytes > 0 {
+        let stored = report.trees[0].bytes;
+        let plain = stored + report.saved_bytes;
+        let share = percent(stored, plain);
+        output
+            .line(&format!("rev is compressed to {share} of {}. The sizes below are plain.", size(plain)))?;
+        output.line("")?;
     }
     let all: u64 = report.prefixes.iter().map(|prefix| prefix.sums.stored_bytes).sum();
     let mut table = StreamingTable::new(PREFIX_COLUMNS);
