@@ -294,7 +294,9 @@ struct Quiet;
 impl Observer for Quiet {}
 
 async fn start(dir: &Path) -> Member {
-    let config = MemberConfig { scrub_bytes_s: 0, ..MemberConfig::new(dir.to_path_buf(), 7) };
+    let mut config = MemberConfig { scrub_bytes_s: 0, ..MemberConfig::new(dir.to_path_buf(), 7) };
+    // Compressed, all values would lie on a few pages, and the first read would load them.
+    config.options.compress_values = false;
     Member::start(config, Arc::new(Quiet)).await.expect("it starts")
 }
 

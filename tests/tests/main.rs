@@ -12,6 +12,7 @@ mod bench;
 mod cairnctl;
 mod clients;
 mod comfort;
+mod compression;
 mod costs;
 mod coverage;
 mod distant;

@@ -20,6 +20,9 @@ const WARN_PERCENTS: [u64; 3] = [70, 85, 95];
 /// A warning repeats only after the usage was this far below its step.
 const CALM_PERCENT: u64 = 5;
 
+/// The quota of an etcd without `--quota-backend-bytes`.
+const ETCD_DEFAULT_BYTES: u64 = 2 << 30;
+
 /// The usage of a store, and its quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuotaUsage {
@@ -47,6 +50,14 @@ impl QuotaUsage {
     fn is_at(self, percent: u64) -> bool {
         u128::from(self.held_bytes) * 100 >= u128::from(self.quota_bytes) * u128::from(percent)
     }
+}
+
+/// Returns a quota that a store of `held_bytes` fits and its snapshot does not: the store's own, or etcd's default.
+/// etcd keeps all values plain, so with that quota it would start on the snapshot and refuse writes. 0 is no quota.
+pub fn exceeded_quota(snapshot_bytes: u64, held_bytes: u64, quota_bytes: u64) -> Option<u64> {
+    [quota_bytes, ETCD_DEFAULT_BYTES]
+        .into_iter()
+        .find(|quota| (held_bytes.max(1)..snapshot_bytes).contains(quota))
 }
 
 /// Remembers which warnings were given.
@@ -96,6 +107,16 @@ mod tests {
         assert_eq!((usage(899).percent(), usage(2000).percent()), (89, 200));
         let huge = QuotaUsage { held_bytes: u64::MAX, quota_bytes: u64::MAX };
         assert!(huge.is_full() && huge.percent() == 100 && !huge.admits(1));
+    }
+
+    #[test]
+    fn a_snapshot_is_too_large_for_etcd_only_by_a_quota_that_the_store_fits() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(exceeded_quota(900, 200, 1000), None);
+        assert_eq!(exceeded_quota(1001, 200, 1000), Some(1000));
+        assert_eq!(exceeded_quota(1001, 200, 0), None);
+        assert_eq!(exceeded_quota(3 * GIB, GIB, 50 * GIB), Some(2 * GIB), "etcd's default");
+        assert_eq!(exceeded_quota(30 * GIB, 6 * GIB, 50 * GIB), None, "no default has fitted for long");
     }
 
     #[test]

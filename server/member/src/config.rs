@@ -105,6 +105,7 @@ impl MemberConfig {
     pub fn new(data_dir: PathBuf, seed: u64) -> MemberConfig {
         let mut options = Options::default();
         options.overlay_bytes_min = OVERLAY_BYTES_MIN;
+        options.compress_values = true;
         let boot = BootConfig {
             dir: data_dir.join("member"),
             wal_dir: data_dir.join("member/wal"),

@@ -60,6 +60,8 @@ pub(crate) fn open(config: MemberConfig, roles: MemberRoles) -> Result<OpenMembe
     let mut options = config.options.clone();
     options.stopwatch = Some(Arc::new(LockClock(Instant::now())));
     options.lazy_space_map = true;
+    // The checkpointer's thread turns this on once it knows the builds of the other members.
+    options.compress_values = false;
     if let Some(quota) = config.quota() {
         options.tidy_bytes = options.tidy_bytes.min(quota / TIDY_PART);
     }

@@ -221,6 +221,8 @@ pub const FLAGS: &[Flag] = &[
         "largest encoded proposal; the transport accepts 512 KiB more; above 10 MiB a warning"),
     flag("feature-gates", Member, Gates, "", "feature-gates", AsEtcd,
         "NAME=BOOL list, also AllAlpha and AllBeta; gates are the rows of kind gate"),
+    flag("compress-values", Member, Bool, "true", "compress-values", Own,
+        "compress new values in the store, once all members know its format 2; compressed values stay readable without it"),
     flag("gather-writes", Member, Bool, "true", "gather-writes", Own,
         "under a steady load from independent writers, let a write wait up to 2ms to share a sync with the next ones; saves CPU time and writes to the disk"),
     flag("memory-budget-bytes", Member, Uint, "0", "memory-budget-bytes", Own,

@@ -32,7 +32,8 @@ pub(super) fn member_config(
         "" => PathBuf::from(format!("{name}.etcd")),
         dir => PathBuf::from(dir),
     };
-    let defaults = MemberConfig::new(data_dir, 0);
+    let mut defaults = MemberConfig::new(data_dir, 0);
+    defaults.options.compress_values = read.bool("compress-values");
     let config = MemberConfig {
         boot: boot_config(read, gates, defaults.boot)?,
         name,

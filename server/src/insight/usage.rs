@@ -77,13 +77,16 @@ async fn run_scan(
         let step = move |reader: &Reader, grants: &Grants<'_>| {
             scan.step(reader, grants)?;
             Ok(match scan.phase {
-                ScanPhase::Done(_) => ControlFlow::Break(scan.finish()),
+                ScanPhase::Done(_) => ControlFlow::Break((scan.finish(), reader.saved_bytes()?)),
                 _ => ControlFlow::Continue(scan),
             })
         };
         scan = match member.read_with_grants(step).await? {
             ControlFlow::Continue(scan) => scan,
-            ControlFlow::Break(response) => {
+            ControlFlow::Break((mut response, saved_bytes)) => {
+                let (_, used_bytes, _) = member.gauges();
+                response.used_bytes = used_bytes;
+                response.saved_bytes = saved_bytes;
                 // A wait for memory would keep the response without a bound, so a client beyond its share is refused.
                 let reservation = account.try_reserve(MemoryPool::Streams, response.encoded_len());
                 return Ok((response, reservation.ok_or(errors::REQUEST_TOO_MANY_REQUESTS)?));

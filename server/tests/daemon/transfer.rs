@@ -107,7 +107,8 @@ async fn write(members: &Members, prefix: &str, mebibytes: u64) {
 
 /// Starts a leader with a store of this size, and a learner behind a link. Returns once the link stands still.
 async fn begin_transfer(mebibytes: u64, bytes_max: u64, pause: Option<Duration>) -> (Members, Arc<Link>) {
-    let mut members = Members::start(1, &["--snapshot-catchup-entries=10"]);
+    // These tests are about the compression on the way, so the store must leave something to compress.
+    let mut members = Members::start(1, &["--snapshot-catchup-entries=10", "--compress-values=false"]);
     write(&members, "old", mebibytes).await;
     let (urls, port) = (MemberUrls::new("learner"), free_port());
     let bytes_max = watch::Sender::new(bytes_max);

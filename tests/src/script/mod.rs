@@ -7,7 +7,7 @@
 //! - `== fresh …` starts a new server. Other sections continue with the same one.
 //! - `== cairn …` skips the reference, which is known to differ there. `== etcd …` skips Cairn.
 //! - `== anyrev …` ignores the revisions in headers.
-//! - `flags: …` above the first section sets flags of the server.
+//! - `flags: …` above the first section sets flags of the server, and `env: NAME=VALUE` a variable.
 //!
 //! Owns      the reading of files, and the comparison as text.
 //! Holds     Cairn runs every section, and so does etcd 3.5.1 where it is available. So a script that is wrong about
@@ -51,6 +51,7 @@ async fn check_locally(file: &str) {
 /// A file of sections.
 struct Script {
     flags: Vec<String>,
+    env: Vec<(String, String)>,
     sections: Vec<Section>,
 }
 
@@ -71,7 +72,7 @@ enum Step {
 
 impl Script {
     fn parse(text: &str) -> Script {
-        let mut script = Script { flags: Vec::new(), sections: Vec::new() };
+        let mut script = Script { flags: Vec::new(), env: Vec::new(), sections: Vec::new() };
         for line in text.lines() {
             if let Some(title) = line.strip_prefix("== ") {
                 let words: Vec<&str> = title
@@ -89,6 +90,8 @@ impl Script {
                 continue;
             }
             let Some(section) = script.sections.last_mut() else {
+                let variable = line.strip_prefix("env: ").and_then(|variable| variable.split_once('='));
+                script.env.extend(variable.map(|(name, value)| (name.to_owned(), value.to_owned())));
                 script.flags.extend(
                     line.strip_prefix("flags: ").into_iter().flat_map(str::split_whitespace).map(Into::into),
                 );
@@ -110,6 +113,7 @@ impl Script {
     fn program(&self, program: &Program) -> Program {
         let mut program = program.clone();
         program.args.extend(self.flags.iter().cloned());
+        program.env.extend(self.env.iter().cloned());
         program
     }
 }
@@ -192,6 +196,9 @@ async fn bless(path: &PathBuf, script: &Script, target: &str) {
     };
     let program = script.program(&program);
     let mut out = String::new();
+    for (name, value) in &script.env {
+        writeln!(out, "env: {name}={value}").expect("a string takes all that is written");
+    }
     if !script.flags.is_empty() {
         writeln!(out, "flags: {}\n", script.flags.join(" ")).expect("a string takes all that is written");
     }

@@ -179,7 +179,9 @@ async fn a_full_disk_is_named_until_it_has_room() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_full_of_history_is_named_and_the_advice_ends_it() {
-    let drill = Drill::start(1, |_, server| server.give(["--quota-backend-bytes=16000000".to_owned()])).await;
+    // Compressed, these values would take sixteen times as long to fill the quota.
+    let flags = ["--quota-backend-bytes=16000000", "--compress-values=false"];
+    let drill = Drill::start(1, |_, server| server.give(flags.map(String::from))).await;
     drill.write_without_pause(1, "k", 100_000).await.join_all().await;
     let finding = drill.expect("quota-history", CRITICAL, "the quota is full, mostly of history").await;
     let advice = finding["next_step"].as_str().and_then(|step| step.split('`').nth(1)).expect("a command");

@@ -240,5 +240,6 @@ async fn check_store(fixture: &mut Fixture) {
     let checked = report["pages"].as_u64().unwrap_or_default() * 4096;
     figure("check.verdict", format_args!("{} for {} MB", report["verdict"], checked / MB));
     assert!(status.success() && report["verdict"] == "sound", "{status}: {report}");
-    assert!(checked > fixture.settings.store_bytes / 3, "{checked} bytes cannot hold the live objects");
+    // A third of the store is live, and the bench's objects shrink to no less than a fifth.
+    assert!(checked > fixture.settings.store_bytes / 3 / 5, "{checked} bytes cannot hold the live objects");
 }

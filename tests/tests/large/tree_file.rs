@@ -19,10 +19,10 @@ const REVISION_AT: usize = 129;
 const CHANGES_AT: usize = 640 + 56 + 40;
 
 /// The file is searched in aligned pieces of this size, so a piece lies in one page.
-const PIECE_BYTES: usize = 256;
+const PIECE_BYTES: usize = 64;
 const READ_BYTES: usize = 1 << 20;
 const MARKER_BYTE: u8 = 0xa7;
-/// A value that [`change_marker`] finds. It covers a whole piece wherever it lies.
+/// A value that [`change_marker`] finds. It covers a whole piece wherever it lies, and is too short to be compressed.
 pub const MARKER: [u8; 2 * PIECE_BYTES] = [MARKER_BYTE; 2 * PIECE_BYTES];
 /// The polynomial of CRC-32 (IEEE). Adding it to a message leaves the checksum as it is.
 const POLYNOMIAL: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];

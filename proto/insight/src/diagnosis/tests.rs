@@ -24,7 +24,7 @@ fn ids(change: impl FnOnce(&mut ClusterFacts)) -> Vec<&'static str> {
 fn store(live_bytes: u64, history_bytes: u64) -> StoreFacts {
     let (used_bytes, live_bytes, history_bytes) =
         (live_bytes + history_bytes, Some(live_bytes), Some(history_bytes));
-    StoreFacts { keys: 1, used_bytes, quota_bytes: 100, live_bytes, history_bytes }
+    StoreFacts { keys: 1, used_bytes, quota_bytes: 100, live_bytes, history_bytes, saved_bytes: 0 }
 }
 
 fn load(requests_per_second: f64, in_flight: f64) -> Option<Load> {

@@ -60,13 +60,14 @@ impl StartupCheck {
         let peers = other_members(cluster, member_id.0);
         let is_member = cluster.members.get(member_id.0).is_some();
         let reader = booted.state.reader();
+        let stored_bytes: u64 = SCHEMA.iter().map(|tree| booted.db.view().root(tree).bytes).sum();
         (is_member && !peers.is_empty()).then_some(StartupCheck {
             member_id,
             cluster_id,
             at_start,
             timeout,
             reader,
-            stored_bytes: SCHEMA.iter().map(|tree| booted.db.view().root(tree).bytes).sum(),
+            stored_bytes: stored_bytes + booted.db.stats().saved_bytes,
             dialer: config.reach.clone(),
             peers,
         })

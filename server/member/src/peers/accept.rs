@@ -10,7 +10,9 @@
 //! Never     judges what a message says: the replica does.
 
 use super::{
-    callers::{KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF},
+    callers::{
+        KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF,
+    },
     pending, repair, snapshot,
     stats::PeerCounters,
     timeouts::PeerTimeouts,
@@ -71,6 +73,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
     let knows_history = request.headers().contains_key(KNOWS_HISTORY);
     let knows_registry = request.headers().contains_key(KNOWS_REGISTRY);
+    let knows_compression = request.headers().contains_key(KNOWS_COMPRESSION);
     let priority = request.headers().get(LEADER_PRIORITY).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
@@ -91,6 +94,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     shared.peers.features.set_knows_limits(hello.from, knows_limits);
     shared.peers.features.set_knows_history(hello.from, knows_history);
     shared.peers.features.set_knows_registry(hello.from, knows_registry);
+    shared.peers.features.set_knows_compression(hello.from, knows_compression);
     frames.allow(frame_bytes_max(&shared.config));
     match &path[..] {
         TALK => {

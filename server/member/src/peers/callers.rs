@@ -29,6 +29,8 @@ pub(super) const KNOWS_LIMITS: &str = "x-cairn-knows-limits";
 pub(super) const KNOWS_HISTORY: &str = "x-cairn-knows-history";
 /// A header of the handshake. It says that the sender applies the entries about the registry.
 pub(super) const KNOWS_REGISTRY: &str = "x-cairn-knows-registry";
+/// A header of the handshake. It says that the sender can open a store of format 2, with compressed values.
+pub(super) const KNOWS_COMPRESSION: &str = "x-cairn-knows-compression";
 /// A header of the handshake, with the sender's `--leader-priority`.
 pub(super) const LEADER_PRIORITY: &str = "x-cairn-leader-priority";
 
@@ -64,6 +66,7 @@ pub(super) struct PeerFeatures {
     knows_limits: Mutex<BTreeMap<u64, bool>>,
     knows_history: Mutex<BTreeMap<u64, bool>>,
     knows_registry: Mutex<BTreeMap<u64, bool>>,
+    knows_compression: Mutex<BTreeMap<u64, bool>>,
     leader_priorities: Mutex<BTreeMap<u64, i64>>,
 }
 
@@ -108,6 +111,15 @@ impl PeerFeatures {
     /// Returns `None` for a member that has not called since this one started.
     pub fn knows_registry(&self, id: u64) -> Option<bool> {
         self.knows_registry.lock().get(&id).copied()
+    }
+
+    pub fn set_knows_compression(&self, from: u64, knows_compression: bool) {
+        self.knows_compression.lock().insert(from, knows_compression);
+    }
+
+    /// Returns `None` for a member that has not called since this one started.
+    pub fn knows_compression(&self, id: u64) -> Option<bool> {
+        self.knows_compression.lock().get(&id).copied()
     }
 
     pub fn set_leader_priority(&self, from: u64, priority: i64) {

@@ -8,7 +8,10 @@
 use super::{
     Lane, Peer,
     accept::REMOVED,
-    callers::{KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity},
+    callers::{
+        KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF,
+        PeerIdentity,
+    },
     dialer::{ConnectError, PeerDialer, PeerSocket, TlsFailure},
     http::PeerResponse,
     limit_filter::LimitFilter,
@@ -174,6 +177,7 @@ impl PeerConnection {
             .header(KNOWS_LIMITS, "true")
             .header(KNOWS_HISTORY, "true")
             .header(KNOWS_REGISTRY, "true")
+            .header(KNOWS_COMPRESSION, "true")
             .header(LEADER_PRIORITY, self.leader_priority)
             .body(body(frames).boxed_unsync())
             .map_err(|error| ConnectError::Io(io::Error::other(error)))?;

@@ -451,6 +451,11 @@ impl Peers {
         self.features.knows_registry(id)
     }
 
+    /// Returns whether a peer can open a store with compressed values, or `None` if it has not called yet.
+    pub(crate) fn knows_compression(&self, id: u64) -> Option<bool> {
+        self.features.knows_compression(id)
+    }
+
     /// Returns a peer's `--leader-priority`. One that has not called yet outranks nobody.
     pub(crate) fn leader_priority(&self, id: u64) -> i64 {
         self.features.leader_priority(id).unwrap_or(i64::MIN)

@@ -92,11 +92,13 @@ fn store_facts(shared: &SharedState) -> StoreFacts {
     let reader = &shared.reads.reader;
     let used_bytes = shared.disk.db.held_bytes();
     let live_bytes = reader.live_bytes().ok().map(|bytes| bytes as u64);
-    let others_bytes = used_bytes.saturating_sub(live_bytes.unwrap_or_default());
+    let saved_bytes = shared.disk.db.stats().saved_bytes;
+    let others_bytes = (used_bytes + saved_bytes).saturating_sub(live_bytes.unwrap_or_default());
     message!(StoreFacts {
         keys: reader.keys().unwrap_or_default() as u64,
         used_bytes,
         quota_bytes: shared.cluster.settings.quota().unwrap_or_default(),
+        saved_bytes,
         live_bytes,
         history_bytes: reader.history_bytes().ok().map(|bytes| bytes.min(others_bytes)),
     })

@@ -21,6 +21,7 @@ use cairn_core::{
     Version,
     etcd::{DatabaseImage, SaveError, StateCapture},
     mirror::HALF_COPIED,
+    quota::exceeded_quota,
     state::ClusterView,
 };
 use cairn_engine::io::uncached;
@@ -122,6 +123,15 @@ fn send(
     let total = image.bytes();
     let version = storage.map(|version| version.to_string()).unwrap_or_default();
     info!("total-bytes" = total, "storage-version" = version, "sending database snapshot to client");
+    let quota = shared.cluster.settings.quota().unwrap_or_default();
+    if let Some(quota) = exceeded_quota(total, shared.disk.db.held_bytes(), quota) {
+        warn!(
+            "total-bytes" = total,
+            "quota-backend-bytes" = quota,
+            advice = "to restore this snapshot with etcd, give etcd a larger --quota-backend-bytes",
+            "the store fits this quota, but its snapshot in etcd's format does not"
+        );
+    }
     let slow_after = SLOW.max(Duration::from_secs(total / SLOW_BYTES_PER_S));
     let mut out = ChunkStream {
         runtime,

@@ -10,7 +10,10 @@
 //! Never     holds up a writer: it works in short steps, and rests between them while no thread waits for a
 //!           checkpoint.
 
-use super::{backlog::OverlayBacklog, defragment::Defragmentation, purger::PurgePacer, scrubber::Scrubber};
+use super::{
+    backlog::OverlayBacklog, compression::CompressionSwitch, defragment::Defragmentation, purger::PurgePacer,
+    scrubber::Scrubber,
+};
 use crate::{
     config::EndReason,
     disk::{quota::QuotaMonitor, reserve::SurplusPolicy, space::SpaceNeeds},
@@ -122,6 +125,7 @@ fn fail_on_error(shared: &SharedState, result: Result<(), Error>) {
 /// Work that comes again and again, and when it was done last.
 struct CheckpointScheduler {
     quota: QuotaMonitor,
+    compression: CompressionSwitch,
     log_size: LogSize,
     purge: PurgePacer,
     /// The compact revision when a defragmentation was last asked for.
@@ -142,6 +146,7 @@ impl CheckpointScheduler {
         let now = Instant::now();
         CheckpointScheduler {
             quota: QuotaMonitor::default(),
+            compression: CompressionSwitch::new(shared),
             log_size: LogSize::default(),
             purge: PurgePacer::new(shared),
             defragment_after: 0,
@@ -156,6 +161,7 @@ impl CheckpointScheduler {
     /// Does the work that is due. If some is left, returns how long to rest before the next call.
     fn work(&mut self, shared: &SharedState, defragments: bool) -> Result<Option<Duration>, Error> {
         self.check_directory(shared);
+        self.compression.adjust(shared);
         let db = &shared.disk.db;
         keep_reserves(shared, SurplusPolicy::Keep)?;
         let needs = shared.disk.measure_space(0);

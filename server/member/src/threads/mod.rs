@@ -16,6 +16,7 @@
 mod backlog;
 pub(crate) mod catchup;
 pub(crate) mod checkpointer;
+mod compression;
 pub(crate) mod defragment;
 mod gather;
 pub(crate) mod log;

@@ -26,6 +26,11 @@ pub fn render(text: &mut MetricsText, status: &MemberStatus) {
             "Bytes of the file that were returned to the file system.",
             stats.hole_bytes,
         ),
+        (
+            "cairn_store_saved_bytes",
+            "Bytes that the values would take more without compression.",
+            stats.saved_bytes,
+        ),
     ] {
         text.gauge(name, help, bytes);
     }
@@ -40,6 +45,16 @@ pub fn render(text: &mut MetricsText, status: &MemberStatus) {
         "cairn_store_refused_writes_total",
         "Writes that were refused because the disk had no room.",
         status.refused_for_space,
+    );
+    text.gauge(
+        "cairn_store_dictionaries",
+        "Dictionaries of compressed values. With any, the store is of format 2.",
+        stats.dictionaries,
+    );
+    text.counter(
+        "cairn_store_dictionary_repairs_total",
+        "Dictionaries that were written again, because a copy was damaged.",
+        stats.dictionary_repairs,
     );
     text.gauge("cairn_store_snapshots", "Snapshots that hold a checkpoint.", stats.snapshots);
     text.gauge(

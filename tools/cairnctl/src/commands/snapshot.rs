@@ -17,8 +17,9 @@ use crate::{
     table,
     text::size as si_size,
 };
-use cairn_core::{Version, etcd::OLDEST};
+use cairn_core::{Version, etcd::OLDEST, quota::exceeded_quota};
 use cairn_engine_tool::tasks::SnapshotFile;
+use cairn_proto::etcdserverpb::StatusRequest;
 use std::path::Path;
 
 pub(super) const STORAGE_VERSION: &[FlagSpec] =
@@ -93,7 +94,11 @@ async fn save(call: Invocation) -> Outcome {
         if let Some(older) = older {
             image::convert(&fetched, older, &part.file)?;
         }
+        let snapshot_bytes = part.file.metadata()?.len();
         part.finish(Path::new(to))?;
+        if !stands_in() {
+            warn_of_quota(&client, snapshot_bytes).await;
+        }
         Ok(version)
     };
     let connect_and_fetch = async {
@@ -111,6 +116,23 @@ async fn save(call: Invocation) -> Outcome {
     }
     print::line(format!("Snapshot saved at {to}"))?;
     if version.is_empty() { Ok(()) } else { print::line(format!("Server version {version}")) }
+}
+
+/// Says so if an etcd would find the snapshot too large, although the member's store fits.
+async fn warn_of_quota(client: &Client, snapshot_bytes: u64) {
+    // The snapshot is saved, so a member that does not answer now is no failure.
+    let Ok(status) = client.soon(client.maintenance().status(StatusRequest {})).await else { return };
+    let held_bytes = status.db_size_in_use.unsigned_abs();
+    let Some(quota) = exceeded_quota(snapshot_bytes, held_bytes, status.db_size_quota.max(0) as u64) else {
+        return;
+    };
+    eprintln!(
+        "Warning: the store takes {}, but etcd would need {} for it, which is over a quota of {}.\n\
+         To restore this snapshot with etcd, give etcd a larger --quota-backend-bytes.",
+        si_size(held_bytes),
+        si_size(snapshot_bytes),
+        si_size(quota)
+    );
 }
 
 async fn convert(call: Invocation) -> Outcome {

@@ -92,8 +92,11 @@ pub(super) async fn overview(page: &PageRequest) -> PageResult {
 }
 
 fn quota_parts(store: &StoreFacts) -> Vec<(&'static str, f64, f64, String)> {
-    let live = store.live_bytes();
-    let history = store.history_bytes();
+    // The quota counts stored bytes. Live keys and history are taken to shrink alike.
+    let plain_bytes = store.live_bytes() + store.history_bytes();
+    let kept_share = plain_bytes.saturating_sub(store.saved_bytes) as f64 / plain_bytes.max(1) as f64;
+    let live = (store.live_bytes() as f64 * kept_share) as u64;
+    let history = (store.history_bytes() as f64 * kept_share) as u64;
     let parts = [
         ("Live keys", live),
         ("History", history),

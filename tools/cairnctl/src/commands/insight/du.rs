@@ -36,17 +36,28 @@ pub async fn run(call: Invocation) -> Outcome {
         children_max: bounded_flag(&call, "top", 200)?,
         with_history,
     });
-    let (root, is_approximate) = fetch(&call, request).await?;
+    let (root, response) = fetch(&call, request).await?;
     if is_json {
         let mut json = node_json(&root, with_history);
-        json["is_approximate"] = is_approximate.into();
+        json["is_approximate"] = response.is_approximate.into();
+        json["store"] = json!({ "used_bytes": response.used_bytes, "saved_bytes": response.saved_bytes });
         return print_json(&json);
     }
-    let note = if is_approximate { format!("\n{}", wrapped("", APPROXIMATE)) } else { String::new() };
-    print::write((tree(&root, with_history) + &note).as_bytes())
+    let mut text = tree(&root, with_history);
+    if response.is_approximate {
+        text += &format!("\n{}", wrapped("", APPROXIMATE));
+    }
+    if response.saved_bytes > 0 {
+        let used = size(response.used_bytes);
+        let plain = size(response.used_bytes + response.saved_bytes);
+        let note = format!("These are plain sizes. The store takes {used}, and without compression {plain}.");
+        text += &format!("\n{}", wrapped("", &note));
+    }
+    print::write(text.as_bytes())
 }
 
-async fn fetch(call: &Invocation, request: UsageRequest) -> Outcome<(UsageNode, bool)> {
+/// Returns the tree, and the rest of the last response.
+async fn fetch(call: &Invocation, request: UsageRequest) -> Outcome<(UsageNode, UsageResponse)> {
     // The member may wait for its turn, and for the disk.
     let client = call.client().await?.with_long_timeout();
     let opened = async { Ok(Response::new(client.insight().usage(request).await)) };
@@ -55,13 +66,12 @@ async fn fetch(call: &Invocation, request: UsageRequest) -> Outcome<(UsageNode, 
     let mut counted = 0;
     loop {
         let next = client.soon(async { responses.message().await.map(Response::new) }).await?;
-        match next.ok_or_else(|| Failure::error("the member ended its answer early"))? {
-            UsageResponse { root: Some(root), is_approximate, .. } => return Ok((root, is_approximate)),
-            step => {
-                progress.tick(step.counted - counted);
-                counted = step.counted;
-            }
+        let mut response = next.ok_or_else(|| Failure::error("the member ended its answer early"))?;
+        if let Some(root) = response.root.take() {
+            return Ok((root, response));
         }
+        progress.tick(response.counted - counted);
+        counted = response.counted;
     }
 }
 

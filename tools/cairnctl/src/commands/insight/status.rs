@@ -101,8 +101,14 @@ fn store(facts: &ClusterFacts) -> String {
     let watchers = counted(facts.members.iter().map(|member| member.watchers).sum(), "watcher");
     let keys = counted(store.keys, "key");
     let leases = counted(member.leases, "lease");
-    labelled("Store", &format!("{used}{quota}: {live} live, {history} history"))
-        + &labelled("", &format!("{keys} at revision {revision}, {leases}, {watchers}"))
+    let sizes = if store.saved_bytes == 0 {
+        labelled("Store", &format!("{used}{quota}: {live} live, {history} history"))
+    } else {
+        let plain = size(store.used_bytes + store.saved_bytes);
+        labelled("Store", &format!("{used}{quota}, compressed"))
+            + &labelled("", &format!("{plain} plain: {live} live, {history} history"))
+    };
+    sizes + &labelled("", &format!("{keys} at revision {revision}, {leases}, {watchers}"))
 }
 
 fn backup(facts: &ClusterFacts) -> String {
