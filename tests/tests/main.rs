@@ -33,6 +33,7 @@ mod moving;
 mod partitions;
 mod reference;
 mod release;
+mod request_costs;
 mod roles;
 mod rounds;
 mod scripts;

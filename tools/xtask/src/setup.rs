@@ -63,6 +63,7 @@ const REQUIREMENTS: &[Requirement] = &[
     process_needs("minio", "minio --version", &[Conda("minio-server")]),
     process_needs("faketime", "command -v faketime", &[Apt("faketime")]),
     process_needs("logrotate", "command -v logrotate", &[Apt("logrotate")]),
+    process_needs("valgrind", "command -v valgrind && command -v strace", &[Apt("valgrind strace")]),
     process_needs("zstd", "command -v zstd", &[Apt("zstd"), Conda("zstd")]),
     // The tests that use the rest need root anyway.
     Requirement {

@@ -1,0 +1,27 @@
+// SPDX-License-Identifier: Apache-2.0
+//! No change makes a lone request dearer unnoticed.
+//!
+//! Owns      the comparison of the release daemon with `tools/cairn-bench/request-costs.md`.
+//! Never     judges a time.
+
+use std::process::Command;
+
+use cairn_tests::{process::bounded_command, tools};
+
+const LIFE_S: u32 = 900;
+
+#[test]
+fn a_lone_request_costs_no_more_than_its_page_states() {
+    if !cfg!(target_arch = "x86_64") {
+        return tools::not_here("the page has the counts of x86_64");
+    }
+    if ["valgrind", "strace"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
+        return tools::skip("valgrind or strace is missing");
+    }
+    let mut command = bounded_command(LIFE_S);
+    command.current_dir(xtask::root().join("tools/cairn-bench"));
+    command.args(["python3", "instructions.py", "--check=request-costs.md"]);
+    let output = command.arg(tools::cairn_bench()).arg(tools::cairn()).output().expect("Python runs");
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
