@@ -67,7 +67,10 @@ def undo(cluster: Cluster) -> None:
 def set_limits(cluster: Cluster) -> None:
     prefix, gigabytes = f"/team-{next(cluster.names)}/", cluster.rng.randrange(1, 4)
     cluster.any().ctl(f"setting set quota-backend-bytes {gigabytes}GB")
-    cluster.any().ctl(f"limit set prefix {prefix} --keys 2")
+    host, command = cluster.any(), f"limit set prefix {prefix} --keys 2"
+    # A member sets a limit only while all others are connected to it. After its restart that can take a second.
+    until("all members to be connected", lambda: "is down" not in host.ctl(command, None))
+    host.ctl(command)
     cluster.any().ctl(f"put {prefix}a v")
     cluster.any().ctl(f"put {prefix}b v")
     cluster.any().ctl(f"put {prefix}c v", 1)
