@@ -55,10 +55,10 @@ const PARTS: &[Part] = &[
     Part { name: "unit",    lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
     Part { name: "daemon",  lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
     Part { name: "process", lane: Lane::Foreground, minutes: 15, work: PartWork::Tests },
+    Part { name: "sim",     lane: Lane::Background, minutes: 5, work: PartWork::Tests },
     Part { name: "fuzz",    lane: Lane::Background, minutes: 2, work: PartWork::Tests },
     Part { name: "loom",    lane: Lane::Background, minutes: 1, work: PartWork::Cargo(loom) },
     Part { name: "lint",    lane: Lane::Background, minutes: 2, work: PartWork::Cargo(lint) },
-    Part { name: "sim",     lane: Lane::Background, minutes: 5, work: PartWork::Tests },
     Part { name: "rustdoc", lane: Lane::Background, minutes: 1, work: PartWork::Cargo(rustdoc) },
     Part { name: "doc",     lane: Lane::Background, minutes: 0, work: PartWork::Cargo(doc) },
 ];
