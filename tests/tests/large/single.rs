@@ -240,6 +240,10 @@ async fn check_store(fixture: &mut Fixture) {
     let checked = report["pages"].as_u64().unwrap_or_default() * 4096;
     figure("check.verdict", format_args!("{} for {} MB", report["verdict"], checked / MB));
     assert!(status.success() && report["verdict"] == "sound", "{status}: {report}");
-    // A third of the store is live, and the bench's objects shrink to no less than a fifth.
-    assert!(checked > fixture.settings.store_bytes / 3 / 5, "{checked} bytes cannot hold the live objects");
+
+    let mut stats = Command::new(tools::engine());
+    stats.args(["stats", "--json"]).arg(fixture.members[0].data_dir());
+    let (_, stats) = ToolProcess::spawn(&mut stats).wait().await;
+    let plain = checked + stats["saved_bytes"].as_u64().expect("a number");
+    assert!(plain > fixture.settings.store_bytes / 3, "{plain} plain bytes cannot hold the live objects");
 }
