@@ -2,7 +2,7 @@
 //! The published state: the layers that a reader sees, and the values that it gets from them.
 //!
 //! Owns      the reads of one key, and of a weight, over the overlays and the checkpoint.
-//! Holds     1. a published state never changes: stamp, meta, lengths, overlays and checkpoint belong together;
+//! Holds     1. a state never changes while a reader has it: stamp, meta, lengths, overlays and checkpoint belong together;
 //!           2. a value from the tree file keeps its checkpoint alive.
 //! Never     replaces a state: `shared.rs` does.
 
@@ -50,8 +50,17 @@ pub(crate) struct OverlayView {
 
 impl OverlayView {
     pub(crate) fn new(overlay: Arc<Overlay>) -> Self {
-        let append_lens = overlay.append_lens();
+        let append_lens = overlay.append_lens().collect();
         Self { overlay, append_lens }
+    }
+
+    /// Extends the view to all that the overlay has now.
+    pub(crate) fn catch_up(&mut self) {
+        for (published, len) in
+            Arc::make_mut(&mut self.append_lens).iter_mut().zip(self.overlay.append_lens())
+        {
+            *published = len;
+        }
     }
 
     fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Option<Option<Bytes>> {

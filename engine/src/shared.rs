@@ -2,7 +2,7 @@
 //! What the writer, the readers and the checkpointer of a store share.
 //!
 //! Owns      the published state, the writer lock, the waiting purges, and the checkpointer's statistics.
-//! Holds     the published state is replaced as a whole, under a lock that is held for one clone.
+//! Holds     the published state changes as a whole, under a lock that is held for at most one clone.
 //! Never     writes to the file, or waits for the checkpointer.
 
 use std::sync::Arc;
@@ -57,6 +57,8 @@ pub(crate) const NEVER: u64 = u64::MAX;
 pub(crate) struct WriterState {
     /// The newest key of each append tree, by index in the schema.
     pub(crate) last_keys: Vec<Option<AppendKey>>,
+    /// The empty batch that the last commit has left.
+    pub(crate) spare_batch: Option<WriteBatch>,
 }
 
 /// Statistics that the checkpointer publishes, so that others can read them without waiting for it.
@@ -104,7 +106,7 @@ impl DbShared {
             compresses: AtomicBool::new(options.compress_values),
             options,
             published: RwLock::new(Arc::new(published)),
-            writer: std::sync::Mutex::new(WriterState { last_keys }),
+            writer: std::sync::Mutex::new(WriterState { last_keys, spare_batch: None }),
             purges: Mutex::new(Vec::new()),
             checkpoint_stats: Mutex::new(CheckpointStats::default()),
             frozen_seq: AtomicU64::new(0),
@@ -175,20 +177,18 @@ impl DbShared {
         out
     }
 
-    /// Merges a batch into the active overlay and publishes it. The caller holds the writer lock.
-    pub(crate) fn publish_commit(&self, batch: WriteBatch, meta: CommitMeta, stamp: u64) -> CommitSeq {
-        // Only a freeze replaces the active overlay, and it needs the writer lock too.
-        let overlay = Arc::clone(&self.published().active.overlay);
-        overlay.apply(batch, stamp);
-        // Readers see the appended entries only once these lengths are published.
-        let append_lens = overlay.append_lens();
-        self.publish(|next| {
-            next.seq = CommitSeq(next.seq.0 + 1);
-            next.stamp = stamp;
-            next.meta = meta;
-            next.active.append_lens = append_lens;
-            next.seq
-        })
+    /// Publishes the batch that the active overlay has just taken in. The caller holds the writer lock.
+    pub(crate) fn publish_commit(&self, meta: CommitMeta, stamp: u64) -> CommitSeq {
+        let mut slot = self.published.write();
+        let _hold = self.holds.begin(LockKind::Publish);
+        // This copies the state only if a reader has it. The copy keeps all layers, so none is freed under the lock.
+        let next = Arc::make_mut(&mut slot);
+        next.seq = CommitSeq(next.seq.0 + 1);
+        next.stamp = stamp;
+        next.meta = meta;
+        // Readers see the appended entries only from now on.
+        next.active.catch_up();
+        next.seq
     }
 
     /// Publishes the checkpoint of commit `seq`, which replaces the frozen overlay. Returns the checkpoint before it.

@@ -33,10 +33,10 @@ pub struct WriteTxn<'db> {
 impl<'db> WriteTxn<'db> {
     pub(crate) fn new(
         shared: &'db DbShared,
-        writer: MutexGuard<'db, WriterState>,
+        mut writer: MutexGuard<'db, WriterState>,
         view: Arc<PublishedState>,
     ) -> Self {
-        let batch = WriteBatch::new(&view.trees);
+        let batch = writer.spare_batch.take().unwrap_or_else(|| WriteBatch::new(&view.trees));
         Self { shared, writer, view, batch }
     }
 
@@ -55,7 +55,12 @@ impl<'db> WriteTxn<'db> {
     /// Sets `key` of an ordered tree. `weight_delta` is the weight of the new entry minus the weight of the entry
     /// that it replaces.
     pub fn put(&mut self, tree: &TreeDef, key: &[u8], value: Bytes, weight_delta: i64) {
-        self.set(tree, key, Some(&value), weight_delta);
+        self.put_slice(tree, key, &value, weight_delta);
+    }
+
+    /// Does the same as [`WriteTxn::put`] with a borrowed value.
+    pub fn put_slice(&mut self, tree: &TreeDef, key: &[u8], value: &[u8], weight_delta: i64) {
+        self.set(tree, key, Some(value), weight_delta);
     }
 
     /// Deletes `key` of an ordered tree. The key may be missing.
@@ -131,7 +136,12 @@ impl<'db> WriteTxn<'db> {
             }
         }
         failpoint("beforeWritebackBuf");
-        let seq = self.shared.publish_commit(self.batch, meta, stamp);
+        // Only a freeze replaces the active overlay, and it needs the writer lock too.
+        self.view.active.overlay.apply(&mut self.batch, stamp);
+        self.writer.spare_batch = Some(self.batch);
+        // With this view alive, the publication would have to copy the state.
+        drop(self.view);
+        let seq = self.shared.publish_commit(meta, stamp);
         failpoint("afterWritebackBuf");
         Ok(seq)
     }

@@ -34,6 +34,8 @@ const RUNS_A_MERGE: usize = 4;
 
 /// Memory of an append entry without its value.
 const APPEND_OVERHEAD: usize = 64;
+/// A batch keeps room for this many entries of an append tree after its commit.
+const KEPT_ENTRIES_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Overlay {
@@ -93,7 +95,16 @@ struct MapsSize {
     entries: usize,
 }
 
-/// The writes of one transaction. They are private until it commits.
+impl MapsSize {
+    fn add_growth(&mut self, before: MapsSize, after: MapsSize) {
+        // A batch can shrink the overlay, for example with a tombstone over a large value. The difference then wraps,
+        // and the final sum is still right.
+        self.bytes = self.bytes.wrapping_add(after.bytes.wrapping_sub(before.bytes));
+        self.entries += after.entries - before.entries;
+    }
+}
+
+/// The writes of one transaction. They are private until it commits. The next transaction reuses the memory.
 #[derive(Debug)]
 pub(crate) struct WriteBatch {
     pub(crate) append: Vec<Vec<(AppendKey, Bytes)>>,
@@ -137,31 +148,55 @@ impl Overlay {
     }
 
     /// Returns the lengths of all append logs by tree index. The length for an ordered tree is zero.
-    pub(crate) fn append_lens(&self) -> Arc<[usize]> {
-        self.append.iter().map(|log| log.as_ref().map_or(0, AppendLog::len)).collect()
+    pub(crate) fn append_lens(&self) -> impl Iterator<Item = usize> {
+        self.append.iter().map(|log| log.as_ref().map_or(0, AppendLog::len))
     }
 
     pub(crate) fn ordered(&self) -> RwLockReadGuard<'_, OrderedHalf> {
         self.ordered.read().expect("no writer panics while it merges a batch")
     }
 
-    /// Takes in a whole batch. The caller must be the only writer, and publishes the new lengths afterwards.
-    pub(crate) fn apply(&self, batch: WriteBatch, stamp: u64) {
+    /// Takes in a whole batch, and leaves it empty. The caller must be the only writer, and publishes the new lengths
+    /// afterwards.
+    pub(crate) fn apply(&self, batch: &mut WriteBatch, stamp: u64) {
         let mut bytes = 0;
         let mut entries = 0;
-        for (log, new) in self.append.iter().zip(batch.append) {
+        for (log, new) in self.append.iter().zip(&mut batch.append) {
             let Some(log) = log else { continue };
             entries += new.len();
             bytes += new.iter().map(|(_, value)| value.len() + APPEND_OVERHEAD).sum::<usize>();
-            log.extend(new);
+            log.extend(new.drain(..));
+            new.shrink_to(KEPT_ENTRIES_MAX);
         }
-        let grown = self.merge_ordered(batch.ordered, stamp);
+        let runs: usize = batch.ordered.iter().map(OrderedMap::run_count).sum();
+        let grown = if runs <= RUNS_A_MERGE {
+            self.merge_at_once(&mut batch.ordered, stamp)
+        } else {
+            self.merge_in_steps(batch.ordered.iter_mut().map(std::mem::take).collect(), stamp)
+        };
         self.bytes.fetch_add(bytes.wrapping_add(grown.bytes) as u64, Ordering::Relaxed);
         self.entries.fetch_add((entries + grown.entries) as u64, Ordering::Relaxed);
     }
 
-    /// Moves the ordered writes of a batch into the maps, and lets readers in between the steps. Returns the growth.
-    fn merge_ordered(&self, writes: Vec<OrderedMap>, stamp: u64) -> MapsSize {
+    /// Moves the ordered writes of a small batch into the maps, under one hold of the lock. Returns the growth.
+    fn merge_at_once(&self, writes: &mut [OrderedMap], stamp: u64) -> MapsSize {
+        let mut half = self.ordered.write().expect("no writer panics while it merges a batch");
+        let _hold = self.holds.begin(LockKind::Merge);
+        half.stamp = stamp;
+        let before = half.size();
+        let mut moved = 0;
+        for (map, newer) in half.maps.iter_mut().zip(writes).filter(|(_, newer)| newer.len() > 0) {
+            moved += newer.len();
+            map.take_all(newer);
+        }
+        self.holds.entries(moved as u64);
+        let mut grown = MapsSize::default();
+        grown.add_growth(before, half.size());
+        grown
+    }
+
+    /// Does the same for a large batch, and lets readers in between the steps.
+    fn merge_in_steps(&self, writes: Vec<OrderedMap>, stamp: u64) -> MapsSize {
         let mut cells_left: usize = writes.iter().map(OrderedMap::len).sum();
         let mut unseen = Some(writes);
         let mut grown = MapsSize::default();
@@ -179,11 +214,7 @@ impl Overlay {
             }
             let before = half.size();
             let moved = half.settle();
-            let after = half.size();
-            // A batch can shrink the overlay, for example with a tombstone over a large value. The difference then
-            // wraps, and the final sum is still right.
-            grown.bytes = grown.bytes.wrapping_add(after.bytes.wrapping_sub(before.bytes));
-            grown.entries += after.entries - before.entries;
+            grown.add_growth(before, half.size());
             self.holds.entries(moved as u64);
             cells_left -= moved;
             if cells_left == 0 {

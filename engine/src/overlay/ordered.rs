@@ -16,6 +16,8 @@ use crate::tree::{Bounds, shared_len};
 
 /// Memory of a cell without its key and value: its header, its slot, and the spare room of its run.
 const CELL_OVERHEAD: usize = 112;
+/// A map that is emptied keeps the buffer of its only run, up to this size.
+const KEPT_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct OrderedMap {
@@ -36,6 +38,10 @@ impl OrderedMap {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<RunCell<'_>> {
+        // Most lookups pass an empty map first: that of a transaction, or that of a large batch.
+        if self.len == 0 {
+            return None;
+        }
         let (_, run) = self.run_for(key)?;
         run.search(key).ok().map(|index| run.cell(index))
     }
@@ -94,6 +100,33 @@ impl OrderedMap {
         newer.len -= run.len();
         newer.delta -= run.delta();
         run.len()
+    }
+
+    /// Returns the number of runs that have cells.
+    pub(super) fn run_count(&self) -> usize {
+        if self.len == 0 { 0 } else { self.runs.len() }
+    }
+
+    /// Moves all cells of `newer`, which was written on top of this map, into it. `newer` can then be used again.
+    pub(super) fn take_all(&mut self, newer: &mut OrderedMap) {
+        for run in newer.runs.values() {
+            for packed in run.cells(0..run.len()) {
+                self.set(packed.cell());
+            }
+        }
+        newer.clear();
+    }
+
+    fn clear(&mut self) {
+        // Only a run that was never split is for all keys.
+        let has_one_run = self.runs.len() == 1;
+        match self.runs.values_mut().next() {
+            Some(run) if has_one_run && run.capacity() <= KEPT_BYTES_MAX => run.clear(),
+            _ => self.runs.clear(),
+        }
+        self.len = 0;
+        self.bytes = 0;
+        self.delta = 0;
     }
 
     /// Returns the sum of the deltas within the bounds, and how many cells and runs it walked.
@@ -213,6 +246,26 @@ mod tests {
             let (sum, steps) = map.delta(bounds);
             assert_eq!(sum, wanted.map(|cell| cell.delta).sum(), "{bounds:?}");
             assert!(steps <= (map.runs.len() + 2 * RUN_CELLS) as u64, "{steps} steps");
+        }
+    }
+
+    #[test]
+    fn a_map_that_has_given_all_its_cells_away_is_as_good_as_new() {
+        let (mut newer, mut newer_model) = filled(1);
+        let mut older = OrderedMap::default();
+        let mut older_model = Model::new();
+        for round in 0..4 {
+            older.take_all(&mut newer);
+            for (key, (value, delta)) in std::mem::take(&mut newer_model) {
+                let known = older_model.entry(key).or_default();
+                *known = (value, known.1 + delta);
+            }
+            check(&older, &older_model, round);
+            check(&newer, &newer_model, round);
+            let key = key(draw(2, round));
+            newer.set(RunCell { key: &key, value: Some(b"new"), delta: 1 });
+            newer_model.insert(key, (Some(b"new".to_vec()), 1));
+            check(&newer, &newer_model, round);
         }
     }
 

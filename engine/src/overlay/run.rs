@@ -103,6 +103,19 @@ impl CellRun {
         self.delta
     }
 
+    /// Returns the bytes that the run's buffer has room for.
+    pub(super) fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+
+    /// Removes all cells, and keeps the memory.
+    pub(super) fn clear(&mut self) {
+        self.buffer.clear();
+        self.slots.clear();
+        self.replaced_bytes = 0;
+        self.delta = 0;
+    }
+
     pub(super) fn is_too_large(&self) -> bool {
         let live_bytes = self.buffer.len() - self.replaced_bytes;
         // A single cell cannot be split, however large it is.
