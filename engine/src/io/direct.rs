@@ -6,6 +6,7 @@
 //!           2. once the system has refused such a write, it is not asked again for this file.
 //! Never     makes anything durable: the disk's own cache still needs the sync.
 
+use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd;
@@ -21,6 +22,12 @@ use super::fallback::{self, Fallback};
 const BLOCK_BYTES: usize = 4096;
 /// Most bytes of one system call, and so of the aligned copy.
 const PIECE_BYTES_MAX: usize = 2 << 20;
+/// A write of at most this many bytes is copied into the buffer of its thread.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+
+thread_local! {
+    static SMALL_BUFFER: RefCell<Vec<u8>> = RefCell::new(buffer_for(SMALL_BYTES_MAX));
+}
 
 #[derive(Debug, Default)]
 pub(super) struct DirectWriter {
@@ -41,7 +48,12 @@ impl DirectWriter {
         let Some(direct) = self.file.get_or_init(|| reopen(file, OpenOptions::new().write(true))) else {
             return Ok(false);
         };
-        match write_in_pieces(direct, bytes, offset, len.min(PIECE_BYTES_MAX)) {
+        let written = if len <= SMALL_BYTES_MAX {
+            SMALL_BUFFER.with_borrow_mut(|buffer| write_in_pieces(direct, bytes, offset, buffer))
+        } else {
+            write_in_pieces(direct, bytes, offset, &mut buffer_for(len.min(PIECE_BYTES_MAX)))
+        };
+        match written {
             // The disk has larger blocks, or the file system accepted the flag only at the open.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 fallback::record(Fallback::DirectIo, format_args!("a write with O_DIRECT: {error}"));
@@ -64,14 +76,19 @@ pub(super) fn reopen(file: &File, options: &mut OpenOptions) -> Option<File> {
     opened.ok()
 }
 
+/// Returns an empty buffer that has room for `bytes` from an aligned address on.
+fn buffer_for(bytes: usize) -> Vec<u8> {
+    Vec::with_capacity(bytes + BLOCK_BYTES)
+}
+
 fn write_in_pieces(
     file: &File,
     bytes: &[IoSlice<'_>],
     mut offset: u64,
-    piece_bytes: usize,
+    buffer: &mut Vec<u8>,
 ) -> io::Result<()> {
-    // The buffer never outgrows this capacity, so it does not move.
-    let mut buffer = Vec::<u8>::with_capacity(piece_bytes + BLOCK_BYTES);
+    // The buffer never outgrows its capacity, so it does not move.
+    let piece_bytes = (buffer.capacity() / BLOCK_BYTES - 1) * BLOCK_BYTES;
     let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
     buffer.resize(start, 0);
     for part in bytes {

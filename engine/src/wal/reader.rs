@@ -70,6 +70,10 @@ impl Wal {
                     read_batch(&segment, &location, next, hi.min(location.last + 1))?
                 }
             };
+            let is_whole_answer = out.is_empty() && next + found.len() as u64 == hi;
+            if is_whole_answer && found.iter().map(|entry| entry.data.len()).sum::<usize>() <= left {
+                return Ok(found);
+            }
             for entry in found {
                 if !out.is_empty() && entry.data.len() > left {
                     return Ok(out);

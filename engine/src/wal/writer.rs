@@ -11,6 +11,8 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::batch::{self, LogBase, Record, SegmentCarry};
 use super::files::{LogFiles, SegmentFile, SpareFile};
 use super::index::{BatchLocation, BatchRange};
@@ -30,6 +32,9 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// The blocks of a segment besides its batches: header, carried state, one seal.
 const OVERHEAD_BYTES: u64 = 3 * BLOCK;
+
+/// One item for each batch of a write. Most writes have one batch.
+type PerBatch<T> = SmallVec<[T; 2]>;
 
 /// A batch that is not written yet.
 #[derive(Debug)]
@@ -199,6 +204,10 @@ impl Wal {
             }
             return Err(if error.is_full() { poisoned } else { error });
         }
+        if shared.queue.is_empty() {
+            // The next append then finds room in the queue.
+            shared.queue = queue;
+        }
         if !writer.dirty {
             assert!(writer.written >= shared.durable.batch_no, "the durable point never goes back");
             shared.durable = DurablePoint { batch_no: writer.written, last_index: writer.end.last_index };
@@ -352,9 +361,9 @@ impl SegmentWriter {
     fn write_batches<'a>(
         &mut self,
         batches: impl Iterator<Item = &'a mut PendingBatch>,
-    ) -> Result<Vec<BatchLocation>> {
-        let mut locations = Vec::new();
-        let mut slices = Vec::new();
+    ) -> Result<PerBatch<BatchLocation>> {
+        let mut locations = PerBatch::new();
+        let mut slices = PerBatch::new();
         let start = self.offset;
         for pending in batches {
             self.last_no += 1;

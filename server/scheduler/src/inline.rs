@@ -12,6 +12,7 @@
 //! Never     polls a task while the function that woke it still runs.
 
 use crate::sync::{Handle, Mistake, Mutex, MutexGuard, is_planted};
+use smallvec::SmallVec;
 use std::{
     cell::RefCell,
     mem,
@@ -43,7 +44,7 @@ loom::thread_local! {
 
 #[derive(Default)]
 struct WokenTasks {
-    waiting: Vec<Arc<SharedTask>>,
+    waiting: SmallVec<[Arc<SharedTask>; 4]>,
     wake_ups: usize,
 }
 
@@ -84,8 +85,11 @@ pub fn run_woken<T>(wake: impl FnOnce() -> T) -> T {
     let _outer = OuterScope(outer);
     let result = wake();
     let mut first_poll: Option<Instant> = None;
-    while first_poll.is_none_or(|since| since.elapsed() < TIME_MAX) {
-        let Some(task) = pop_woken() else { break };
+    while let Some(task) = pop_woken() {
+        if first_poll.is_some_and(|since| since.elapsed() >= TIME_MAX) {
+            task.wake_runtime();
+            break;
+        }
         first_poll.get_or_insert_with(Instant::now);
         task.poll_as_guest();
     }
