@@ -33,6 +33,11 @@ impl View {
         self.0.get(tree.kind, self.0.trees.index_of(tree), key)
     }
 
+    /// Brings the pages of the value of `key` into memory. A compressed value is not decoded.
+    pub fn load(&self, tree: &TreeDef, key: &[u8]) -> Result<()> {
+        self.0.load(tree.kind, self.0.trees.index_of(tree), key)
+    }
+
     /// Calls `see` with each of some keys of an append tree and its value, in the given order. Groups of
     /// [`READS_TOGETHER`] values are loaded from memory together, which is faster than one after the other.
     ///

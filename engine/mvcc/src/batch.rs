@@ -58,7 +58,7 @@ pub struct Batch<'s> {
 impl<'s> Batch<'s> {
     pub(crate) fn begin(shared: &'s SharedStore, purger: &'s mut Purger) -> Result<Batch<'s>, Error> {
         let txn = shared.db.begin()?;
-        let meta = StoreMeta::read(&shared.db.view())?;
+        let meta = StoreMeta::of_commit(txn.meta())?;
         // The floor stays the same for the whole batch: a view from before the commit reads at or above today's
         // compact revision.
         let floor = shared.holds.raise(meta.compact);
@@ -332,7 +332,7 @@ impl<'s> Batch<'s> {
 
         let prev = before.map(|cell| cell.newest);
         let entry = hist::HistEntry { key: own_key, delete: false, prev, create, version };
-        self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
+        self.txn.append(&HIST, at.to_key(), entry.encode(at));
 
         let new_life = LiveKey { create, version, size, lease };
         self.set_cell(key, before, at, Some(new_life))?;
@@ -383,7 +383,7 @@ impl<'s> Batch<'s> {
         if at.main >= compact {
             let key = (delete || long).then_some(kv.key);
             let entry = hist::HistEntry { key, delete, prev, create, version };
-            self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
+            self.txn.append(&HIST, at.to_key(), entry.encode(at));
         }
         self.set_cell(kv.key, before.as_ref(), at, life)?;
         self.attach(kv.key, old.map_or(0, |life| life.lease), life.map_or(0, |life| life.lease));
@@ -444,7 +444,7 @@ impl<'s> Batch<'s> {
         let LiveKey { create, version, .. } = life;
         let prev = Some(before.newest);
         let entry = hist::HistEntry { key: Some(key), delete: true, prev, create, version };
-        self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
+        self.txn.append(&HIST, at.to_key(), entry.encode(at));
 
         self.set_cell(key, Some(&before), at, None)?;
         self.attach(key, life.lease, 0);
@@ -473,7 +473,7 @@ impl<'s> Batch<'s> {
             .ok_or_else(|| Error::from(damaged("idx", "older revisions of a key")))?;
         let was = before.and_then(|cell| cell.life);
         let delta = i64::from(life.is_some()) - i64::from(was.is_some());
-        self.txn.put(&IDX, key, cell.into(), delta);
+        self.txn.put_slice(&IDX, key, &cell, delta);
         let bytes = |life: Option<LiveKey>| life.map_or(0, |life| (life.size + REVISION_BYTES) as i64);
         self.meta.live_bytes += bytes(life) - bytes(was);
         if !self.meters.is_empty() {

@@ -7,7 +7,7 @@
 
 use cairn_engine::Result;
 
-use crate::compares::first_failures;
+use crate::compares::{first_failure, first_failures};
 use crate::index::TreeSource;
 use crate::ops::{Compare, Op, TxnOp};
 use crate::outcome::{OpError, check_revision};
@@ -60,8 +60,8 @@ impl<'t> ChosenBranch<'t> {
 /// Chooses the branches of all levels from the state at `at`. Walks over the keys at most twice: once for the
 /// outermost compares, and once for all others.
 pub(crate) fn choose<'t, T: TreeSource>(trees: &T, txn: &'t TxnOp, at: Revision) -> Result<ChosenBranch<'t>> {
-    let failed = first_failures(trees, &[&txn.compares], at)?;
-    let mut branch = ChosenBranch::new(txn, failed[0]);
+    let failed = first_failure(trees, &txn.compares, at)?;
+    let mut branch = ChosenBranch::new(txn, failed);
     let mut lists = Vec::new();
     collect(branch.ops, &mut lists);
     if !lists.is_empty() {

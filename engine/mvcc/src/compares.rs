@@ -24,6 +24,22 @@ use crate::revision::Revision;
 
 const NOTHING: KvRef<'static> = KvRef { key: &[], create: 0, modified: 0, version: 0, value: &[], lease: 0 };
 
+/// Returns the index of the first failing compare, or `None` if all of them hold.
+pub(crate) fn first_failure<T: TreeSource>(
+    trees: &T,
+    list: &[Compare],
+    at: Revision,
+) -> Result<Option<usize>> {
+    if list.iter().any(is_ranged) {
+        return Ok(first_failures(trees, &[list], at)?[0]);
+    }
+    first_single_failure(trees, list, at)
+}
+
+fn is_ranged(compare: &Compare) -> bool {
+    compare.keys.end != RangeEnd::Single
+}
+
 /// Returns the index of the first failing compare in each list, or `None` if all of them hold.
 pub(crate) fn first_failures<T: TreeSource>(
     trees: &T,
@@ -34,7 +50,6 @@ pub(crate) fn first_failures<T: TreeSource>(
     for list in lists {
         failures.push(first_single_failure(trees, list, at)?);
     }
-    let is_ranged = |compare: &Compare| compare.keys.end != RangeEnd::Single;
     if !lists.iter().any(|list| list.iter().any(is_ranged)) {
         return Ok(failures);
     }

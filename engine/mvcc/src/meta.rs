@@ -6,7 +6,7 @@
 //! Never     derives the revision from the keys: compaction may remove the newest one.
 
 use bytes::Bytes;
-use cairn_engine::{Error, Result, View};
+use cairn_engine::{CommitMeta, Error, Result, View};
 
 use crate::trees::damaged;
 use crate::varint;
@@ -33,16 +33,22 @@ impl Default for StoreMeta {
 
 impl StoreMeta {
     pub(crate) fn encode(self) -> Bytes {
-        let mut out = Vec::with_capacity(32);
+        let numbers = [self.revision, self.compact, self.live_bytes].map(varint::zigzag);
+        // `Bytes` needs a second allocation for a vector with spare room.
+        let mut out = Vec::with_capacity(1 + numbers.map(varint::len).iter().sum::<usize>());
         out.push(FORMAT);
-        for n in [self.revision, self.compact, self.live_bytes] {
-            varint::put(&mut out, varint::zigzag(n));
+        for number in numbers {
+            varint::put(&mut out, number);
         }
         out.into()
     }
 
     pub(crate) fn read(view: &View) -> Result<StoreMeta> {
-        let owner = &view.meta().owner[..];
+        StoreMeta::of_commit(view.meta())
+    }
+
+    pub(crate) fn of_commit(meta: &CommitMeta) -> Result<StoreMeta> {
+        let owner = &meta.owner[..];
         if owner.is_empty() {
             return Ok(StoreMeta::default());
         }

@@ -106,7 +106,7 @@ impl Reader {
             let Some(cell) = view.get(&IDX, key)? else { return Ok(()) };
             let cell = cell_of(&cell)?;
             if *with_value && cell.life.is_some() {
-                view.get(&REV, &cell.newest.to_key())?;
+                view.load(&REV, &cell.newest.to_key())?;
             }
             Ok(())
         })
