@@ -29,6 +29,7 @@ use crate::{
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};
+use cairn_host::net::dormant::Dormant;
 use cairn_host::net::transport::body::ResponseBody;
 use cairn_host::net::transport::upload::IncomingBody;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -182,8 +183,8 @@ async fn serve_stream(
         }
         tokio::select! {
             () = read(&shared, &hello, &mut frames) => {}
-            () = line.is_cut() => {}
-            _ = shared.life.wait_ended() => {}
+            () = Dormant::new(Box::pin(line.is_cut())) => {}
+            _ = Dormant::new(Box::pin(shared.life.wait_ended())) => {}
         }
         // Dropping the sender ends the answer.
         drop(responses);

@@ -26,7 +26,10 @@ use crate::{
 use ::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId, replica::Input};
-use cairn_host::net::inline::{InlineExecutor, return_to_runtime};
+use cairn_host::net::{
+    dormant::Dormant,
+    inline::{InlineExecutor, return_to_runtime},
+};
 use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::{
     body::Incoming,
@@ -288,7 +291,9 @@ async fn stream_messages(
     if lane == Lane::Urgent {
         info!("remote-peer-id" = %peer.id, url, protocol, "established connection to a peer");
     }
-    let mut probes = std::pin::pin!(probe(shared, peer, &connection));
+    let mut probes = Dormant::new(Box::pin(probe(shared, peer, &connection)));
+    // The peer sends nothing after its welcome, so anything that comes is the end.
+    let mut end = Dormant::new(Box::pin(responses.next()));
     loop {
         tokio::select! {
             never = &mut probes, if lane == Lane::Urgent => match never {},
@@ -300,7 +305,7 @@ async fn stream_messages(
                 peer.counters.sent_bytes.fetch_add(batch.len() as u64, Relaxed);
                 frames.send(batch).await.map_err(|_| DialError::Ended)?;
             }
-            response = responses.next() => {
+            response = &mut end => {
                 response?;
                 return Err(DialError::Ended);
             }

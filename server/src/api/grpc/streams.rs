@@ -22,6 +22,7 @@ use crate::{
         upload::IncomingBody,
     },
 };
+use cairn_host::net::dormant::Dormant;
 use cairn_proto::{errors, policy::Rpc};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use prost::Message;
@@ -121,7 +122,8 @@ pub fn bounded<M>(
     recorder: CallRecorder,
 ) -> impl Stream<Item = Result<M, tonic::Status>> {
     // One wait for the whole stream. A new one for each message would take locks that all streams share.
-    let mut open = Some((Box::pin(inner), Box::pin(async move { end.wait().await }), recorder));
+    let end = Dormant::new(Box::pin(async move { end.wait().await }));
+    let mut open = Some((Box::pin(inner), end, recorder));
     let mut in_a_row = 0;
     stream::poll_fn(move |context| {
         let Some((inner, end, _)) = &mut open else { return Poll::Ready(None) };

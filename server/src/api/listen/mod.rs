@@ -27,6 +27,7 @@ use crate::security::tls::accept::{AcceptedTls, HANDSHAKE_LIMIT};
 use crate::security::tls::gather::BatchingTlsStream;
 use crate::security::tls::handshake_error::HandshakeError;
 use crate::{api::Router, config::Config};
+use cairn_host::net::dormant::Dormant;
 use cairn_http2::budget::ListenerDebt;
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
 use cairn_insight::{ShownCertificate, message};
@@ -491,7 +492,7 @@ async fn serve_stream(
         }
         _counted = api.insight.clients.count(describe_certificate(&api, certificate, &remote));
     }
-    let supervised = gated.as_ref().map(|gated| Box::pin(gated.supervise()));
+    let supervised = gated.as_ref().map(|gated| Dormant::new(Box::pin(gated.supervise())));
     let served = async {
         let result = serve_http(stream, router, debts, closing).await;
         traffic.run_sequel().await;

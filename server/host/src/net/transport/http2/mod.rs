@@ -25,7 +25,7 @@ use super::{
     connection::ConnectionState, reply::ServiceResponse, response_memory::Room, slow_reader::CHECK_INTERVAL,
     upload::IncomingBody,
 };
-use crate::memory::Account;
+use crate::{memory::Account, net::dormant::Dormant};
 use cairn_http2::{
     Connection, ErrorCode, InputAction, RequestHead, Settings,
     budget::ListenerDebt,
@@ -117,7 +117,7 @@ impl Http2Server {
             streams: StreamSet::new(handler, flow.is_some()),
             flow,
             account,
-            closing: Some(closing),
+            closing: Some(Dormant::new(closing)),
             timer: Box::pin(sleep(CHECK_INTERVAL)),
             next_check: None,
             near_wake: None,
@@ -176,7 +176,7 @@ struct ConnectionTask<'s, S, H, F> {
     /// `None` for a connection between members.
     flow: Option<FlowController>,
     account: &'s Account,
-    closing: Option<BoxFuture<'static, ()>>,
+    closing: Option<Dormant<BoxFuture<'static, ()>>>,
     timer: Pin<Box<Sleep>>,
     /// When to look for streams whose client reads nothing.
     next_check: Option<Instant>,
@@ -206,7 +206,7 @@ where
         self.streams.wake_up();
         self.machine.tick(now.into_std());
         if let Some(closing) = &mut self.closing
-            && closing.as_mut().poll(context).is_ready()
+            && Pin::new(closing).poll(context).is_ready()
         {
             self.closing = None;
             self.machine.shut_down();

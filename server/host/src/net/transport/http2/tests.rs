@@ -277,11 +277,6 @@ async fn serve_one(
         (tokio::io::duplex(1 << 20), mpsc::unbounded_channel());
     let turns = Arc::new(AtomicUsize::new(0));
     let counter = turns.clone();
-    // Each turn polls this once.
-    let closing = poll_fn(move |_| {
-        counter.fetch_add(1, Relaxed);
-        Poll::Pending
-    });
     let mut first = PREFACE.to_vec();
     frame::write(&mut first, SETTINGS, 0, 0, &[0, frame::INITIAL_WINDOW_SIZE as u8, 64, 0, 0, 0]);
     frame::write(&mut first, frame::WINDOW_UPDATE, 0, 0, &[64, 0, 0, 0]);
@@ -289,7 +284,14 @@ async fn serve_one(
         let settings = Settings { streams_max: 1, pings: PingPolicy::Counted(1), keep_alive: None };
         let server = Http2Server { settings, debts: None, room: Arc::new(Room::new(account)) };
         let socket = tokio::io::join(reader, VectoredWrites { writes, bytes_left });
-        server.serve(socket, &first, &ConnectionState::default(), handler, Box::pin(closing)).await
+        let traffic = ConnectionState::default();
+        let mut served = std::pin::pin!(server.serve(socket, &first, &traffic, handler, pending().boxed()));
+        // Each poll is one turn.
+        let counted = poll_fn(|context| {
+            counter.fetch_add(1, Relaxed);
+            served.as_mut().poll(context)
+        });
+        counted.await
     });
     written.recv().await.expect("its settings");
     let (mut request, before) = (Vec::new(), turns.load(Relaxed));
