@@ -63,6 +63,10 @@ impl RequestHead {
         Some(RequestHead { fields, pseudo, is_grpc_call, content_length })
     }
 
+    pub(crate) fn into_fields(self) -> HeaderFields {
+        self.fields
+    }
+
     /// Returns true for a POST with a content type of gRPC.
     pub fn is_grpc_call(&self) -> bool {
         self.is_grpc_call

@@ -26,6 +26,11 @@ pub(super) struct HeaderFragments {
 }
 
 impl Connection {
+    /// Takes back the headers of a request that has begun. The next request then allocates none.
+    pub fn recycle(&mut self, head: RequestHead) {
+        self.decoder.recycle(head.into_fields());
+    }
+
     pub(super) fn on_headers(
         &mut self,
         header: FrameHeader,

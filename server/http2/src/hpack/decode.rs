@@ -69,11 +69,13 @@ pub struct HpackDecoder {
     table: VecDeque<(Box<[u8]>, usize)>,
     size: usize,
     size_max: usize,
+    /// An empty list, whose memory the next block uses.
+    spare: Option<HeaderFields>,
 }
 
 impl Default for HpackDecoder {
     fn default() -> HpackDecoder {
-        HpackDecoder { table: VecDeque::new(), size: 0, size_max: TABLE_BYTES }
+        HpackDecoder { table: VecDeque::new(), size: 0, size_max: TABLE_BYTES, spare: None }
     }
 }
 
@@ -84,8 +86,10 @@ impl HpackDecoder {
         while let [0x20..0x40, ..] = block {
             self.resize(integer(&mut block, 5)?)?;
         }
-        let mut fields =
-            HeaderFields { text: Vec::with_capacity(USUAL_BYTES), offsets: Vec::with_capacity(USUAL_FIELDS) };
+        let mut fields = self.spare.take().unwrap_or_else(|| HeaderFields {
+            text: Vec::with_capacity(USUAL_BYTES),
+            offsets: Vec::with_capacity(USUAL_FIELDS),
+        });
         while let [first, ..] = *block {
             let name = fields.text.len();
             let text = &mut fields.text;
@@ -105,6 +109,15 @@ impl HpackDecoder {
             }
         }
         Ok(fields)
+    }
+
+    /// Keeps the memory of a list for the next block, unless the list has outgrown the usual size.
+    pub(crate) fn recycle(&mut self, mut fields: HeaderFields) {
+        if fields.text.capacity() <= USUAL_BYTES && fields.offsets.capacity() <= USUAL_FIELDS {
+            fields.text.clear();
+            fields.offsets.clear();
+            self.spare = Some(fields);
+        }
     }
 
     /// Appends a field of a table to `text`. Returns where its value begins.

@@ -50,6 +50,25 @@ static CODES: HuffmanTable = {
     codes
 };
 
+/// The length and the byte of the code with which eight bits begin. The length is 0 if the code is longer. Letters,
+/// digits and the usual signs all have short codes.
+static SHORT_CODES: [(u8, u8); 256] = {
+    let mut short = [(0, 0); 256];
+    let mut filled = 0;
+    let mut index = 0;
+    while LENGTHS[CODES.bytes[index] as usize] <= 8 {
+        let byte = CODES.bytes[index];
+        let len = LENGTHS[byte as usize];
+        let end = filled + (1 << (8 - len));
+        while filled < end {
+            short[filled] = (len, byte);
+            filled += 1;
+        }
+        index += 1;
+    }
+    short
+};
+
 /// Appends the decoded bytes to `out`. Returns false if `coded` is not valid.
 pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
     let mut coded = coded.iter();
@@ -63,16 +82,26 @@ pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
             count += 8;
             bits |= u64::from(byte) << (64 - count);
         }
-        let first = |len: usize| bits >> (64 - len);
-        let Some(len) = (SHORTEST..count.min(LONGEST) + 1).find(|&len| first(len) < CODES.ends[len].0) else {
+        let Some((len, byte)) = first_code(bits).filter(|(len, _)| *len <= count) else {
             // Only ones may fill the last byte.
             return count < 8 && bits.leading_ones() as usize == count;
         };
-        let (end, index) = CODES.ends[len];
-        out.push(CODES.bytes[index - (end - first(len)) as usize]);
+        out.push(byte);
         bits <<= len;
         count -= len;
     }
+}
+
+/// Returns the length and the byte of the code in the highest of `bits`.
+fn first_code(bits: u64) -> Option<(usize, u8)> {
+    let first = |len: usize| bits >> (64 - len);
+    let (len, byte) = SHORT_CODES[first(8) as usize];
+    if len > 0 {
+        return Some((usize::from(len), byte));
+    }
+    let len = (9..LONGEST + 1).find(|&len| first(len) < CODES.ends[len].0)?;
+    let (end, index) = CODES.ends[len];
+    Some((len, CODES.bytes[index - (end - first(len)) as usize]))
 }
 
 #[cfg(test)]

@@ -224,7 +224,10 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
             };
             let mut slot = self.free_slots.pop().unwrap_or_else(|| Box::pin(None));
             slot.set(Some((self.handler)(head, upload)));
-            stream.stage = StreamStage::Responding(slot);
+            let arrived = std::mem::replace(&mut stream.stage, StreamStage::Responding(slot));
+            if let StreamStage::Arriving { head, .. } = arrived {
+                machine.recycle(head);
+            }
         }
         if stream.poll_response(machine, context, &mut self.free_slots).is_ready()
             && stream.poll_send(machine, context).is_ready()
