@@ -9,6 +9,8 @@
 pub mod admission;
 pub mod auth;
 pub mod boot;
+#[doc(hidden)]
+pub mod buffers;
 pub mod clock_steps;
 pub mod command;
 mod command_kind;

@@ -72,8 +72,12 @@ pub fn check_txn(r: &pb::TxnRequest, ops_max: usize) -> Result<(), RpcError> {
         return Err(errors::TOO_MANY_OPS);
     }
     check_txn_shape(r, ops_max, 0)?;
-    check_overlaps(&r.success)?;
-    check_overlaps(&r.failure)?;
+    // A branch with one operation, as Kubernetes sends them, can overlap only within a nested transaction.
+    for branch in [&r.success, &r.failure] {
+        if branch.len() > 1 || branch.iter().any(is_nested) {
+            check_overlaps(branch)?;
+        }
+    }
     Ok(())
 }
 
@@ -179,7 +183,11 @@ pub fn txn_path(r: &pb::TxnRequest) -> TxnPath {
 
 /// Returns whether a transaction has another one in either branch.
 pub fn has_nested(r: &pb::TxnRequest) -> bool {
-    r.success.iter().chain(&r.failure).any(|op| matches!(op.request, Some(Request::RequestTxn(_))))
+    r.success.iter().chain(&r.failure).any(is_nested)
+}
+
+fn is_nested(op: &pb::RequestOp) -> bool {
+    matches!(op.request, Some(Request::RequestTxn(_)))
 }
 
 pub fn put_cost(r: &pb::PutRequest) -> u64 {

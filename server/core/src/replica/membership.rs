@@ -49,7 +49,7 @@ impl<W, R> Replica<W, R> {
         }
         let (data, context) = self.proposals.next_change().expect("there is one");
         let entry = eraftpb::Entry { entry_type: EntryType::EntryConfChangeV2, data, ..Default::default() };
-        self.append(vec![entry], Vec::from_iter(context), effects);
+        self.append(vec![entry], context, effects);
     }
 
     pub(super) fn on_conf_applied(&mut self, index: u64, change: Option<ConfChange>) {

@@ -25,7 +25,7 @@ mod reads;
 mod receiving;
 mod sending;
 
-use crate::{EntryId, LogIndex, MemberId, Term, mutants::planted};
+use crate::{EntryId, LogIndex, MemberId, Term, buffers::clear_for_reuse, mutants::planted};
 use bytes::Bytes;
 use cairn_proto::errors;
 use conf::ConfChange;
@@ -124,6 +124,8 @@ pub struct Replica<W, R> {
     proposals: PendingProposals<W>,
     gathered: ProposalBuffer<W>,
     in_sync: VecDeque<InSync>,
+    /// Memory for the entries of the next Ready.
+    spare_entries: Vec<LogEntry>,
     durable_term: u64,
     /// The newest promise in the log, which may not be durable yet.
     recorded: Promise,
@@ -218,6 +220,7 @@ impl<W, R> Replica<W, R> {
             proposals: PendingProposals::new(config.election_ticks),
             gathered: ProposalBuffer::default(),
             in_sync: VecDeque::new(),
+            spare_entries: Vec::new(),
             durable_term: promise.term,
             recorded: promise,
             durable_commit: promise.commit,
@@ -541,7 +544,6 @@ impl<W, R> Replica<W, R> {
     /// Appends the records of a Ready. Its messages leave now, or once the records are durable. Returns false if the
     /// log accepts no more records.
     fn persist(&mut self, mut ready: raft::Ready, effects: &mut Effects<W, R>) -> bool {
-        let entries: Vec<LogEntry> = ready.take_entries().into_iter().map(from_raft).collect();
         let of_peers = |messages: Vec<Message>| messages.into_iter().map(PeerMessage::from_raft);
         let mut at_once: Vec<_> = of_peers(ready.take_messages()).collect();
         let mut held: Vec<_> = of_peers(ready.take_persisted_messages()).collect();
@@ -556,7 +558,11 @@ impl<W, R> Replica<W, R> {
         if ready.must_sync() || self.owes_commit(self.recorded.commit) {
             // A new commit index alone causes no write. It is recorded here together with other data, as evidence for
             // recovery.
+            let mut entries = std::mem::take(&mut self.spare_entries);
+            entries.extend(ready.take_entries().into_iter().map(from_raft));
             let is_recorded = self.record(&entries, number, held, effects);
+            clear_for_reuse(&mut entries);
+            self.spare_entries = entries;
             if !is_recorded {
                 return false;
             }

@@ -9,6 +9,7 @@
 //! Never     looks at Raft: the caller says whether entries are on their way.
 
 use super::{Proposal, message::PeerEntry};
+use crate::buffers::clear_for_reuse;
 
 /// The longest time that a proposal waits for the next commit. A single append then tells the followers of both. Over
 /// a slow network a commit takes longer, and proposals do not wait for it.
@@ -61,6 +62,13 @@ impl<W> ProposalBuffer<W> {
         let due = self.due_ms?;
         let waits = on_their_way && now_ms < due && self.bytes < HELD_BYTES;
         if waits { None } else { Some(std::mem::take(self)) }
+    }
+
+    /// Takes back the memory of proposals that [`ProposalBuffer::take_due`] has returned.
+    pub fn reuse(&mut self, mut own: Vec<Proposal<W>>) {
+        assert!(own.is_empty() && self.own.is_empty(), "no proposal is dropped");
+        clear_for_reuse(&mut own);
+        self.own = own;
     }
 
     /// Drops old proposals from other members. Their senders no longer wait for them.

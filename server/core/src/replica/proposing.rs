@@ -29,11 +29,16 @@ impl<W, R> Replica<W, R> {
         proposals: Vec<Proposal<W>>,
         effects: &mut Effects<W, R>,
     ) {
-        self.route(now_ms, proposals.into_iter().map(|proposal| (now_ms, proposal)).collect(), effects);
+        self.route(now_ms, proposals.into_iter().map(|proposal| (now_ms, proposal)), effects);
     }
 
     /// Routes proposals, with the time when each began to wait.
-    fn route(&mut self, now_ms: u64, proposals: Vec<(u64, Proposal<W>)>, effects: &mut Effects<W, R>) {
+    fn route(
+        &mut self,
+        now_ms: u64,
+        proposals: impl IntoIterator<Item = (u64, Proposal<W>)>,
+        effects: &mut Effects<W, R>,
+    ) {
         if self.leads() {
             for (_, proposal) in proposals {
                 match proposal.kind {
@@ -104,22 +109,18 @@ impl<W, R> Replica<W, R> {
         let Some(mut due) = self.gathered.take_due(now_ms, has_followers && on_their_way) else { return };
         self.stamp(due.own.first_mut().map(|proposal| &mut proposal.data), effects);
         // This member's own proposals go first, because `append` pairs the contexts with the first entries.
-        let own = due.own.into_iter().map(|proposal| (proposal.data, Some(proposal.carried)));
-        let others = due.others.into_iter().map(|entry| (entry.data, None));
-        // Raft sends one append for each proposal message, so none may exceed the size of an append.
-        let mut entries = Vec::new();
-        let mut context = Vec::new();
-        let mut bytes = 0;
-        for (data, own_context) in own.chain(others) {
-            if bytes + data.len() > BYTES_PER_APPEND && !entries.is_empty() {
-                self.append(std::mem::take(&mut entries), std::mem::take(&mut context), effects);
-                bytes = 0;
-            }
-            bytes += data.len();
-            entries.push(eraftpb::Entry { entry_type: EntryType::EntryNormal, data, ..Default::default() });
-            context.extend(own_context);
+        let mut own = due.own.drain(..);
+        let mut others = due.others.into_iter();
+        while own.len() + others.len() > 0 {
+            let own_data = own.as_slice().iter().map(|proposal| &proposal.data);
+            let other_data = others.as_slice().iter().map(|entry| &entry.data);
+            let entries = entries_of_one_append(own_data.chain(other_data));
+            let own_count = entries.len().min(own.len());
+            others.by_ref().take(entries.len() - own_count).for_each(drop);
+            self.append(entries, own.by_ref().take(own_count).map(|proposal| proposal.carried), effects);
         }
-        self.append(entries, context, effects);
+        drop(own);
+        self.gathered.reuse(due.own);
     }
 
     /// Puts the time into the log, once in each second: into the `first` of this member's own proposals, or else into
@@ -137,7 +138,7 @@ impl<W, R> Replica<W, R> {
             *data = stamped;
         } else {
             let entry = eraftpb::Entry { data: timeline::bare_stamp(second), ..Default::default() };
-            self.append(vec![entry], Vec::new(), effects);
+            self.append(vec![entry], [], effects);
         }
     }
 
@@ -148,7 +149,7 @@ impl<W, R> Replica<W, R> {
             return;
         }
         let entry = eraftpb::Entry { data: timeline::bare_stamp(before), ..Default::default() };
-        self.append(vec![entry], Vec::new(), effects);
+        self.append(vec![entry], [], effects);
         self.stamped = None;
         self.stamp(None, effects);
     }
@@ -165,7 +166,7 @@ impl<W, R> Replica<W, R> {
     pub(super) fn append(
         &mut self,
         entries: Vec<eraftpb::Entry>,
-        context: Vec<W>,
+        context: impl IntoIterator<Item = W>,
         effects: &mut Effects<W, R>,
     ) {
         if entries.is_empty() {
@@ -218,4 +219,20 @@ impl<W, R> Replica<W, R> {
             ..Default::default()
         });
     }
+}
+
+/// Returns entries for the first of `data`: at least one. Raft sends one append for each proposal message, so none may
+/// exceed the size of an append.
+fn entries_of_one_append<'a>(data: impl Iterator<Item = &'a Bytes>) -> Vec<eraftpb::Entry> {
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    for data in data {
+        bytes += data.len();
+        if bytes > BYTES_PER_APPEND && !entries.is_empty() {
+            break;
+        }
+        let data = data.clone();
+        entries.push(eraftpb::Entry { entry_type: EntryType::EntryNormal, data, ..Default::default() });
+    }
+    entries
 }

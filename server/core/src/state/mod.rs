@@ -27,6 +27,7 @@ mod versions;
 use crate::{
     Command, RpcError,
     auth::{Auth, Identity, cell::AuthCell},
+    buffers::append_moving,
     command::CommandKind,
     history::History,
     ids::{ClusterId, EntryId, Term},
@@ -524,7 +525,7 @@ impl State {
 
         // The meters go into the same transaction as the writes that moved them, so a restart counts nothing.
         self.limits.end(&mut batch)?;
-        outcome.events.append(&mut batch.commit(index, term)?);
+        append_moving(&mut outcome.events, batch.commit(index, term)?);
         if has_compacted {
             failpoint("compactAfterCommitScheduledCompact");
         }

@@ -14,14 +14,21 @@ use cairn_core::{
 };
 use cairn_proto::errors;
 use parking_lot::Mutex;
-use std::time::Instant;
+use std::{
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::Instant,
+};
 use tokio::sync::oneshot;
 
 /// Most entries that may be committed and not applied (LIMIT-4).
 const GAP_MAX: u64 = 5000;
+/// After this many writes in a row that met no other, the next one is expected to come alone too.
+const LONE_WRITES_MIN: u32 = 8;
 
 pub(crate) struct AdmissionQueue {
     started: Instant,
+    /// How many writes in a row have found no other on its way. It changes under the lock of `state`.
+    lone_writes: AtomicU32,
     state: Mutex<AdmissionState>,
 }
 
@@ -51,7 +58,7 @@ struct QueuedWrite<'a> {
 
 impl Default for AdmissionQueue {
     fn default() -> AdmissionQueue {
-        AdmissionQueue { started: Instant::now(), state: Mutex::default() }
+        AdmissionQueue { started: Instant::now(), lone_writes: AtomicU32::new(0), state: Mutex::default() }
     }
 }
 
@@ -67,6 +74,7 @@ impl AdmissionQueue {
             if state.is_closed {
                 return Err(RETRY_ELSEWHERE);
             }
+            self.count_lone_write(&state);
             if let Some(permit) = state.scheduler.try_admit(now_us, client, bytes as u64) {
                 return Ok(permit);
             }
@@ -80,21 +88,39 @@ impl AdmissionQueue {
         permit
     }
 
+    fn count_lone_write(&self, state: &AdmissionState) {
+        let is_lone = state.scheduler.stats().admitted_bytes == 0;
+        let in_a_row = if is_lone { self.lone_writes.load(Relaxed).saturating_add(1) } else { 0 };
+        self.lone_writes.store(in_a_row, Relaxed);
+    }
+
+    /// Returns true if writes have lately come one at a time.
+    pub fn writes_come_alone(&self) -> bool {
+        self.lone_writes.load(Relaxed) >= LONE_WRITES_MIN
+    }
+
     /// Notes a batch of applied entries, and what the overlay can still take if checkpoints are behind.
-    pub fn applied(&self, entries: usize, bytes: u64, permits: Vec<Permit>, headroom: Option<u64>) {
-        self.change(|scheduler, now_us| {
+    pub fn applied(
+        &self,
+        now: Instant,
+        entries: usize,
+        bytes: u64,
+        permits: impl IntoIterator<Item = Permit>,
+        headroom: Option<u64>,
+    ) {
+        self.change(now, |scheduler, now_us| {
             scheduler.applied(now_us, entries, bytes, permits);
             scheduler.set_headroom(now_us, headroom);
         });
     }
 
     pub fn set_headroom(&self, headroom: Option<u64>) {
-        self.change(|scheduler, now_us| scheduler.set_headroom(now_us, headroom));
+        self.change(Instant::now(), |scheduler, now_us| scheduler.set_headroom(now_us, headroom));
     }
 
     /// Takes back the permit of a write that was not applied.
     pub fn release(&self, permit: Permit) {
-        self.change(|scheduler, _| scheduler.release(permit));
+        self.change(Instant::now(), |scheduler, _| scheduler.release(permit));
     }
 
     /// Returns the cost of the writes that are on their way or wait.
@@ -119,15 +145,19 @@ impl AdmissionQueue {
         state.scheduler.cancel_all();
     }
 
-    fn change(&self, change: impl FnOnce(&mut WriteScheduler<oneshot::Sender<Permit>>, u64)) {
-        let now_us = self.now_us();
+    fn change(&self, now: Instant, change: impl FnOnce(&mut WriteScheduler<oneshot::Sender<Permit>>, u64)) {
+        let now_us = self.us_at(now);
         let mut state = self.state.lock();
         change(&mut state.scheduler, now_us);
         state.admit_waiting(now_us);
     }
 
     fn now_us(&self) -> u64 {
-        self.started.elapsed().as_micros() as u64
+        self.us_at(Instant::now())
+    }
+
+    fn us_at(&self, now: Instant) -> u64 {
+        now.saturating_duration_since(self.started).as_micros() as u64
     }
 }
 

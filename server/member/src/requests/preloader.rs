@@ -64,10 +64,10 @@ impl Preloader {
     /// watcher wants the values that they replace.
     pub fn before_apply(
         &self,
+        now_ms: u64,
         batch: &[CommittedEntry<LocalProposal>],
         old_values_wanted: impl FnOnce() -> bool,
     ) {
-        let now_ms = self.clock.now_ms();
         let is_cold = self.reader.is_cold(now_ms);
         if !is_cold && now_ms < self.next_sample_ms.load(Relaxed) {
             return;

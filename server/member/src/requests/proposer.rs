@@ -177,8 +177,9 @@ impl Proposer {
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried: context };
         let since = Instant::now();
         let done = self.propose_admitted(proposal, receiver, started, deadline).await;
-        self.pacer.record(LatencySource::Write, started.elapsed());
-        self.observer.answered(kind, done.is_ok(), since.elapsed().as_secs_f64());
+        let ended = Instant::now();
+        self.pacer.record(LatencySource::Write, ended - started);
+        self.observer.answered(kind, done.is_ok(), (ended - since).as_secs_f64());
         done
     }
 
@@ -210,13 +211,21 @@ impl Proposer {
         let Ok(turn) = self.queues.replica.push_as_guest(Input::Propose(vec![proposal]).into()) else {
             return Err(RETRY_ELSEWHERE);
         };
-        // Other tasks that are ready on this thread propose first: one turn and one sync then serve all of them.
-        tokio::task::yield_now().await;
+        if self.expects_other_proposals() {
+            // Other tasks that are ready on this thread propose first: one turn and one sync then serve all of them.
+            tokio::task::yield_now().await;
+        }
         drop(turn);
         match timeout_at(deadline.into(), receiver).await {
             Ok(result) => self.explain(result.ok(), started),
             Err(_) => Err(self.timed_out(started)),
         }
+    }
+
+    /// Returns whether a proposal should let others go first. That costs a look at the sockets and another turn of its
+    /// connection. It gains nothing while writes come alone, or while the leader holds each for the next batch.
+    fn expects_other_proposals(&self) -> bool {
+        !self.admission.writes_come_alone() && !self.cluster.raft.is_gathering.load(Ordering::Relaxed)
     }
 
     /// Adds the cause to a timeout. There is no result if the member has ended and dropped the sender.

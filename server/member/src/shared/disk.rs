@@ -102,17 +102,17 @@ impl MemberDisk {
         self.dir.member.join(SNAPSHOT_FILE)
     }
 
-    /// Runs a call of the log that waits for the disk, and measures its time.
-    pub fn time_log_write<T>(&self, write: impl FnOnce(&Wal) -> T) -> T {
-        let began = Instant::now();
+    /// Runs a call of the log that waits for the disk, and measures its time. Also returns when it has ended.
+    pub fn time_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> (T, Instant) {
         self.log_write.begin(began);
         let done = write(&self.wal);
-        self.pacer.record(LatencySource::LogSync, began.elapsed());
+        let ended = Instant::now();
+        self.pacer.record(LatencySource::LogSync, ended - began);
         if let Some(HungWrite { file, since }) = self.log_write.end() {
             let took = format!("{:?}", since.elapsed());
             warn!(file = %file.display(), took, "a write of the log ended late");
         }
-        done
+        (done, ended)
     }
 
     /// Returns why the member ends after a call on its files failed. If the files were removed, that is the reason.

@@ -39,6 +39,8 @@ pub(crate) struct RaftStatus {
     pub reads_alone: AtomicBool,
     /// A leader may let writes wait for the next batch.
     pub gathers_writes: AtomicBool,
+    /// Writes come in a steady stream, and the leader holds each until the next batch is due.
+    pub is_gathering: AtomicBool,
     pub syncs: Mutex<RecentSyncs>,
     pub leader_changes: AtomicU64,
     pub proposals: AtomicU64,

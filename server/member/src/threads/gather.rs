@@ -90,6 +90,11 @@ impl WriteGatherer {
         (self.batch.is_some() || self.is_steady).then_some(self.next_batch)
     }
 
+    /// Returns whether the last wait has paid, so that the next write will wait too.
+    pub fn is_steady(&self) -> bool {
+        self.is_steady
+    }
+
     fn charge(&mut self, now: Instant) {
         self.credit -= 1;
         if self.credit == 0 {

@@ -61,13 +61,13 @@ impl Stage for LogStage {
             return NextTurn::Never;
         }
         if !self.requests.is_empty() {
-            if let Some(batch) = sync(parts) {
+            if let Some((batch, ended)) = sync(parts) {
+                self.seal_at = Some(ended + QUIET);
                 // The replica's turn may commit entries. This thread then applies them, and wakes no other.
                 parts.queues.log.end_turn_soon();
                 // A closed queue means that the member ends, and then no stage needs this message.
                 parts.queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
             }
-            self.seal_at = Some(Instant::now() + QUIET);
         } else if self.seal_at.is_some_and(|time| time <= Instant::now()) {
             self.seal_at = None;
             seal(parts);
@@ -76,19 +76,21 @@ impl Stage for LogStage {
     }
 }
 
-/// Returns the number of the newest durable batch, or `None` if the member has failed.
-fn sync(parts: &LogParts) -> Option<u64> {
+/// Returns the number of the newest durable batch and the end of its sync, or `None` if the member has failed.
+fn sync(parts: &LogParts) -> Option<(u64, Instant)> {
     let started = Instant::now();
     let mut failures: u32 = 0;
     loop {
-        match parts.disk.time_log_write(Wal::sync) {
+        let attempt_began = if failures == 0 { started } else { Instant::now() };
+        let (synced, ended) = parts.disk.time_log_write(attempt_began, Wal::sync);
+        match synced {
             Ok(point) => {
                 parts.disk.space.set_log_waits(false);
                 parts.disk.space.reserves.log_failed(0);
-                parts.observer.wal_synced(started.elapsed().as_secs_f64());
-                parts.raft.syncs.lock().record(point.last_index, started..Instant::now());
+                parts.observer.wal_synced((ended - started).as_secs_f64());
+                parts.raft.syncs.lock().record(point.last_index, started..ended);
                 parts.disk.db.log_durable(point.last_index);
-                return Some(point.batch_no.0);
+                return Some((point.batch_no.0, ended));
             }
             // The next try may take room from the reserve.
             Err(Error::NoSpace { .. }) if failures == 0 => {
@@ -118,7 +120,8 @@ fn sync(parts: &LogParts) -> Option<u64> {
 }
 
 fn seal(parts: &LogParts) {
-    match parts.disk.time_log_write(Wal::seal) {
+    let (sealed, _) = parts.disk.time_log_write(Instant::now(), Wal::seal);
+    match sealed {
         Ok(()) => {}
         Err(Error::NoSpace { .. }) => {}
         Err(error) => parts.life.fail(parts.disk.failure_of(error)),

@@ -20,6 +20,7 @@ use crate::{
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
+    buffers::append_moving,
     replica::{
         Effects, Input, Leadership, Proposal, Replica,
         message::{MessageKind, PeerEntry, PeerMessage},
@@ -118,11 +119,12 @@ impl Stage for ReplicaStage {
             return NextTurn::Now;
         }
         let mut batch = sort(&mut self.messages);
-        self.gather(&mut batch);
-        time_batch(&self.parts, &self.replica, &batch, self.next_tick + self.tick);
-        let now_ms = self.parts.clock.now_ms();
+        let now = Instant::now();
+        let now_ms = self.parts.clock.ms_at(now);
+        self.gather(now, &mut batch);
+        time_batch(&self.parts, &self.replica, &batch, now, self.next_tick + self.tick);
         self.replica.set_time(jiff::Timestamp::now().as_second());
-        self.take_in(now_ms, &mut batch);
+        self.take_in(now, now_ms, &mut batch);
         self.answer_queries(now_ms, batch);
         // The commit index is published before the state gets the entries up to it.
         self.publish_status();
@@ -159,8 +161,7 @@ impl ReplicaStage {
     }
 
     /// Keeps the proposals of a batch back while they should wait, and adds those that have waited enough.
-    fn gather(&mut self, batch: &mut InputBatch) {
-        let now = Instant::now();
+    fn gather(&mut self, now: Instant, batch: &mut InputBatch) {
         if self.replica.leadership().leads && self.parts.raft.gathers_writes.load(Ordering::Relaxed) {
             batch.proposals.iter().for_each(|proposal| self.gatherer.add(now, proposal.data.len()));
             for input in batch.inputs.extract_if(.., |input| !forwarded_entries(input).is_empty()) {
@@ -170,8 +171,9 @@ impl ReplicaStage {
                 self.forwarded.push(input);
             }
         }
-        self.proposals.append(&mut batch.proposals);
+        append_moving(&mut self.proposals, std::mem::take(&mut batch.proposals));
         let must_wait = self.gatherer.should_wait(now);
+        self.parts.raft.is_gathering.store(self.gatherer.is_steady(), Ordering::Relaxed);
         if !must_wait {
             batch.proposals = std::mem::take(&mut self.proposals);
             batch.inputs.splice(..0, self.forwarded.drain(..));
@@ -179,7 +181,7 @@ impl ReplicaStage {
     }
 
     /// Gives the replica the inputs of a batch, and a tick if one is due.
-    fn take_in(&mut self, now_ms: u64, batch: &mut InputBatch) {
+    fn take_in(&mut self, now: Instant, now_ms: u64, batch: &mut InputBatch) {
         let mut step = |input| self.replica.take_in(now_ms, input, &mut self.effects);
         if let Some(batch) = batch.durable {
             failpoint("raftAfterSave");
@@ -200,7 +202,7 @@ impl ReplicaStage {
         if !batch.proposals.is_empty() {
             step(Input::Propose(std::mem::take(&mut batch.proposals)));
         }
-        if Instant::now() >= self.next_tick {
+        if now >= self.next_tick {
             step(Input::Tick);
             if self.parts.disk.detect_hung_write() {
                 step(Input::LogHangs);
@@ -276,8 +278,10 @@ fn sort(messages: &mut Vec<ReplicaMessage>) -> InputBatch {
     let mut sorted = InputBatch::default();
     for message in messages.drain(..) {
         match message {
-            ReplicaMessage::Input(Input::Propose(proposals)) => sorted.proposals.extend(proposals),
-            ReplicaMessage::Input(Input::Read(waiters)) => sorted.reads.extend(waiters),
+            ReplicaMessage::Input(Input::Propose(proposals)) => {
+                append_moving(&mut sorted.proposals, proposals)
+            }
+            ReplicaMessage::Input(Input::Read(waiters)) => append_moving(&mut sorted.reads, waiters),
             ReplicaMessage::Input(Input::Durable { batch }) => {
                 sorted.durable = sorted.durable.max(Some(batch))
             }
@@ -295,8 +299,13 @@ fn sort(messages: &mut Vec<ReplicaMessage>) -> InputBatch {
 }
 
 /// Ends the wait of proposals in the queue. Reports a leader's heartbeats as late if the turn begins after `late`.
-fn time_batch(parts: &ReplicaParts, replica: &MemberReplica, sorted: &InputBatch, late: Instant) {
-    let now = Instant::now();
+fn time_batch(
+    parts: &ReplicaParts,
+    replica: &MemberReplica,
+    sorted: &InputBatch,
+    now: Instant,
+    late: Instant,
+) {
     for stopwatch in sorted.proposals.iter().filter_map(|proposal| proposal.carried.answer.stopwatch()) {
         stopwatch.enter(RequestStage::Raft, now);
     }
@@ -392,20 +401,22 @@ fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
 }
 
 fn send_to_state(parts: &ReplicaParts, effects: &mut MemberEffects) {
-    let mut messages = Vec::new();
-    if let Some(leadership) = effects.leadership.take() {
+    let leadership = effects.leadership.take();
+    if let Some(leadership) = leadership {
         publish_leadership(parts, leadership);
-        messages.push(StateMessage::Leadership(leadership));
     }
+    let mut committed = None;
     if !effects.committed.is_empty() {
         time_commits(parts, effects);
-        messages.push(StateMessage::Committed(std::mem::take(&mut effects.committed)));
+        committed = Some(StateMessage::Committed(std::mem::take(&mut effects.committed)));
     }
     // The other reads stay in `effects`, and `respond` answers them without a turn of the state.
     let readable = parts.raft.readable_index.load(Ordering::Acquire);
     let early = effects.reads.extract_if(.., |(index, _)| *index > readable);
-    messages.extend(early.map(|(index, waiters)| StateMessage::Reads(LogIndex(index), waiters)));
-    if !messages.is_empty() {
+    let reads = early.map(|(index, waiters)| StateMessage::Reads(LogIndex(index), waiters));
+    let mut messages =
+        leadership.map(StateMessage::Leadership).into_iter().chain(committed).chain(reads).peekable();
+    if messages.peek().is_some() {
         parts.queues.state.extend(messages);
     }
 }

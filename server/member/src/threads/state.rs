@@ -19,6 +19,7 @@ use crate::{
 use cairn_core::{
     AutoCompaction, Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
+    buffers::{append_moving, clear_for_reuse},
     compactor::Compactor,
     leaders::LeaderTracker,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
@@ -53,6 +54,8 @@ const WATCHERS_PER_RECHECK: usize = 1000;
 /// A purge that waits for a reader ignores the reader's hold after this time.
 const HOLD_TIMEOUT_MS: u64 = 30_000;
 
+type Answer = (ReplyTo, Result<ApplyResult, RpcError>);
+
 /// A purge that waits for readers.
 struct HeldPurge {
     since_ms: u64,
@@ -71,6 +74,9 @@ impl HeldPurge {
 struct StateStage {
     shared: Arc<SharedState>,
     messages: Vec<StateMessage>,
+    /// Memory for the results of the next batch, and for the permits of their writes.
+    spare_answers: Vec<Answer>,
+    permits: Vec<Permit>,
     state: State,
     history: ReaderHistory,
     compaction: AutoCompaction,
@@ -130,6 +136,8 @@ pub(crate) fn start(shared: &Arc<SharedState>, state: State) {
     let stage = StateStage {
         shared: shared.clone(),
         messages: Vec::new(),
+        spare_answers: Vec::new(),
+        permits: Vec::new(),
         state,
         history,
         compaction,
@@ -220,8 +228,7 @@ impl StateStage {
         let mut entries: Vec<CommittedEntry<LocalProposal>> = Vec::new();
         for message in messages.drain(..) {
             match message {
-                StateMessage::Committed(mut more) if entries.is_empty() => entries.append(&mut more),
-                StateMessage::Committed(more) => entries.extend(more),
+                StateMessage::Committed(more) => append_moving(&mut entries, more),
                 StateMessage::Reads(index, waiting) => self.reads.entry(index).or_default().extend(waiting),
                 StateMessage::Leadership(leadership) => self.follow(leadership),
                 StateMessage::Wake => {}
@@ -230,21 +237,7 @@ impl StateStage {
                 self.purge = PurgeState::Ready;
             }
         }
-        let mut rest = entries.into_iter();
-        loop {
-            let batch: Vec<_> = rest.by_ref().take(ENTRIES_PER_BATCH).collect();
-            if batch.is_empty() {
-                break;
-            }
-            let before = OverlayBacklog::measure(&self.shared);
-            // Writing to sockets would delay the next batch, so this thread does it only for a small last one.
-            if is_small(&batch) && rest.len() == 0 {
-                run_woken(|| self.apply(batch, Delivery::Direct))?;
-            } else {
-                self.apply(batch, Delivery::ByRuntime)?;
-            }
-            wait_for_overlay(&self.shared, before);
-        }
+        self.apply_in_batches(entries)?;
         if self.is_paced {
             let headroom = self.headroom();
             self.shared.proposer.admission.set_headroom(headroom);
@@ -254,16 +247,48 @@ impl StateStage {
         self.purge()
     }
 
+    fn apply_in_batches(&mut self, entries: Vec<CommittedEntry<LocalProposal>>) -> Result<(), FatalError> {
+        let mut rest = entries.into_iter();
+        // Writing to sockets would delay the next batch, so this thread does it only for a small last one.
+        while rest.len() > ENTRIES_PER_BATCH {
+            self.apply_paced(rest.by_ref().take(ENTRIES_PER_BATCH).collect(), Delivery::ByRuntime)?;
+        }
+        // This allocates nothing if it is the only batch.
+        let last: Vec<_> = rest.collect();
+        if last.is_empty() {
+            return Ok(());
+        }
+        let delivery = if is_small(&last) { Delivery::Direct } else { Delivery::ByRuntime };
+        self.apply_paced(last, delivery)
+    }
+
+    /// Applies a batch, and then waits if checkpoints are far behind.
+    fn apply_paced(
+        &mut self,
+        batch: Vec<CommittedEntry<LocalProposal>>,
+        delivery: Delivery,
+    ) -> Result<(), FatalError> {
+        let before = OverlayBacklog::measure(&self.shared);
+        match delivery {
+            Delivery::Direct => run_woken(|| self.apply(batch, delivery))?,
+            Delivery::ByRuntime => self.apply(batch, delivery)?,
+        }
+        wait_for_overlay(&self.shared, before);
+        Ok(())
+    }
+
     fn apply(
         &mut self,
         batch: Vec<CommittedEntry<LocalProposal>>,
         delivery: Delivery,
     ) -> Result<(), FatalError> {
         let started = Instant::now();
+        let now_ms = self.shared.clock.ms_at(started);
         let entries = batch.len();
         let bytes = batch.iter().map(|one| one.entry.data.len() as u64).sum();
-        self.shared.proposer.preloader.before_apply(&batch, || self.shared.hub().wants_old_values());
-        let mut outcome = BatchOutcome::default();
+        self.shared.proposer.preloader.before_apply(now_ms, &batch, || self.shared.hub().wants_old_values());
+        let mut outcome =
+            BatchOutcome { answers: std::mem::take(&mut self.spare_answers), ..Default::default() };
         let mut since = started;
         self.state.apply(self.shared.now_ms(), batch, &mut outcome, |kind, succeeded| {
             let now = Instant::now();
@@ -283,19 +308,24 @@ impl StateStage {
         self.follow_leases(&outcome);
         // A write that follows the answer to a compaction must find the quota waiting for its purge.
         self.begin_purges(&outcome.compactions, started);
-        let permits = self.respond(outcome.answers, delivery);
+        let ended = Instant::now();
+        self.respond(&mut outcome.answers, delivery, ended);
+        self.spare_answers = outcome.answers;
         let headroom = self.headroom();
-        self.shared.proposer.admission.applied(entries, bytes, permits, headroom);
+        self.shared.proposer.admission.applied(ended, entries, bytes, self.permits.drain(..), headroom);
+        clear_for_reuse(&mut self.permits);
         for change in outcome.conf.iter().filter_map(|(_, change)| change.as_ref()) {
             self.shared.log_member_change(change, &before);
         }
         outcome.alarms.iter().for_each(|change| self.shared.log_alarm(change));
-        let conf = outcome.conf.into_iter();
-        self.shared
-            .queues
-            .replica
-            .extend(conf.map(|(index, change)| Input::ConfApplied { index, change }.into()));
-        self.shared.observer.applied(entries, started.elapsed().as_secs_f64());
+        if !outcome.conf.is_empty() {
+            let conf = outcome.conf.into_iter();
+            self.shared
+                .queues
+                .replica
+                .extend(conf.map(|(index, change)| Input::ConfApplied { index, change }.into()));
+        }
+        self.shared.observer.applied(entries, (ended - started).as_secs_f64());
         Ok(())
     }
 
@@ -436,23 +466,17 @@ impl StateStage {
         headroom
     }
 
-    /// Sends the results to their callers. Returns the permits of these writes.
-    fn respond(
-        &mut self,
-        responses: Vec<(ReplyTo, Result<ApplyResult, RpcError>)>,
-        delivery: Delivery,
-    ) -> Vec<Permit> {
+    /// Sends the results to their callers, and collects the permits of these writes.
+    fn respond(&mut self, responses: &mut Vec<Answer>, delivery: Delivery, now: Instant) {
         self.assert_published();
-        let mut permits = Vec::with_capacity(responses.len());
-        let now = Instant::now();
         let mut clients: Vec<(Handle, Vec<_>)> = Vec::new();
-        for (reply_to, result) in responses {
+        for (reply_to, result) in responses.drain(..) {
             match reply_to {
                 ReplyTo::Client { to, permit, runtime, stopwatch } => {
                     if let Some(stopwatch) = stopwatch {
                         stopwatch.enter(RequestStage::Send, now);
                     }
-                    permits.push(permit);
+                    self.permits.push(permit);
                     if delivery == Delivery::Direct {
                         // The caller may be gone.
                         to.send(result).ok();
@@ -472,6 +496,7 @@ impl StateStage {
                 ReplyTo::Nobody => {}
             }
         }
+        clear_for_reuse(responses);
         // Wakes each thread that serves clients once. That thread passes the answers on.
         for (runtime, results) in clients {
             runtime.spawn(async move {
@@ -481,7 +506,6 @@ impl StateStage {
                 }
             });
         }
-        permits
     }
 
     fn complete_reads(&mut self) {
