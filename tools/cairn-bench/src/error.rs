@@ -43,6 +43,8 @@ pub enum BenchError {
     OpenQuote(String),
     #[error("no group or workload {0:?} in cairn-bench matrix --list")]
     UnknownWorkload(String),
+    #[error("no objects; make the file with etcdctl get /registry/ --prefix -w protobuf")]
+    NoSamples,
 
     #[error("interrupted")]
     Interrupted,

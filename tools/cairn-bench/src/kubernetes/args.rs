@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::samples::Samples;
 use crate::client::Endpoint;
 use crate::error::{BenchError, Result};
 use crate::flags::{RunArgs, WarmupArgs, seconds_from, within};
@@ -24,6 +25,9 @@ Each node renews a lease object of 870 B every 10 s, and writes a status of 10
 to 55 KB every four minutes. Pods of 10 KB change in bursts, and events share
 leases. Three API servers list and watch all of these. Requests leave at fixed
 times, and a latency counts from the time at which its request was due.
+
+Values compress about four to one. For real ones, give --samples the output of
+`etcdctl get /registry/ --prefix -w protobuf`. Their sizes stay as above.
 
 --search begins at --nodes. Each of its windows takes --seconds (there: 5).
 
@@ -64,6 +68,9 @@ pub struct KubernetesArgs {
     /// Then rewrite so much of them, such as 15GiB
     #[arg(long, value_name = "N", requires = "objects", value_parser = parse_size)]
     pub history_bytes: Option<u64>,
+    /// Make values from the real objects in this file
+    #[arg(long, value_name = "FILE", value_parser = Samples::read)]
+    pub samples: Option<&'static Samples>,
     /// Period of compactions; 0 for none
     #[arg(long, value_name = "T", default_value = "5m", value_parser = parse_period_or_zero)]
     pub compact_every: Duration,

@@ -11,6 +11,7 @@ pub mod load;
 pub mod model;
 pub mod recorder;
 pub mod report;
+pub mod samples;
 pub mod schedule;
 pub mod storage_client;
 pub mod usage;
@@ -61,10 +62,11 @@ pub async fn run(args: &KubernetesArgs) -> Result<bool> {
     if !target.length.is_zero() {
         if args.search {
             let options = LoadOptions { timeout: args.timeout, ..Default::default() };
-            let search = search::search(&target, options, args.nodes, args.search_end());
+            let search = search::search(&target, options, args.nodes, args.search_end(), args.samples);
             report.search = Some(search.boxed_local().await?);
         } else if args.compaction_cost {
-            let cost = compactor::measure_cost(&target, KubeResource::leases(args.nodes));
+            let cost =
+                compactor::measure_cost(&target, KubeResource::leases(args.nodes).with_samples(args.samples));
             report.compaction_cost = Some(cost.boxed_local().await?);
         } else {
             report.load = Some(send_load(args, &cluster, &target, stop).boxed_local().await?);
@@ -113,15 +115,17 @@ async fn fill_store(args: &KubernetesArgs, endpoints: &[Endpoint]) -> Result<(Ku
     let begin = Instant::now();
     let progress = &ProgressLine::new();
     progress.stage("fill: ");
-    let cluster = KubeCluster::prepare(endpoints, LoadModel::cluster(args.nodes), progress).await?;
+    let model = LoadModel::cluster(args.nodes).with_samples(args.samples);
+    let cluster = KubeCluster::prepare(endpoints, model, progress).await?;
     let filler = StoreFiller { client: &StorageClient::patient(endpoints), progress };
     let objects = args.objects.unwrap_or(0);
     let history_bytes = args.history_bytes.unwrap_or(0);
     let mut written = 0;
     if objects > 0 {
-        written = filler.complete(KubeResource::objects(objects)).await?;
+        let resource = KubeResource::objects(objects).with_samples(args.samples);
+        written = filler.complete(resource).await?;
         progress.stage("history: ");
-        filler.add_history(KubeResource::objects(objects), history_bytes).await?;
+        filler.add_history(resource, history_bytes).await?;
     }
     progress.clear();
     Ok((cluster, FillReport { objects, written, history_bytes, seconds: begin.elapsed().as_secs_f64() }))

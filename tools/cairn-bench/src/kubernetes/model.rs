@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 
+use super::samples::Samples;
 use crate::error::{BenchError, Result};
 use crate::request::scatter;
 
@@ -57,6 +58,8 @@ pub struct KubeResource {
     pub lifecycle: Lifecycle,
     /// Makes a value from a seed and a length.
     pub make_value: fn(u64, usize) -> Bytes,
+    /// With these, values are made from real objects instead.
+    pub samples: Option<&'static Samples>,
 }
 
 impl KubeResource {
@@ -68,7 +71,12 @@ impl KubeResource {
             value_bytes_max: value_bytes,
             lifecycle: Lifecycle::Permanent,
             make_value: compressible_value,
+            samples: None,
         }
+    }
+
+    pub fn with_samples(self, samples: Option<&'static Samples>) -> KubeResource {
+        KubeResource { samples, ..self }
     }
 
     pub fn leases(nodes: u64) -> KubeResource {
@@ -103,7 +111,11 @@ impl KubeResource {
     pub fn put_request(self, index: u64, version: u64) -> PutRequest {
         let sizes = (self.value_bytes_max - self.value_bytes_min) as u64 + 1;
         let bytes = self.value_bytes_min + (scatter(!index) % sizes) as usize;
-        let value = (self.make_value)(scatter(scatter(index) ^ version), bytes);
+        let seed = scatter(scatter(index) ^ version);
+        let value = match self.samples {
+            Some(samples) => samples.of(self.name).value(seed, bytes),
+            None => (self.make_value)(seed, bytes),
+        };
         PutRequest { key: self.key(index), value, ..Default::default() }
     }
 
@@ -192,6 +204,13 @@ impl LoadModel {
         let rates = [(Write(0), LEASE_RATE), (Write(1), OBJECT_RATE), (Get(1), GET_RATE)];
         let rates = rates.map(|(request, rate)| (request, rate * nodes as f64)).into();
         LoadModel { resources: vec![leases, objects], rates, bursts: None }
+    }
+
+    pub fn with_samples(mut self, samples: Option<&'static Samples>) -> LoadModel {
+        for resource in &mut self.resources {
+            resource.samples = samples;
+        }
+        self
     }
 
     pub fn per_second(&self) -> f64 {

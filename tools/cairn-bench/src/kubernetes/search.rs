@@ -15,6 +15,7 @@ use super::load::{KubeCluster, LoadOptions};
 use super::model::LoadModel;
 use super::recorder::{LatencyRecorder, P99_MAX};
 use super::report::{GeneratorReport, ServerReport};
+use super::samples::Samples;
 use crate::driver::LoadTarget;
 use crate::error::Result;
 use crate::progress::ProgressLine;
@@ -78,12 +79,13 @@ pub async fn search(
     options: LoadOptions,
     first: u64,
     nodes_max: u64,
+    samples: Option<&'static Samples>,
 ) -> Result<SearchReport> {
     let mut bounds = SearchBounds::default();
     let mut next = Some(first.min(nodes_max));
     let mut steps: Vec<SearchStep> = Vec::new();
     while let Some(nodes) = next {
-        let model = LoadModel::cluster(nodes);
+        let model = LoadModel::cluster(nodes).with_samples(samples);
         let progress = ProgressLine::new();
         let slow_max = (model.per_second() * target.length.as_secs_f64() / 100.0) as u64;
         let cluster = KubeCluster::prepare(&target.endpoints, model, &progress).await?;

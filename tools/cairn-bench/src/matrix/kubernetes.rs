@@ -105,8 +105,9 @@ impl LargeStore {
         let (mut server, target) = run.start().await?;
         let nodes = run.plan.size.pick(1000, 10_000, 10_000);
         let progress = run.progress;
-        let leases = KubeResource::leases(nodes);
-        let objects = KubeResource::objects(run.plan.kubernetes.objects);
+        let samples = run.plan.kubernetes.samples;
+        let leases = KubeResource::leases(nodes).with_samples(samples);
+        let objects = KubeResource::objects(run.plan.kubernetes.objects).with_samples(samples);
         // A log that ends with the fill's large entries would cost each start much more than everyday ones do. Two
         // small entries for each node make etcd cut its log.
         let prepared = async {
@@ -318,7 +319,8 @@ async fn three_members(run: &mut GroupRun<'_>) -> Result {
     let members = run.start_cluster(MEMBERS).await?;
     let nodes = run.plan.size.pick(300, 3000, 3000);
     let target = load_target(run, &members.members);
-    let model = LoadModel::steady(nodes, KubeResource::leases(nodes), KubeResource::objects(nodes));
+    let model = LoadModel::steady(nodes, KubeResource::leases(nodes), KubeResource::objects(nodes))
+        .with_samples(run.plan.kubernetes.samples);
     let progress = run.progress;
     let cluster = run.prepare(KubeCluster::prepare(&target.endpoints, model, progress)).await?;
     let window = tokio::time::sleep(target.length / 2).map(Ok);

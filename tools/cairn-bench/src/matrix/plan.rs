@@ -12,6 +12,7 @@ use clap::Args;
 use super::catalog::{WORKLOADS, WorkloadGroup, Workloads, select};
 use crate::flags::{ROUNDS, RunArgs, WINDOW_MIN, seconds_from, within};
 use crate::kubernetes::OBJECTS_MAX;
+use crate::kubernetes::samples::Samples;
 use crate::server::ServerSpec;
 
 const NOTES: &str = "\
@@ -70,6 +71,9 @@ pub struct MatrixArgs {
     /// Objects in its large store (default: 1000000)
     #[arg(long, value_name = "N", value_parser = within(100..=OBJECTS_MAX))]
     kube_objects: Option<u64>,
+    /// Make its values from real objects: see `kubernetes`
+    #[arg(long, value_name = "FILE", value_parser = Samples::read)]
+    kube_samples: Option<&'static Samples>,
     #[command(flatten)]
     pub run: RunArgs,
     /// Print the table as Markdown
@@ -111,6 +115,7 @@ impl From<&MatrixArgs> for MatrixPlan {
             kubernetes: KubernetesPlan {
                 length: args.kube_seconds.unwrap_or(Duration::from_millis(size.pick(400, 10_000, 60_000))),
                 objects: args.kube_objects.unwrap_or(size.pick(1000, 1_000_000, 1_000_000)),
+                samples: args.kube_samples,
             },
         }
     }
@@ -156,6 +161,7 @@ pub struct KubernetesPlan {
     pub length: Duration,
     /// The objects in the large store.
     pub objects: u64,
+    pub samples: Option<&'static Samples>,
 }
 
 #[derive(Clone, Copy)]
