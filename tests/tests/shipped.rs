@@ -189,6 +189,17 @@ fn clients_keep_working_through_a_new_authority_and_the_loss_of_all_machines() {
     check("outliving.py", &Vec::from_iter(arguments.iter().map(PathBuf::as_path)));
 }
 
+/// It leaves the objects in `target/kubernetes-objects.pb`, for `cairn-bench kubernetes --samples`.
+#[test]
+fn the_objects_of_a_real_control_plane_take_under_a_third_of_their_size() {
+    let Some(etcd) = runs_in_full().then(tools::etcd_3_7).flatten() else { return };
+    let samples = tools::target().join("kubernetes-objects.pb");
+    check(
+        "objects.py",
+        &[&tools::cairn(), &tools::cairnctl(), &tools::engine(), &etcd, &kubernetes(), &samples],
+    );
+}
+
 #[test]
 fn an_etcd_with_users_moves_into_a_cluster_of_init() {
     if let Some(etcd) = runs().then(tools::etcd).flatten() {
