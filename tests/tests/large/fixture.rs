@@ -26,7 +26,7 @@ use crate::large::compactor::{Compactor, FillHistory};
 use crate::large::ledger::Ledger;
 use crate::large::report::{StepRunner, figure, goal, progress, seconds};
 use crate::large::requests::{self, POLL_INTERVAL};
-use crate::large::settings::{MB, Settings};
+use crate::large::settings::{self, MB, Settings};
 use crate::large::tool::ToolProcess;
 
 /// The value of an object of the fill, and what it takes in the store.
@@ -37,7 +37,7 @@ const FILL_ATTEMPTS: u32 = 4;
 /// The quota has this much beyond twice the store.
 const QUOTA_SPARE_BYTES: u64 = 8 << 30;
 /// No demonstration has more steps.
-const STEPS_MAX: u32 = 8;
+const STEPS_MAX: u32 = 9;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The fields end in this order.
@@ -150,6 +150,7 @@ impl Fixture {
         ]);
         // A long pause shall show as a latency. A watcher that gave up would count as lost events.
         command.arg("--timeout=60s").arg(format!("--endpoint={}", urls.join(",")));
+        command.args(settings::samples().map(|file| format!("--samples={file}")));
         command
     }
 

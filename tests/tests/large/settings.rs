@@ -54,6 +54,11 @@ impl Settings {
     }
 }
 
+/// `CAIRN_LARGE_SAMPLES`: a file of real objects, from which `cairn-bench` makes the values.
+pub fn samples() -> Option<String> {
+    if scale::is_full() { std::env::var("CAIRN_LARGE_SAMPLES").ok() } else { None }
+}
+
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a whole number, not {text:?}")))

@@ -1,19 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One member with 30 GB, half of it history, in 4 GB of memory.
 //!
-//! Owns      the steps: `fill`, `compaction`, `steady`, `snapshot`, `restart`, `check` and `summary`.
+//! Owns      the steps: `fill`, `compaction`, `steady`, `lists`, `snapshot`, `restart`, `check`, `join` and `summary`.
 //! Holds     the store keeps its size and its share of history through all of them.
-//! Never     stores the snapshot: it counts and hashes it, so the disk needs room for one store only.
+//! Never     stores the snapshot: it counts and hashes it. Only `join` needs room for a second store.
 
 use std::pin::pin;
 use std::process::Command;
 use std::time::Duration;
 
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::client::Client;
+use cairn_tests::server::Server;
 use cairn_tests::{scale, tools};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::large::cluster::add_member;
 use crate::large::fixture::Fixture;
 use crate::large::load::RunningLoad;
 use crate::large::report::{StepRunner, figure, goal, progress, seconds};
@@ -32,6 +35,11 @@ const SLICE_PART: u64 = 15;
 const PURGES_TIME_MAX: Duration = Duration::from_secs(120);
 /// The time of each measurement without a purge.
 const WINDOW: Duration = Duration::from_secs(24);
+/// The objects of the fill have scattered keys, which end in hexadecimal digits. Each list takes those that begin with
+/// one of these pairs of digits, which is a 256th of them.
+const LISTED_DIGITS: [&str; 5] = ["10", "40", "70", "a0", "d0"];
+/// As Kubernetes asks for them.
+const PAGE_PAIRS: i64 = 500;
 
 #[test]
 fn one_large_member_serves_compacts_and_restarts_in_little_memory() {
@@ -55,13 +63,16 @@ fn one_large_member_serves_compacts_and_restarts_in_little_memory() {
     };
     let settings = Settings::choose(tiny, full);
     let mut steps = StepRunner::new(&settings);
-    let mut fixture = Fixture::new(&steps, settings.clone(), 1);
+    let mut fixture = Fixture::new(&steps, settings.clone(), 2);
+    let newcomer = fixture.members.pop().zip(fixture.clients.pop()).expect("the second member");
     if steps.run("fill", fixture.fill(settings.store_bytes / 2)).is_some() {
         steps.run("compaction", measure_compactions(&mut fixture));
         let p99_ms = steps.run_for("steady", settings.longest_step(), serve_steadily(&mut fixture));
+        steps.run("lists", list_cold_objects(&mut fixture));
         steps.run("snapshot", take_snapshot(&mut fixture, p99_ms));
         steps.run("restart", kill_and_restart(&mut fixture));
         steps.run("check", check_store(&mut fixture));
+        steps.run("join", join_member(&mut fixture, newcomer));
     }
     steps.run("summary", fixture.sum_up());
     steps.finish();
@@ -174,6 +185,54 @@ async fn serve_steadily(fixture: &mut Fixture) -> f64 {
     goal("steady.failed-requests", result.failed_requests, 0.0);
     goal("steady.elections", result.elections, 0.0);
     result.p99_ms
+}
+
+/// Lists parts of the objects in pages, beside the load. Their values lie all over the store.
+async fn list_cold_objects(fixture: &mut Fixture) {
+    let load = RunningLoad::start("lists", fixture, fixture.settings.step_timeout * 2).await;
+    let begin = Instant::now();
+    let mut bytes = 0;
+    for digits in LISTED_DIGITS {
+        bytes += list_in_pages(&fixture.clients, &format!("/registry/objects/{digits}")).await;
+    }
+    let time = begin.elapsed();
+    let rate = bytes as f64 / MB as f64 / time.as_secs_f64();
+    figure("lists.size", format_args!("{} MB in {time:.1?}, {rate:.0} MB/s", bytes / MB));
+    load.finish(fixture).await;
+    assert!(bytes > 0, "the lists have found objects");
+}
+
+/// Returns the bytes of the values.
+async fn list_in_pages(members: &[Client], prefix: &str) -> u64 {
+    let mut request = pb::RangeRequest {
+        key: prefix.to_owned().into(),
+        range_end: format!("{prefix}~").into(),
+        limit: PAGE_PAIRS,
+        ..Default::default()
+    };
+    let mut bytes = 0;
+    loop {
+        let read = |mut member: Client| {
+            let request = request.clone();
+            async move { member.kv.range(request).await }
+        };
+        let page = requests::accepted("a page", members, read).await;
+        bytes += page.kvs.iter().map(|pair| pair.value.len() as u64).sum::<u64>();
+        match page.kvs.last() {
+            Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
+            _ => return bytes,
+        }
+    }
+}
+
+/// Adds a second member beside the load. The two share the memory.
+async fn join_member(fixture: &mut Fixture, (member, client): (Server, Client)) {
+    let load = RunningLoad::start("join", fixture, fixture.settings.step_timeout * 2).await;
+    fixture.members.push(member);
+    fixture.clients.push(client);
+    add_member(fixture, 1, "new", "join").await;
+    fixture.assert_no_write_is_lost("join").await;
+    load.finish(fixture).await;
 }
 
 async fn take_snapshot(fixture: &mut Fixture, steady_p99_ms: Option<f64>) {
