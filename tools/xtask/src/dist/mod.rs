@@ -8,6 +8,7 @@
 mod debian;
 mod image;
 mod manuals;
+mod pgo;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,12 +34,12 @@ const TAR: [&str; 6] =
 /// Makes all files, from a new build or from the programs in `from`. Returns false if a new daemon is too large.
 pub fn run(from: Option<&Path>) -> Outcome<bool> {
     debian::cargo_deb()?;
-    if from.is_none() {
-        let mut build = cargo(&root(), &["build", "--locked", "--profile=dist", "--target-dir=target"]);
-        output(build.args(PACKAGES.map(|name| format!("--package={name}"))))?;
-    }
-    let built = from.map_or_else(|| root().join("target/dist"), Path::to_owned);
-    let release = Release::stage(&PROGRAMS.map(|name| built.join(name)), &root().join("target/packages"))?;
+    let profdata = pgo::find_profdata()?;
+    let built = match from {
+        Some(dir) => PROGRAMS.map(|name| dir.join(name)),
+        None => build(profdata.as_deref())?,
+    };
+    let release = Release::stage(&built, &root().join("target/packages"))?;
     let files = [release.archive()?, release.debug_archive()?, release.debian(1)?, release.image()?];
     let sums = output(
         Command::new("sha256sum")
@@ -55,7 +56,25 @@ pub fn run(from: Option<&Path>) -> Outcome<bool> {
         daemon as f64 / 1e6,
         DAEMON_BYTES_MAX / 1_000_000
     );
+    if from.is_none() && profdata.is_none() {
+        println!("The daemon was built without a profile, so it needs more CPU time.");
+        println!("For a release, run `rustup component add llvm-tools`, or set LLVM_PROFDATA.");
+    }
     Ok(from.is_some() || daemon < DAEMON_BYTES_MAX)
+}
+
+/// Builds the [`PROGRAMS`]. With `llvm-profdata`, a profile guides the build of the daemon.
+fn build(profdata: Option<&Path>) -> Outcome<[PathBuf; 4]> {
+    let [_daemon, tools @ ..] = &PACKAGES;
+    let packages = if profdata.is_some() { &tools[..] } else { &PACKAGES[..] };
+    let mut build = cargo(&root(), &["build", "--locked", "--profile=dist", "--target-dir=target"]);
+    output(build.args(packages.iter().map(|name| format!("--package={name}"))))?;
+    let mut built = PROGRAMS.map(|name| root().join("target/dist").join(name));
+    if let Some(profdata) = profdata {
+        let [daemon, .., bench] = &mut built;
+        *daemon = pgo::build_daemon(profdata, bench)?;
+    }
+    Ok(built)
 }
 
 /// The staged files of a release. Dropping it removes them, and leaves what was made from them.
