@@ -95,7 +95,7 @@ def add_applications() -> None:
 
 
 def path_of(resource: str, item: Any) -> str:
-    return resource.format(item["metadata"]["namespace"]) + "/" + item["metadata"]["name"]
+    return f"{resource.format(item['metadata']['namespace'])}/{item['metadata']['name']}"
 
 
 def deployments() -> Any:
