@@ -332,7 +332,7 @@ impl<'s> Batch<'s> {
 
         let prev = before.map(|cell| cell.newest);
         let entry = hist::HistEntry { key: own_key, delete: false, prev, create, version };
-        self.txn.append(&HIST, at.to_key(), entry.encode(at));
+        self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
 
         let new_life = LiveKey { create, version, size, lease };
         self.set_cell(key, before, at, Some(new_life))?;
@@ -383,7 +383,7 @@ impl<'s> Batch<'s> {
         if at.main >= compact {
             let key = (delete || long).then_some(kv.key);
             let entry = hist::HistEntry { key, delete, prev, create, version };
-            self.txn.append(&HIST, at.to_key(), entry.encode(at));
+            self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
         }
         self.set_cell(kv.key, before.as_ref(), at, life)?;
         self.attach(kv.key, old.map_or(0, |life| life.lease), life.map_or(0, |life| life.lease));
@@ -444,7 +444,7 @@ impl<'s> Batch<'s> {
         let LiveKey { create, version, .. } = life;
         let prev = Some(before.newest);
         let entry = hist::HistEntry { key: Some(key), delete: true, prev, create, version };
-        self.txn.append(&HIST, at.to_key(), entry.encode(at));
+        self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
 
         self.set_cell(key, Some(&before), at, None)?;
         self.attach(key, life.lease, 0);

@@ -9,8 +9,6 @@
 //!           3. a put that creates a key links to the tombstone before it, if that was still known at the time.
 //! Never     says whether that tombstone was known: two stores may differ in this, so no answer depends on it.
 
-use bytes::Bytes;
-
 use crate::revision::Revision;
 use crate::varint;
 
@@ -41,20 +39,23 @@ impl<'a> HistEntry<'a> {
         !self.delete && self.version == 1
     }
 
-    pub(crate) fn encode(&self, at: Revision) -> Bytes {
+    pub(crate) fn encode(&self, at: Revision) -> Vec<u8> {
         assert!(self.key.is_some() || !self.delete, "a delete has its key");
         let key = self.key.unwrap_or_default();
-        let link = self.prev.map(|prev| [at.main.abs_diff(prev.main), prev.sub as u64]);
-        let life = (!self.creates()).then(|| [at.main.abs_diff(self.create), self.version as u64]);
-        let numbers = [link, life].into_iter().flatten().flatten();
-        // `Bytes` needs a second allocation for a vector with spare room.
-        let mut out = Vec::with_capacity(1 + numbers.clone().map(varint::len).sum::<usize>() + key.len());
+        let mut out = Vec::with_capacity(key.len() + 20);
         let flag = |on: bool, flag: u8| if on { flag } else { 0 };
         let kind = flag(self.delete, DELETE) | flag(self.creates(), CREATE);
         out.push(kind | flag(self.prev.is_some(), PREV) | flag(self.key.is_none(), KEY_IN_RECORD));
-        numbers.for_each(|number| varint::put(&mut out, number));
+        if let Some(prev) = self.prev {
+            varint::put(&mut out, at.main.abs_diff(prev.main));
+            varint::put(&mut out, prev.sub as u64);
+        }
+        if !self.creates() {
+            varint::put(&mut out, at.main.abs_diff(self.create));
+            varint::put(&mut out, self.version as u64);
+        }
         out.extend_from_slice(key);
-        out.into()
+        out
     }
 
     /// Returns the revision of the pair that this change replaced or deleted. A put that creates a key has none: its

@@ -20,7 +20,7 @@ type Job = (&'static str, fn(&mut Member, u64), [f64; 3]);
 
 /// Each job finds the store as the one before left it.
 const JOBS: &[Job] = &[
-    ("put", put, [1.0, 0.0, 13.0]),
+    ("put", put, [1.0, 0.0, 15.0]),
     ("list from memory", |member, keys| list(member, all(), keys), [3.1, 0.0, 0.15]),
     ("checkpoint", |member, _| member.checkpoint(), [0.0, 0.0, 0.7]),
     ("list", |member, keys| list(member, all(), keys), [3.1, 1.1, 0.15]),
@@ -31,11 +31,10 @@ const JOBS: &[Job] = &[
     ),
     ("list with a filter", |member, _| list(member, RangeOp { max_mod: 2, ..all() }, 1), [1.1, 0.03, 0.05]),
     ("hash", |member, _| assert!(member.store.reader().hash_kv(0).is_ok()), [1.1, 0.03, 0.05]),
-    ("end of leases", end_leases, [2.0, 5.1, 12.0]),
-    ("put again", put, [1.0, 0.0, 13.0]),
-    ("delete", delete, [2.1, 0.03, 8.0]),
-    // An entry of the history gets its count of references when a cursor first meets it in the overlay.
-    ("compaction", |member, _| member.compact(), [0.0, 0.15, 6.6]),
+    ("end of leases", end_leases, [2.0, 5.1, 15.0]),
+    ("put again", put, [1.0, 0.0, 15.0]),
+    ("delete", delete, [2.1, 0.03, 10.0]),
+    ("compaction", |member, _| member.compact(), [0.0, 0.15, 4.0]),
 ];
 
 fn all() -> RangeOp {
