@@ -192,8 +192,11 @@ impl LogFiles {
                     let SegmentFile { file, bytes, salt, .. } = segment;
                     recycled.push(SpareFile { path, file, bytes, former_salt: salt });
                 }
-                Ok(segment) => self.remove(&segment.path)?,
-                Err(read) => self.remove(&read.path)?,
+                unwanted => {
+                    // A removal may take long, and a change of segment must not wait for it.
+                    drop(spares);
+                    self.remove(&unwanted.map_or_else(|read| read.path.clone(), |segment| segment.path))?;
+                }
             }
         }
         // A crash must not bring back the old name of a file whose bytes have changed.
