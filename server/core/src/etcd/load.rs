@@ -74,7 +74,7 @@ pub struct LoadSummary {
 
 /// An open database of etcd.
 pub struct EtcdDatabase<R> {
-    database: Database<R>,
+    pub(super) database: Database<R>,
     /// The compact revision: reads below it are refused.
     compact: i64,
     /// Whether an interrupted compaction may have left records that it had to delete.
@@ -204,7 +204,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
     }
 
     /// Loads the bucket `key`, and returns the revision of the database.
-    fn history(&self, load: &mut DatabaseLoader<'_>) -> Result<i64> {
+    pub(super) fn history(&self, load: &mut DatabaseLoader<'_>) -> Result<i64> {
         let mut waiting = Vec::new();
         let mut waiting_bytes = 0;
         let last = self.changes::<LoadError>(|change| {
@@ -222,7 +222,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
         Ok(last)
     }
 
-    fn small(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
+    pub(super) fn small(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
         let mut leases = Vec::new();
         self.records(LEASE, |key, value| {
             let LeaseRecord { id, ttl_s, remaining_s } = decode(LEASE, key, value)?;
@@ -332,7 +332,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
     }
 
     /// Calls `each` with the records of a bucket. Databases of old etcd versions lack some buckets.
-    fn records<E: From<LoadError>>(
+    pub(super) fn records<E: From<LoadError>>(
         &self,
         bucket: &[u8],
         mut each: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
@@ -346,11 +346,11 @@ impl<R: ReadAt> EtcdDatabase<R> {
     }
 }
 
-struct DatabaseLoader<'a> {
-    loader: Loader,
-    db: &'a Db,
-    after: &'a mut dyn FnMut(&Db, usize) -> cairn_engine::Result<()>,
-    loaded: LoadSummary,
+pub(super) struct DatabaseLoader<'a> {
+    pub loader: Loader,
+    pub db: &'a Db,
+    pub after: &'a mut dyn FnMut(&Db, usize) -> cairn_engine::Result<()>,
+    pub loaded: LoadSummary,
 }
 
 impl DatabaseLoader<'_> {
@@ -366,7 +366,7 @@ impl DatabaseLoader<'_> {
     }
 }
 
-fn bad(bucket: &[u8], key: &[u8], what: &'static str) -> LoadError {
+pub(super) fn bad(bucket: &[u8], key: &[u8], what: &'static str) -> LoadError {
     let bucket = String::from_utf8_lossy(bucket).into_owned();
     LoadError::Record { bucket, key: key.escape_ascii().to_string(), what }
 }

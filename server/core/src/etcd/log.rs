@@ -25,7 +25,7 @@ const SECTOR_BYTES: u64 = 512;
 
 // The types of records (WA-3).
 const METADATA: i64 = 1;
-const ENTRY: i64 = 2;
+pub(super) const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
 const SNAPSHOT: i64 = 5;
@@ -47,13 +47,13 @@ pub enum LogError {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WalRecord {
+pub(super) struct WalRecord {
     #[prost(int64, tag = "1")]
     kind: i64,
     #[prost(uint32, tag = "2")]
-    checksum: u32,
+    pub checksum: u32,
     #[prost(bytes = "bytes", tag = "3")]
-    data: Bytes,
+    pub data: Bytes,
 }
 
 /// The member that wrote a log.

@@ -3,11 +3,17 @@
 //!
 //! Owns      the form of a change of the membership in etcd's log.
 //! Holds     an unreadable change is an error. It is never skipped.
-//! Never     checks a change as etcd does: one that etcd refused counts too.
+//! Never     checks a quorum.
 
 use super::{
     MemberRecord,
     log::{EtcdEntry, LogTail},
+    v2::V2Request,
+};
+use crate::{
+    Command,
+    replica::conf::{self, ChangeKind},
+    state::members::Members,
 };
 use bytes::Bytes;
 use cairn_proto::membershippb::Member;
@@ -20,6 +26,8 @@ const CONF_CHANGE: i32 = 1;
 // The kinds of changes. A promotion adds a voter.
 const ADD_VOTER: i32 = 0;
 const REMOVE: i32 = 1;
+const UPDATE: i32 = 2;
+const ADD_LEARNER: i32 = 3;
 
 #[derive(Debug, thiserror::Error)]
 #[error("entry {index} of the log is not a readable change of the membership")]
@@ -36,6 +44,52 @@ struct ConfChange {
     /// The member's record, in JSON.
     #[prost(bytes = "bytes", tag = "4")]
     context: Bytes,
+}
+
+/// The part of that record that tells a promotion from an addition.
+#[derive(serde::Deserialize)]
+struct ChangeContext {
+    #[serde(default, rename = "isPromote")]
+    is_promotion: bool,
+}
+
+/// Applies an entry that changes the membership, or publishes the name of a member. A change that does not fit the
+/// members has no effect, as in etcd.
+///
+/// # Errors
+/// If a change cannot be read.
+pub fn apply(members: &mut Members, entry: &EtcdEntry) -> Result<(), MembershipError> {
+    if entry.kind != 0 {
+        let change = parse_change(entry).ok_or(MembershipError { index: entry.index })?;
+        if members.check(&change).is_ok() {
+            members.apply(&change);
+        }
+    } else if let Some((id, attributes)) = V2Request::of(entry).and_then(|request| request.published()) {
+        members.set_attributes(id, attributes);
+    } else if let Ok(Command::MemberAttributes(request)) = Command::decode(entry.data.clone()) {
+        members.set_attributes(request.member_id, request.member_attributes.unwrap_or_default());
+    }
+    Ok(())
+}
+
+fn parse_change(entry: &EtcdEntry) -> Option<conf::ConfChange> {
+    let change = ConfChange::decode(entry.data.clone()).ok().filter(|_| entry.kind == CONF_CHANGE)?;
+    let is_promotion =
+        || serde_json::from_slice(&change.context).is_ok_and(|c: ChangeContext| c.is_promotion);
+    let kind = match change.kind {
+        ADD_VOTER if is_promotion() => ChangeKind::Promote,
+        ADD_VOTER => ChangeKind::AddVoter,
+        REMOVE => ChangeKind::Remove,
+        UPDATE => ChangeKind::Update,
+        ADD_LEARNER => ChangeKind::AddLearner,
+        _ => return None,
+    };
+    let member = match kind {
+        ChangeKind::Promote | ChangeKind::Remove => None,
+        _ => Some(serde_json::from_slice::<MemberRecord>(&change.context).ok()?.member()),
+    };
+    let member_id = change.member_id;
+    Some(conf::ConfChange { request_id: 0, kind, member_id, cluster_id: 0, member, learners_max: 0 })
 }
 
 /// Returns the members that a restore wrote into a new log, sorted by id (EX-4).
@@ -56,7 +110,8 @@ pub fn founders(entries: &[EtcdEntry]) -> Result<Vec<Member>, MembershipError> {
 }
 
 /// Returns each set of voters that may have committed an entry after this log's commit index: the voters at that
-/// index, and those after each later change. `members` are those of the database.
+/// index, and those after each later change. `members` are those of the database. A change that etcd has refused
+/// counts too.
 ///
 /// # Errors
 /// If a change cannot be read.

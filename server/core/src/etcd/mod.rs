@@ -9,9 +9,11 @@ mod load;
 pub mod log;
 pub mod membership;
 mod older;
+mod parts;
 mod release;
 mod requests;
 mod save;
+pub mod v2;
 
 pub use load::{EtcdDatabase, LoadError, LoadSummary};
 pub use older::{ConvertError, OLDEST, convert};
