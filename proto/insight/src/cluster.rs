@@ -7,7 +7,7 @@
 
 use crate::{
     BackupFacts, ClusterEvent, ClusterFacts, EventKind, LaggingWatcher, Load, MemberFacts, Presence, Role,
-    Sample, ShownCertificate, SlowRequest,
+    Sample, ShownCertificate, SlowRequest, Standby,
 };
 use std::collections::BTreeMap;
 
@@ -40,6 +40,14 @@ impl MemberFacts {
 
     /// Returns its role, or why it has none.
     pub fn state(&self) -> &'static str {
+        match self.standby() {
+            Standby::None => {}
+            Standby::Etcd if self.answers() => return "etcd",
+            Standby::Etcd => return "etcd, down",
+            Standby::Copying => return "copying",
+            Standby::Ready => return "standby",
+            Standby::Witness => return "witness",
+        }
         match (self.presence(), self.role()) {
             (Presence::Down, _) => "down",
             (Presence::Silent, _) => "silent",

@@ -6,7 +6,7 @@
 
 use super::{Finding, Severity};
 use crate::{
-    ClusterFacts, EventKind, MemberFacts, Presence, Role,
+    ClusterFacts, EventKind, MemberFacts, Presence, Role, Standby,
     text::{counted, grouped, listed, shell_word, span},
 };
 
@@ -90,7 +90,7 @@ fn cut_link(one: &MemberFacts, other: &MemberFacts) -> Option<Finding> {
 
 pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let absent = facts.members.iter().filter(|member| !member.answers() && facts.spare_voters >= 0);
-    absent.map(|member| {
+    absent.filter(|member| member.standby() == Standby::None).map(|member| {
         let name = &member.name;
         let (id, cause, step) = if member.presence() == Presence::Down {
             ("member-down", format!("{name} is down."), format!("Start {name}."))

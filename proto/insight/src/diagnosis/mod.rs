@@ -12,12 +12,14 @@ mod members;
 mod protections;
 mod settings;
 mod storage;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
 use crate::{ClusterFacts, text::counted};
 pub use certificates::{CERTIFICATE_DAYS_MIN, ENDED_DAYS_MAX};
 use serde::Serialize;
+pub use takeover::takeover_finding;
 
 /// The upper half of the member id in the alarm by which `cairnctl migrate live` fences its source.
 pub const FENCE_MARK: u64 = 0xfe9c_ed00;
@@ -94,7 +96,11 @@ impl Diagnosis {
     }
 
     pub fn of(facts: &ClusterFacts) -> Diagnosis {
-        let mut findings = Vec::new();
+        let mut findings = Vec::from_iter(takeover_finding(facts));
+        // A member that has no store yet tells nothing else.
+        if !findings.is_empty() && facts.most_advanced().is_none_or(|member| member.store.is_none()) {
+            return Diagnosis::new(findings, String::new());
+        }
         findings.extend(members::lost_quorum(facts));
         findings.extend(storage::corruption(facts));
         findings.extend(facts.members.iter().filter_map(storage::disk_space));

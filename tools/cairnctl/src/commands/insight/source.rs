@@ -26,6 +26,8 @@ use tonic::Code;
 
 /// How long a member may be silent about its status, and about its metrics.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(1500);
+const ETCD_NOTE: &str =
+    "This is what etcd's API tells. A current Cairn also tells disks, load, certificates and events.";
 
 #[derive(Serialize)]
 pub struct ClusterReport {
@@ -56,11 +58,14 @@ impl FactsSource {
         let mut best = None::<(ClusterFacts, _)>;
         let mut failures = Vec::new();
         // A member that is cut off takes the others for lost. So an answer with a leader counts, then the most voters.
-        let rank = |facts: &ClusterFacts| (facts.leader().is_some(), facts.spare_voters);
-        while best.as_ref().is_none_or(|(facts, _)| rank(facts) < (true, 0)) {
+        // Before both comes an answer of Cairn, because etcd knows nothing of a takeover.
+        let rank = |(facts, note): &(ClusterFacts, Option<&str>)| {
+            (*note != Some(ETCD_NOTE), facts.leader().is_some(), facts.spare_voters)
+        };
+        while best.as_ref().is_none_or(|best| rank(best) < (true, true, 0)) {
             let Some((at, outcome)) = responses.next().await else { break };
             match outcome {
-                Ok(response) if best.as_ref().is_none_or(|(best, _)| rank(best) < rank(&response.0)) => {
+                Ok(response) if best.as_ref().is_none_or(|best| rank(best) < rank(&response)) => {
                     best = Some(response)
                 }
                 Ok(_) => {}
@@ -97,8 +102,7 @@ impl FactsSource {
                 Ok((facts, None))
             }
             Err(status) if status.code() == Code::Unimplemented => {
-                let note = "This is what etcd's API tells. A current Cairn also tells disks, load, certificates and events.";
-                Ok((facts_by_etcd_api(client, |status| status.db_size).await?, Some(note)))
+                Ok((facts_by_etcd_api(client, |status| status.db_size).await?, Some(ETCD_NOTE)))
             }
             Err(status) if status.code() == Code::PermissionDenied => {
                 let note = "Only the role root sees disks, load, certificates and events.";

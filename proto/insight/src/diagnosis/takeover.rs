@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The finding about a takeover from etcd that is not finished.
+//!
+//! Owns      its words, which the members' logs use too.
+//! Never     counts voters: the member that tells the facts does.
+
+use super::{Finding, Severity};
+use crate::{
+    ClusterFacts, MemberFacts, Standby, TakeoverPhase,
+    text::{counted, listed},
+};
+
+/// Returns the phase of a takeover, and how many voters may fail. Returns `None` if no takeover is under way.
+pub fn takeover_finding(facts: &ClusterFacts) -> Option<Finding> {
+    let names_of = |is_named: fn(&MemberFacts) -> bool| {
+        let members = facts.members.iter().filter(|member| is_named(member));
+        Vec::from_iter(members.map(|member| member.name.as_str()))
+    };
+    let left = listed(&names_of(|member| member.standby() == Standby::Etcd));
+    let unready = names_of(|member| matches!(member.standby(), Standby::Copying | Standby::Witness));
+    let (phase, step) = match facts.takeover() {
+        TakeoverPhase::None => return None,
+        TakeoverPhase::Following => {
+            ("1 of 3, etcd serves", format!("Swap the next of {left}, or put etcd back."))
+        }
+        TakeoverPhase::Agreeing => {
+            ("2 of 3, the members agree on etcd's newest log", format!("If this lasts, swap {left} too."))
+        }
+        TakeoverPhase::Open if left.is_empty() => ("3 of 3, Cairn serves", String::new()),
+        TakeoverPhase::Open => ("3 of 3, Cairn serves", format!("Swap {left}.")),
+    };
+    let (severity, spare) = match facts.spare_voters {
+        ..0 => (Severity::Critical, "There is no quorum, so writes wait.".to_owned()),
+        0 => (Severity::Warning, "NO VOTER MAY FAIL.".to_owned()),
+        spare => (Severity::Warning, format!("{} may fail.", counted(spare as u64, "voter"))),
+    };
+    let step = match unready.is_empty() || severity == Severity::Critical {
+        true => step,
+        false => format!("Wait until the data are copied on {}.", listed(&unready)),
+    };
+    let finding = Finding::new("takeover", severity, format!("takeover from etcd, phase {phase}. {spare}"));
+    let measure = |finding: Finding, member: &MemberFacts| match member.error.is_empty() {
+        true => finding.measured(format!("{}: {}", member.name, member.state())),
+        false => finding.measured(format!("{}: {}: {}", member.name, member.state(), member.error)),
+    };
+    Some(facts.members.iter().fold(finding, measure).then(step))
+}
