@@ -14,6 +14,7 @@ pub mod daemon;
 mod enrollment;
 mod insight;
 mod setting_values;
+mod takeover;
 pub mod telemetry;
 
 use cairn_host::memory;

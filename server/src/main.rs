@@ -51,6 +51,7 @@ fn member(arguments: &[String]) -> DaemonExit {
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
     match RawConfig::read(arguments, environment) {
         Ok(Invocation::Help) => print(&help::help()),
+        Ok(Invocation::Version) if is_called_etcd() => print(&help::version_as_etcd()),
         Ok(Invocation::Version) => print(&help::version()),
         Ok(Invocation::Serve(raw)) => serve(&raw),
         Err(RawConfigError::Syntax(text)) => {
@@ -59,6 +60,11 @@ fn member(arguments: &[String]) -> DaemonExit {
         }
         Err(RawConfigError::Refused(text)) => report_failure(&Log::fallback(), ExitStatus::Refused, &text),
     }
+}
+
+fn is_called_etcd() -> bool {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    program.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"etcd"))
 }
 
 /// Starts the same program again with the same arguments, in the same process. Only the count of damage remains

@@ -4,7 +4,7 @@
 use cairn::config::{
     Config, ConfigError, ExtraConfig, file,
     flags::{FILE_ONLY, FLAGS, Flag, FlagKind, FlagSupport, GATES},
-    raw::{ConfigWarning, Invocation, RawConfig, RawConfigError},
+    raw::{ConfigWarning, Invocation, RawConfig},
     removed::{FlagReplacement, OLD},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -281,18 +281,32 @@ fn every_class_and_kind_has_a_flag() {
 // rule: FL-1
 // rule: FL-6
 #[test]
-fn what_etcd_dropped_is_refused_as_a_flag_and_accepted_as_a_key_and_both_name_the_replacement() {
+fn what_etcd_dropped_works_as_a_flag_a_variable_and_a_key_and_each_names_the_replacement() {
     let removed = rows("removed");
     assert_eq!(removed.len(), OLD.len());
     for row in removed {
-        let advice = row.cairn.strip_prefix("undefined: ").expect(row.name);
+        let advice = row.cairn.strip_prefix("deprecated: ").expect(row.name);
         if row.name != "-" {
             let old = OLD.iter().find(|old| old.name == bare(row.name)).expect(row.name);
             assert_eq!(old.advice(), advice, "{}", row.name);
-            let expected = format!("flag provided but not defined: -{} ({advice})", old.name);
-            match RawConfig::read(&[format!("{}=1", row.name)], std::iter::empty()) {
-                Err(RawConfigError::Syntax(text)) => assert_eq!(text, expected),
-                other => panic!("{}: {other:?}", row.name),
+            let is_gone = matches!(old.heir, FlagReplacement::Gone(_));
+            let value = match (old.name, old.kind()) {
+                ("proxy", _) => "off",
+                ("discovery" | "experimental-enable-v2v3", _) => "",
+                (_, FlagKind::Bool) if is_gone => "false",
+                (_, FlagKind::Bool) => "true",
+                (_, FlagKind::Duration) => "7s",
+                _ => "7",
+            };
+            let as_flag = RawConfig::read(&[format!("{}={value}", row.name)], std::iter::empty());
+            let as_variable = RawConfig::read(&[], [(row.variable.to_owned(), value.to_owned())].into_iter());
+            for (name, given) in [(row.name, as_flag), (row.variable, as_variable)] {
+                let Ok(Invocation::Serve(given)) = given else { panic!("{name}: {given:?}") };
+                let set = Vec::from_iter(given.iter().map(|(flag, value)| (flag.name, value.to_owned())));
+                assert!(old.meant(value).iter().all(|heir| set.contains(heir)), "{name} sets {set:?}");
+                let has_warning =
+                    given.remarks.iter().any(|remark| remark.value == format!("{name}: {advice}"));
+                assert!(has_warning || value.is_empty(), "{name}");
             }
         }
         let path: Vec<&str> = row.key.split('.').collect();

@@ -54,6 +54,11 @@ pub struct MemberRoles {
     /// `--learner-serves-clients`.
     pub serves_as_learner: bool,
     pub own_settings: super::setting::OwnSettings,
+    /// `--unsafe-no-fsync`.
+    pub skips_syncs: bool,
+    /// The member's store has no data yet. It votes and keeps the log, and neither applies an entry nor campaigns.
+    /// This needs `pre_vote`, so that it never raises its term.
+    pub is_witness: bool,
 }
 
 /// Everything that a member needs to know before it starts. The fields of `boot` can be used as its own.
@@ -193,7 +198,7 @@ impl DerefMut for MemberConfig {
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("{} was made by etcd and is left untouched: choose another --data-dir, or copy it with `cairnctl migrate from-data-dir`", .0.display())]
+    #[error("{} was made by etcd and is left untouched: start without --take-over-etcd=false, or copy it with `cairnctl migrate from-data-dir`", .0.display())]
     MadeByEtcd(PathBuf),
     #[error("data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
     InUse(PathBuf),

@@ -44,7 +44,7 @@ pub use requests::reads::{RangeChunks, TxnResult};
 pub use requests::watch::WatchStream;
 pub use threads::defragment::DefragmentError;
 
-use cairn_core::{admission::ClientId, boot::draw, repair};
+use cairn_core::{admission::ClientId, boot::draw, data_dir_owner, repair};
 use cairn_engine::{InstallId, failpoints::failpoint};
 use cairn_host::process::failpoints::pass;
 use cluster::startup_check::StartupCheck;
@@ -116,6 +116,9 @@ impl Member {
         observer: Arc<dyn Observer>,
     ) -> Result<Member, StartError> {
         compat::observer::forward_lines(&observer);
+        if roles.skips_syncs {
+            config.options.vfs = Arc::new(disk::unsynced::UnsyncedVfs(config.options.vfs.clone()));
+        }
         config.options.vfs = Arc::new(slow::TimedVfs::new(config.options.vfs.clone()));
         let task = tokio::task::spawn_blocking(move || open::open(config, roles));
         let opened = match task.await {
@@ -206,6 +209,16 @@ impl Member {
         self.join().await;
         repair::quarantine(&*self.shared().config.options.vfs, &self.shared().disk.dir.member)
             .map_err(MemberFailure::from)
+    }
+
+    /// Empties the data directory, after [`EndReason::Removed`].
+    ///
+    /// # Errors
+    /// If the disk fails. The next start finishes the work.
+    pub async fn abandon_own_data(self) -> Result<(), MemberFailure> {
+        self.join().await;
+        let dir = &self.shared().disk.dir;
+        Ok(data_dir_owner::abandon(&*self.shared().config.options.vfs, &dir.member, &dir.wal)?)
     }
 
     /// Stops the member. It takes no new requests, and answers those under way as far as a few seconds allow. Then it

@@ -10,6 +10,7 @@ use super::{
     TokenKind,
     config::{FailureKind, MemberConfig, MemberFailure, StartError},
     disk::{
+        copies::{CopiedVfs, CopyDetector},
         copy_on_write,
         datadir::DataDir,
         reserve::ReserveFiles,
@@ -73,7 +74,7 @@ pub(crate) fn open(config: MemberConfig, roles: MemberRoles) -> Result<OpenMembe
     copy_on_write::rewrite_old_files(&dir);
     let reserves = Arc::new(ReserveFiles::open(options.vfs.clone(), &dir, reserve_bytes));
     options.vfs = Arc::new(ReservedVfs::new(options.vfs, reserves.clone(), &dir));
-    wal_options.vfs = options.vfs.clone();
+    wal_options.vfs = Arc::new(CopiedVfs { inner: options.vfs.clone(), detector: dir.copies.clone() });
     let overlay_bytes = options.overlay_bytes;
     let booted = boot(BootConfig {
         dir: dir.member.clone(),
@@ -84,6 +85,7 @@ pub(crate) fn open(config: MemberConfig, roles: MemberRoles) -> Result<OpenMembe
     })
     .map_err(start_error)?;
     reserves.started();
+    dir.copies.get_or_init(|| CopyDetector::new([&dir.member, &dir.wal]));
     let space = SpaceTracker::new(reserve_bytes, reserves, &dir);
     Ok(OpenMember { config, roles, dir, overlay_bytes, space, booted, jwt })
 }

@@ -13,7 +13,7 @@ pub mod web;
 
 use crate::audit::AuditLog;
 use crate::config::{Config, ConsoleConfig};
-use crate::enrollment::join::JoinServer;
+use crate::enrollment::{join::JoinServer, members_file::MembersFile};
 use crate::insight::Insight;
 use crate::log::Log;
 use crate::member::Member;
@@ -24,6 +24,7 @@ use crate::net::transport::response_memory::Room;
 pub use crate::net::transport::{buckets, connection};
 use crate::security::pki::PkiDir;
 use crate::security::tls::ListenerTls;
+use crate::takeover::Takeover;
 use crate::telemetry::metrics::Metrics;
 use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
@@ -114,6 +115,11 @@ pub struct ApiState {
     /// Both are `None` without `--pki-dir`.
     join: Option<Arc<JoinServer>>,
     gate: Option<CertificateGate>,
+    /// Set if the data directory is etcd's, or has been. `converts` says that it has no store with data at the start.
+    takeover: Option<Arc<Takeover>>,
+    converts: bool,
+    /// `None` without `--members-file`.
+    pub(crate) members_file: Option<MembersFile>,
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
@@ -162,6 +168,9 @@ impl ApiState {
             console: None,
             join: None,
             gate: None,
+            takeover: None,
+            converts: false,
+            members_file: None,
             config,
             tls: TlsByRole::default(),
             log,
@@ -196,6 +205,20 @@ impl ApiState {
     pub(crate) fn with_pki(self, pki: Option<PkiDir>) -> ApiState {
         let gate = pki.clone().map(CertificateGate::new);
         ApiState { join: pki.map(|pki| Arc::new(JoinServer::new(pki))), gate, ..self }
+    }
+
+    pub(crate) fn with_takeover(self, takeover: Option<Arc<Takeover>>, converts: bool) -> ApiState {
+        ApiState { takeover, converts, ..self }
+    }
+
+    pub(crate) fn with_members_file(self, members_file: Option<MembersFile>) -> ApiState {
+        ApiState { members_file, ..self }
+    }
+
+    /// Returns the takeover that answers clients until the member is ready.
+    #[inline]
+    pub(crate) fn forwarding(&self) -> Option<&Arc<Takeover>> {
+        self.takeover.as_ref().filter(|_| self.converts && self.member().is_none())
     }
 
     pub(crate) fn pki(&self) -> Option<&PkiDir> {
@@ -246,9 +269,12 @@ impl ApiState {
         assert!(self.store_receiver.set(store_receiver).is_ok(), "a process gets one store at most");
     }
 
-    /// Returns whether a peer is sending a whole store. A transfer that stands still ends by itself.
-    pub(crate) fn receives_store(&self) -> bool {
-        self.running().is_some_and(Member::receives_snapshot)
+    /// Returns whether a restart would not bring the member's data any sooner: it converts them, receives them, or
+    /// waits for its admission. A transfer that stands still ends by itself.
+    pub(crate) fn is_getting_store(&self) -> bool {
+        self.forwarding().is_some()
+            || self.members_file.as_ref().is_some_and(MembersFile::is_empty)
+            || self.running().is_some_and(Member::receives_snapshot)
             || self.store_receiver.get().is_some_and(|receiver| receiver.is_receiving())
     }
 
@@ -271,6 +297,9 @@ impl ApiState {
     /// Lets requests reach the member, which is now ready.
     pub fn open(&self, member: Member) {
         assert!(self.member.set(member).is_ok(), "a member becomes ready once");
+        if let Some(takeover) = &self.takeover {
+            takeover.forwarder.serve_locally();
+        }
         self.insight.note_ready();
         self.set_unhealthy(UnhealthyReason::Starting, false);
     }

@@ -7,12 +7,14 @@
 
 use super::{ApiState, ListenerRole, RemoteClient, gate, grpc, web};
 use crate::{
+    enrollment::members_file::ADMISSION_PATH,
     insight,
-    member::{RpcError, peers},
+    member::{RpcError, peers, peers::wire},
     net::transport::{
         body::ResponseBody, connection::ConnectionState, http2::adapt, reply::ServiceResponse,
         upload::IncomingBody,
     },
+    takeover,
 };
 use cairn_http2::RequestHead;
 use futures_util::{
@@ -41,7 +43,7 @@ impl Router {
         head: &RequestHead,
         upload: IncomingBody,
     ) -> impl Future<Output = ServiceResponse> + Send + use<> {
-        let target = if self.role.serves_grpc() && head.is_grpc_call() {
+        let target = if self.role.serves_grpc() && head.is_grpc_call() && self.front.forwarding().is_none() {
             let metadata = head.fields().collect();
             let account = self.front.account_of(&self.connection, &self.remote);
             let call = match self.connection.refusal() {
@@ -81,6 +83,16 @@ impl Router {
         } else if role == ListenerRole::Peer && gate::is_peer_path(path) {
             let path = path.to_owned();
             Box::pin(async move { gate::serve_peer(&api, &connection, &path).await })
+        } else if role == ListenerRole::Peer
+            && takeover::is_peer_path(path)
+            && let Some(takeover) = api.takeover.clone()
+        {
+            Box::pin(async move { takeover.serve_peer(request).await })
+        } else if role == ListenerRole::Peer && path == ADMISSION_PATH && api.members_file.is_some() {
+            Box::pin(async move {
+                let file = api.members_file.as_ref().expect("it was just checked");
+                file.serve(api.member(), request).await
+            })
         } else if role == ListenerRole::Peer && (peers::is_ours(path) || insight::is_peer_path(path)) {
             Box::pin(
                 async move { route_peer(&api, &remote.address, connection.is_certified(), request).await },
@@ -135,7 +147,13 @@ async fn route_peer(
         }
         (Some(member), _) => peers::serve_from(member, address, is_certified, request).await,
         (None, Some(receiver)) => receiver.serve(request).await,
-        (None, None) => web::starting(),
+        // A witness has no data to tell of.
+        (None, None) => match api.takeover.as_ref().and_then(|takeover| takeover.witness()) {
+            Some(witness) if [wire::TALK, wire::SNAPSHOT].contains(&request.uri().path()) => {
+                peers::serve_from(&witness, address, is_certified, request).await
+            }
+            _ => web::starting(),
+        },
     }
 }
 

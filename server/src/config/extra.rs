@@ -28,6 +28,16 @@ pub struct ExtraConfig {
     pub(crate) audit: AuditConfig,
     pub(crate) pki_dir: Option<PathBuf>,
     pub(crate) roles: MemberRoles,
+    pub(crate) takeover: TakeoverConfig,
+    pub(crate) members_file: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct TakeoverConfig {
+    /// `--take-over-etcd`.
+    pub is_on: bool,
+    /// `--v2-deprecation` gives up the keys of etcd's API of version 2.
+    pub drops_v2_keys: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,7 +70,14 @@ impl ExtraConfig {
                 leader_priority: read.int("leader-priority"),
                 serves_as_learner: read.bool("learner-serves-clients"),
                 own_settings: own_settings(raw),
+                skips_syncs: read.bool("unsafe-no-fsync"),
+                is_witness: false,
             },
+            takeover: TakeoverConfig {
+                is_on: read.bool("take-over-etcd"),
+                drops_v2_keys: matches!(read.text("v2-deprecation"), "write-only-drop-data" | "gone"),
+            },
+            members_file: Some(read.text("members-file")).filter(|path| !path.is_empty()).map(PathBuf::from),
             audit: AuditConfig {
                 path: Some(read.text("audit-log")).filter(|path| !path.is_empty()).map(PathBuf::from),
                 level: read.text("audit-log-level").to_owned(),
@@ -89,6 +106,8 @@ impl Default for ExtraConfig {
             audit,
             pki_dir: None,
             roles: MemberRoles::default(),
+            takeover: TakeoverConfig { is_on: true, drops_v2_keys: false },
+            members_file: None,
         }
     }
 }

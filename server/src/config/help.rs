@@ -102,6 +102,13 @@ pub fn version() -> String {
     )
 }
 
+/// Returns that text for a program that is called `etcd`. Tools take its first number for etcd's version.
+pub fn version_as_etcd() -> String {
+    let text = version();
+    let (cairn, rest) = text.split_once('\n').expect("it has several lines");
+    format!("{rest}{cairn}\n")
+}
+
 /// Returns Go's name for the architecture.
 pub const fn go_arch() -> &'static str {
     if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }
@@ -138,5 +145,6 @@ mod tests {
     fn the_version_is_told_as_harnesses_read_it() {
         assert!(version().lines().any(|line| line == "etcd Version: 3.7.1"), "{}", version());
         assert!(version().starts_with("Cairn Version: "));
+        assert!(version_as_etcd().starts_with("etcd Version: 3.7.1\n"));
     }
 }

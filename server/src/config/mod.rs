@@ -32,7 +32,7 @@ pub use crate::{
 };
 pub use cluster::{DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url};
 pub use extra::ExtraConfig;
-pub(crate) use extra::{AuditConfig, ConsoleConfig};
+pub(crate) use extra::{AuditConfig, ConsoleConfig, TakeoverConfig};
 pub use gates::FeatureGates;
 
 use crate::{member::config::MemberConfig, net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
@@ -246,11 +246,15 @@ impl Config {
         })
     }
 
-    /// Returns true if the data directory already has a member. Its data then decide its identity, not the flags
-    /// (BO-1).
+    /// Returns true if the data directory already has a member, of Cairn or of etcd. Its data then decide its identity,
+    /// not the flags (BO-1).
     pub fn has_member(&self) -> bool {
         let dir = self.data_dir.join("member");
-        repair::store_file(&dir).exists() || repair::quarantine_file(&dir).exists()
+        let is_of_etcd = dir.join("snap/db").exists() && !dir.join("CAIRN").exists();
+        // A crash between the two renames of a conversion has left no `member`.
+        let is_of_etcd = is_of_etcd
+            || ["member.converting", "member.etcd"].iter().all(|name| self.data_dir.join(name).exists());
+        repair::store_file(&dir).exists() || repair::quarantine_file(&dir).exists() || is_of_etcd
     }
 
     /// Returns true if the member dials others with a certificate that none of its listeners uses.

@@ -11,7 +11,7 @@ use super::{
     ConfigError,
     file::FileSettings,
     flags::{self, FLAGS, Flag, FlagKind, variable_of},
-    removed::{self, OLD},
+    removed::{self, OLD, RemovedFlag},
     tree::{self, ConfigNode},
     units,
 };
@@ -45,6 +45,8 @@ pub enum Invocation {
 #[derive(Clone, Debug, Default)]
 pub struct RawConfig {
     values: BTreeMap<&'static str, (String, ValueSource)>,
+    /// The flags that old names set, until all current names are read.
+    meant: Vec<(&'static str, String, ValueSource)>,
     pub remarks: Vec<ConfigWarning>,
 }
 
@@ -100,8 +102,51 @@ impl RawConfig {
             Some(path) => raw.replace_by_file(&path)?,
             None => raw.add_environment(environment)?,
         }
+        raw.add_meant();
         raw.convert_units();
         Ok(Invocation::Serve(raw))
+    }
+
+    /// Takes the value of an old name. The error is the reason for which it is refused.
+    fn add_old(
+        &mut self,
+        old: &RemovedFlag,
+        name: &str,
+        value: &str,
+        source: ValueSource,
+    ) -> Result<(), ConfigError> {
+        if old.is_bool && parse_bool(value).is_none() {
+            return super::refuse("parse error");
+        }
+        if old.asks_for_missing(value) {
+            return super::refuse(old.advice());
+        }
+        for (heir, value) in old.meant(value) {
+            check_form(flags::find(heir).expect("a replacement is a flag"), &value)?;
+            self.meant.push((heir, value, source));
+        }
+        let value = format!("{name}: {}", old.advice());
+        self.remarks.push(ConfigWarning {
+            warning: true,
+            message: "flag is deprecated",
+            field: "flag",
+            value,
+        });
+        Ok(())
+    }
+
+    /// Adds the flags that old names set. A current name wins over an old one, and a flag over a variable.
+    fn add_meant(&mut self) {
+        let mut meant = std::mem::take(&mut self.meant);
+        meant.sort_by_key(|(_, _, source)| *source == ValueSource::CommandLine);
+        for (name, value, source) in meant.into_iter().rev() {
+            match self.values.get_mut(name) {
+                // If a gate is named twice, the last value counts.
+                Some((gates, _)) if name == "feature-gates" => *gates = format!("{value},{gates}"),
+                Some(_) => {}
+                None => drop(self.values.insert(name, (value, source))),
+            }
+        }
     }
 
     /// Replaces sizes and days by the form that etcd reads.
@@ -140,16 +185,17 @@ impl RawConfig {
                 }
                 break;
             }
-            let Some(flag) = flags::find(name) else {
+            let flag = flags::find(name);
+            let old = removed::flag(name);
+            let Some(kind) = flag.map(|flag| flag.kind).or(old.map(RemovedFlag::kind)) else {
                 undefined.push(undefined_flag(name));
                 // The next word is probably the unknown flag's value, so skip it.
-                let is_bool = removed::flag(name).is_some_and(|old| old.is_bool);
-                if value.is_none() && !is_bool {
+                if value.is_none() {
                     rest.next_if(|next| !next.starts_with('-'));
                 }
                 continue;
             };
-            let value = match (value, flag.kind) {
+            let value = match (value, kind) {
                 (Some(value), _) => value.to_owned(),
                 (None, FlagKind::Bool) => "true".to_owned(),
                 (None, _) => match rest.next() {
@@ -160,13 +206,20 @@ impl RawConfig {
                     }
                 },
             };
-            if let Err(reason) = check_form(flag, &value) {
-                errors.push(match flag.kind {
+            let checked = match (flag, old) {
+                (Some(flag), _) => check_form(flag, &value),
+                (None, old) => {
+                    let old = old.expect("the name has a kind");
+                    raw.add_old(old, &format!("--{name}"), &value, ValueSource::CommandLine)
+                }
+            };
+            if let Err(reason) = checked {
+                errors.push(match kind {
                     FlagKind::Bool => format!("invalid boolean value {value:?} for -{name}: {reason}"),
                     _ => format!("invalid value {value:?} for flag -{name}: {reason}"),
                 });
             }
-            raw.values.insert(flag.name, (value, ValueSource::CommandLine));
+            raw.values.extend(flag.map(|flag| (flag.name, (value, ValueSource::CommandLine))));
         }
         if !undefined.is_empty() {
             errors.insert(0, format!("flag provided but not defined: {}", undefined.join(", ")));
@@ -208,6 +261,16 @@ impl RawConfig {
             self.values.insert(flag.name, (value, ValueSource::Environment));
             self.add_warning(false, "recognized and used environment variable", variable);
         }
+        for old in OLD.iter().filter(|old| !old.name.is_empty()) {
+            let variable = variable_of(old.name);
+            let Some(value) = environment.remove(&variable).filter(|value| !value.is_empty()) else {
+                continue;
+            };
+            // Released builds have started with any value here, and so does etcd 3.7.
+            if let Err(reason) = self.add_old(old, &variable, &value, ValueSource::Environment) {
+                self.add_warning(true, "unrecognized environment variable", format!("{variable}: {reason}"));
+            }
+        }
         if !errors.is_empty() {
             return Err(RawConfigError::Refused(errors.join("; ")));
         }
@@ -216,15 +279,7 @@ impl RawConfig {
                 "ETCD_UNSUPPORTED_ARCH" | "ETCD_VERIFY" => {
                     self.add_warning(true, "environment variable has no effect", variable);
                 }
-                _ => {
-                    let heir = OLD.iter().find(|old| variable_of(old.name) == variable);
-                    let advice = heir.map(|old| format!(": {}", old.advice())).unwrap_or_default();
-                    self.add_warning(
-                        true,
-                        "unrecognized environment variable",
-                        format!("{variable}{advice}"),
-                    );
-                }
+                _ => self.add_warning(true, "unrecognized environment variable", variable),
             }
         }
         Ok(())
@@ -248,6 +303,7 @@ impl RawConfig {
                 value: path.to_owned(),
             });
         }
+        self.add_meant();
         let ignored: Vec<&str> = self.values.keys().copied().filter(|name| *name != "config-file").collect();
         for name in ignored {
             self.add_warning(true, "flag is ignored because a config file is given", format!("--{name}"));
@@ -319,11 +375,8 @@ impl CommandLineWord<'_> {
     }
 }
 
-/// Names an unknown flag, with its replacement or the nearest known flag.
+/// Names an unknown flag, with the nearest known flag.
 fn undefined_flag(name: &str) -> String {
-    if let Some(old) = removed::flag(name) {
-        return format!("-{name} ({})", old.advice());
-    }
     let near = nearest(name, FLAGS.iter().map(|flag| flag.name));
     near.map_or_else(|| format!("-{name}"), |near| format!("-{name} (did you mean --{near}?)"))
 }
@@ -404,19 +457,13 @@ mod tests {
             ("--frob", "flag provided but not defined: -frob"),
             (
                 "--discovery=https://d",
-                "flag provided but not defined: -discovery (discovery of version 2 is gone: use --discovery-token and \
-                 --discovery-endpoints)",
+                "invalid value \"https://d\" for flag -discovery: discovery of version 2 is gone: use --discovery-token \
+                 and --discovery-endpoints",
             ),
             (
-                "--debug --name m --experimental-corrupt-check-time 1h --proxy=off --max-wals=x",
-                "flag provided but not defined: -debug (use --log-level=debug), -experimental-corrupt-check-time (use \
-                 --corrupt-check-time), -proxy (there is no proxy of version 2); invalid value \"x\" for flag \
-                 -max-wals: parse error",
-            ),
-            (
-                "--experimental-initial-corrupt-check=true",
-                "flag provided but not defined: -experimental-initial-corrupt-check (use \
-                 --feature-gates=InitialCorruptCheck=true)",
+                "--enable-v2 --experimental-corrupt-check-time soon --max-wals=x",
+                "invalid boolean value \"true\" for -enable-v2: there is no API of version 2; invalid value \"soon\" for \
+                 flag -experimental-corrupt-check-time: parse error; invalid value \"x\" for flag -max-wals: parse error",
             ),
             (
                 "--v2-deprecation=not-yet",
@@ -454,6 +501,27 @@ mod tests {
         }
     }
 
+    // rule: FL-6
+    #[test]
+    fn an_old_name_sets_its_heir_unless_that_is_given_too() {
+        let line = "--experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval 5s --debug \
+                    --enable-v2=false --proxy=off --experimental-corrupt-check-time=1h --corrupt-check-time=2h";
+        let variables = [
+            ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "9s"),
+            ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true"),
+            ("ETCD_EXPERIMENTAL_MEMORY_MLOCK", "true"),
+        ];
+        let raw = served(line, &variables);
+        let expected = [
+            ("corrupt-check-time", "2h"),
+            ("feature-gates", "CompactHashCheck=true,InitialCorruptCheck=true"),
+            ("log-level", "debug"),
+            ("memory-mlock", "true"),
+            ("watch-progress-notify-interval", "5s"),
+        ];
+        assert_eq!(Vec::from_iter(raw.iter().map(|(flag, value)| (flag.name, value))), expected);
+    }
+
     // rule: FL-2
     // rule: FL-9
     #[test]
@@ -477,7 +545,7 @@ mod tests {
                 (false, "recognized and used environment variable", "ETCD_NAME"),
                 (
                     true,
-                    "unrecognized environment variable",
+                    "flag is deprecated",
                     "ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME: use --corrupt-check-time"
                 ),
                 (true, "unrecognized environment variable", "ETCD_FROB"),

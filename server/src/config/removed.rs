@@ -3,8 +3,7 @@
 //!
 //! Owns      the table of them, and the words that name a replacement.
 //! Holds     every row `removed` of `tests/rules/flags.tsv` has a row here (`tests/flags.rs` checks it).
-//! Never     decides where an old name is accepted: a config file accepts it, a command line does not, as in etcd
-//!           3.7.
+//! Never     reads a source: an old name works as a flag, as a variable and as a key.
 
 use super::flags::{self, FlagKind};
 use cairn_syntax::parse_bool;
@@ -78,6 +77,17 @@ impl RemovedFlag {
             FlagReplacement::Value(..) | FlagReplacement::Authorities { .. } | FlagReplacement::Gone(_) => {
                 Vec::new()
             }
+        }
+    }
+
+    /// Returns whether a value of a flag without a replacement asks for what Cairn does not have. Manifests often set
+    /// such a flag to its default.
+    pub(super) fn asks_for_missing(&self, text: &str) -> bool {
+        match self.name {
+            "enable-v2" => parse_bool(text) == Some(true),
+            "proxy" => text != "off",
+            "discovery" | "experimental-enable-v2v3" => !text.is_empty(),
+            _ => false,
         }
     }
 

@@ -5,18 +5,19 @@
 //! Holds     a daemon that has started also goes through its stop, whatever ends it.
 //! Never     serves a request itself.
 
-mod adopt;
 mod audit_log;
 mod bootstrap;
 mod data_dir_owner;
 pub mod discovery;
 pub mod failure;
 mod keeper;
+mod listed;
 mod listeners;
 mod protections;
 mod serve;
 mod start;
 mod stop;
+mod takeover;
 mod tls;
 
 pub use crate::process::exit::DaemonExit;

@@ -38,7 +38,12 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     api.open(member.clone());
     let signalled = signals::install()?;
     for client in &clients {
-        log_ready(client);
+        info!("ready to serve client requests");
+        log_listener(client);
+    }
+    if clients.is_empty() {
+        // The listeners have run since the beginning of a takeover.
+        info!("ready to serve client requests");
     }
     listeners.start(clients);
     systemd::notify_ready();
@@ -51,6 +56,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     tasks.spawn(watch_keys(member.clone()));
     tasks.spawn(member.clone().compare_with_peers());
     tasks.spawn(member.clone().follow_priorities());
+    tasks.spawn(keep_listed_members(api.clone(), member.clone()));
     tokio::select! {
         Ok(signal) = signalled => {
             info!(signal = signal.name(), "received signal; shutting down");
@@ -60,8 +66,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     }
 }
 
-fn log_ready(client: &Listener) {
-    info!("ready to serve client requests");
+pub(super) fn log_listener(client: &Listener) {
     let traffic = client.role.traffic();
     let address = &client.address;
     if client.protection() != ListenerSecurity::Plain {
@@ -87,6 +92,12 @@ pub async fn watch_disk_space(api: Arc<ApiState>, mut shortage: watch::Receiver<
     while shortage.changed().await.is_ok() {
         let short = shortage.borrow_and_update().is_some();
         api.set_unhealthy(UnhealthyReason::NoRoom, short);
+    }
+}
+
+async fn keep_listed_members(api: Arc<ApiState>, member: Member) {
+    if let Some(file) = &api.members_file {
+        file.keep_members(member, &api.config.name).await;
     }
 }
 

@@ -9,9 +9,11 @@ use super::{
     RunningDaemon,
     audit_log::{self, AuditFollower},
     keeper::{PkiKeeper, write_members},
+    listed,
     listeners::ListenerTasks,
     protections::ProtectionMonitor,
     stop::{exit_after_member, log_quarantine},
+    takeover::{self, MemberSetup},
     tls::{keep_renewing, open_tls, renew, watch_certificates},
 };
 use crate::{
@@ -23,10 +25,10 @@ use crate::{
     daemon::data_dir_owner,
     daemon::discovery,
     daemon::failure::status_of,
-    enrollment::membership::MemberPki,
+    enrollment::{members_file::MembersFile, membership::MemberPki},
     log::{Log, json},
     member::{
-        Member, StartError, TokenKind,
+        AtStart, Member, StartError, TokenKind,
         config::{MemberConfig, MemberRoles},
         peers::dialer::PeerDialer,
     },
@@ -35,6 +37,7 @@ use crate::{
     process::exit::{DaemonExit, ExitStatus},
     process::systemd,
     security::pki::PkiDir,
+    takeover::{Stage, Takeover, data_dirs},
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
@@ -86,16 +89,27 @@ pub(super) async fn start(
     let bound = listen::bind_all(&config)
         .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;
     let audit = audit_log::open(&extra.audit).map_err(refused)?;
-    super::adopt::convert_if_restored(&config.member)
-        .map_err(|error| StartAbort::Failed(ExitStatus::DataForeign, error.to_string()))?;
-    restrict_permissions(&config)?;
+    convert_if_restored(&config)?;
+    if !(extra.takeover.is_on && data_dirs(&config).is_of_etcd()) {
+        restrict_permissions(&config)?;
+    }
     warn_of_leftover(&config);
     let pki = extra.pki_dir.clone().map(PkiDir);
     let renewal = pki.as_ref().map(|pki| renew(pki, &config)).transpose().map_err(refused)?;
     let (secure, dialer) = open_tls(&config).map_err(refused)?;
+    let takeover = Takeover::open(&config, extra.takeover, &dialer)?.map(Arc::new);
+    let converts = takeover.as_ref().is_some_and(|takeover| takeover.stage() != Stage::Open);
     let config = data_dir_owner::check_owner(config, &dialer).await.map_err(refused)?;
+    let members_file = extra.members_file.clone().map(|path| MembersFile::new(path, !config.has_member()));
+    if members_file.is_some() {
+        listed::check_flags(&config, pki.is_some())?;
+    }
     let config = discovery::add_members(config).await.map_err(refused)?;
-    let plan = bootstrap::plan(&config, &dialer).await.map_err(refused)?;
+    // A listed member without data must answer the others while it asks them.
+    let plan = match members_file.as_ref().is_some_and(MembersFile::is_empty) && !config.force_new_cluster {
+        true => None,
+        false => Some(bootstrap::plan(&config, &dialer).await.map_err(refused)?),
+    };
 
     let metrics = Arc::new(Metrics::new(config.metrics_extensive));
     watch_certificates(&secure, &metrics);
@@ -105,24 +119,37 @@ pub(super) async fn start(
         tokio::spawn(cert_expiry::monitor(dial.clone(), CertificateRole::Dialled, metrics.clone()));
     }
     let api = ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes);
-    let api = Arc::new(api.with_audit_log(audit).with_console(extra.console.clone()).with_pki(pki));
+    let api = api.with_audit_log(audit).with_console(extra.console.clone()).with_pki(pki);
+    let api = Arc::new(api.with_takeover(takeover.clone(), converts).with_members_file(members_file));
     if let Some(renewal) = renewal {
         keep_renewing(renewal, api.insight.clone());
     }
     let mut listeners = ListenerTasks::new(api.clone(), connections_max);
-    let (early, clients): (Vec<_>, Vec<_>) = bound
-        .into_iter()
-        .partition(|listener| matches!(listener.role, ListenerRole::Peer | ListenerRole::Metrics));
+    // A member that takes over from etcd passes its clients on until it can serve them.
+    let is_early =
+        |listener: &Listener| converts || matches!(listener.role, ListenerRole::Peer | ListenerRole::Metrics);
+    let (early, clients): (Vec<_>, Vec<_>) = bound.into_iter().partition(is_early);
     for listener in &early {
-        let message =
-            if listener.role == ListenerRole::Peer { "serving peer traffic" } else { "serving metrics" };
-        info!(address = listener.address, "{message}");
+        match listener.role {
+            ListenerRole::Peer => info!(address = listener.address, "serving peer traffic"),
+            ListenerRole::Metrics => info!(address = listener.address, "serving metrics"),
+            _ => super::serve::log_listener(listener),
+        }
     }
     // The member needs its peers before it is ready: for an election, and for a store if its own is damaged.
     listeners.start(early);
     let mut tasks = JoinSet::new();
     let receiver = api.clone();
-    let extending = tasks.spawn(systemd::extend_start(move || receiver.receives_store()));
+    let extending = tasks.spawn(systemd::extend_start(move || receiver.is_getting_store()));
+    if let Some(takeover) = takeover {
+        tasks.spawn(takeover::accompany(api.clone(), takeover));
+    }
+    let plan = match (plan, &api.members_file) {
+        (Some(plan), _) => plan,
+        (None, file) => {
+            listed::plan(file.as_ref().expect("only it postpones the plan"), &api.config, &dialer).await?
+        }
+    };
     let member = start_member(&api, plan, extra, dialer, &mut tasks).await?;
     extending.abort();
     Ok((RunningDaemon { api, member, listeners, tasks }, clients))
@@ -142,7 +169,24 @@ async fn start_member(
     if config.auth.tokens == TokenKind::Simple {
         warn!("simple token is not cryptographically signed");
     }
-    let member = open(api, plan, extra.roles, dialer, Arc::new(observer)).await?;
+    if extra.roles.skips_syncs {
+        warn!(
+            "--unsafe-no-fsync is set: a crash of this machine loses acknowledged writes, and may destroy the data"
+        );
+    }
+    let observer = Arc::new(observer);
+    let mut member = member_config(config, plan, dialer.clone());
+    if let Some(file) = &api.members_file {
+        member.named_peers = listed::other_urls(file, config);
+    }
+    let mut campaigns = false;
+    if let Some(takeover) = api.forwarding() {
+        // Clients wait while a comparison reads the store. The leader's first round makes up for it.
+        member.compare.at_start = AtStart::Never;
+        let setup = MemberSetup { config: member.clone(), roles: extra.roles, observer: observer.clone() };
+        campaigns = takeover::run(api, takeover, setup).await?;
+    }
+    let member = open(api, member, extra.roles, dialer, observer).await?;
     if let Some(audit) = api.insight.audit() {
         audit_log::record_lease_ends(audit.clone(), &member);
     }
@@ -153,7 +197,11 @@ async fn start_member(
     api.admit_peers(member.clone());
     let ticking = member.clone();
     let tick_advance = config.tick_advance;
-    tokio::spawn(async move { ticking.advance_ticks(tick_advance, fresh).await });
+    if campaigns {
+        tokio::spawn(takeover::hurry_election(ticking));
+    } else {
+        tokio::spawn(async move { ticking.advance_ticks(tick_advance, fresh).await });
+    }
     tasks.spawn(member.clone().watch_versions());
     tasks.spawn(ProtectionMonitor::start(member.clone()).await.run());
     match member.publish_itself().await {
@@ -175,15 +223,17 @@ async fn start_member(
 
 async fn open(
     api: &ApiState,
-    plan: BootstrapPlan,
+    member: MemberConfig,
     roles: MemberRoles,
     dialer: PeerDialer,
     observer: Arc<MetricsObserver>,
 ) -> Result<Member, StartAbort> {
     let config = &api.config;
-    let member = member_config(config, plan, dialer.clone());
     match Member::open_with_roles(member.clone(), roles, observer.clone()).await {
         // The member was joining a cluster, and stopped before it received anything from it.
+        Err(StartError::Boot(BootError::FirstEntry(_))) if api.members_file.is_some() => {
+            return Err(StartAbort::Exit(listed::begin_anew(&member)));
+        }
         Err(StartError::Boot(BootError::FirstEntry(_))) if !config.found_cluster => {}
         Err(StartError::Boot(error)) if error.is_of_store() && !config.force_new_cluster => {
             repair(api, &member, &error, &observer).await?;
@@ -234,6 +284,15 @@ async fn repair(
     Member::repair(member, &urls, observer, |receiver| api.take_store(receiver)).await?;
     info!("the member starts anew from the store of a peer");
     Ok(())
+}
+
+/// Completes a conversion that a crash has cut, and converts a directory that `etcdutl snapshot restore` made.
+fn convert_if_restored(config: &Config) -> Result<(), StartAbort> {
+    let dirs = data_dirs(config);
+    dirs.recover()?;
+    let begins =
+        || info!("kept-as" = %dirs.kept().display(), "converting a data directory that etcdutl restored");
+    Ok(cairn_takeover::convert_if_restored(&dirs, seed(), begins)?)
 }
 
 /// Warns about directories that other users can read (DD-1), and closes the directory `member` to them (S06).

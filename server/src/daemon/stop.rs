@@ -86,6 +86,15 @@ pub(super) async fn exit_after_member(api: &ApiState, member: Member, ended: &En
     let log = &api.log;
     match ended {
         EndReason::Stopped => DaemonExit::Status(ExitStatus::Done),
+        EndReason::Removed if api.members_file.is_some() => match member.abandon_own_data().await {
+            Ok(()) => {
+                warn!(
+                    "the cluster has removed this member: it has emptied its directory, and joins again if it is listed"
+                );
+                DaemonExit::Again
+            }
+            Err(MemberFailure { kind, text }) => report_failure(log, status_of_failure(kind), &text),
+        },
         // The cluster has removed the member (CL-4).
         EndReason::Removed => {
             let error = "the member has been permanently removed from the cluster";

@@ -5,4 +5,5 @@
 //! Never     judges a connection: `api::gate` does.
 
 pub mod join;
+pub(crate) mod members_file;
 pub mod membership;

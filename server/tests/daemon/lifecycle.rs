@@ -242,7 +242,7 @@ fn a_directory_of_etcd_is_refused_untouched() {
     let wal = dir.path().join("data/member/wal");
     std::fs::create_dir_all(&wal).expect("made");
     std::fs::write(wal.join("0000000000000000-0000000000000000.wal"), b"of etcd").expect("written");
-    let mut daemon = Daemon::spawn(dir, &[]);
+    let mut daemon = Daemon::spawn(dir, &["--take-over-etcd=false"]);
     assert_eq!(daemon.wait().code(), Some(5), "{:#?}", daemon.log);
     assert!(daemon.has_logged("made by etcd"));
     assert_eq!(std::fs::read(data.join("db")).expect("still there"), b"of etcd");

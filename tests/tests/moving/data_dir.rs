@@ -42,12 +42,8 @@ async fn the_log_of_a_killed_etcd_is_replayed_onto_its_database() {
             fs::copy(&early, dir.join("member/snap/db")).expect("ours");
         }
         old.become_another(&tools::cairn());
-        old.begin();
-        assert_eq!(
-            old.ended().await.code(),
-            Some(5),
-            "a member does not take over a directory that etcd ran on"
-        );
+        old.restart().await;
+        content.is_served_by(&old);
     }
 }
 

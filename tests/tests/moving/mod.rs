@@ -6,8 +6,11 @@
 mod backup;
 mod bbolt;
 mod beside;
+mod copies;
 mod data_dir;
 mod live;
 mod members;
+mod members_file;
 mod snapshots;
 mod support;
+mod takeover;

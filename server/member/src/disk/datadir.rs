@@ -8,6 +8,7 @@
 //!           3. no member begins where a restore or a similar command has not finished.
 //! Never     opens a store or a log.
 
+use super::copies::CopyDetector;
 use crate::config::{MemberConfig, StartError};
 use cairn_core::{
     boot::BootError,
@@ -20,6 +21,7 @@ use std::{
     io::{self, ErrorKind},
     os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
 };
 
 /// A file that marks the directory as Cairn's. It is locked while a member runs there. The store has its own lock,
@@ -34,6 +36,8 @@ const NOTE_BYTES_MAX: u64 = 64 << 10;
 pub(crate) struct DataDir {
     pub member: PathBuf,
     pub wal: PathBuf,
+    /// It is set once the member has opened its files.
+    pub copies: Arc<OnceLock<CopyDetector>>,
     /// Held while the member runs.
     _lock: Box<dyn FileLock>,
 }
@@ -63,7 +67,7 @@ impl DataDir {
         })?;
         vfs.sync_dir(&member).map_err(|source| StartError::Access { dir: member.clone(), source })?;
         remove_log_mark(vfs, &wal).map_err(|source| StartError::Access { dir: wal.clone(), source })?;
-        Ok(DataDir { member, wal, _lock: lock })
+        Ok(DataDir { member, wal, copies: Arc::default(), _lock: lock })
     }
 
     /// Empties the directories of a stopped member.

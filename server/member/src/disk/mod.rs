@@ -5,6 +5,32 @@
 //! Holds     the promises at the top of each file.
 //! Never     writes the store or the log: the threads do.
 
+/// Implements the methods of `Vfs` that a wrapper passes on to one of its fields.
+macro_rules! forward_vfs {
+    ($inner:tt) => {
+        fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
+            self.$inner.list(path)
+        }
+
+        fn create_dir(&self, path: &Path) -> io::Result<()> {
+            self.$inner.create_dir(path)
+        }
+
+        fn exists(&self, path: &Path) -> io::Result<bool> {
+            self.$inner.exists(path)
+        }
+
+        fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
+            self.$inner.lock(path)
+        }
+
+        fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
+            self.$inner.room(path)
+        }
+    };
+}
+
+pub(crate) mod copies;
 pub(crate) mod copy_on_write;
 pub(crate) mod datadir;
 pub(crate) mod full;
@@ -15,3 +41,4 @@ pub(crate) mod reserved;
 pub(crate) mod scrub_position;
 pub(crate) mod slow;
 pub(crate) mod space;
+pub(crate) mod unsynced;

@@ -290,6 +290,9 @@ async fn stream_messages(
     outbox.set_open(true);
     if lane == Lane::Urgent {
         info!("remote-peer-id" = %peer.id, url, protocol, "established connection to a peer");
+    } else {
+        // Start scripts for etcd wait for these words.
+        info!("remote-peer-id" = %peer.id, "established TCP streaming connection with remote peer");
     }
     let mut probes = Dormant::new(Box::pin(probe(shared, peer, &connection)));
     // The peer sends nothing after its welcome, so anything that comes is the end.

@@ -393,6 +393,9 @@ impl CheckpointRun<'_> {
         let mut worked = Duration::ZERO;
         let mut purged = Duration::ZERO;
         loop {
+            if self.pace == CheckpointPace::Rested {
+                wait_for_copy(shared);
+            }
             let step = StepTimer::begin();
             let progress = db.checkpoint_step(STEP)?;
             let took = step.0.elapsed();
@@ -442,6 +445,12 @@ impl CheckpointRun<'_> {
     }
 }
 
+/// Waits while another program copies the data directory, as long as no client notices. Returns whether none does.
+fn wait_for_copy(shared: &SharedState) -> bool {
+    let may_wait = || OverlayBacklog::measure(shared).allows_rest() && !shared.life.is_ended();
+    shared.disk.dir.copies.get().is_none_or(|copies| copies.wait(may_wait))
+}
+
 /// Frees all the space that the log and the tree file can do without, after a checkpoint found no room.
 fn free_for_fold(shared: &SharedState) -> Result<(), Error> {
     let db = &shared.disk.db;
@@ -465,7 +474,10 @@ fn free_for_fold(shared: &SharedState) -> Result<(), Error> {
 pub(super) fn confirm(shared: &SharedState, tight: bool) -> Result<(), Error> {
     // The log may release what the previous checkpoint has only when this one is durable.
     shared.disk.db.confirm()?;
-    release(shared, tight)?;
+    // A release that a copy prevents follows the next checkpoint.
+    if tight || wait_for_copy(shared) {
+        release(shared, tight)?;
+    }
     failpoint("raftAfterWALRelease");
     shared.disk.db.raise_size();
     // The state's stage may wait for a smaller overlay, or its purge for this checkpoint.

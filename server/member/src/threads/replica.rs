@@ -121,6 +121,11 @@ impl Stage for ReplicaStage {
         let mut batch = sort(&mut self.messages);
         let now = Instant::now();
         let now_ms = self.parts.clock.ms_at(now);
+        if self.parts.cluster.roles.is_witness {
+            batch
+                .inputs
+                .retain(|input| !matches!(input, Input::Received(message) if begins_campaign(message)));
+        }
         self.gather(now, &mut batch);
         time_batch(&self.parts, &self.replica, &batch, now, self.next_tick + self.tick);
         self.replica.set_time(jiff::Timestamp::now().as_second());
@@ -266,6 +271,17 @@ fn forwarded_entries(input: &ReplicaInput) -> &[PeerEntry] {
     }
 }
 
+fn begins_campaign(message: &PeerMessage) -> bool {
+    message.kind() == Some(MessageKind::TimeoutNow)
+}
+
+/// Takes back what a witness must not do: it asks for no vote, and applies nothing.
+fn restrict_witness(effects: &mut MemberEffects) {
+    let asks_for_vote = |message: &PeerMessage| message.kind() == Some(MessageKind::PreVote);
+    effects.messages.retain(|message| !asks_for_vote(message));
+    effects.committed.clear();
+}
+
 fn entry_bytes(message: &PeerMessage) -> usize {
     message.entries.iter().map(|entry| entry.data.len()).sum()
 }
@@ -338,6 +354,9 @@ fn time_election(parts: &ReplicaParts, now: Leadership) {
 fn perform(parts: &ReplicaParts, effects: &mut MemberEffects) {
     if let Some(reason) = effects.failed.take() {
         parts.life.fail(reason);
+    }
+    if parts.cluster.roles.is_witness {
+        restrict_witness(effects);
     }
     // The sync is requested first, so that it runs while the peers receive the same entries.
     if effects.sync {

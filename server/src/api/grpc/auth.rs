@@ -27,6 +27,7 @@ pub fn caller(headers: &HeaderMap, by_certificate: Option<&Arc<str>>) -> Caller 
 
 pub(super) fn caller_from_metadata(metadata: &CallMetadata<'_>, by_certificate: Option<&Arc<str>>) -> Caller {
     let Some(value) = metadata.token.or(metadata.authorization) else {
+        let by_certificate = by_certificate.filter(|_| metadata.forwarded.is_none());
         return by_certificate.map_or(Caller::Nobody, |user| Caller::Certificate(user.clone()));
     };
     // Every token is text, so other bytes become an empty token, which is not valid.

@@ -17,6 +17,8 @@ pub struct CallMetadata<'h> {
     pub has_leader: Option<&'h [u8]>,
     pub traceparent: Option<&'h [u8]>,
     pub encoding: Option<&'h [u8]>,
+    /// A member has passed the call on, so the certificate of the connection is not the caller's.
+    pub forwarded: Option<&'h [u8]>,
     accepted_encodings: Option<&'h [u8]>,
     timeout: Option<&'h [u8]>,
 }
@@ -33,6 +35,7 @@ impl<'h> FromIterator<(&'h [u8], &'h [u8])> for CallMetadata<'h> {
                 b"traceparent" => &mut metadata.traceparent,
                 b"grpc-encoding" => &mut metadata.encoding,
                 b"grpc-accept-encoding" => &mut metadata.accepted_encodings,
+                b"cairn-forwarded" => &mut metadata.forwarded,
                 b"grpc-timeout" => &mut metadata.timeout,
                 _ => continue,
             };

@@ -9,6 +9,7 @@
 pub mod auth;
 mod chunk;
 mod dispatch;
+mod forwarded;
 mod kv;
 mod large_response;
 #[cfg(test)]
@@ -101,6 +102,9 @@ pub fn serve(
     let (mut head, body) = request.into_parts();
     if head.method != Method::POST {
         return Box::pin(ready(not_post(&head.method)));
+    }
+    if let Some(takeover) = api.forwarding().cloned() {
+        return Box::pin(forwarded::serve(api, takeover, remote, Request::from_parts(head, body.into())));
     }
     let account = head.extensions.remove().unwrap_or_else(|| api.open_account(&remote));
     let call =

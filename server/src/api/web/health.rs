@@ -35,6 +35,8 @@ pub const STARTING: &str = "the member is starting";
 enum ProbeError {
     #[error("{STARTING}")]
     Starting,
+    #[error("the member takes over from etcd: {0}")]
+    Takeover(String),
     #[error(transparent)]
     Read(#[from] WireError),
     #[error("{0}")]
@@ -49,9 +51,13 @@ enum ProbeError {
 
 /// Serves `/health` (HT-2).
 pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBody> {
-    let reason = match api.member() {
-        None => Some("RAFT NO LEADER".to_owned()),
-        Some(member) => health_reason(api, member, query.unwrap_or("")).await,
+    let query = query.unwrap_or("");
+    let reason = match (api.member(), api.forwarding()) {
+        (Some(member), _) => health_reason(api, member, query).await,
+        // Older manifests ask for liveness in this way.
+        (None, Some(_)) if is_serializable(query) => None,
+        (None, Some(takeover)) => takeover.unreadiness().map(|cause| format!("TAKEOVER: {cause}")),
+        (None, None) => Some("RAFT NO LEADER".to_owned()),
     };
     match reason {
         None => {
@@ -67,8 +73,12 @@ pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBod
     }
 }
 
+fn is_serializable(query: &str) -> bool {
+    values(query, "serializable").next().as_deref() == Some("true")
+}
+
 async fn health_reason(api: &ApiState, member: &Member, query: &str) -> Option<String> {
-    let serializable = values(query, "serializable").next().as_deref() == Some("true");
+    let serializable = is_serializable(query);
     let excluded: Vec<String> = values(query, "exclude").collect();
     let status = member.status();
     let excludes = |name: &str| excluded.iter().any(|excluded| excluded == name);
@@ -138,8 +148,11 @@ pub async fn checks(api: &ApiState, path: &str, query: Option<&str>) -> Response
         let result = match api.member() {
             Some(member) => probe(member, check.probe).await,
             // A restart would only begin the transfer again.
-            None if check.kind == "livez" && api.receives_store() => Ok(()),
-            None => Err(ProbeError::Starting),
+            None if check.kind == "livez" && api.is_getting_store() => Ok(()),
+            None => match api.forwarding() {
+                Some(takeover) => takeover.unreadiness().map(ProbeError::Takeover).map_or(Ok(()), Err),
+                None => Err(ProbeError::Starting),
+            },
         };
         if root && check.probe == HealthProbe::DiskSpace && result.is_ok() {
             continue;

@@ -136,6 +136,12 @@ async fn route<B>(api: &ApiState, role: ListenerRole, request: &Request<B>) -> R
         Route::Health => health::health(api, request.uri().query()).await,
         Route::Liveness | Route::Readiness => health::checks(api, path, request.uri().query()).await,
         Route::Metrics => metrics(api),
+        // A leader of etcd must not count a standby when it decides the cluster's version.
+        Route::Version
+            if role == ListenerRole::Peer && api.forwarding().is_some() && api.running().is_none() =>
+        {
+            starting()
+        }
         Route::Version => version_of(api),
         Route::Variables => variables(api).await,
         Route::Members => members(api).await,

@@ -20,7 +20,11 @@ pub(super) struct InsightService;
 impl insight_server::Insight for InsightService {
     async fn facts(&self, request: Request<FactsRequest>) -> ServiceResult<ClusterFacts> {
         let call = authorize(&request)?;
-        Ok(Response::new(call.api.insight.cluster_facts(&call.member).await))
+        let mut facts = call.api.insight.cluster_facts(&call.member).await;
+        if let Some(takeover) = &call.api.takeover {
+            takeover.amend(&mut facts);
+        }
+        Ok(Response::new(facts))
     }
 
     async fn usage(&self, request: Request<UsageRequest>) -> ServiceResult<BoxStream<UsageResponse>> {

@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! How a member with `--members-file` and without data begins.
+//!
+//! Owns      the choice between founding the cluster and asking it for admission.
+//! Holds     only the first listed member founds a cluster, alone, and only after every other listed member has said
+//!           that it has no data. So a member that has lost its data never founds a second one.
+//! Never     gives up: a member that does not answer may have the data.
+
+use super::{bootstrap::BootstrapPlan, start::StartAbort};
+use crate::{
+    config::{Config, same_url},
+    enrollment::members_file::{ADMISSION_PATH, MembersFile},
+    member::{
+        ClusterId, Member, MemberId, StartMode,
+        config::MemberConfig,
+        peers::{
+            dialer::PeerDialer,
+            http::{PeerResponse, request_peer},
+            members::{CLUSTER_ID, parse},
+        },
+        printable,
+    },
+    process::exit::{DaemonExit, ExitStatus},
+};
+use http::{Method, StatusCode};
+use std::time::{Duration, Instant};
+use tracing::{info, warn};
+
+const RETRY: Duration = Duration::from_millis(500);
+/// How often the log says what the member waits for.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Refuses the flags that name members in another way.
+pub(super) fn check_flags(config: &Config, has_pki_dir: bool) -> Result<(), StartAbort> {
+    if config.initial_cluster_given.is_empty() && config.discovery.is_none() && !has_pki_dir {
+        return Ok(());
+    }
+    let text = "--members-file takes the place of --initial-cluster, of discovery, and of `cairn join` with its \
+                --pki-dir: give only one of them";
+    Err(StartAbort::Failed(ExitStatus::Refused, text.to_owned()))
+}
+
+/// Returns the peer URLs of the other listed members. A member with data also starts without the file.
+pub(super) fn other_urls(file: &MembersFile, config: &Config) -> Vec<String> {
+    let others = file.read().unwrap_or_default().into_iter().filter(|(name, _)| *name != config.name);
+    others.flat_map(|(_, urls)| urls).collect()
+}
+
+/// Waits until this member may found the cluster, or has been admitted to it.
+pub(super) async fn plan(
+    file: &MembersFile,
+    config: &Config,
+    dialer: &PeerDialer,
+) -> Result<BootstrapPlan, StartAbort> {
+    let mut logged_at = None::<Instant>;
+    let plan = loop {
+        match try_once(file, config, dialer).await {
+            Ok(plan) => break plan,
+            Err(causes) if logged_at.is_none_or(|at| at.elapsed() > REMINDER_INTERVAL) => {
+                warn!(error = causes.join("; "), "this member has no data, and waits for the listed members");
+                logged_at = Some(Instant::now());
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY).await;
+    };
+    file.leave_empty();
+    if plan.fresh {
+        info!("no listed member has data: founding the cluster");
+    } else {
+        // An earlier start may have left a log under another id.
+        Member::clear_data_dir(&config.member)?;
+    }
+    Ok(plan)
+}
+
+/// Asks each other listed member. The error says why each has not admitted this one.
+async fn try_once(
+    file: &MembersFile,
+    config: &Config,
+    dialer: &PeerDialer,
+) -> Result<BootstrapPlan, Vec<String>> {
+    let listed = file.read_with(&config.name).map_err(|error| vec![error.to_string()])?;
+    let is_own = |url: &String| config.advertise_peer.iter().any(|own| same_url(own, url));
+    if !listed[&config.name].iter().all(is_own) {
+        return Err(vec![format!(
+            "--members-file gives {} another URL than --initial-advertise-peer-urls",
+            config.name
+        )]);
+    }
+    let mut causes = Vec::new();
+    let timeout = 2 * config.peer_timeouts().silence();
+    for (name, urls) in listed.iter().filter(|(name, _)| **name != config.name) {
+        let body = config.name.clone().into();
+        match request_peer(dialer, &urls[0], Method::POST, ADMISSION_PATH, &[], body, timeout).await {
+            Ok(response) if response.status == StatusCode::NO_CONTENT => {}
+            Ok(response) => match admitted(&response, is_own) {
+                Some(plan) => return Ok(plan),
+                None => causes.push(format!("{name}: {}", printable(response.body.trim_ascii()))),
+            },
+            Err(error) => causes.push(format!("{name}: {error}")),
+        }
+    }
+    let first = listed.keys().next().expect("this member is listed");
+    match causes.is_empty() {
+        false => Err(causes),
+        true if !config.found_cluster => {
+            Err(vec!["none has data, and --initial-cluster-state is existing".to_owned()])
+        }
+        true if *first != config.name => Err(vec![format!("none has data, and {first} founds the cluster")]),
+        true => {
+            Ok(BootstrapPlan { start: StartMode::New { others: Vec::new() }, fresh: true, peers: [].into() })
+        }
+    }
+}
+
+fn admitted(response: &PeerResponse, is_own: impl Fn(&String) -> bool) -> Option<BootstrapPlan> {
+    let cluster_id = u64::from_str_radix(response.headers.get(CLUSTER_ID)?.to_str().ok()?, 16).ok()?;
+    let mut members = parse(&response.body).filter(|_| response.status == StatusCode::OK)?;
+    let own = members.remove(members.iter().position(|member| member.peer_urls.iter().any(&is_own))?);
+    Some(BootstrapPlan {
+        start: StartMode::Join { member_id: MemberId(own.id), cluster_id: ClusterId(cluster_id) },
+        fresh: false,
+        peers: members.into_iter().map(|member| (member.id, member.peer_urls)).collect(),
+    })
+}
+
+/// Empties the directory of a member that never got anything from its cluster. The process then starts again, and asks
+/// for another admission.
+pub(super) fn begin_anew(config: &MemberConfig) -> DaemonExit {
+    if let Err(error) = Member::clear_data_dir(config) {
+        // The next start comes to the same end, and tries again.
+        warn!(%error, "cannot empty the data directory");
+    }
+    DaemonExit::Again
+}

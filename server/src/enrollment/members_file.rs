@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps the membership as `--members-file` lists it: the side of the members that run.
+//!
+//! Owns      the reading of the file, the admission of a listed member without data, promotions, and removals.
+//! Holds     1. a member without data always gets a new id, and begins as a learner;
+//!           2. no member that is connected is removed, so no change costs the quorum;
+//!           3. a file that cannot be read, or that does not list this member, changes nothing.
+//! Never     founds a cluster: `daemon::listed` does.
+
+use crate::{
+    config::same_url,
+    member::{
+        Caller, Member, MemberId, RpcError,
+        peers::{
+            http::reply,
+            members::{CLUSTER_ID, records},
+        },
+    },
+    net::transport::{body::ResponseBody, upload::IncomingBody},
+};
+use cairn_core::founders::{InitialCluster, InitialClusterError, parse_initial_cluster};
+use cairn_proto::etcdserverpb as pb;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    time::{Duration, Instant},
+};
+use tracing::{debug, info, warn};
+
+/// A member without data sends its name to this path of the peer port.
+pub(crate) const ADMISSION_PATH: &str = "/members/admit";
+const NAME_BYTES_MAX: usize = 1 << 10;
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A member is removed once it has been unlisted and unconnected for this long. The files of two members may differ
+/// for a while, and a new member needs a moment to connect.
+const REMOVAL_DELAY: Duration = Duration::from_secs(5);
+/// The leader tries to promote a learner that lacks at most this many entries.
+const PROMOTION_LAG_MAX: u64 = 1_000;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ListError {
+    #[error("cannot read --members-file: {0}")]
+    Read(#[from] io::Error),
+    #[error("--members-file: {0}")]
+    Syntax(#[from] InitialClusterError),
+    #[error("--members-file does not list {0}")]
+    Unlisted(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum AdmissionError {
+    #[error(transparent)]
+    List(#[from] ListError),
+    #[error(transparent)]
+    Change(#[from] RpcError),
+    #[error("a member runs at that URL")]
+    Runs,
+}
+
+pub(crate) struct MembersFile {
+    path: PathBuf,
+    /// True while this member has no data, and has neither founded a cluster nor been admitted to one.
+    is_empty: AtomicBool,
+}
+
+fn has_urls(member: &pb::Member, urls: &[String]) -> bool {
+    member.peer_urls.iter().any(|own| urls.iter().any(|url| same_url(own, url)))
+}
+
+impl MembersFile {
+    pub fn new(path: PathBuf, is_empty: bool) -> MembersFile {
+        MembersFile { path, is_empty: AtomicBool::new(is_empty) }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.is_empty.load(SeqCst)
+    }
+
+    pub fn leave_empty(&self) {
+        self.is_empty.store(false, SeqCst);
+    }
+
+    /// Reads the file. It has the form of `--initial-cluster`, and a line break counts as a comma.
+    pub fn read(&self) -> Result<InitialCluster, ListError> {
+        let text = fs::read_to_string(&self.path)?;
+        Ok(parse_initial_cluster(&text.trim_start_matches('\u{feff}').replace('\n', ","))?)
+    }
+
+    /// Reads a file that must list the member with this name.
+    pub fn read_with(&self, name: &str) -> Result<InitialCluster, ListError> {
+        let listed = self.read()?;
+        if listed.contains_key(name) { Ok(listed) } else { Err(ListError::Unlisted(name.to_owned())) }
+    }
+
+    /// Answers a member without data: with the members after its admission, or with "no content" if this one has no
+    /// data either.
+    pub async fn serve(
+        &self,
+        member: Option<&Member>,
+        request: Request<IncomingBody>,
+    ) -> Response<ResponseBody> {
+        if request.method() != Method::POST {
+            return reply(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+        }
+        let body = Limited::new(request.into_body(), NAME_BYTES_MAX).collect().await;
+        let name =
+            body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
+        let Some(member) = member else {
+            return match self.is_empty() {
+                true => reply(StatusCode::NO_CONTENT, ""),
+                false => reply(StatusCode::SERVICE_UNAVAILABLE, "it has data, and waits for a quorum\n"),
+            };
+        };
+        match self.admit(&member.called_by(Caller::Itself), &name).await {
+            Ok(members) => {
+                let mut response = reply(StatusCode::OK, records(members));
+                let id = member.cluster_id().to_string().parse().expect("hex digits");
+                response.headers_mut().insert(CLUSTER_ID, id);
+                response
+            }
+            Err(error) => reply(StatusCode::CONFLICT, format!("{error}\n")),
+        }
+    }
+
+    async fn admit(&self, member: &Member, name: &str) -> Result<Vec<pb::Member>, AdmissionError> {
+        let peer_urls = self.read_with(name)?.remove(name).expect("it is listed");
+        let members = member.member_list(pb::MemberListRequest { linearizable: true }).await?.members;
+        // The old id may have voted and acknowledged entries. A member that has forgotten that must not use it (R27).
+        if let Some(old) = members.iter().find(|old| has_urls(old, &peer_urls)) {
+            if old.id == member.member_id().0 || member.is_connected_to(MemberId(old.id)) {
+                return Err(AdmissionError::Runs);
+            }
+            member.member_remove(pb::MemberRemoveRequest { id: old.id }).await?;
+            warn!(name, "member-id" = %MemberId(old.id), "removed a listed member that has lost its data");
+        }
+        let added = member.member_add(pb::MemberAddRequest { peer_urls, is_learner: true }).await?;
+        info!(name, "added a listed member as a learner");
+        Ok(added.members)
+    }
+
+    /// Promotes and removes members whenever this one leads, until the caller drops this future.
+    pub async fn keep_members(&self, member: Member, own_name: &str) {
+        let member = member.called_by(Caller::Itself);
+        let mut unwanted_since = BTreeMap::new();
+        let mut logged = None;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if !member.status().is_leader {
+                unwanted_since.clear();
+                continue;
+            }
+            let result = match self.read_with(own_name) {
+                Ok(listed) => follow_list(&member, &listed, &mut unwanted_since).await,
+                Err(error) => Err(error.into()),
+            };
+            let error = result.err().map(|error| error.to_string());
+            if error.is_some() && error != logged {
+                warn!(error, "cannot bring the members in line with --members-file");
+            }
+            logged = error;
+        }
+    }
+}
+
+async fn follow_list(
+    leader: &Member,
+    listed: &InitialCluster,
+    unwanted_since: &mut BTreeMap<u64, Instant>,
+) -> Result<(), AdmissionError> {
+    let members = leader.member_list(pb::MemberListRequest { linearizable: false }).await?.members;
+    let is_listed = |member: &pb::Member| listed.values().any(|urls| has_urls(member, urls));
+    let is_connected = |id: u64| id == leader.member_id().0 || leader.is_connected_to(MemberId(id));
+    let unwanted = members.iter().filter(|member| !is_listed(member) && !is_connected(member.id));
+    let since = |id| unwanted_since.get(&id).copied().unwrap_or_else(Instant::now);
+    *unwanted_since = unwanted.map(|member| (member.id, since(member.id))).collect();
+    for (&id, _) in unwanted_since.iter().filter(|(_, since)| since.elapsed() > REMOVAL_DELAY) {
+        leader.member_remove(pb::MemberRemoveRequest { id }).await?;
+        info!("member-id" = %MemberId(id), "removed a member that is not listed and does not run");
+    }
+    // A learner publishes its name once it has a store, and has applied the log.
+    let is_due = |member: &&pb::Member| member.is_learner && !member.name.is_empty() && is_listed(member);
+    for learner in members.iter().filter(is_due).filter(|learner| is_connected(learner.id)) {
+        let committed = leader.status().committed_index;
+        let is_near =
+            |(id, matched): &(u64, u64)| *id == learner.id && matched + PROMOTION_LAG_MAX >= committed;
+        if !leader.progress().await?.iter().any(is_near) {
+            debug!(name = learner.name, "a listed learner is still behind");
+            continue;
+        }
+        leader.member_promote(pb::MemberPromoteRequest { id: learner.id }).await?;
+        info!(name = learner.name, "promoted a listed learner");
+    }
+    Ok(())
+}

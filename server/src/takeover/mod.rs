@@ -1,0 +1,277 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes a member over from etcd, while the other members may still run etcd.
+//!
+//! `server/takeover/README.md` has the protocol.
+//!
+//! Owns      what this member knows of the takeover, and the seal's content.
+//! Holds     no peer hears of a promise or a decision before the seal has it.
+//! Never     opens a member, or decides a rule of the agreement: `cairn_takeover` does.
+
+mod facts;
+mod forward;
+mod mirror;
+mod propose;
+mod serve;
+mod source;
+mod survey;
+mod wire;
+
+pub(crate) use forward::{CallRoute, FORWARDED_HEADER};
+pub(crate) use serve::is_peer_path;
+pub(crate) use wire::Stage;
+
+use crate::{
+    config::{Config, TakeoverConfig},
+    member::{Member, config::MemberConfig, peers::dialer::PeerDialer},
+};
+use cairn_core::{MemberId, state::members::peer_urls_of};
+use cairn_proto::etcdserverpb as pb;
+use cairn_takeover::{
+    DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
+    agreement::{LogSummary, Origin},
+    check_room,
+};
+use forward::Forwarder;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use survey::ClusterSurvey;
+use tokio::sync::{Notify, oneshot, watch};
+use tracing::{info, warn};
+
+pub(crate) struct Takeover {
+    pub dirs: DataDirs,
+    pub forwarder: Forwarder,
+    config: MemberConfig,
+    member_id: u64,
+    cluster_id: u64,
+    /// They are closed once no member can need them.
+    files: Mutex<Option<Arc<EtcdFiles>>>,
+    /// `None` until the directory is sealed. The seal is written under `writing`.
+    record: watch::Sender<Option<TakeoverRecord>>,
+    writing: tokio::sync::Mutex<()>,
+    stage: watch::Sender<Stage>,
+    survey: watch::Sender<ClusterSurvey>,
+    /// Makes this member ask the others at once.
+    survey_wanted: Notify,
+    witness: Mutex<Option<Member>>,
+}
+
+/// Runs work that waits for the disk. The process does not wait for it when it ends or starts anew.
+async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let (done, result) = oneshot::channel();
+    std::thread::spawn(move || done.send(work()).ok());
+    result.await.expect("the work of a takeover does not panic")
+}
+
+pub(crate) fn data_dirs(config: &Config) -> DataDirs {
+    DataDirs { data: config.data_dir.clone(), wal: config.wal_dir.clone(), options: config.options.clone() }
+}
+
+impl Takeover {
+    /// Looks at the data directory. Returns `None` if it has nothing to do with a takeover, or if the flags refuse one.
+    pub fn open(config: &Config, flags: TakeoverConfig, dialer: &PeerDialer) -> Result<Option<Takeover>> {
+        let dirs = data_dirs(config);
+        let is_of_etcd = dirs.is_of_etcd();
+        if !(dirs.is_of_cairn() || is_of_etcd && flags.is_on) {
+            return Ok(None);
+        }
+        let record = dirs.read_seal()?;
+        let (files, stage) = match &record {
+            _ if is_of_etcd => (Some(open_for_conversion(&dirs, record.as_ref(), flags)?), Stage::Copying),
+            Some(record) => reopen(&dirs, record)?,
+            None => return Ok(None),
+        };
+        let log = files.as_ref().map(|files| &files.summary);
+        let ids = record.as_ref().map(|record| (record.member_id, record.cluster_id));
+        let (member_id, cluster_id) =
+            ids.or(log.map(|log| (log.member_id, log.cluster_id))).expect("one exists");
+        let origin = record.as_ref().and_then(|record| record.origin.as_ref());
+        let members = origin.map(|origin| &origin.source).or(log).map(members_of).unwrap_or_default();
+        let auth_enabled =
+            files.as_ref().is_some_and(|files| files.database.users().is_ok_and(|users| users.enabled));
+        Ok(Some(Takeover {
+            dirs,
+            forwarder: Forwarder::new(config, dialer, auth_enabled),
+            config: MemberConfig {
+                reach: dialer.clone(),
+                named_peers: config.others_named.clone(),
+                ..config.member.clone()
+            },
+            member_id,
+            cluster_id,
+            files: Mutex::new(files.map(Arc::new)),
+            record: watch::Sender::new(record),
+            writing: tokio::sync::Mutex::default(),
+            stage: watch::Sender::new(stage),
+            survey: watch::Sender::new(ClusterSurvey::new(members)),
+            survey_wanted: Notify::new(),
+            witness: Mutex::default(),
+        }))
+    }
+
+    pub fn stage(&self) -> Stage {
+        *self.stage.borrow()
+    }
+
+    pub fn set_stage(&self, stage: Stage) {
+        self.stage.send_replace(stage);
+        self.survey_wanted.notify_one();
+    }
+
+    pub fn member_id(&self) -> u64 {
+        self.member_id
+    }
+
+    pub fn origin(&self) -> Option<Origin> {
+        self.record.borrow().as_ref()?.origin.clone()
+    }
+
+    async fn wait_for_origin(&self) -> Origin {
+        let has_origin =
+            |record: &Option<TakeoverRecord>| record.as_ref().is_some_and(|r| r.origin.is_some());
+        drop(self.record.subscribe().wait_for(has_origin).await);
+        self.origin().expect("a decision stays")
+    }
+
+    fn files(&self) -> Option<Arc<EtcdFiles>> {
+        self.files.lock().clone()
+    }
+
+    /// Returns the origin of a member that needs no other one for it.
+    pub fn origin_if_alone(&self) -> Option<Origin> {
+        let files = self.files()?;
+        let log = &files.summary;
+        match self.origin() {
+            Some(origin) => Some(origin)
+                .filter(|origin| origin.source.member_id == self.member_id && origin.source.is_alone()),
+            None if self.config.force_new_cluster => Some(Origin::forced(log)),
+            None => log.is_alone().then(|| Origin { source: log.clone(), term: log.current_term + 1 }),
+        }
+    }
+
+    /// Changes the seal durably, and makes it if there is none. Returns what `change` returns.
+    async fn update<T>(&self, change: impl FnOnce(&mut TakeoverRecord) -> T) -> Result<T> {
+        let _writing = self.writing.lock().await;
+        let before = self.record.borrow().clone();
+        let blank =
+            TakeoverRecord { member_id: self.member_id, cluster_id: self.cluster_id, ..Default::default() };
+        let mut record = before.clone().unwrap_or(blank);
+        let result = change(&mut record);
+        if before.as_ref() == Some(&record) {
+            return Ok(result);
+        }
+        // No await follows, so a caller that is dropped cannot leave a write behind that races with the next one.
+        self.dirs.write_seal(&record)?;
+        if before.is_none() {
+            warn!("data-dir" = %self.dirs.data.display(), "sealed etcd's files: etcd cannot start on them again");
+        }
+        self.record.send_replace(Some(record));
+        self.survey_wanted.notify_one();
+        Ok(result)
+    }
+
+    /// Records the decision, unless this member's files show that it cannot be right.
+    pub async fn decide(&self, origin: &Origin) -> Result<()> {
+        if self.origin().is_some() {
+            return Ok(());
+        }
+        let source = &origin.source;
+        let committed = self.files().map_or(0, |files| files.summary.committed);
+        if committed > source.last_index {
+            return Err(TakeoverError::Split { origin: source.last_index, committed });
+        }
+        if source.members.iter().all(|member| member.id != self.member_id) {
+            return Err(TakeoverError::NoMember);
+        }
+        self.update(|record| record.origin = Some(origin.clone())).await?;
+        self.survey.send_modify(|survey| survey.members = members_of(source));
+        self.forwarder.leave_etcd();
+        info!(
+            "source-member-id" = %MemberId(source.member_id),
+            "last-index" = source.last_index,
+            "last-term" = source.last_term,
+            "agreed on the newest log of etcd"
+        );
+        Ok(())
+    }
+
+    /// Puts Cairn's files in the place of etcd's. Without `store`, the member becomes a witness.
+    pub async fn install(&self, store: Option<FinishedStore>) -> Result<()> {
+        let origin = self.origin().expect("no file moves before the decision");
+        let dirs = self.dirs.clone();
+        let member_id = self.member_id;
+        in_thread(move || dirs.install(member_id, &origin, store, fastrand::u64(..))).await?;
+        self.update(|record| record.is_installed = true).await?;
+        info!("kept-as" = %self.dirs.kept().display(), "took the data directory over from etcd");
+        Ok(())
+    }
+
+    pub fn witness(&self) -> Option<Member> {
+        self.witness.lock().clone()
+    }
+
+    pub fn set_witness(&self, witness: Option<Member>) {
+        *self.witness.lock() = witness;
+    }
+
+    /// Returns the peer URLs of the other members.
+    pub fn other_peer_urls(&self) -> Vec<String> {
+        let survey = self.survey.borrow();
+        let others = survey.members.iter().filter(|member| member.id != self.member_id);
+        others.flat_map(|member| member.peer_urls.clone()).collect()
+    }
+}
+
+/// Opens etcd's files, and refuses what cannot end well while etcd can still be put back.
+fn open_for_conversion(
+    dirs: &DataDirs,
+    record: Option<&TakeoverRecord>,
+    flags: TakeoverConfig,
+) -> Result<EtcdFiles> {
+    match record {
+        None => dirs.check_names_are_free()?,
+        Some(record) if record.is_installed => return Err(TakeoverError::RolledBack),
+        Some(_) => {}
+    }
+    let files = dirs.open_etcd_files()?;
+    let ids = (files.summary.member_id, files.summary.cluster_id);
+    if record.is_some_and(|record| (record.member_id, record.cluster_id) != ids) {
+        return Err(TakeoverError::InTheWay(dirs.data.join("proxy")));
+    }
+    if files.has_v2_keys && !flags.drops_v2_keys {
+        return Err(TakeoverError::V2Keys);
+    }
+    dirs.remove_copy()?;
+    check_room(&dirs.data, &files.database, &dirs.options)?;
+    Ok(files)
+}
+
+/// Continues in a directory that is Cairn's. The operator may have removed etcd's files.
+fn reopen(dirs: &DataDirs, record: &TakeoverRecord) -> Result<(Option<EtcdFiles>, Stage)> {
+    if !record.is_installed {
+        dirs.write_seal(&TakeoverRecord { is_installed: true, ..record.clone() })?;
+    }
+    let stage = if dirs.has_witness_store() { Stage::Witness } else { Stage::Open };
+    let source = record.origin.as_ref().map(|origin| &origin.source);
+    let is_awaited = |id: u64| id != record.member_id && !record.arrived_ids.contains(&id);
+    let may_be_asked = source.is_some_and(|source| {
+        source.member_id == record.member_id && source.members.iter().any(|member| is_awaited(member.id))
+    });
+    dirs.remove_copy()?;
+    let files = (stage == Stage::Witness || may_be_asked).then(|| dirs.open_etcd_files().ok());
+    Ok((files.flatten(), stage))
+}
+
+fn members_of(log: &LogSummary) -> Vec<pb::Member> {
+    let member = |member: &cairn_proto::membershippb::Member| {
+        let attributes = member.member_attributes.clone().unwrap_or_default();
+        pb::Member {
+            id: member.id,
+            name: attributes.name,
+            peer_urls: peer_urls_of(member),
+            client_urls: attributes.client_urls,
+            is_learner: cairn_core::state::members::is_learner(member),
+        }
+    };
+    log.members.iter().map(member).collect()
+}

@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Answers the other members during a takeover: Cairn's steps, and the calls of an etcd that is left.
+//!
+//! Owns      the acceptor's side of the agreement.
+//! Holds     1. only the source serves data, and only from the decision until every member has a store;
+//!           2. before the decision, no answer makes an etcd end.
+//! Never     takes in a message of etcd's Raft.
+
+use super::{
+    Takeover, in_thread,
+    wire::{CopyPosition, PeerRequest, Report, Step, TAKEOVER_PATH},
+};
+use crate::{
+    ETCD_VERSION,
+    member::{
+        ClusterId,
+        peers::{http::reply, members::CLUSTER_ID},
+    },
+    net::transport::{body::ResponseBody, upload::IncomingBody},
+};
+use cairn_takeover::Result;
+use http::{HeaderValue, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use prost::Message as _;
+
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// etcd asks each peer for a stream at this path ten times a second.
+const ETCD_STREAM_PATH: &str = "/raft/stream/";
+
+pub(crate) fn is_peer_path(path: &str) -> bool {
+    path == TAKEOVER_PATH || path.starts_with(ETCD_STREAM_PATH)
+}
+
+impl Takeover {
+    pub async fn serve_peer(&self, request: Request<IncomingBody>) -> Response<ResponseBody> {
+        if request.uri().path() != TAKEOVER_PATH {
+            return self.serve_etcd(&request);
+        }
+        let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;
+        let Some(request) = body.ok().and_then(|body| PeerRequest::decode(body.to_bytes()).ok()) else {
+            return reply(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+        };
+        if request.cluster_id != self.cluster_id {
+            return reply(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
+        }
+        let encoded = match request.step {
+            Some(Step::Fetch(position)) => return self.serve_page(position).await,
+            step => self.take_step(step).await.map(|report| report.encode_to_vec()),
+        };
+        respond(encoded)
+    }
+
+    /// Tells an etcd that it is out, once it can never have a quorum again. It then ends, and its clients move. They
+    /// would otherwise wait there, and their watches would stand still.
+    fn serve_etcd(&self, request: &Request<IncomingBody>) -> Response<ResponseBody> {
+        let own = ClusterId(self.cluster_id).to_string();
+        let is_of_cluster =
+            request.headers().get(CLUSTER_ID).is_some_and(|id| id.as_bytes() == own.as_bytes());
+        let mut response = match is_of_cluster && self.origin().is_some() {
+            true => reply(StatusCode::GONE, "Cairn has taken this cluster over: swap this member too\n"),
+            false => reply(StatusCode::SERVICE_UNAVAILABLE, "this member is a standby of Cairn\n"),
+        };
+        // etcd looks at no status of a peer that seems older.
+        response.headers_mut().insert("x-server-version", HeaderValue::from_static(ETCD_VERSION));
+        response
+    }
+
+    async fn serve_page(&self, position: CopyPosition) -> Response<ResponseBody> {
+        let is_source = self.origin().is_some_and(|origin| origin.source.member_id == self.member_id);
+        let Some(files) = self.files().filter(|_| is_source) else {
+            return reply(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this member does not have the newest log of etcd\n",
+            );
+        };
+        let page = in_thread(move || files.page(position.revision, position.entry_count as usize)).await;
+        respond(page.map(|page| page.encode_to_vec()))
+    }
+
+    /// Takes a step of this member or another one.
+    pub(super) async fn take_step(&self, step: Option<Step>) -> Result<Report> {
+        let is_granted = match step {
+            _ if self.origin().is_some() => false,
+            None | Some(Step::Fetch(_)) => false,
+            Some(Step::Prepare(ballot)) => self.update(|record| record.acceptor.prepare(ballot)).await?,
+            Some(Step::Accept(proposal)) => self.update(|record| record.acceptor.accept(&proposal)).await?,
+            Some(Step::Decide(origin)) => self.decide(&origin).await.is_ok(),
+        };
+        Ok(Report { is_granted, ..self.report() })
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let record = self.record.borrow().clone().unwrap_or_default();
+        Report {
+            member_id: self.member_id,
+            stage: self.stage().into(),
+            log: self.files().map(|files| files.summary.clone()),
+            acceptor: record.acceptor,
+            origin: record.origin,
+            is_granted: false,
+            client_urls: self.config.advertise_client.clone(),
+        }
+    }
+}
+
+fn respond(encoded: Result<Vec<u8>>) -> Response<ResponseBody> {
+    match encoded {
+        Ok(encoded) => Response::new(ResponseBody::plain(encoded)),
+        Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+    }
+}

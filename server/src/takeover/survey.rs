@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps asking the other members whether they run etcd or Cairn, and how far they are.
+//!
+//! Owns      the last answer from each URL, and the members that clients are passed on to.
+//! Holds     each URL has one question at a time, so a frozen member delays no other answer.
+//! Never     seals a member, and no decision rests on its answers alone: they may be old.
+
+use super::{
+    Takeover, members_of,
+    wire::{CallError, Report, Stage},
+};
+use crate::member::{Member, peers::members::fetch_members};
+use cairn_proto::etcdserverpb as pb;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{info, warn};
+
+/// The time between two questions, and that time while clients wait.
+const INTERVAL: Duration = Duration::from_secs(1);
+const URGENT_INTERVAL: Duration = Duration::from_millis(50);
+/// Questions are urgent for this long after a change of this member.
+const URGENT_TIME: Duration = Duration::from_secs(10);
+
+pub(super) struct ClusterSurvey {
+    /// The newest list that is known.
+    pub members: Vec<pb::Member>,
+    pub answers: BTreeMap<String, Result<Report, CallError>>,
+}
+
+impl ClusterSurvey {
+    pub fn new(members: Vec<pb::Member>) -> ClusterSurvey {
+        ClusterSurvey { members, answers: BTreeMap::new() }
+    }
+
+    /// Returns the best answer from any URL of a member, or `None` if none has come yet.
+    pub fn answer_of(&self, member: &pb::Member) -> Option<&Result<Report, CallError>> {
+        let answers = member.peer_urls.iter().filter_map(|url| self.answers.get(url));
+        answers.max_by_key(|answer| (answer.is_ok(), matches!(answer, Err(CallError::Etcd))))
+    }
+
+    pub fn runs_etcd(&self, member: &pb::Member) -> bool {
+        matches!(self.answer_of(member), Some(Err(CallError::Etcd)))
+    }
+
+    pub fn stage_of(&self, member: &pb::Member) -> Option<Stage> {
+        self.answer_of(member)?.as_ref().ok().map(Report::stage)
+    }
+
+    /// Returns the reports of the swapped members, each with its URL.
+    pub fn reports(&self) -> impl Iterator<Item = (&String, &Report)> + Clone {
+        self.answers.iter().filter_map(|(url, answer)| Some((url, answer.as_ref().ok()?)))
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &pb::Member> {
+        self.members.iter().filter(|member| !member.is_learner)
+    }
+
+    /// Returns how many more voters than a quorum there are of a kind.
+    pub fn spare_voters(&self, counts: impl Fn(&pb::Member) -> bool) -> i32 {
+        self.voters().filter(|member| counts(member)).count() as i32 - (self.voters().count() / 2 + 1) as i32
+    }
+
+    /// Returns the client URLs of the voters that can serve a client.
+    fn serving_urls(&self, is_decided: bool) -> Vec<String> {
+        let is_open = |report: &&Report| report.stage() == Stage::Open;
+        if is_decided {
+            let open = self.reports().map(|(_, report)| report).filter(is_open);
+            return open.flat_map(|report| report.client_urls.clone()).collect();
+        }
+        let has_quorum = self.spare_voters(|member| self.runs_etcd(member)) >= 0;
+        let serving = self.voters().filter(|member| has_quorum && self.runs_etcd(member));
+        serving.flat_map(|member| member.client_urls.clone()).collect()
+    }
+}
+
+impl Takeover {
+    /// Asks the members again and again, until the caller drops this future.
+    pub async fn keep_surveying(self: Arc<Takeover>) {
+        let mut questions = FuturesUnordered::new();
+        let mut asked = BTreeSet::new();
+        let mut due = Instant::now();
+        let mut changed_at = Instant::now();
+        loop {
+            tokio::select! {
+                Some(url) = questions.next() => drop(asked.remove(&url)),
+                () = self.survey_wanted.notified() => {
+                    due = Instant::now();
+                    changed_at = due;
+                }
+                () = sleep_until(due) => {
+                    let urls = self.urls_to_ask().into_iter().filter(|url| asked.insert(url.clone()));
+                    questions.extend(urls.map(|url| self.ask(url)));
+                    let is_urgent = self.forwarder.is_holding() && changed_at.elapsed() < URGENT_TIME;
+                    due = Instant::now() + if is_urgent { URGENT_INTERVAL } else { INTERVAL };
+                }
+            }
+        }
+    }
+
+    /// The files of a member that is far behind may name other members than the cluster has now.
+    fn urls_to_ask(&self) -> BTreeSet<String> {
+        let survey = self.survey.borrow();
+        let mut members = survey.members.clone();
+        members.extend(survey.reports().filter_map(|(_, report)| report.log.as_ref()).flat_map(members_of));
+        let others = members.into_iter().filter(|member| member.id != self.member_id);
+        others.flat_map(|member| member.peer_urls).chain(self.config.named_peers.clone()).collect()
+    }
+
+    async fn ask(&self, url: String) -> String {
+        let timeout = self.config.peer_timeouts().request();
+        let mut answer = self.call(&url, None, timeout).await;
+        let mut members = None;
+        if matches!(answer, Err(CallError::Etcd)) {
+            match fetch_members(&self.config.reach, &url, timeout).await {
+                Ok((listed, cluster_id)) if cluster_id == self.cluster_id => members = Some(listed),
+                Ok(_) => answer = Err(CallError::Failed("it is of another cluster".to_owned())),
+                Err(error) => answer = Err(CallError::Failed(error.to_string())),
+            }
+        }
+        let is_decided = self.origin().is_some();
+        self.survey.send_modify(|survey| {
+            survey.answers.insert(url.clone(), answer);
+            if let Some(members) = members.filter(|members| !is_decided && !members.is_empty()) {
+                survey.members = members;
+            }
+        });
+        self.forwarder.set_upstreams(self.survey.borrow().serving_urls(is_decided));
+        url
+    }
+
+    /// Waits until another member has a store of Cairn.
+    pub async fn wait_for_open_peer(&self) {
+        let has_one =
+            |survey: &ClusterSurvey| survey.reports().any(|(_, report)| report.stage() == Stage::Open);
+        drop(self.survey.subscribe().wait_for(has_one).await);
+    }
+
+    /// Returns whether this member should be the first to campaign: of those that have had a copy ready, it has the
+    /// lowest id. Two that campaign at once may both fail.
+    pub fn campaigns_first(&self) -> bool {
+        let is_before = |report: &Report| {
+            matches!(report.stage(), Stage::Ready | Stage::Open) && report.member_id < self.member_id
+        };
+        !self.survey.borrow().reports().any(|(_, report)| is_before(report))
+    }
+
+    /// Returns the members of the origin that this one has not seen with a store.
+    pub(super) fn awaited_ids(&self) -> Vec<u64> {
+        let record = self.record.borrow().clone().unwrap_or_default();
+        let ids = record.origin.iter().flat_map(|origin| &origin.source.members).map(|member| member.id);
+        ids.filter(|id| *id != self.member_id && !record.arrived_ids.contains(id)).collect()
+    }
+
+    /// Notes the members that get a store or leave the cluster. Returns when none is left, and closes etcd's files.
+    pub async fn await_members(&self, member: &Member) {
+        let was_finished = self.awaited_ids().is_empty();
+        while member.cluster_id().0 == self.cluster_id && !self.awaited_ids().is_empty() {
+            let cluster = member.cluster_view();
+            let has_store = |id: u64| {
+                self.survey
+                    .borrow()
+                    .reports()
+                    .any(|(_, report)| report.member_id == id && report.stage() == Stage::Open)
+            };
+            let mut arrived = self.awaited_ids();
+            arrived.retain(|id| has_store(*id) || cluster.members.get(*id).is_none());
+            if let Err(error) = self.update(|record| record.arrived_ids.extend(arrived)).await {
+                warn!(%error, "cannot note which members have come over from etcd");
+            }
+            sleep(INTERVAL).await;
+        }
+        *self.files.lock() = None;
+        if !was_finished {
+            info!("etcd-files" = %self.dirs.kept().display(), "takeover from etcd is complete: its files may be removed");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Why a takeover cannot go on.
+//!
+//! Owns      the texts, each with its cause and the next step.
+//! Never     chooses an exit status.
+
+use cairn_core::{
+    etcd::{LoadError, ReplayError},
+    state::FatalError,
+};
+use cairn_mvcc::OpError;
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+pub type Result<T, E = TakeoverError> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TakeoverError {
+    #[error("cannot access {path}: {source}")]
+    Io { path: PathBuf, source: io::Error },
+    #[error("etcd still runs on {0}: stop it first")]
+    InUse(PathBuf),
+    #[error("{path}: {damage}: put etcd back, and let it replace this member")]
+    Damaged { path: PathBuf, damage: String },
+    #[error("{0} is in the way: it is left from an earlier conversion, so move it elsewhere")]
+    InTheWay(PathBuf),
+    #[error(
+        "converting etcd's data needs {} MiB in {dir}, and {} MiB are free: make room, or put etcd back",
+        needed_bytes >> 20,
+        free_bytes >> 20
+    )]
+    NoRoom { dir: PathBuf, needed_bytes: u64, free_bytes: u64 },
+    #[error(
+        "etcd has keys of its API of version 2, which Cairn does not serve: put etcd back and move them, or give \
+         them up with --v2-deprecation=write-only-drop-data"
+    )]
+    V2Keys,
+    #[error(
+        "Cairn has run here, and these files of etcd lack what it has acknowledged: put Cairn's directory `member` \
+         back, or remove the member and add it again with an empty directory"
+    )]
+    RolledBack,
+    #[error(
+        "the cluster was taken over at index {origin} of etcd's log, and this member knows that {committed} was \
+         committed, so etcd has gone on beside Cairn: save its keys with `cairnctl migrate from-data-dir`"
+    )]
+    Split { origin: u64, committed: u64 },
+    #[error(
+        "this is no member of the cluster that Cairn has taken over: add it anew, with an empty directory"
+    )]
+    NoMember,
+    #[error("this member's copy of the history does not lead to the newest log")]
+    Misfit,
+    #[error(
+        "{0}: name the release of etcd to `cairnctl migrate from-data-dir`, with every member's directory"
+    )]
+    Replay(#[from] ReplayError),
+    #[error("cannot convert etcd's database: {0}")]
+    Load(#[from] LoadError),
+    #[error("cannot write the new store: {0}")]
+    Store(#[from] FatalError),
+}
+
+impl TakeoverError {
+    /// Returns the function that adds a path to an error of the system.
+    pub fn io(path: &Path) -> impl FnOnce(io::Error) -> TakeoverError {
+        move |source| TakeoverError::Io { path: path.to_path_buf(), source }
+    }
+
+    pub(crate) fn damaged(path: &Path, damage: impl ToString) -> TakeoverError {
+        TakeoverError::Damaged { path: path.to_path_buf(), damage: damage.to_string() }
+    }
+}
+
+impl From<cairn_engine::Error> for TakeoverError {
+    fn from(error: cairn_engine::Error) -> TakeoverError {
+        TakeoverError::Store(error.into())
+    }
+}
+
+impl From<OpError> for TakeoverError {
+    fn from(error: OpError) -> TakeoverError {
+        TakeoverError::Store(error.into())
+    }
+}

@@ -1,0 +1,268 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The files of a stopped member of etcd.
+//!
+//! Owns      the lock on them, the choice of the database (DD-7), and the members that they name.
+//! Holds     1. etcd cannot run on the files while they are open here;
+//!           2. opening reads the end of the log, and only searches the rest. The cluster may be waiting.
+//! Never     writes to them.
+
+use crate::{
+    Result, TakeoverError,
+    agreement::{LogSummary, VoterSet},
+};
+use bytes::Bytes;
+use cairn_core::{
+    etcd::{
+        EtcdDatabase,
+        log::{EtcdEntry, LogError, LogReader, LogTail, sequence_of},
+        membership,
+        v2::{self, V2Snapshot},
+    },
+    mirror::MirrorChange,
+    state::members::Members,
+};
+use prost::Message;
+use std::{
+    fs::{self, File, TryLockError},
+    io::{BufReader, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+/// A page has about this many bytes of changes, and as many of entries.
+const PAGE_BYTES: usize = 4 << 20;
+
+pub struct EtcdFiles {
+    pub database: EtcdDatabase<File>,
+    pub summary: LogSummary,
+    pub has_v2_keys: bool,
+    /// The entries after the database.
+    entries: Vec<EtcdEntry>,
+    _lock: File,
+}
+
+/// A part of what a copy lacks of the newest log.
+#[derive(Clone, PartialEq, Message)]
+pub struct SourcePage {
+    /// Those of the source's database.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(int64, tag = "2")]
+    pub compact_revision: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub changes: Vec<MirrorChange>,
+    /// The database without its history. The first page after all changes has it.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub rest: Option<Bytes>,
+    #[prost(message, repeated, tag = "5")]
+    pub entries: Vec<EtcdEntry>,
+    #[prost(bool, tag = "6")]
+    pub is_last: bool,
+}
+
+impl EtcdFiles {
+    /// Opens etcd's directory `member`. Its log is in `log_dirs`, of which some may not exist.
+    ///
+    /// # Errors
+    /// If etcd runs there, or the files are damaged.
+    pub fn open(member: &Path, log_dirs: &[PathBuf]) -> Result<EtcdFiles> {
+        let snap = member.join("snap");
+        let lock = lock(&snap.join("db"))?;
+        let segments = list_segments(log_dirs)?;
+        let (mut database, mut reader) = read_after(&snap.join("db"), &segments)?;
+        // etcd may have stopped after it received a database from its leader, and before it renamed that file.
+        let received = snap.join(format!("{:016x}.snap.db", reader.snapshot_index()));
+        if reader.snapshot_index() > database.consistent_index()? && received.is_file() {
+            (database, reader) = read_after(&received, &segments)?;
+        }
+        let last = reader.last_entry();
+        let tail = reader.finish().map_err(|error| TakeoverError::damaged(&log_dirs[0], error))?;
+        let committed = database.consistent_index()?.max(tail.hard_state.commit);
+        let found = members_at(&snap, &segments, &database, &tail)?;
+        let summary = LogSummary {
+            member_id: tail.owner.member_id,
+            cluster_id: tail.owner.cluster_id,
+            last_index: last.index.0,
+            last_term: last.term.0,
+            committed,
+            current_term: tail.hard_state.term.max(last.term.0),
+            voter_sets: found.voter_sets,
+            members: found.members.iter().cloned().collect(),
+            removed_ids: found.members.removed().collect(),
+        };
+        Ok(EtcdFiles {
+            database,
+            summary,
+            has_v2_keys: found.has_v2_keys,
+            entries: tail.entries,
+            _lock: lock,
+        })
+    }
+
+    /// Returns what follows for a copy that has `revision`, and `entry_count` of the entries after the database.
+    ///
+    /// # Errors
+    /// If the database is damaged.
+    pub fn page(&self, revision: i64, entry_count: usize) -> Result<SourcePage> {
+        let mut page = SourcePage {
+            revision: self.database.revision()?,
+            compact_revision: self.database.compact_revision(),
+            ..SourcePage::default()
+        };
+        if !(page.compact_revision..=page.revision).contains(&revision) {
+            return Ok(page);
+        }
+        page.changes = self.database.changes_after(revision, PAGE_BYTES)?;
+        if page.changes.last().is_some_and(|last| last.kv.mod_revision < page.revision) {
+            return Ok(page);
+        }
+        if entry_count == 0 {
+            let rest = self.database.without_history();
+            page.rest =
+                Some(rest.map_err(|error| TakeoverError::damaged(Path::new("snap/db"), error))?.into());
+        }
+        let mut bytes = 0;
+        for entry in self.entries.iter().skip(entry_count) {
+            if bytes >= PAGE_BYTES {
+                return Ok(page);
+            }
+            bytes += entry.encoded_len();
+            page.entries.push(entry.clone());
+        }
+        page.is_last = true;
+        Ok(page)
+    }
+}
+
+/// Takes the lock that a running etcd holds (BF-18).
+fn lock(database: &Path) -> Result<File> {
+    let file = File::open(database).map_err(TakeoverError::io(database))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(TakeoverError::InUse(database.to_path_buf())),
+        Err(TryLockError::Error(error)) => Err(TakeoverError::io(database)(error)),
+    }
+}
+
+/// Returns the files of a directory, in the order of their names. One that does not exist has none.
+pub(crate) fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(TakeoverError::io(dir))?,
+    };
+    let mut files = Vec::new();
+    for entry in entries {
+        files.push(entry.map_err(TakeoverError::io(dir))?.path());
+    }
+    files.retain(|path| path.is_file());
+    files.sort();
+    Ok(files)
+}
+
+/// Lists the segments of a log in order.
+///
+/// # Errors
+/// If one is missing between two others.
+pub fn list_segments(log_dirs: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let mut segments = Vec::new();
+    for dir in log_dirs {
+        let numbered = |path: PathBuf| Some((sequence_of(path.file_name()?.to_str()?)?, path));
+        segments.extend(list_files(dir)?.into_iter().filter_map(numbered));
+    }
+    segments.sort();
+    match segments.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {
+        Some(pair) => Err(TakeoverError::damaged(&pair[0].1, "the segment after it is missing")),
+        None => Ok(segments.into_iter().map(|(_, path)| path).collect()),
+    }
+}
+
+/// Returns the last segments that together have the entry `index` and all later ones. The name of a segment has the
+/// index that followed when it was begun.
+fn segments_from(segments: &[PathBuf], index: u64) -> &[PathBuf] {
+    let first_index =
+        |path: &PathBuf| u64::from_str_radix(path.file_stem()?.to_str()?.split_once('-')?.1, 16).ok();
+    let start = segments.iter().rposition(|path| first_index(path).is_some_and(|first| first <= index));
+    &segments[start.unwrap_or(0)..]
+}
+
+/// Opens a database, and reads the entries of the log after it.
+fn read_after(path: &Path, segments: &[PathBuf]) -> Result<(EtcdDatabase<File>, LogReader)> {
+    let file = File::open(path).map_err(TakeoverError::io(path))?;
+    let database = EtcdDatabase::open(file).map_err(|error| TakeoverError::damaged(path, error))?;
+    let index = database.consistent_index()?;
+    let mut reader = LogReader::after(index);
+    for path in segments_from(segments, index) {
+        let file = File::open(path).map_err(TakeoverError::io(path))?;
+        let is_last = segments.last() == Some(path);
+        reader.segment(BufReader::new(file), is_last).map_err(|error| match error {
+            LogError::Io(error) => TakeoverError::io(path)(error),
+            error => TakeoverError::damaged(path, error),
+        })?;
+    }
+    Ok((database, reader))
+}
+
+/// The members of a cluster, as the files of one of them show them.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct FoundMembers {
+    /// After the last entry.
+    pub members: Members,
+    /// The voters at the commit index, and after each later change.
+    pub voter_sets: Vec<VoterSet>,
+    pub has_v2_keys: bool,
+}
+
+/// Finds the members where the etcd that wrote the files looks for them.
+///
+/// # Errors
+/// If the files are damaged.
+pub fn members_at(
+    snap: &Path,
+    segments: &[PathBuf],
+    database: &EtcdDatabase<File>,
+    tail: &LogTail,
+) -> Result<FoundMembers> {
+    let applied = database.consistent_index()?;
+    let committed = applied.max(tail.hard_state.commit);
+    let mut found = FoundMembers::default();
+    let mut entries = Vec::new();
+    let mut known_index = applied;
+    if database.storage_version().is_some() {
+        database.members()?.into_iter().for_each(|member| found.members.restore(member));
+        database.removed_members()?.into_iter().for_each(|id| found.members.restore_removed(id));
+    } else {
+        let snapshot = newest_snapshot(snap, committed)?;
+        known_index = snapshot.index;
+        found.members = snapshot.members;
+        found.has_v2_keys = snapshot.has_keys;
+        for path in segments_from(segments, known_index) {
+            let searched = File::open(path).and_then(|file| v2::search_segment(file, &mut entries));
+            searched.map_err(TakeoverError::io(path))?;
+        }
+        entries.retain(|entry| entry.index <= applied);
+    }
+    let voters = |members: &Members| VoterSet { ids: members.voters_and_learners().0 };
+    for entry in entries.iter().chain(&tail.entries).filter(|entry| entry.index > known_index) {
+        if entry.kind != 0 && entry.index > committed {
+            found.voter_sets.push(voters(&found.members));
+        }
+        found.has_v2_keys |= v2::writes_v2_key(entry);
+        membership::apply(&mut found.members, entry).map_err(|error| TakeoverError::damaged(snap, error))?;
+    }
+    found.voter_sets.push(voters(&found.members));
+    Ok(found)
+}
+
+/// Returns the newest whole `.snap` file that is committed. A young cluster has none, and its log has all changes.
+fn newest_snapshot(snap: &Path, committed: u64) -> Result<V2Snapshot> {
+    let mut files = list_files(snap)?;
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "snap"));
+    for path in files.iter().rev() {
+        let bytes = fs::read(path).map_err(TakeoverError::io(path))?;
+        if let Some(snapshot) = V2Snapshot::parse(bytes.into()).filter(|snapshot| snapshot.index <= committed)
+        {
+            return Ok(snapshot);
+        }
+    }
+    Ok(V2Snapshot::default())
+}

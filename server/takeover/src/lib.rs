@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns the data directories of an etcd cluster into those of Cairn.
+//!
+//! `server/takeover/README.md` has the protocol.
+//!
+//! Owns      the rules of the agreement, the reading of etcd's files, the new store, and the swap of the directories.
+//! Holds     no byte of etcd's files changes. They only get other names, after the seal.
+//! Never     opens a socket, reads a clock or starts a thread: the daemon drives it.
+
+pub mod agreement;
+mod dirs;
+mod error;
+mod files;
+#[cfg(test)]
+mod model;
+mod restored;
+mod store;
+
+pub use dirs::{DataDirs, TakeoverRecord};
+pub use error::{Result, TakeoverError};
+pub use files::{EtcdFiles, SourcePage, list_segments, members_at};
+pub use restored::convert_if_restored;
+pub use store::{FinishedStore, HistoryCopy, check_room};

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Converts a data directory that `etcdutl snapshot restore` made, so that restore scripts for etcd keep working.
+//!
+//! Owns      the test that no etcd has run on it.
+//! Holds     all members of such a cluster have the same data. So each converts its own, and none needs a seal.
+//! Never     converts a member with `--wal-dir`: moving its log needs the seal, so that one takes the usual way.
+
+use crate::{
+    DataDirs, Result, TakeoverError,
+    agreement::{LogSummary, Origin},
+    list_segments, store,
+};
+use cairn_core::etcd::{
+    EtcdDatabase,
+    log::{LogReader, LogTail},
+    membership,
+};
+use std::{fs::File, io::BufReader, path::Path};
+
+/// The only segment of a log that a restore made (EX-4).
+const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
+
+/// Converts the directory if a restore made it, and calls `begins` before. Does nothing to any other directory.
+///
+/// # Errors
+/// If the files are damaged, or the disk fails.
+pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) -> Result<()> {
+    let Some((source, tail)) = open_unused(&dirs.member()).filter(|_| dirs.wal.is_none()) else {
+        return Ok(());
+    };
+    dirs.check_names_are_free()?;
+    begins();
+    // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.
+    let members = membership::founders(&tail.entries);
+    let members = members.map_err(|error| TakeoverError::damaged(&dirs.member(), error))?;
+    let member_id = tail.owner.member_id;
+    if members.iter().all(|member| member.id != member_id) {
+        return Err(TakeoverError::damaged(&dirs.member(), "its log does not list its member"));
+    }
+    let db = store::create(&dirs.copy(), member_id, &dirs.options)?;
+    source.load(&db, &mut |db, _| store::fold_if_above(db, dirs.options.overlay_bytes))?;
+    // Every build begins such a cluster at index 1 of term 1.
+    let source = LogSummary { cluster_id: tail.owner.cluster_id, members, ..LogSummary::default() };
+    let origin = Origin { source, term: 1 };
+    let finished = store::found(db, &dirs.copy(), &origin)?;
+    dirs.install(member_id, &origin, Some(finished), salt)?;
+    dirs.remove_copy()
+}
+
+/// Opens and locks etcd's database, if a restore made it and no election has followed.
+fn open_unused(member: &Path) -> Option<(EtcdDatabase<File>, LogTail)> {
+    let file = File::open(member.join("snap/db")).ok()?;
+    file.try_lock().ok()?;
+    // This spares a member that has run the reading of a whole segment.
+    if list_segments(&[member.join("wal")]).ok()?.len() > 1 {
+        return None;
+    }
+    let mut reader = LogReader::after(0);
+    reader.segment(BufReader::new(File::open(member.join(SEGMENT)).ok()?), false).ok()?;
+    let snapshot_index = reader.snapshot_index();
+    let tail = reader.finish().ok()?;
+    // A restore writes term 1, and a snapshot that covers all its entries. An election would raise the term.
+    let is_fresh =
+        tail.hard_state.term == 1 && snapshot_index > 0 && tail.entries.len() as u64 == snapshot_index;
+    is_fresh.then_some((EtcdDatabase::open(file).ok()?, tail))
+}

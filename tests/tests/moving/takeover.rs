@@ -1,0 +1,229 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Cairn starts on the directory of etcd: what it keeps, what it refuses, and what it tells meanwhile.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_proto::etcdserverpb as pb;
+use cairn_tests::cluster::accepted;
+use cairn_tests::process::{cluster_flags, free_port};
+use cairn_tests::server::{Program, Server};
+use cairn_tests::volume::Volume;
+use cairn_tests::{scale, tools};
+use rand::{Rng as _, SeedableRng as _};
+
+use crate::moving::support::{Content, cairnctl, etcdctl, etcds, fill, must, protect, run, until, write};
+
+async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
+    let mut list = etcdctl(server, "member list -w fields").lines().map(str::to_owned).collect::<Vec<_>>();
+    list.retain(|line| line.starts_with("\"ClusterID") || line.starts_with("\"MemberID"));
+    let id = |line: &str| line.rsplit(' ').next().and_then(|id| id.parse().ok()).expect("an id");
+    let client = server.client().await;
+    let listed = client.cluster.clone().member_list(pb::MemberListRequest::default()).await;
+    // With authentication on, only the ids are compared.
+    let mut members = listed.map(|listed| listed.into_inner().members).unwrap_or_default();
+    members.sort_by_key(|member| member.id);
+    (id(&list[0]), id(&list[1]), members)
+}
+
+fn checksums(dir: &Path) -> String {
+    let line = "find . -type f | sort | xargs sha256sum";
+    let output =
+        std::process::Command::new("sh").args(["-c", line]).current_dir(dir).output().expect("sh runs");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+fn curl(server: &Server, path: &str) -> String {
+    run(Path::new("curl"), &format!("-s -m10 {}{path}", server.url())).1
+}
+
+async fn refusal(server: &mut Server, status: i32, words: &str) {
+    server.become_another(&tools::cairn());
+    server.begin();
+    assert_eq!(server.ended().await.code(), Some(status), "{}", server.log());
+    assert!(server.log().contains(words), "{}", server.log());
+    assert!(!server.data_dir().join("proxy").exists(), "a refusal seals nothing");
+}
+
+// rule: DD-3
+#[tokio::test]
+async fn a_lone_member_converts_through_kills_and_keeps_its_ids_and_etcds_files() {
+    let Some(etcd) = tools::etcd() else { return };
+    let seed = scale::seed();
+    println!("CAIRN_SEED={seed}");
+    let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
+    for (program, has_wal_dir) in
+        etcds(&etcd).into_iter().flat_map(|etcd| [(etcd.clone(), false), (etcd, true)])
+    {
+        let wal = tempfile::tempdir().expect("a directory");
+        let flag = format!("--wal-dir={}/wal", wal.path().display());
+        let mut server = Server::start(if has_wal_dir { program.arg(flag) } else { program }).await;
+        let early = wal.path().join("early.db");
+        etcdctl(&server, "put first 1");
+        etcdctl(&server, &format!("snapshot save {}", early.display()));
+        fill(&server, 1_000).await;
+        protect(&server);
+        let content = Content::of(&server);
+        let (cluster_id, member_id, _) = members(&server).await;
+        server.stop().await;
+        if has_wal_dir {
+            // Nearly everything then comes from the log.
+            fs::copy(&early, server.data_dir().join("member/snap/db")).expect("ours");
+        }
+        let before = checksums(&server.data_dir().join("member"));
+        server.become_another(&tools::cairn());
+        // Each start lives a little longer, until one has swapped the directories.
+        let mut life = Duration::from_millis(5);
+        while !server.data_dir().join("member/CAIRN").exists() {
+            server.begin();
+            tokio::time::sleep(life).await;
+            assert_eq!(server.exit_status(), None, "{}", server.log());
+            server.kill();
+            life = life.mul_f64(rng.random_range(1.0..1.0 + 1.0 / scale::count(3, 20) as f64));
+        }
+        server.restart().await;
+        content.is_served_by(&server);
+        let (cluster_id_now, member_id_now, _) = members(&server).await;
+        assert_eq!((cluster_id_now, member_id_now), (cluster_id, member_id));
+        assert_eq!(checksums(&server.data_dir().join("member.etcd")), before);
+    }
+}
+
+#[tokio::test]
+async fn what_cannot_be_converted_is_refused_and_etcd_can_return() {
+    let Some((etcd, volume)) = tools::etcd().zip(Volume::make(256)) else { return };
+    let mut server = Server::idle(etcds(&etcd).remove(0));
+    server.set_env("ETCD_ENABLE_V2", Some("true"));
+    server.store_on(&volume);
+    server.restart().await;
+    write(&server.client().await, 0..1_000, 1_000, 0).await;
+    must(Path::new("curl"), &format!("-sf -XPUT -dvalue=1 {}/v2/keys/flannel", server.url()));
+    server.stop().await;
+    server.set_env("ETCD_ENABLE_V2", None);
+    refusal(&mut server, 5, "keys of its API of version 2").await;
+    server.give(["--v2-deprecation=write-only-drop-data".to_owned()]);
+    let ballast = volume.path().join("ballast");
+    let space = rustix::fs::statvfs(volume.path()).expect("a file system");
+    let bytes = space.f_bavail * space.f_frsize - (16 << 20);
+    must(Path::new("fallocate"), &format!("-l {bytes} {}", ballast.display()));
+    refusal(&mut server, 7, "make room, or put etcd back").await;
+    fs::remove_file(ballast).expect("ours");
+    server.set_env("ETCD_TAKE_OVER_ETCD", Some("false"));
+    refusal(&mut server, 5, "made by etcd").await;
+    server.become_another(&etcd.etcd);
+    server.restart().await;
+    let content = Content::of(&server);
+    server.stop().await;
+    server.set_env("ETCD_TAKE_OVER_ETCD", None);
+    server.become_another(&tools::cairn());
+    server.restart().await;
+    content.is_served_by(&server);
+
+    // A tool's rollback puts etcd's old files back, and Cairn must not forget what it has acknowledged since.
+    server.stop().await;
+    fs::remove_dir_all(server.data_dir().join("member")).expect("ours");
+    fs::rename(server.data_dir().join("member.etcd"), server.data_dir().join("member")).expect("ours");
+    server.begin();
+    assert_eq!(server.ended().await.code(), Some(5));
+    assert!(server.log().contains("Cairn has run here"));
+}
+
+/// Adds a member as kubeadm does: as a learner that is then promoted.
+async fn join(servers: &mut Vec<Server>, program: &Program) {
+    let mut new = Server::idle(program.clone());
+    let cluster = servers[0].client().await.cluster;
+    let add = pb::MemberAddRequest { peer_urls: vec![new.peer_url()], is_learner: true };
+    let added = accepted(async || cluster.clone().member_add(add.clone()).await).await.into_inner();
+    let named = |(at, server): (usize, &Server)| format!("m{at}={}", server.peer_url());
+    let all = Vec::from_iter(servers.iter().chain([&new]).enumerate().map(named));
+    new.give(cluster_flags(&format!("m{}", servers.len()), &all));
+    new.give(["--initial-cluster-state=existing".to_owned()]);
+    new.start_learner().await;
+    let promote = pb::MemberPromoteRequest { id: added.member.expect("a member").id };
+    accepted(async || cluster.clone().member_promote(promote).await).await;
+    servers.push(new);
+}
+
+/// etcd 3.5.1 leaves a promoted member a learner in its database. A takeover that believed that would miscount.
+#[tokio::test]
+async fn a_cluster_of_promoted_learners_is_taken_over_and_status_tells_each_phase() {
+    let Some(etcd) = tools::etcd() else { return };
+    for program in etcds(&etcd) {
+        let program =
+            ["--strict-reconfig-check=false", "--snapshot-count=10"].into_iter().fold(program, Program::arg);
+        let mut servers = vec![Server::idle(program.clone())];
+        Server::found_cluster(&mut servers).await;
+        join(&mut servers, &program).await;
+        fill(&servers[0], 1_000).await;
+        join(&mut servers, &program).await;
+        let content = Content::of(&servers[0]);
+        let before = members(&servers[0]).await;
+        let endpoints = format!("--endpoints={}", Vec::from_iter(servers.iter().map(Server::url)).join(","));
+        let status_says = async |words: &str| {
+            let says = || run(&tools::cairnctl(), &format!("{endpoints} status")).1.replace('\n', " ");
+            until(words, async || says().contains(words)).await;
+            println!("{}", run(&tools::cairnctl(), &format!("{endpoints} status")).1);
+        };
+        for (at, phase) in
+            ["phase 1 of 3, etcd serves. NO VOTER", "phase 3 of 3, Cairn serves. NO VOTER", "Healthy"]
+                .iter()
+                .enumerate()
+        {
+            if at == 2 {
+                assert!(servers[at].ended().await.success(), "the last etcd ends by itself");
+            } else {
+                servers[at].stop().await;
+            }
+            servers[at].become_another(&tools::cairn());
+            servers[at].restart().await;
+            until("it is ready", async || curl(&servers[at], "/readyz") == "ok\n").await;
+            status_says(phase).await;
+            content.is_served_by(&servers[at]);
+            let json = format!("-sf {}/v3/kv/range -d{{\"key\":\"azAwMDAwMDA=\"}}", servers[at].url());
+            assert!(must(Path::new("curl"), &json).contains("\"count\":\"1\""));
+        }
+        assert_eq!(members(&servers[0]).await, before);
+        until("the end is logged", async || servers[0].log().contains("takeover from etcd is complete"))
+            .await;
+        goes_back_to_etcd(&servers[0], program, &content).await;
+    }
+}
+
+/// The way back after the majority.
+async fn goes_back_to_etcd(cairn: &Server, program: Program, content: &Content) {
+    let mut back = Server::idle(program);
+    let snapshot = back.data_dir().with_file_name("back.db").display().to_string();
+    let version = must(&back.program().path, "--version")["etcd Version: ".len()..][..3].to_owned();
+    cairnctl(&format!("--endpoints={} snapshot save {snapshot} --storage-version={version}", cairn.url()));
+    let etcdutl = tools::etcd().expect("the test has checked it").etcdutl;
+    must(&etcdutl, &format!("snapshot restore {snapshot} {}", super::support::into(&back)));
+    back.restart().await;
+    content.is_served_by(&back);
+}
+
+#[tokio::test]
+async fn a_member_without_its_cluster_lives_is_not_ready_and_can_be_forced() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut servers = Vec::from_iter((0..3).map(|_| Server::idle(etcds(&etcd).remove(0))));
+    Server::found_cluster(&mut servers).await;
+    fill(&servers[0], 100).await;
+    let content = Content::of(&servers[0]);
+    servers[0].stop().await;
+    servers.truncate(1);
+    let metrics = format!("http://127.0.0.1:{}", free_port());
+    let left = &mut servers[0];
+    left.give([format!("--listen-metrics-urls={metrics}")]);
+    left.become_another(&tools::cairn());
+    left.begin();
+    until("it lives", async || run(Path::new("curl"), &format!("-sf {metrics}/livez")).0 == 0).await;
+    assert!(curl(left, "/health?serializable=true").contains("\"true\""));
+    assert!(curl(left, "/readyz").contains("it cannot pass clients on to etcd"));
+    until("it warns", async || left.log().contains("There is no quorum")).await;
+    assert!(!left.data_dir().join("proxy").exists(), "one of three seals nothing");
+    left.kill();
+    left.give(["--force-new-cluster".to_owned()]);
+    left.restart().await;
+    content.is_served_by(left);
+    assert_eq!(members(left).await.2.len(), 1);
+}
