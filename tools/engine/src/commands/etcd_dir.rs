@@ -16,8 +16,9 @@ use std::fs::{File, TryLockError};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use cairn_core::etcd::log::{LogError, LogReader, LogTail, sequence_of};
-use cairn_core::etcd::{Release, membership};
+use cairn_core::etcd::Release;
+use cairn_core::etcd::log::{LogError, LogReader, LogTail};
+use cairn_takeover::{TakeoverError, list_segments, members_at};
 use serde::Serialize;
 
 use super::from_etcd::{ConvertedMember, EtcdLog, make, open, refused};
@@ -190,18 +191,18 @@ impl EtcdMember {
         let damaged = |error: &dyn std::error::Error| Failure::Damage(format!("{}: {error}", log.display()));
         let last = reader.last_entry();
         let tail = reader.finish().map_err(|error| damaged(&error))?;
-        let members = open(&database)?.members().map_err(|error| refused(&database, error))?;
+        let found = members_at(&snap, &segments(&log)?, &open(&database)?, &tail).map_err(unreadable)?;
         Ok(EtcdMember {
             dir: member_dir.dir.display().to_string(),
             database: database.display().to_string(),
             etcd_member_id: format!("{:x}", tail.owner.member_id),
-            etcd_members: members.len(),
+            etcd_members: found.members.iter().count(),
             term: last.term.0,
             database_index,
             last_index: last.index.0,
             torn: tail.torn,
             database_path: database,
-            voter_sets: membership::voter_sets(&members, &tail).map_err(|error| damaged(&error))?,
+            voter_sets: found.voter_sets.into_iter().map(|voters| voters.ids.into_iter().collect()).collect(),
             tail,
         })
     }
@@ -232,7 +233,7 @@ fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
     let mut reader = LogReader::after(index);
     let segments = segments(log)?;
     let mut progress = Progress::new("reading etcd's log", ProgressUnit::Bytes, 0);
-    for (n, (_, path)) in segments.iter().enumerate() {
+    for (n, path) in segments.iter().enumerate() {
         let file = File::open(path).map_err(|e| Failure::io("open", path, &e))?;
         let read = reader.segment(BufReader::new(&file), n + 1 == segments.len());
         read.map_err(|error| match error {
@@ -244,25 +245,24 @@ fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
     Ok((index, reader))
 }
 
-/// Lists the segments of a log in order, with their sequence numbers.
-fn segments(log: &Path) -> Outcome<Vec<(u64, PathBuf)>> {
-    let mut segments = Vec::new();
-    let log_name = log.display();
-    if log.exists() {
-        for entry in std::fs::read_dir(log).map_err(|e| Failure::io("list", log, &e))? {
-            let entry = entry.map_err(|e| Failure::io("list", log, &e))?;
-            segments.extend(entry.file_name().to_str().and_then(sequence_of).map(|n| (n, entry.path())));
-        }
-    }
-    segments.sort();
+/// Lists the segments of a log in order.
+fn segments(log: &Path) -> Outcome<Vec<PathBuf>> {
+    let segments = list_segments(&[log.to_path_buf()]).map_err(unreadable)?;
     if segments.is_empty() {
+        let log = log.display();
         return Err(Failure::Unable(format!(
-            "there is no log in {log_name}: say where it is with --from-wal-dir"
+            "there is no log in {log}: say where it is with --from-wal-dir"
         )));
     }
-    match segments.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {
-        Some(pair) => Err(Failure::Damage(format!("the segment after {} is missing", pair[0].1.display()))),
-        None => Ok(segments),
+    Ok(segments)
+}
+
+/// Leaves out the advice of a takeover, which does not apply to a copy of the files.
+fn unreadable(error: TakeoverError) -> Failure {
+    match error {
+        TakeoverError::Io { path, source } => Failure::io("read", &path, &source),
+        TakeoverError::Damaged { path, damage } => Failure::Damage(format!("{}: {damage}", path.display())),
+        other => Failure::Damage(other.to_string()),
     }
 }
 
