@@ -12,7 +12,7 @@
 //! Never     tests a power loss: the page cache survives a kill. `kill::power` does that.
 
 mod clocks;
-mod porcupine;
+pub mod porcupine;
 
 use std::time::Duration;
 

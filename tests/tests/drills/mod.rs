@@ -16,6 +16,8 @@ mod procedures;
 pub mod record;
 pub mod session;
 pub mod surroundings;
+mod takeover;
+mod takeover_load;
 mod tool;
 pub mod workload;
 pub mod world;

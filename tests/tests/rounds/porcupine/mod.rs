@@ -7,8 +7,8 @@
 //! Never     uses Cairn's own checker of histories.
 
 mod cluster;
-mod record;
-mod workload;
+pub mod record;
+pub mod workload;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ const CUTS: [Fault; 3] = [Fault::Cut, Fault::CutInbound, Fault::CutOutbound];
 const FURTHER_FAULTS: [Fault; 3] = [Fault::Kill, Fault::SlowLinks, Fault::Resets];
 
 /// Builds the program in `tests/porcupine`. `None` after counting a skip.
-fn checker() -> Option<&'static Path> {
+pub fn checker() -> Option<&'static Path> {
     static PROGRAM: OnceLock<Result<PathBuf, std::io::Error>> = OnceLock::new();
     let built = PROGRAM.get_or_init(|| {
         let program = tools::target().join("porcupine");
@@ -47,7 +47,7 @@ fn checker() -> Option<&'static Path> {
 }
 
 /// Fails unless Porcupine's result is the expected one. It then keeps the history.
-fn assert_result(checker: &Path, history: &History, expected: &str, name: &str) {
+pub fn assert_result(checker: &Path, history: &History, expected: &str, name: &str) {
     let file = tempfile::Builder::new().prefix("cairn-history-").suffix(".json").tempfile().expect("a file");
     fs::write(file.path(), history.to_json().to_string()).expect("the file is ours");
     let output = Command::new(checker).arg(file.path()).output().expect("it was built");

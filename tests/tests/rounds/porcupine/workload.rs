@@ -43,6 +43,9 @@ pub struct Workload {
     /// The highest revision in a response.
     pub revision: AtomicI64,
     pub is_done: AtomicBool,
+    /// Whether each transaction has a write. etcd answers an empty one as a serializable read (TXN-30), and 3.5.1
+    /// panics if a client cancels one that only reads.
+    pub writes_in_each_txn: bool,
     next_id: AtomicI64,
     leases: Mutex<Vec<i64>>,
 }
@@ -53,6 +56,7 @@ impl Workload {
             recorder: Recorder::new(),
             revision: AtomicI64::new(1),
             is_done: AtomicBool::new(false),
+            writes_in_each_txn: false,
             next_id: AtomicI64::new(1),
             leases: Mutex::default(),
         }
@@ -133,7 +137,13 @@ impl RequestGenerator<'_> {
     fn txn(&mut self) -> pb::TxnRequest {
         let compares = self.rng.random_range(0..=2);
         let compare = (0..compares).map(|_| self.compare()).collect();
-        pb::TxnRequest { compare, success: self.branch(), failure: self.branch() }
+        let mut txn = pb::TxnRequest { compare, success: self.branch(), failure: self.branch() };
+        let is_range = |step: &pb::RequestOp| matches!(step.request, Some(RequestRange(_)));
+        if self.workload.writes_in_each_txn && txn.success.iter().chain(&txn.failure).all(is_range) {
+            let key = self.key();
+            txn.success.push(op(self.put(key)));
+        }
+        txn
     }
 
     fn compare(&mut self) -> pb::Compare {
