@@ -1,0 +1,7 @@
+# SPDX-License-Identifier: Apache-2.0
+apiVersion: v2
+name: cairn
+description: A key-value store with the API of etcd, whose members look after themselves
+version: 0.3.0
+appVersion: 0.3.0
+kubeVersion: ">=1.26.0-0"

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+{{- if .Values.backup.target }}
+{{- $labels := include "cairn.labels" (list . "cairn-backup") }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-backup
+spec:
+  # Two copies do no harm, so a rolling update leaves no gap.
+  replicas: 1
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+    spec:
+      {{- include "cairn.pod" . | nindent 6 }}
+      containers:
+        - name: backup
+          {{- include "cairn.container" . | nindent 10 }}
+          {{- include "cairn.s3Env" . | nindent 10 }}
+          command:
+            - cairnctl
+            - backup
+            - {{ quote .Values.backup.target }}
+            - --continuous
+            - --listen-metrics=0.0.0.0:2381
+            - --endpoints={{ .Release.Name }}.{{ .Release.Namespace }}.svc:2379
+            - --cacert=/etc/cairn/root/ca.crt
+            - --cert=/etc/cairn/root/tls.crt
+            - --key=/etc/cairn/root/tls.key
+            {{- range .Values.backup.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          ports:
+            - { name: metrics, containerPort: 2381 }
+          resources:
+            # --buffer takes up to 256 MiB while the target is away.
+            requests: { cpu: 50m, memory: 384Mi }
+          volumeMounts:
+            - { name: root, mountPath: /etc/cairn/root, readOnly: true }
+            {{- include "cairn.s3Mount" . | nindent 12 }}
+      volumes:
+        - { name: root, secret: { secretName: {{ .Release.Name }}-root, defaultMode: 0440 } }
+        {{- include "cairn.s3Volume" . | nindent 8 }}
+{{- end }}

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+{{- if .Values.certManager.enabled }}
+{{- $name := .Release.Name }}
+{{- $members := printf "*.%s" (include "cairn.domain" .) }}
+{{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
+{{- $hosts := dict "server" (list $name $service $members "localhost") "peer" (list $members) "root" list }}
+{{- $issuer := .Values.certManager.issuerRef | default (dict "name" (printf "%s-ca" $name)) }}
+{{- range $kind, $names := $hosts }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-{{ $kind }}
+spec:
+  secretName: {{ $name }}-{{ $kind }}
+  commonName: {{ $kind }}
+  {{- with $names }}
+  dnsNames: {{ toJson . }}
+  {{- end }}
+  usages:
+    - digital signature
+    {{- if ne $kind "root" }}
+    - server auth
+    {{- end }}
+    {{- if ne $kind "server" }}
+    - client auth
+    {{- end }}
+  privateKey: { algorithm: ECDSA }
+  issuerRef: {{ toJson $issuer }}
+{{- end }}
+{{- if not .Values.certManager.issuerRef }}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: {{ $name }}-self-signed
+spec:
+  selfSigned: {}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-ca
+spec:
+  secretName: {{ $name }}-ca
+  commonName: {{ $name }}-ca
+  isCA: true
+  duration: 87600h
+  # The renewed authority keeps its key, so the members trust each other while they hold different copies of it.
+  privateKey: { algorithm: ECDSA, rotationPolicy: Never }
+  issuerRef: { name: {{ $name }}-self-signed }
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: {{ $name }}-ca
+spec:
+  ca: { secretName: {{ $name }}-ca }
+{{- end }}
+{{- end }}

@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: Apache-2.0
+{{- $name := .Release.Name }}
+{{- $domain := include "cairn.domain" . }}
+{{- $labels := include "cairn.labels" (list . "cairn") }}
+{{- $replicas := int .Values.replicas }}
+{{- if lt $replicas 1 }}
+{{- fail "replicas must be 1 or more" }}
+{{- end }}
+{{- /* Kubernetes stops the surplus pods before the members can remove them. The others must be a majority. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $before := int .spec.replicas }}
+{{- $down := sub $before (int (dig "status" "readyReplicas" 0 .)) }}
+{{- $fewest := add (div $before 2) 1 $down }}
+{{- if and (lt $replicas $before) (lt $replicas (int $fewest)) }}
+{{- fail (printf "%d replicas would cost the quorum: %d of the %d members are not ready, and a majority must go on running. Bring those back, or take smaller steps" $replicas $down $before) }}
+{{- end }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-members
+data:
+  # The running members read this again and again. So another number of replicas restarts no pod.
+  members: |
+    {{- range until $replicas }}
+    {{ $name }}-{{ . }}=https://{{ $name }}-{{ . }}.{{ $domain }}:2380
+    {{- end }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ $replicas }}
+  # The first member founds the cluster only when all others say that they have no data.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+    spec:
+      {{- include "cairn.pod" . | nindent 6 }}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {{ $labels }}
+      containers:
+        - name: cairn
+          {{- include "cairn.container" . | nindent 10 }}
+          env:
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+          command:
+            - cairn
+            - --name=$(POD)
+            - --data-dir=/var/lib/cairn/data
+            - --members-file=/etc/cairn/members/members
+            - --listen-client-urls=https://0.0.0.0:2379
+            - --listen-peer-urls=https://0.0.0.0:2380
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --advertise-client-urls=https://$(POD).{{ $domain }}:2379
+            - --initial-advertise-peer-urls=https://$(POD).{{ $domain }}:2380
+            - --client-cert-auth
+            - --trusted-ca-file=/etc/cairn/server/ca.crt
+            - --cert-file=/etc/cairn/server/tls.crt
+            - --key-file=/etc/cairn/server/tls.key
+            - --peer-client-cert-auth
+            - --peer-trusted-ca-file=/etc/cairn/peer/ca.crt
+            - --peer-cert-file=/etc/cairn/peer/tls.crt
+            - --peer-key-file=/etc/cairn/peer/tls.key
+            # DNS learns the new address of a pod late, so the name in the certificate identifies a member.
+            - --peer-cert-allowed-cn=peer
+            - --peer-skip-client-san-verification
+            # A learner that hangs must not keep another member from replacing itself.
+            - --max-learners=3
+            {{- if .Values.console }}
+            - --enable-console
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          ports:
+            - { name: client, containerPort: 2379 }
+            - { name: peer, containerPort: 2380 }
+            - { name: metrics, containerPort: 2381 }
+          resources: {{ toJson .Values.resources }}
+          startupProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 5
+            timeoutSeconds: 15
+            failureThreshold: 180
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 8
+          # A learner is not ready, so a rolling update and a drain wait until it votes.
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 15
+            failureThreshold: 3
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/cairn }
+            - { name: members, mountPath: /etc/cairn/members, readOnly: true }
+            - { name: server, mountPath: /etc/cairn/server, readOnly: true }
+            - { name: peer, mountPath: /etc/cairn/peer, readOnly: true }
+      volumes:
+        - { name: members, configMap: { name: {{ $name }}-members } }
+        - { name: server, secret: { secretName: {{ $name }}-server, defaultMode: 0440 } }
+        - { name: peer, secret: { secretName: {{ $name }}-peer, defaultMode: 0440 } }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        {{- include "cairn.claim" . | nindent 8 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ $labels }}

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+{{- /* A job fills the volume of the first member before any member starts. The others then join that one.
+       An init container would restore again after a lost volume, and so found a second cluster. */}}
+{{- if and .Values.restore.from .Release.IsInstall }}
+{{- $name := .Release.Name }}
+{{- range until (int .Values.replicas) }}
+{{- $claim := printf "data-%s-%d" $name . }}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+{{- fail (printf "a restore needs new volumes, and %s exists. Choose another name for the release, or delete that claim" $claim) }}
+{{- end }}
+{{- end }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-{{ $name }}-0
+  annotations:
+    helm.sh/hook: pre-install
+    helm.sh/hook-weight: "-1"
+    # By default Helm would first delete a claim of this name.
+    helm.sh/hook-delete-policy: hook-failed
+spec:
+  {{- include "cairn.claim" . | nindent 2 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-restore
+  annotations:
+    helm.sh/hook: pre-install
+spec:
+  backoffLimit: 2
+  template:
+    spec:
+      {{- include "cairn.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: restore
+          {{- include "cairn.container" . | nindent 10 }}
+          {{- include "cairn.s3Env" . | nindent 10 }}
+          command:
+            - cairnctl
+            - restore
+            - {{ quote .Values.restore.from }}
+            - --data-dir=/var/lib/cairn/data
+            - --name={{ $name }}-0
+            - --initial-advertise-peer-urls=https://{{ $name }}-0.{{ include "cairn.domain" . }}:2380
+            {{- range .Values.restore.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/cairn }
+            - { name: tmp, mountPath: /tmp }
+            {{- include "cairn.s3Mount" . | nindent 12 }}
+      volumes:
+        - { name: data, persistentVolumeClaim: { claimName: data-{{ $name }}-0 } }
+        - { name: tmp, emptyDir: {} }
+        {{- include "cairn.s3Volume" . | nindent 8 }}
+{{- end }}

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+
+# The number of members. Change it with `helm upgrade`: `kubectl scale` does not tell the members.
+replicas: 3
+
+image:
+  repository: localhost/cairn
+  # The default is the version of the chart.
+  tag: ""
+  pullSecrets: []
+
+storage:
+  size: 8Gi
+  # The default is the cluster's.
+  className: ""
+
+resources:
+  requests: { cpu: 100m, memory: 256Mi }
+nodeSelector: {}
+tolerations: []
+
+# Further flags of each member, such as --quota-backend-bytes=8589934592.
+extraArgs:
+  - --auto-compaction-retention=1h
+
+# Serves the web console at /console of the client port.
+console: false
+
+# The secrets RELEASE-server, RELEASE-peer and RELEASE-root each hold ca.crt, tls.crt and tls.key. The members read a
+# renewed certificate without a restart.
+certManager:
+  # Without cert-manager, make those secrets yourself. The common name in RELEASE-peer must be `peer`.
+  enabled: true
+  # The issuer, such as { name: mine, kind: ClusterIssuer }. The default is an authority of this release alone.
+  issuerRef: {}
+
+# Where backups go, and where a restore reads.
+s3:
+  # A secret with the variables that begin with AWS_.
+  secret: ""
+  # A secret whose ca.crt holds the authority of the endpoint. The image trusts no public one.
+  caSecret: ""
+
+backup:
+  # Saves every change to this place, such as s3://BUCKET/PREFIX.
+  target: ""
+  extraArgs: [--keep-for=7d, --keep=30]
+
+# Only `helm install` restores, and only into new volumes.
+restore:
+  # A backup, such as s3://BUCKET/PREFIX.
+  from: ""
+  # Further flags of `cairnctl restore`, such as --to=2027-01-31T09:00:00Z.
+  extraArgs: []
+
+# A PodMonitor and the alerts, for the Prometheus operator.
+monitors:
+  enabled: false
+  # The labels by which your Prometheus finds them.
+  labels: {}
