@@ -6,6 +6,7 @@
 
 use std::process::ExitCode;
 
+use xtask::dist::Source;
 use xtask::{Outcome, TaskError, dist, full, parts, root, rules, sabotage};
 
 const USAGE: &str = "\
@@ -14,7 +15,8 @@ cargo xtask test quick       licence, fmt, unit and lint: for between changes
 cargo xtask full [ROW]       the large numbers of tests/full.tsv, resumable; results in target/full/SCORECARD.md
 cargo xtask rules            each rule of tests/rules on keys, clusters, users and TLS with the tests that prove it
 cargo xtask sabotage [NAME]  each planted mistake in the tests that must catch it; fails if one is not caught
-cargo xtask dist             builds the programs; makes archive, Debian package and image in target/packages
+cargo xtask dist             builds the programs; makes archive, Debian package, images and chart in target/packages
+cargo xtask dist --tag TAG   the same for amd64 and arm64, if TAG is v and the version
 cargo xtask dist --from DIR  makes them from the programs in DIR, such as target/release";
 
 fn main() -> ExitCode {
@@ -25,8 +27,9 @@ fn main() -> ExitCode {
         ["test", part] => parts::run(Some(part)),
         ["full"] => full::run(None),
         ["full", row] => full::run(Some(row)),
-        ["dist"] => dist::run(None),
-        ["dist", "--from", dir] => dist::run(Some(dir.as_ref())),
+        ["dist"] => dist::run(Source::Host),
+        ["dist", "--tag", tag] => dist::run(Source::Tag(tag)),
+        ["dist", "--from", dir] => dist::run(Source::Built(dir.as_ref())),
         ["rules"] => print_rules(),
         ["sabotage"] => sabotage::run(None),
         ["sabotage", name] => sabotage::run(Some(name)),

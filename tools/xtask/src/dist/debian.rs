@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::{ARCH, LINKS, Release, VERSION, copy, link, name, output};
+use super::{Arch, LINKS, Release, VERSION, copy, link, output};
 use crate::runner::cargo;
 use crate::{Outcome, root};
 
@@ -45,11 +45,12 @@ impl Release {
         let dir = self.work.join(format!("debian-{revision}"));
         copy(&root().join("tools/dist/debian"), &dir)?;
         copy(&dir.join("package.toml"), &dir.join("Cargo.toml"))?;
-        link(&format!("../{}", name()), &dir.join("tree"))?;
+        link(&format!("../{}", self.name()), &dir.join("tree"))?;
         LINKS.iter().try_for_each(|name| link("../../../bin/cairnctl", &dir.join("links").join(name)))?;
-        let file = self.out.join(format!("cairn_{VERSION}-{revision}_{ARCH}.deb"));
+        let file = self.out.join(format!("cairn_{VERSION}-{revision}_{}.deb", self.arch.name()));
         let mut deb = Command::new(cargo_deb()?);
         deb.args(["--no-build", "--no-strip", "--compress-system", "--compress-type=gzip", "--fast"]);
+        deb.args((self.arch != Arch::HOST).then(|| format!("--target={}", self.arch.rust_target())));
         output(
             deb.current_dir(dir)
                 .arg(format!("--deb-version={VERSION}-{revision}"))

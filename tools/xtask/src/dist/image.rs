@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The container image, as a tar archive in the OCI layout.
+//! The container images, as tar archives in the OCI layout.
 //!
-//! Owns      its one layer: the programs, the libraries that they load, and a user.
+//! Owns      their one layer: the programs, the libraries that they load, and a user. One image has Cairn's name and
+//!           an ordinary user. The other stands in for etcd's, with its name, user, command and directories.
 //! Holds     the programs are where etcd's image has them, also under etcd's names.
 //! Never     adds a shell, or the authorities that the building machine trusts.
 
@@ -10,8 +11,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{ARCH, LINKS, Release, VERSION, bytes, copy, link, name, output, tar, with_parent, write};
-use crate::{Outcome, root};
+use super::{LINKS, Release, VERSION, bytes, copy, link, output, tar, with_parent, write};
+use crate::{Outcome, TaskError, root};
 
 const USER: u32 = 65532;
 const DATA: &str = "var/lib/cairn";
@@ -19,31 +20,56 @@ const DATA: &str = "var/lib/cairn";
 const LICENCES: [&str; 3] =
     ["usr/share/doc/libc6/copyright", "usr/share/doc/libgcc-s1/copyright", "usr/share/common-licenses"];
 
+/// What tells the two images apart.
+struct Flavour {
+    /// The name of the image, and of the program that it runs.
+    name: &'static str,
+    tag: String,
+    user: u32,
+    /// The user's directories. It begins in the last one.
+    dirs: &'static [&'static str],
+}
+
 impl Release {
     pub fn image(&self) -> Outcome<PathBuf> {
-        let layout = self.work.join("image");
-        let layer = blob(&layout, "layer.v1.tar", &self.layer()?)?;
+        self.pack(&Flavour { name: "cairn", tag: VERSION.to_owned(), user: USER, dirs: &[DATA] })
+    }
+
+    /// Tools take the tag for etcd's version, and compare it with the one that they would install.
+    pub fn etcd_image(&self) -> Outcome<PathBuf> {
+        let versions = output(self.command("cairn").arg("--version"))?;
+        let etcd = versions.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+        let etcd = etcd.ok_or_else(|| TaskError::failed("cairn --version", "it names no version of etcd"))?;
+        let tag = format!("{etcd}-cairn.{VERSION}");
+        self.pack(&Flavour { name: "etcd", tag, user: 0, dirs: &["var/etcd", "var/lib/etcd"] })
+    }
+
+    fn pack(&self, flavour: &Flavour) -> Outcome<PathBuf> {
+        let Flavour { name, tag: version, user, dirs } = flavour;
+        let layout = self.work.join(format!("image-{name}"));
+        let layer = blob(&layout, "layer.v1.tar", &self.layer(flavour)?)?;
         let document = |kind: &str, content: Value| {
             let file = self.work.join("document.json");
             write(&file, &content.to_string()).and_then(|()| blob(&layout, kind, &file))
         };
         let process = json!({
-            "User": format!("{USER}:{USER}"),
+            "User": format!("{user}:{user}"),
             "Env": ["PATH=/usr/local/bin"],
-            "Cmd": ["/usr/local/bin/cairn"],
-            "WorkingDir": format!("/{DATA}"),
+            "Cmd": [format!("/usr/local/bin/{name}")],
+            "WorkingDir": format!("/{}", dirs[dirs.len() - 1]),
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
         });
         let rootfs = json!({ "type": "layers", "diff_ids": [layer["digest"]] });
-        let config = json!({ "architecture": ARCH, "os": "linux", "config": process, "rootfs": rootfs });
+        let config =
+            json!({ "architecture": self.arch.name(), "os": "linux", "config": process, "rootfs": rootfs });
         let config = document("config.v1+json", config)?;
         let kind = "application/vnd.oci.image.manifest.v1+json";
         let manifest = json!({ "schemaVersion": 2, "mediaType": kind, "config": config, "layers": [layer] });
         let mut manifest = document("manifest.v1+json", manifest)?;
         // No registry has this name, so nobody can pull a stranger's image by it.
-        let tag = format!("localhost/cairn:{VERSION}");
+        let tag = format!("localhost/{name}:{version}");
         manifest["annotations"] =
-            json!({ "org.opencontainers.image.ref.name": VERSION, "io.containerd.image.name": tag });
+            json!({ "org.opencontainers.image.ref.name": version, "io.containerd.image.name": tag });
         write(
             &layout.join("index.json"),
             &json!({ "schemaVersion": 2, "manifests": [manifest] }).to_string(),
@@ -55,19 +81,18 @@ impl Release {
         tar(
             &layout,
             &["oci-layout", "index.json", "manifest.json", "blobs"],
-            self.out.join(format!("{}.oci.tar", name())),
+            self.out.join(format!("{name}-{version}-linux-{}.oci.tar", self.arch.name())),
         )
     }
 
-    fn layer(&self) -> Outcome<PathBuf> {
-        let top = self.work.join("layer");
+    fn layer(&self, flavour: &Flavour) -> Outcome<PathBuf> {
+        let top = self.work.join(format!("layer-{}", flavour.name));
         let system = Path::new("/");
         let bin = top.join("usr/local/bin");
         for program in ["cairn", "cairnctl", "engine"] {
             copy(&self.program(program), &bin.join(program))?;
-            let loaded = output(Command::new("ldd").arg(self.program(program)))?;
-            for library in loaded.split_whitespace().filter_map(|word| word.strip_prefix('/')) {
-                copy(&system.join(library), &top.join(library))?;
+            for (file, path) in self.arch.libraries(&self.program(program))? {
+                copy(&file, &top.join(path))?;
             }
         }
         link("cairn", &bin.join("etcd"))?;
@@ -79,7 +104,8 @@ impl Release {
         write(&top.join("etc/nsswitch.conf"), "hosts: files dns\n")?;
         with_parent(&top.join(DATA))?;
         let layer = tar(&top, &["."], self.work.join("layer.tar"))?;
-        for (dir, owner, mode) in [(DATA, USER, "700"), ("tmp", 0, "1777")] {
+        let own = flavour.dirs.iter().map(|dir| (*dir, flavour.user, "700"));
+        for (dir, owner, mode) in own.chain([("tmp", 0, "1777")]) {
             with_parent(&top.join(dir).join("file"))?;
             let rights = [format!("--owner={owner}"), format!("--group={owner}"), format!("--mode={mode}")];
             output(

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Command;
 
 use super::{Release, VERSION, copy, output, write};
 use crate::Outcome;
@@ -34,13 +33,13 @@ pub fn make(release: &Release, engine_docs: &Path) -> Outcome<()> {
             &engine_docs.join("completions").join(engine_script),
             &share.join(script_path.replace("NAME", "engine")),
         )?;
-        let script = output(Command::new(release.program("cairnctl")).args(["completion", shell]))?;
+        let script = output(release.command("cairnctl").args(["completion", shell]))?;
         write(&share.join(script_path.replace("NAME", "cairnctl")), &script)?;
     }
     for (name, purpose, commands) in DESCRIBED {
         let mut helps = Vec::new();
         for command in [""].iter().chain(commands) {
-            collect(&release.program(name), command, &mut helps)?;
+            collect(release, name, command, &mut helps)?;
         }
         write(&share.join(format!("man/man1/{name}.1")), &page(name, purpose, &helps))?;
         let script = share.join(SHELLS[0].1.replace("NAME", name));
@@ -52,14 +51,19 @@ pub fn make(release: &Release, engine_docs: &Path) -> Outcome<()> {
 }
 
 /// Adds a command with its help, and then each that this help lists.
-fn collect(program: &Path, command: &str, helps: &mut Vec<(String, String)>) -> Outcome<()> {
-    let help = output(Command::new(program).args(command.split_whitespace()).arg("--help"))?;
+fn collect(
+    release: &Release,
+    program: &str,
+    command: &str,
+    helps: &mut Vec<(String, String)>,
+) -> Outcome<()> {
+    let help = output(release.command(program).args(command.split_whitespace()).arg("--help"))?;
     helps.push((command.trim().to_owned(), help.clone()));
     let sections = help.split("\n\n").filter_map(|section| section.split_once(":\n"));
     let lists = sections.filter(|(heading, _)| *heading == "Commands" || heading.ends_with(" commands"));
     let names = lists.flat_map(|(_, list)| list.lines().filter_map(|line| line.split_whitespace().next()));
     for name in names.filter(|name| *name != "help") {
-        collect(program, &format!("{command} {name}"), helps)?;
+        collect(release, program, &format!("{command} {name}"), helps)?;
     }
     Ok(())
 }

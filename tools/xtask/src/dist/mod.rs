@@ -5,11 +5,13 @@
 //! Holds     the archive, the Debian package and the image have the same programs, byte for byte.
 //! Never     publishes anything, or needs root or a daemon.
 
+mod arch;
 mod debian;
 mod image;
 mod manuals;
 mod pgo;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -17,6 +19,7 @@ use std::process::{Command, Stdio};
 use crate::runner::{at, cargo};
 use crate::{Outcome, TaskError, root};
 
+pub use arch::Arch;
 pub(crate) use debian::cargo_deb_install;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -24,43 +27,77 @@ pub const PROGRAMS: [&str; 4] = ["cairn", "cairnctl", "engine", "cairn-bench"];
 const PACKAGES: [&str; 4] = ["cairn", "cairnctl", "cairn-engine-tool", "cairn-bench"];
 /// The other names of `cairnctl`.
 const LINKS: [&str; 2] = ["etcdctl", "etcdutl"];
-/// The processor, as Debian and OCI name it.
-const ARCH: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 const DAEMON_BYTES_MAX: u64 = 25_000_000;
 /// Keeps the builder's name and umask out of an archive.
 const TAR: [&str; 6] =
     ["--create", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=u+w,go-w,a+rX"];
 
-/// Makes all files, from a new build or from the programs in `from`. Returns false if a new daemon is too large.
-pub fn run(from: Option<&Path>) -> Outcome<bool> {
+/// Where the programs of a release come from.
+#[derive(Clone, Copy)]
+pub enum Source<'a> {
+    /// A new build for this machine's processor.
+    Host,
+    /// New builds for both processors, for a tag of the repository.
+    Tag(&'a str),
+    /// A directory that has them.
+    Built(&'a Path),
+}
+
+/// Makes all files. Returns false if a new daemon is too large.
+pub fn run(source: Source<'_>) -> Outcome<bool> {
+    if let Source::Tag(tag) = source
+        && tag.strip_prefix('v') != Some(VERSION)
+    {
+        return Err(TaskError::failed(
+            tag,
+            format!("the sources have the version {VERSION}: tag them v{VERSION}"),
+        ));
+    }
     debian::cargo_deb()?;
     let profdata = pgo::find_profdata()?;
-    let built = match from {
-        Some(dir) => PROGRAMS.map(|name| dir.join(name)),
-        None => build(profdata.as_deref())?,
+    let builds = match source {
+        Source::Built(dir) => vec![PROGRAMS.map(|name| dir.join(name))],
+        Source::Host => vec![build(profdata.as_deref())?],
+        // A missing cross compiler shows at once.
+        Source::Tag(_) => vec![build_for(Arch::OTHER)?, build(profdata.as_deref())?],
     };
-    let release = Release::stage(&built, &root().join("target/packages"))?;
-    let files = [release.archive()?, release.debug_archive()?, release.debian(1)?, release.image()?];
-    let sums = output(
-        Command::new("sha256sum")
-            .current_dir(&release.out)
-            .args(files.iter().filter_map(|file| file.file_name())),
-    )?;
-    write(&release.out.join("SHA256SUMS"), &sums)?;
+    let out = root().join("target/packages");
+    if out.exists() {
+        fs::remove_dir_all(&out).map_err(|e| at(&out, &e))?;
+    }
+    let mut files = BTreeSet::new();
+    let mut daemon_bytes = 0;
+    for built in &builds {
+        let release = Release::stage(built, &out)?;
+        files.extend([release.archive()?, release.debug_archive()?, release.debian(1)?]);
+        files.extend([release.image()?, release.etcd_image()?, release.chart()?]);
+        daemon_bytes = daemon_bytes.max(bytes(&release.program("cairn"))?);
+    }
+    let names = files.iter().filter_map(|file| file.file_name());
+    write(&out.join("SHA256SUMS"), &output(Command::new("sha256sum").current_dir(&out).args(names))?)?;
     for file in &files {
         println!("{:6.1} MB  {}", bytes(file)? as f64 / 1e6, file.display());
     }
-    let daemon = bytes(&release.program("cairn"))?;
     println!(
         "{:6.1} MB  the daemon; a release must stay under {} MB",
-        daemon as f64 / 1e6,
+        daemon_bytes as f64 / 1e6,
         DAEMON_BYTES_MAX / 1_000_000
     );
-    if from.is_none() && profdata.is_none() {
+    let is_new = !matches!(source, Source::Built(_));
+    if is_new && profdata.is_none() {
         println!("The daemon was built without a profile, so it needs more CPU time.");
         println!("For a release, run `rustup component add llvm-tools`, or set LLVM_PROFDATA.");
     }
-    Ok(from.is_some() || daemon < DAEMON_BYTES_MAX)
+    Ok(!is_new || daemon_bytes < DAEMON_BYTES_MAX)
+}
+
+/// Builds the [`PROGRAMS`] for the other processor. They get no profile, because one from qemu would mislead.
+pub fn build_for(arch: Arch) -> Outcome<[PathBuf; 4]> {
+    let target = arch.rust_target();
+    let linker = format!("--config=target.{target}.linker='{}'", arch.tool("gcc"));
+    let mut build = cargo(&root(), &["build", "--locked", "--profile=dist", "--target-dir=target", &linker]);
+    output(build.arg(format!("--target={target}")).args(PACKAGES.map(|name| format!("--package={name}"))))?;
+    Ok(PROGRAMS.map(|name| root().join("target").join(&target).join("dist").join(name)))
 }
 
 /// Builds the [`PROGRAMS`]. With `llvm-profdata`, a profile guides the build of the daemon.
@@ -79,18 +116,15 @@ fn build(profdata: Option<&Path>) -> Outcome<[PathBuf; 4]> {
 
 /// The staged files of a release. Dropping it removes them, and leaves what was made from them.
 pub struct Release {
+    arch: Arch,
     out: PathBuf,
     work: PathBuf,
     /// Has `bin` and `share`, like `/usr/local`.
     tree: PathBuf,
 }
 
-fn name() -> String {
-    format!("cairn-{VERSION}-linux-{ARCH}")
-}
-
 impl Release {
-    /// Takes the built [`PROGRAMS`]. It empties the absolute directory `out`, and works there.
+    /// Takes the built [`PROGRAMS`]. It works in the absolute directory `out`.
     pub fn stage(built: &[PathBuf; 4], out: &Path) -> Outcome<Release> {
         if let Some(missing) = built.iter().find(|file| !file.is_file()) {
             return Err(TaskError::Missing(format!(
@@ -99,17 +133,21 @@ impl Release {
                 PACKAGES.join(", ")
             )));
         }
-        if out.exists() {
-            fs::remove_dir_all(out).map_err(|e| at(out, &e))?;
-        }
+        let arch = Arch::of_program(&built[0])?;
+        let name = format!("cairn-{VERSION}-linux-{}", arch.name());
         let work = out.join("work");
-        let release = Release { out: out.to_owned(), tree: work.join(name()), work };
+        let release = Release { arch, out: out.to_owned(), tree: work.join(&name), work };
         for (program, file) in PROGRAMS.iter().zip(built) {
-            let debug = release.work.join(format!("debug/{}/bin/{program}.debug", name()));
-            output(Command::new("objcopy").arg("--only-keep-debug").arg(file).arg(with_parent(&debug)?))?;
+            let debug = release.work.join(format!("debug/{name}/bin/{program}.debug"));
+            output(
+                Command::new(arch.tool("objcopy"))
+                    .arg("--only-keep-debug")
+                    .arg(file)
+                    .arg(with_parent(&debug)?),
+            )?;
             let strip = ["--strip-all", "--add-gnu-debuglink"];
             output(
-                Command::new("objcopy")
+                Command::new(arch.tool("objcopy"))
                     .args(strip)
                     .args([&debug, file])
                     .arg(with_parent(&release.program(program))?),
@@ -120,19 +158,36 @@ impl Release {
         for page in ["README.md", "CHANGELOG.md", "COMPATIBILITY.md", "SECURITY.md", "LICENSE", "docs"] {
             copy(&root().join(page), &release.tree.join("share/doc/cairn").join(page))?;
         }
-        for folder in ["kubernetes", "monitoring"] {
+        for folder in ["helm", "kubernetes", "monitoring"] {
             copy(&root().join("tools/dist").join(folder), &release.tree.join("share/cairn").join(folder))?;
         }
         Ok(release)
     }
 
     pub fn archive(&self) -> Outcome<PathBuf> {
-        tar(&self.work, &[&name()], self.out.join(format!("{}.tar.gz", name())))
+        tar(&self.work, &[&self.name()], self.out.join(format!("{}.tar.gz", self.name())))
     }
 
     /// Unpacked over the archive, it puts the debug information of each program where debuggers look for it.
     pub fn debug_archive(&self) -> Outcome<PathBuf> {
-        tar(&self.work.join("debug"), &[&name()], self.out.join(format!("{}-debug.tar.gz", name())))
+        tar(&self.work.join("debug"), &[&self.name()], self.out.join(format!("{}-debug.tar.gz", self.name())))
+    }
+
+    /// Packs the Helm chart as `helm install` takes it. It is the same for every processor.
+    pub fn chart(&self) -> Outcome<PathBuf> {
+        tar(
+            &self.tree.join("share/cairn/helm"),
+            &["cairn"],
+            self.out.join(format!("cairn-chart-{VERSION}.tar.gz")),
+        )
+    }
+
+    fn name(&self) -> String {
+        self.tree.file_name().unwrap_or_default().display().to_string()
+    }
+
+    fn command(&self, program: &str) -> Command {
+        self.arch.command(&self.program(program))
     }
 
     fn program(&self, name: &str) -> PathBuf {
