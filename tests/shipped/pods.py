@@ -2,20 +2,22 @@
 """Runs pods on the image, as far as the tests need a kubelet.
 
 Owns      the unpacked image, the volumes, and a loopback address for each pod.
-Holds     umoci unpacks the image and checks its hashes. A pod sees only the image, read-only, and its volumes.
+Holds     umoci unpacks the image and checks its hashes. A pod sees only the image and its volumes.
 Never     gives a pod a network of its own: its address stands in for 0.0.0.0.
 """
 
 import base64
 import json
+import os
 import re
 import shlex
 import subprocess
 from pathlib import Path
+from signal import SIGTERM
 from typing import Any
 
 import yaml
-from support import ROOT, get, sh, start, until
+from support import PATIENCE_S, ROOT, get, sh, start, until
 
 MANIFESTS = ROOT / "tools/dist/kubernetes"
 MEMBERS = {f"cairn-{n}": f"127.0.1.{n + 1}" for n in range(3)}
@@ -26,35 +28,62 @@ def manifests(name: str) -> list[Any]:
     return list(yaml.safe_load_all(text))
 
 
+def address_of(pod: str) -> str:
+    """Returns the address of a pod. That of a StatefulSet follows from its number."""
+    number = pod.rpartition("-")[2]
+    return f"127.0.1.{int(number) + 1}" if number.isdigit() else "127.0.2.1"
+
+
+def send(pod: "subprocess.Popen[bytes]", signal: int) -> None:
+    """Sends a signal to the program of a pod, which is the child of `unshare`."""
+    os.kill(int(sh(f"pgrep -P {pod.pid}")), signal)
+
+
+def end(pod: "subprocess.Popen[bytes]", signal: int = SIGTERM) -> None:
+    if pod.poll() is None:
+        send(pod, signal)
+    pod.wait(PATIENCE_S)
+
+
 class Image:
     def __init__(self, archive: str) -> None:
         sh(f"mkdir layout; tar -xf {archive} -C layout")
         self.name = json.loads(Path("layout/manifest.json").read_text())[0]["RepoTags"][0]
         sh(f"umoci unpack --image layout:{self.name.split(':')[1]} image; ln -s $PWD/image/rootfs/usr/local/bin/* bin")
         self.user = json.loads(Path("image/config.json").read_text())["process"]["user"]["uid"]
-        assert self.user != 0
-        hosts = "".join(f"{address} {pod}.cairn-peers.test.svc\n" for pod, address in MEMBERS.items())
+        self.resolve({f"{pod}.cairn-peers.test.svc": address for pod, address in MEMBERS.items()})
+
+    def resolve(self, names: dict[str, str]) -> None:
+        hosts = "".join(f"{address} {name}\n" for name, address in names.items())
         Path("image/rootfs/etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
 
     def run(self, pod: str, spec: Any, volumes: dict[str, str], user: int) -> "subprocess.Popen[bytes]":
+        """Runs a pod of Cairn's own manifests, which all give up root and the right to write into the image."""
         [container] = spec["containers"]
-        assert container["image"] == self.name and container["securityContext"]["readOnlyRootFilesystem"]
+        assert self.user != 0 and container["securityContext"]["readOnlyRootFilesystem"]
+        return self.run_any(pod, container, volumes, user)
+
+    def run_any(self, pod: str, container: Any, volumes: dict[str, str], user: int) -> "subprocess.Popen[bytes]":
+        assert container["image"] == self.name
         values = {"metadata.name": pod, "metadata.namespace": "test"}
-        address = MEMBERS.get(pod, "127.0.2.1")
+        address = address_of(pod)
 
         def filled(text: str) -> str:
             return re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], text).replace("0.0.0.0", address)
 
         for each in container.get("env", []):
             values[each["name"]] = filled(each.get("value", "")) or values[each["valueFrom"]["fieldRef"]["fieldPath"]]
-        sh(f"mkdir -p {pod} image/rootfs/proc; mount --bind -o ro image/rootfs {pod}")
+        is_read_only = container.get("securityContext", {}).get("readOnlyRootFilesystem")
+        sh(f"mkdir -p {pod} image/rootfs/proc; mount --bind -o {'ro' if is_read_only else 'rw'} image/rootfs {pod}")
+        sh(f"mkdir -p image/rootfs/dev; touch image/rootfs/dev/urandom; mount --bind /dev/urandom {pod}/dev/urandom")
         for mount in container["volumeMounts"]:
             source, place = volumes[mount["name"]], mount["mountPath"]
             sh(f"mkdir -p {source} image/rootfs{place}; chown -R {user} {source}")
             sh(f"mount --bind -o {'ro' if mount.get('readOnly') else 'rw'} {source} {pod}{place}")
         apart = f"--pid --fork --mount-proc --root={pod} --setuid={user} --setgid={user}"
-        command = shlex.join(map(filled, container["command"]))
-        return start(f"env -i PATH=/usr/local/bin /usr/bin/unshare {apart} {command}", pod)
+        command = shlex.join(map(filled, container["command"] + container.get("args", [])))
+        variables = shlex.join(f"{name}={value}" for name, value in values.items() if "." not in name)
+        return start(f"env -i PATH=/usr/local/bin {variables} /usr/bin/unshare {apart} {command}", pod)
 
     def run_cluster(self) -> None:
         """Runs the StatefulSet with the secret that its script makes."""

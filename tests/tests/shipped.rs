@@ -125,13 +125,19 @@ fn debian() -> Option<PathBuf> {
 }
 
 fn kubernetes() -> PathBuf {
-    installed("KUBERNETES_DIR", "kubernetes", |home| {
+    let given = std::env::var_os("KUBERNETES_DIR").map(PathBuf::from);
+    given.unwrap_or_else(|| from_conda("kubernetes-server=1.34", "kubernetes"))
+}
+
+/// Returns the directory with the programs of a package of conda-forge.
+fn from_conda(package: &str, name: &str) -> PathBuf {
+    let home = tools::target().join(name);
+    if !home.join("bin").exists() {
         must(
-            Command::new("micromamba")
-                .args(["create", "-qy", "-c", "conda-forge", "kubernetes-server=1.34", "-p"])
-                .arg(home),
+            Command::new("micromamba").args(["create", "-qy", "-c", "conda-forge", package, "-p"]).arg(&home),
         );
-    })
+    }
+    home.join("bin")
 }
 
 #[test]
@@ -307,6 +313,60 @@ fn kubernetes_accepts_the_manifests() {
     let dir = tempdir().expect("a directory");
     let image = tools::release(dir.path()).image().expect("the image is made");
     check("kubernetes.py", &[&image, &kubernetes()]);
+}
+
+#[test]
+fn the_pods_of_other_tools_start_with_only_the_image_changed() {
+    let Some(etcd) = runs_in_full().then(tools::etcd).flatten() else { return };
+    let dir = tempdir().expect("a directory");
+    let mut arguments = vec![tools::release(dir.path()).etcd_image().expect("the image is made"), etcd.etcd];
+    arguments.extend(["1.31", "1.32", "1.33", "1.34"].map(|version| {
+        from_conda(&format!("kubernetes-node={version}"), &format!("kubeadm-{version}")).join("kubeadm")
+    }));
+    check("foreign_pods.py", &Vec::from_iter(arguments.iter().map(PathBuf::as_path)));
+}
+
+#[test]
+fn the_members_of_the_chart_look_after_themselves() {
+    if !runs_in_full() {
+        return;
+    }
+    let dir = tempdir().expect("a directory");
+    let release = tools::release(dir.path());
+    let [image, chart] = [release.image(), release.chart()].map(|made| made.expect("the file is made"));
+    check(
+        "chart.py",
+        &[&image, &chart, &from_conda("kubernetes-helm=4", "helm").join("helm"), &kubernetes()],
+    );
+}
+
+#[test]
+fn an_api_server_outlives_the_takeover_of_its_cluster() {
+    let Some((old, new)) = runs_in_full().then(|| tools::etcd().zip(tools::etcd_3_7())).flatten() else {
+        return;
+    };
+    for etcd in [&old.etcd, &new] {
+        check("taking_over.py", &[&tools::cairn(), &tools::cairnctl(), etcd, &kubernetes()]);
+    }
+}
+
+/// `CAIRN_ARM_DIR` names a finished build. `CAIRN_RELEASED_STORES` names further samples of released builds.
+#[test]
+fn the_arm_build_works_under_qemu_and_beside_amd64() {
+    if !runs_in_full()
+        || !has_packages("type qemu-aarch64 aarch64-linux-gnu-gcc", "qemu-user and gcc-aarch64-linux-gnu")
+    {
+        return;
+    }
+    let built = match std::env::var_os("CAIRN_ARM_DIR") {
+        Some(dir) => xtask::dist::PROGRAMS.map(|name| Path::new(&dir).join(name)),
+        None => xtask::dist::build_for(xtask::dist::Arch::Arm64).expect("it builds"),
+    };
+    let dir = tempdir().expect("a directory");
+    let release = xtask::dist::Release::stage(&built, dir.path()).expect("the release is staged");
+    let mut arguments = vec![release.image().expect("the image is made"), tools::cairn(), tools::cairnctl()];
+    arguments.extend(std::env::var_os("CAIRN_RELEASED_STORES").map(PathBuf::from));
+    check("arm.py", &Vec::from_iter(arguments.iter().map(PathBuf::as_path)));
 }
 
 #[test]
