@@ -10,8 +10,6 @@ mod ledger;
 mod site;
 mod writers;
 
-use std::process::Command;
-
 use cairn_tests::scale::{count, in_lanes, is_full, score, seed};
 use cairn_tests::volume::FileSystem;
 use rand::SeedableRng as _;
@@ -107,23 +105,19 @@ fn no_loss_of_power_loses_an_acknowledged_write_or_gives_a_revision_twice() {
 fn a_member_without_syncs_fails_the_same_test_on_each_file_system() {
     /// A file system may commit by itself just before a loss.
     const LOSSES_MAX: usize = 10;
-    let dir = tempfile::tempdir().expect("a directory");
-    let library = dir.path().join("no_syncs.so");
-    let source = xtask::root().join("tests/tests/kill/power/no_syncs.c");
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
-    assert!(built.expect("the build needs a C compiler too").success());
-
     let seed = seed();
     in_lanes(LANES, FileSystem::ALL.len(), async |number| {
         let file_system = FileSystem::ALL[number];
         let Some(mut site) = Site::new(file_system, 1, ChaCha8Rng::seed_from_u64(seed)) else { return };
         // The files are made with syncs, so the member has a log that it only overwrites.
         site.lose_power(Moment::Writes).await.expect("the member syncs");
-        site.preload(&library);
+        site.skip_syncs();
         for _ in 0..LOSSES_MAX {
             match site.lose_power(Moment::Writes).await {
                 Ok(()) => {}
-                Err(Violation::NoStart(log)) if log.contains("SIGABRT") => panic!("no filter: {log}"),
+                Err(Violation::NoStart(log)) if log.contains("Usage:") => {
+                    panic!("the flag is refused: {log}")
+                }
                 Err(violation) => return println!("without syncs on {file_system}: {violation}"),
             }
         }

@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::ops::Range;
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -90,10 +89,10 @@ impl Site {
         Some(Site { members, volumes, ledger: Ledger::default(), is_founded: false, rng, writes_checked: 0 })
     }
 
-    /// Loads a library into the members, from their next start on.
-    pub fn preload(&mut self, library: &Path) {
+    /// Makes the members skip their syncs, from their next start on.
+    pub fn skip_syncs(&mut self) {
         for member in &mut self.members {
-            member.set_env("LD_PRELOAD", library.to_str());
+            member.give(["--unsafe-no-fsync".to_owned()]);
         }
     }
 
