@@ -26,6 +26,8 @@ use tracing::debug;
 
 /// A program that has listed the directory and then does nothing for this long makes no copy, as `ls` and `du` do.
 const QUIET: Duration = Duration::from_millis(500);
+/// A file that is open for longer than it takes at this rate is not being copied. The member keeps its own files open.
+const COPY_BYTES_PER_S_MIN: u64 = 16 << 20;
 /// The longest time that one copy holds up checkpoints.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 /// The longest wait before a segment loses its name, for a copy that has begun during the release of the log.
@@ -42,10 +44,12 @@ struct DirWatcher {
     inotify: OwnedFd,
     /// The directories, by the numbers of their watches.
     dirs: BTreeMap<i32, PathBuf>,
+    /// A copy begins by listing this one. The member itself lists only that of its log.
+    top: PathBuf,
     files: BTreeSet<PathBuf>,
-    /// The files that a program has listed and not yet read, and the one that it has open.
+    /// The files that a program has listed and not yet read, and those of them that are open.
     unread: BTreeSet<PathBuf>,
-    reading: Option<PathBuf>,
+    open: BTreeSet<PathBuf>,
     listed_at: Instant,
     advanced_at: Instant,
     /// Old names of renamed files, which the copy still expects.
@@ -53,6 +57,7 @@ struct DirWatcher {
 }
 
 impl CopyDetector {
+    /// Watches the directory `member`, and that of the log.
     pub fn new(dirs: [&PathBuf; 2]) -> CopyDetector {
         let watcher = DirWatcher::new(dirs);
         let watcher =
@@ -86,7 +91,7 @@ impl CopyDetector {
 impl DirWatcher {
     fn new(watched: [&PathBuf; 2]) -> io::Result<DirWatcher> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let reads = WatchFlags::ACCESS | WatchFlags::OPEN | WatchFlags::CLOSE_NOWRITE;
+        let reads = WatchFlags::ACCESS | WatchFlags::OPEN | WatchFlags::CLOSE;
         let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
         let mut dirs = BTreeMap::new();
         for dir in watched {
@@ -95,9 +100,10 @@ impl DirWatcher {
         let mut watcher = DirWatcher {
             inotify,
             dirs,
+            top: watched[0].clone(),
             files: BTreeSet::new(),
             unread: BTreeSet::new(),
-            reading: None,
+            open: BTreeSet::new(),
             listed_at: Instant::now(),
             advanced_at: Instant::now(),
             kept_names: Vec::new(),
@@ -130,13 +136,13 @@ impl DirWatcher {
         if !is_complete {
             self.list_files();
         }
-        let is_quiet = self.reading.is_none() && self.advanced_at.elapsed() > QUIET;
+        let open_bytes: u64 = self.open.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
+        let copy_time = Duration::from_secs(open_bytes / COPY_BYTES_PER_S_MIN);
+        let is_quiet = self.advanced_at.elapsed() > QUIET + copy_time;
         if is_quiet || self.listed_at.elapsed() > HOLD_MAX {
             self.unread.clear();
         }
-        if self.unread.is_empty() {
-            self.reading = None;
-        }
+        self.open.retain(|file| self.unread.contains(file));
         !self.unread.is_empty()
     }
 
@@ -168,15 +174,20 @@ impl DirWatcher {
             self.files.remove(&path);
             self.unread.remove(&path);
         } else if flags.contains(ReadFlags::OPEN) && self.unread.contains(&path) {
-            self.reading = Some(path);
+            self.open.insert(path);
+        } else if flags.contains(ReadFlags::CLOSE_WRITE) {
+            self.open.remove(&path);
         } else if flags.contains(ReadFlags::CLOSE_NOWRITE) && self.unread.remove(&path) {
-            self.reading = None;
+            self.open.remove(&path);
             self.advanced_at = now;
         }
     }
 
     fn note_listing(&mut self, dir: &Path, now: Instant) {
         if self.unread.is_empty() {
+            if dir != self.top {
+                return;
+            }
             self.listed_at = now;
         }
         self.advanced_at = now;
@@ -229,4 +240,42 @@ impl Vfs for CopiedVfs {
     }
 
     forward_vfs!(inner);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn watched_member() -> (tempfile::TempDir, [PathBuf; 2], CopyDetector) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [member, wal] = [dir.path().to_path_buf(), dir.path().join("wal")];
+        fs::create_dir(&wal).expect("ours");
+        fs::write(wal.join("1.wal"), "entries").expect("ours");
+        let detector = CopyDetector::new([&member, &wal]);
+        (dir, [member, wal], detector)
+    }
+
+    fn list(dir: &Path) {
+        assert!(fs::read_dir(dir).expect("ours").count() > 0);
+    }
+
+    #[test]
+    fn a_copy_lasts_from_the_listing_of_the_member_until_each_file_is_read() {
+        let (_dir, [member, wal], detector) = watched_member();
+        list(&wal);
+        assert!(detector.wait(|| false), "the member lists its log for `doctor`");
+        list(&member);
+        assert!(!detector.wait(|| false));
+        fs::read(wal.join("1.wal")).expect("ours");
+        assert!(detector.wait(|| false));
+    }
+
+    #[test]
+    fn a_file_that_stays_open_after_a_listing_is_no_copy() {
+        let (_dir, [member, wal], detector) = watched_member();
+        list(&member);
+        let _kept = fs::File::open(wal.join("1.wal")).expect("ours");
+        let began = Instant::now();
+        assert!(detector.wait(|| began.elapsed() < HOLD_MAX / 2));
+    }
 }
