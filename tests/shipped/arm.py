@@ -74,14 +74,15 @@ def open_released(samples: Path) -> None:
             processes.append(start(f"cairn --name={name} --data-dir={folder}/{name} {urls}", folder))
         for port in ports:
             until(folder, lambda: get(f"http://127.0.0.1:{port}/readyz"))  # noqa: B023
-            client = f"{CAIRNCTL} --endpoints=127.0.0.1:{port} --user=root:PASSWORD --command-timeout=60s -w json"
-            for fact, wanted in facts.items():
-                if fact.startswith("hash at "):
-                    [found] = json.loads(sh(f"{client} endpoint hashkv --rev={fact.split()[-1]}"))
-                    assert found["HashKV"]["hash"] == wanted, (folder, fact, found)
-                    assert found["HashKV"]["header"]["revision"] == facts["revision"]
         for process in processes:
             stop(process)
+        # The samples have authentication on, so the tool reads what the members have left.
+        hashes = {fact.split()[-1]: wanted for fact, wanted in facts.items() if fact.startswith("hash at ")}
+        assert str(facts["revision"]) in hashes
+        for name, _, _ in facts["members"]:
+            for revision, wanted in hashes.items():
+                found = json.loads(sh(f"cairnctl hashkv {folder}/{name} --rev={revision} -w json"))
+                assert found["hash"] == wanted, (folder, name, revision, found)
     print(f"the stores of {samples.name} have their hashes")
 
 
