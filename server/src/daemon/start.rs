@@ -290,8 +290,7 @@ async fn repair(
 fn convert_if_restored(config: &Config) -> Result<(), StartAbort> {
     let dirs = data_dirs(config);
     dirs.recover()?;
-    let begins =
-        || info!("kept-as" = %dirs.kept().display(), "converting a data directory that etcdutl restored");
+    let begins = || info!("kept-as" = %dirs.etcd_member().display(), "converting a data directory that etcdutl restored");
     Ok(cairn_takeover::convert_if_restored(&dirs, seed(), begins)?)
 }
 

@@ -31,8 +31,8 @@ use tracing::{info, warn};
 
 /// After the decision a member waits this long for its store before it becomes a witness: if its copy was ready, and if
 /// it was not.
-const READY_PATIENCE: Duration = Duration::from_secs(10);
-const COPYING_PATIENCE: Duration = Duration::from_millis(200);
+const READY_WAIT_MAX: Duration = Duration::from_secs(10);
+const COPYING_WAIT_MAX: Duration = Duration::from_millis(200);
 /// The time for a witness to stop, and then to let go of its directory.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -47,7 +47,7 @@ impl From<TakeoverError> for StartAbort {
     fn from(error: TakeoverError) -> StartAbort {
         let status = match error {
             TakeoverError::InUse(_) => ExitStatus::DataInUse,
-            TakeoverError::NoRoom { .. } => ExitStatus::DiskFull,
+            TakeoverError::NoSpace { .. } => ExitStatus::DiskFull,
             TakeoverError::Io { .. } => ExitStatus::DataUnreadable,
             _ => ExitStatus::DataForeign,
         };
@@ -109,10 +109,10 @@ async fn take_over(api: &ApiState, takeover: &Arc<Takeover>, setup: MemberSetup)
         if takeover.origin().is_none() {
             return Err(built.and_then(Result::err).expect("no store is finished without an origin").into());
         }
-        let patience = if takeover.stage() == Stage::Ready { READY_PATIENCE } else { COPYING_PATIENCE };
+        let wait_max = if takeover.stage() == Stage::Ready { READY_WAIT_MAX } else { COPYING_WAIT_MAX };
         let campaigns = takeover.campaigns_first();
         if built.is_none() {
-            built = timeout(patience, &mut building).await.ok();
+            built = timeout(wait_max, &mut building).await.ok();
         }
         match built {
             Some(Ok(store)) => {

@@ -29,7 +29,7 @@ use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::{
     DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
     agreement::{LogSummary, Origin},
-    check_room,
+    check_space,
 };
 use forward::Forwarder;
 use parking_lot::Mutex;
@@ -202,7 +202,7 @@ impl Takeover {
         let member_id = self.member_id;
         in_thread(move || dirs.install(member_id, &origin, store, fastrand::u64(..))).await?;
         self.update(|record| record.is_installed = true).await?;
-        info!("kept-as" = %self.dirs.kept().display(), "took the data directory over from etcd");
+        info!("kept-as" = %self.dirs.etcd_member().display(), "took the data directory over from etcd");
         Ok(())
     }
 
@@ -242,7 +242,7 @@ fn open_for_conversion(
         return Err(TakeoverError::V2Keys);
     }
     dirs.remove_copy()?;
-    check_room(&dirs.data, &files.database, &dirs.options)?;
+    check_space(&dirs.data, &files.database, &dirs.options)?;
     Ok(files)
 }
 

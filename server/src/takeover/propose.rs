@@ -49,8 +49,8 @@ impl Takeover {
                 let is_own = own.acceptor.promised.member_id == self.member_id;
                 promised = (own.acceptor.promised, (!is_own).then(Instant::now));
             }
-            let patience = PROPOSER_ELECTIONS * Duration::from_millis(self.config.election_ms);
-            let gives_way = promised.1.is_some_and(|since| since.elapsed() < patience);
+            let wait_max = PROPOSER_ELECTIONS * Duration::from_millis(self.config.election_ms);
+            let gives_way = promised.1.is_some_and(|since| since.elapsed() < wait_max);
             let logs = [&own].into_iter().chain(&others).filter_map(|report| report.log.as_ref());
             if newest_of_quorum(logs).is_some() && !gives_way {
                 self.try_ballot().await?;
@@ -115,11 +115,11 @@ impl Takeover {
         })
     }
 
-    /// Has this member and the swapped ones take a step, until `judge` finds enough in their reports.
+    /// Has this member and the swapped ones take a step, until `evaluate` finds enough in their reports.
     async fn run_round<T>(
         &self,
         step: Option<Step>,
-        judge: impl Fn(&[Report]) -> Option<T>,
+        evaluate: impl Fn(&[Report]) -> Option<T>,
     ) -> Result<RoundEnd<T>> {
         let timeout = self.config.peer_timeouts().silence();
         let urls = self.swapped_urls();
@@ -130,7 +130,7 @@ impl Takeover {
             if let Some(origin) = reports.iter().find_map(|report| report.origin.clone()) {
                 return Ok(RoundEnd::Decided(origin));
             }
-            if let Some(result) = judge(&reports) {
+            if let Some(result) = evaluate(&reports) {
                 return Ok(RoundEnd::Quorum(result));
             }
             match calls.next().await {

@@ -176,7 +176,7 @@ impl Takeover {
         }
         *self.files.lock() = None;
         if !was_finished {
-            info!("etcd-files" = %self.dirs.kept().display(), "takeover from etcd is complete: its files may be removed");
+            info!("etcd-files" = %self.dirs.etcd_member().display(), "takeover from etcd is complete: its files may be removed");
         }
     }
 }

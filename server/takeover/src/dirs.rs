@@ -67,7 +67,7 @@ impl DataDirs {
     }
 
     /// etcd's directory `member`, after the swap.
-    pub fn kept(&self) -> PathBuf {
+    pub fn etcd_member(&self) -> PathBuf {
         self.data.join("member.etcd")
     }
 
@@ -86,7 +86,7 @@ impl DataDirs {
     }
 
     /// With `--wal-dir`: where etcd's log is after the swap, and where its segments gather on the way.
-    fn kept_log(&self) -> Option<[PathBuf; 2]> {
+    fn etcd_log_dirs(&self) -> Option<[PathBuf; 2]> {
         self.wal.as_ref().map(|wal| [wal.join("wal.etcd"), wal.join("wal.etcd.partial")])
     }
 
@@ -105,7 +105,7 @@ impl DataDirs {
     /// If the disk fails.
     pub fn recover(&self) -> Result<()> {
         // The new files were whole and synced before `member` got its other name.
-        if !self.member().exists() && self.kept().exists() && self.staging().exists() {
+        if !self.member().exists() && self.etcd_member().exists() && self.staging().exists() {
             rename(&self.staging(), &self.member())?;
         }
         Ok(())
@@ -122,7 +122,7 @@ impl DataDirs {
     /// # Errors
     /// [`TakeoverError::InTheWay`].
     pub fn check_names_are_free(&self) -> Result<()> {
-        let mut names = [self.kept()].into_iter().chain(self.kept_log().into_iter().flatten());
+        let mut names = [self.etcd_member()].into_iter().chain(self.etcd_log_dirs().into_iter().flatten());
         names.find(|name| name.exists()).map(TakeoverError::InTheWay).map_or(Ok(()), Err)
     }
 
@@ -131,10 +131,10 @@ impl DataDirs {
     /// # Errors
     /// As [`EtcdFiles::open`].
     pub fn open_etcd_files(&self) -> Result<EtcdFiles> {
-        let member = if self.is_of_cairn() { self.kept() } else { self.member() };
-        let log_dirs = match self.wal.clone().zip(self.kept_log()) {
+        let member = if self.is_of_cairn() { self.etcd_member() } else { self.member() };
+        let log_dirs = match self.wal.clone().zip(self.etcd_log_dirs()) {
             None => vec![member.join("wal")],
-            Some((_, [kept, _])) if kept.exists() => vec![kept],
+            Some((_, [etcd_log, _])) if etcd_log.exists() => vec![etcd_log],
             Some((wal, [_, partial])) => vec![wal, partial],
         };
         EtcdFiles::open(&member, &log_dirs)
@@ -200,18 +200,20 @@ impl DataDirs {
         }
         let mark = staging.join("CAIRN");
         File::create(&mark).and_then(|mark| mark.sync_all()).map_err(TakeoverError::io(&mark))?;
-        self.set_etcd_log_aside()?;
+        self.move_etcd_log()?;
         let log_dir = self.wal.clone().unwrap_or_else(|| staging.join("wal"));
         self.make_log(&log_dir, member_id, origin, salt)?;
         sync_dir(&staging)?;
-        rename(&self.member(), &self.kept())?;
+        rename(&self.member(), &self.etcd_member())?;
         rename(&staging, &self.member())
     }
 
     /// Empties `--wal-dir`. Both programs give their segments the same kind of name, so etcd's all leave first.
-    fn set_etcd_log_aside(&self) -> Result<()> {
-        let Some((wal, [kept, partial])) = self.wal.as_ref().zip(self.kept_log()) else { return Ok(()) };
-        if kept.exists() {
+    fn move_etcd_log(&self) -> Result<()> {
+        let Some((wal, [etcd_log, partial])) = self.wal.as_ref().zip(self.etcd_log_dirs()) else {
+            return Ok(());
+        };
+        if etcd_log.exists() {
             // These are of a log that an earlier try has begun.
             let remove = |file: &PathBuf| fs::remove_file(file).map_err(TakeoverError::io(file));
             return list_files(wal)?.iter().try_for_each(remove);
@@ -220,7 +222,7 @@ impl DataDirs {
         for file in list_files(wal)? {
             rename(&file, &partial.join(file.file_name().expect("a listed file has a name")))?;
         }
-        rename(&partial, &kept)
+        rename(&partial, &etcd_log)
     }
 
     fn make_log(&self, dir: &Path, member_id: u64, origin: &Origin, salt: u64) -> Result<()> {

@@ -32,7 +32,7 @@ pub enum TakeoverError {
         needed_bytes >> 20,
         free_bytes >> 20
     )]
-    NoRoom { dir: PathBuf, needed_bytes: u64, free_bytes: u64 },
+    NoSpace { dir: PathBuf, needed_bytes: u64, free_bytes: u64 },
     #[error(
         "etcd has keys of its API of version 2, which Cairn does not serve: put etcd back and move them, or give \
          them up with --v2-deprecation=write-only-drop-data"

@@ -20,4 +20,4 @@ pub use dirs::{DataDirs, TakeoverRecord};
 pub use error::{Result, TakeoverError};
 pub use files::{EtcdFiles, SourcePage, list_segments, members_at};
 pub use restored::convert_if_restored;
-pub use store::{FinishedStore, HistoryCopy, check_room};
+pub use store::{FinishedStore, HistoryCopy, check_space};

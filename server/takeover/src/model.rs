@@ -166,10 +166,10 @@ impl TakeoverModel {
         Some(())
     }
 
-    fn propose(&self, cluster: &mut Cluster, round: u8, heard: u8) -> Option<()> {
+    fn propose(&self, cluster: &mut Cluster, round: u8, senders: u8) -> Option<()> {
         let at = usize::from(round) - 1;
         let mut promises = Vec::new();
-        for place in places(heard) {
+        for place in places(senders) {
             let (log, accepted) = cluster.members[place].promises[at]?;
             let accepted = self.proposal(cluster, accepted);
             let accepted = accepted.filter(|_| self.mistake != Some(Mistake::ProposerIgnoresAccepted));
@@ -244,8 +244,8 @@ impl Model for TakeoverModel {
         for round in rounds.filter(|round| cluster.proposals[usize::from(*round) - 1].is_none()) {
             let has_promised =
                 |place: usize| cluster.members[place].promises[usize::from(round) - 1].is_some();
-            let heard = sets.clone().filter(|set| places(*set).all(has_promised));
-            events.extend(heard.map(|heard| Event::Propose(round, heard)));
+            let senders = sets.clone().filter(|set| places(*set).all(has_promised));
+            events.extend(senders.map(|senders| Event::Propose(round, senders)));
         }
     }
 
@@ -266,7 +266,7 @@ impl Model for TakeoverModel {
             Event::PutBack(place) => members[place].is_swapped = false,
             Event::Crash(place) => self.crash(&mut members[place]),
             Event::Prepare(round, place) => self.prepare(&mut members[place], round)?,
-            Event::Propose(round, heard) => self.propose(&mut cluster, round, heard)?,
+            Event::Propose(round, senders) => self.propose(&mut cluster, round, senders)?,
             Event::Accept(round, place) => self.accept(&mut cluster, round, place)?,
         }
         for member in &mut cluster.members {

@@ -32,8 +32,8 @@ const CHECKPOINTS: u32 = 4;
 const FOLLOWING_OVERLAY_BYTES: u64 = 4 << 20;
 const PURGE_STEP: PurgeBudget = PurgeBudget { entries: 10_000, break_holds: false };
 /// A store needs this many percent of its source's bytes, and these bytes for its log and its reserves.
-const ROOM_PERCENT: u64 = 130;
-const ROOM_BYTES_MIN: u64 = 32 << 20;
+const SPACE_PERCENT: u64 = 130;
+const SPACE_BYTES_MIN: u64 = 32 << 20;
 /// etcd's default.
 const BCRYPT_COST: u32 = 10;
 
@@ -54,10 +54,10 @@ pub struct HistoryCopy {
 /// Refuses a conversion for which the disk is too small.
 ///
 /// # Errors
-/// [`TakeoverError::NoRoom`], or if the database is damaged.
-pub fn check_room(dir: &Path, database: &EtcdDatabase<File>, options: &Options) -> Result<()> {
+/// [`TakeoverError::NoSpace`], or if the database is damaged.
+pub fn check_space(dir: &Path, database: &EtcdDatabase<File>, options: &Options) -> Result<()> {
     let Some(space) = options.vfs.room(dir).map_err(TakeoverError::io(dir))? else { return Ok(()) };
-    let needed_for = |bytes: u64| bytes / 100 * ROOM_PERCENT + ROOM_BYTES_MIN;
+    let needed_for = |bytes: u64| bytes / 100 * SPACE_PERCENT + SPACE_BYTES_MIN;
     if needed_for(database.bytes()) <= space.free_bytes {
         return Ok(());
     }
@@ -66,7 +66,7 @@ pub fn check_room(dir: &Path, database: &EtcdDatabase<File>, options: &Options) 
     if needed_bytes <= space.free_bytes {
         return Ok(());
     }
-    Err(TakeoverError::NoRoom { dir: dir.to_path_buf(), needed_bytes, free_bytes: space.free_bytes })
+    Err(TakeoverError::NoSpace { dir: dir.to_path_buf(), needed_bytes, free_bytes: space.free_bytes })
 }
 
 /// Makes an empty store in a new `dir`. Its number is that of a member's first store.
