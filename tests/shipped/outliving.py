@@ -6,6 +6,7 @@ Owns      the arguments after the programs: etcd's etcdctl, a public key of age,
 Holds     no request fails during the change, and no client gets new files after the loss.
 """
 
+import fcntl
 import json
 import os
 import shutil
@@ -15,7 +16,7 @@ from pathlib import Path
 
 from apiserver import ApiServer
 from machines import Machine, Writer, endpoints_of, three
-from support import says, sh, start, until
+from support import PATIENCE_S, says, sh, start, until
 
 ETCDCTL, RECIPIENT, IDENTITY, *FULL = sys.argv[3:]
 
@@ -43,7 +44,21 @@ def a_frozen_member_holds_the_change_up() -> None:
     frozen.send_signal(signal.SIGCONT)
     first.at("certificate rotate", 8)
     first.at("user add app --with-certificate")
-    until("the end of the change", lambda: "Done" in first.at("certificate rotate", None))
+
+
+def the_change_ends_only_after_the_files_have_changed() -> None:
+    """The lock keeps the second member from its files, as a slow disk would."""
+    old_token = second.token()
+    lock = os.open(second.dir / "pki", os.O_RDONLY)
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    rotating = start(f"{first.env} cairnctl certificate rotate", "rotate")
+    until("the wait", lambda: f"{second.name} to drop the old authority" in Path("rotate.log").read_text())
+    says(Machine().join_line(second, old_token), "withdrawn", 1)
+    assert rotating.poll() is None
+    os.close(lock)
+    assert rotating.wait(PATIENCE_S) == 0
+    for member in members:
+        assert (member.dir / "pki/ca.pem").read_text().count("BEGIN CERTIFICATE") == 1
 
 
 def change_the_authority() -> None:
@@ -113,6 +128,7 @@ target = start_bucket(FULL[1]) if FULL else "backup"
 first, second, _ = members = three()
 endpoints, app = endpoints_of(members), first.add_user("app")
 a_frozen_member_holds_the_change_up()
+the_change_ends_only_after_the_files_have_changed()
 apiserver = ApiServer(FULL[0], endpoints, "app.certs") if FULL else None
 saving = f"{first.env} cairnctl backup {target} --continuous --with-authority"
 says(saving, "only encrypted", 128)

@@ -10,6 +10,7 @@ use crate::{
     api::gate::AUTHORITY_PATH,
     config::Config,
     enrollment::membership::{MemberPki, PkiError, machine_key},
+    insight::Insight,
     log::LogThrottle,
     member::{Member, MemberId, setting::SharedSetting},
     security::pki::{
@@ -25,7 +26,7 @@ use cairn_core::{
 use cairn_insight::{MembersFile, message};
 use cairn_syntax::parse_list;
 use http::StatusCode;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
@@ -36,6 +37,7 @@ const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct PkiKeeper {
     pki: MemberPki,
+    insight: Arc<Insight>,
     /// The hosts of all URLs that the member announces.
     hosts: Vec<String>,
 }
@@ -49,8 +51,8 @@ enum PassEnd {
 }
 
 impl PkiKeeper {
-    pub fn new(dir: PkiDir, member: Member, config: &Config) -> PkiKeeper {
-        PkiKeeper { pki: MemberPki { dir, member }, hosts: super::tls::announced_hosts(config) }
+    pub fn new(dir: PkiDir, member: Member, insight: Arc<Insight>, config: &Config) -> PkiKeeper {
+        PkiKeeper { pki: MemberPki { dir, member }, insight, hosts: super::tls::announced_hosts(config) }
     }
 
     /// Makes the first pass before the first client comes, unless that takes long.
@@ -88,6 +90,7 @@ impl PkiKeeper {
         member.catch_up().await?;
         let Some(authority) = self.pki.authority_record().await? else { return Ok(PassEnd::Waiting) };
         self.follow_authority(&authority).await?;
+        self.insight.note_authority(&authority.id);
         // The others hand the next authority only to a key that is recorded.
         let signer = self.pki.signer(Some(&authority)).await?;
         for own in OwnCertificate::CALLING {
@@ -120,7 +123,6 @@ impl PkiKeeper {
             // This comes first, because the commands of this machine verify the member by the file that changes next.
             if dir.issuer_of(OwnCertificate::Server).as_ref() != Some(&present.id) {
                 dir.replace(OwnCertificate::Server, &new_key()?, &present)?;
-                dir.withdraw_tokens(|_| true)?;
                 info!(authority = present.id, "dropped the old authority");
             }
             let next = record.next.as_ref().map_or("", |next| &next.certificate);

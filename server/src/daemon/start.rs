@@ -213,7 +213,7 @@ async fn start_member(
     }
     AuditFollower { api: api.clone(), member: member.clone(), own: extra.audit.clone() }.start(tasks).await;
     if let Some(dir) = api.pki() {
-        let keeper = PkiKeeper::new(dir.clone(), member.clone(), config);
+        let keeper = PkiKeeper::new(dir.clone(), member.clone(), api.insight.clone(), config);
         keeper.begin().await;
         tasks.spawn(keeper.run());
     }

@@ -231,8 +231,12 @@ async fn admit(pki: &MemberPki, request: JoinRequest) -> Result<Result<JoinGrant
     if token.key_id.as_ref().is_some_and(is_revoked) {
         return Ok(Err(JoinRefusal::Used));
     }
+    let held = pki.with_files(PkiDir::authorities).await?;
+    // The token pins an authority that the cluster has dropped. This member is about to withdraw it.
+    if authority.as_ref().is_some_and(|authority| authority.dropped.contains(&held[0].id)) {
+        return Ok(Err(JoinRefusal::Unknown));
+    }
     if let Some(machine) = &machine {
-        let held = pki.with_files(PkiDir::authorities).await?;
         let mut known = Vec::from_iter(held.into_iter().map(|authority| authority.id));
         known.extend(authority.iter().flat_map(|authority| authority.dropped.clone()));
         if let Err(refusal) = check_machine(machine, &known, certificate_ttl_s) {

@@ -38,6 +38,8 @@ pub(crate) struct Insight {
     pub clients: clients::ClientCertificates,
     /// `None` without `--pki-dir`. Otherwise the error of the last renewal, which is empty after a success.
     renewal_error: Mutex<Option<String>>,
+    /// The oldest authority that `--pki-dir` has.
+    authority_id: Mutex<String>,
     serves_clients: AtomicBool,
     audit: OnceLock<Arc<AuditLog>>,
     history: history::SampleHistory,
@@ -56,6 +58,7 @@ impl Insight {
             latency: Default::default(),
             clients: Default::default(),
             renewal_error: Mutex::default(),
+            authority_id: Mutex::default(),
             serves_clients: AtomicBool::new(false),
             audit: audit.map_or_else(OnceLock::new, OnceLock::from),
             history: Default::default(),
@@ -82,6 +85,10 @@ impl Insight {
         *self.renewal_error.lock() = Some(error.unwrap_or_default());
     }
 
+    pub fn note_authority(&self, id: &str) {
+        *self.authority_id.lock() = printable(id);
+    }
+
     /// Adds the settings of the audit log. Its path may well differ between members.
     fn add_audit_settings(&self, facts: &mut MemberFacts) {
         let mut add = |setting: SharedSetting, value: String| {
@@ -102,6 +109,7 @@ impl Insight {
         let renewal_error = self.renewal_error.lock().clone();
         facts.renews_certificates = renewal_error.is_some();
         facts.renewal_error = printable(renewal_error.unwrap_or_default());
+        facts.authority_id = self.authority_id.lock().clone();
         facts.is_starting = !self.serves_clients.load(Relaxed);
         facts.client_certificates = self.clients.list();
         facts.unconnected_ids = self.history.unconnected(member).iter().map(MemberId::to_string).collect();

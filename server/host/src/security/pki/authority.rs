@@ -5,7 +5,8 @@
 //!
 //! Owns      these two files, and the ids of authorities and keys.
 //! Holds     1. after an interruption between the two files, an authority that the cluster uses still has its key;
-//!           2. a certificate without a key here is the operator's, and stays.
+//!           2. a certificate without a key here is the operator's, and stays;
+//!           3. no join token outlives the authority that it pins.
 //! Never     decides when an authority comes or goes: the registry does.
 
 use super::{PkiDir, params};
@@ -183,6 +184,11 @@ impl PkiDir {
         let own = self.authorities()?;
         let wanted = Authority::all_in(&wanted.concat(), &keys);
         assert!(!wanted.is_empty(), "the caller has checked that it holds the cluster's authority");
+
+        // Each token pins the first authority. The tokens go first, so that a crash leaves none of them behind.
+        if own[0].id != wanted[0].id {
+            self.remove_tokens(|_| true)?;
+        }
 
         // The copy here may have mended dates.
         let known =

@@ -157,8 +157,10 @@ impl PkiDir {
 
     pub fn create_token(&self, ttl: Duration) -> Result<JoinToken, TlsError> {
         let now_s = unix_seconds(SystemTime::now());
+        // Without the lock, the member could drop the authority and its tokens before this record is there.
+        let _lock = self.lock()?;
         // A record that cannot be removed does no harm, and the next call tries again.
-        drop(self.withdraw_tokens(|token| token.expires_s < now_s - RECORD_RETENTION_S));
+        drop(self.remove_tokens(|token| token.expires_s < now_s - RECORD_RETENTION_S));
         let authority = self.authorities()?.remove(0);
         let pin = *Sha256::digest(authority.certificate).first_chunk().expect("a hash is longer");
         let token = JoinToken { pin, secret: random_secret() };
@@ -200,6 +202,14 @@ impl PkiDir {
         is_meant: impl Fn(&TokenStatus) -> bool,
     ) -> Result<Vec<TokenStatus>, TlsError> {
         let _lock = self.lock()?;
+        self.remove_tokens(is_meant)
+    }
+
+    /// The caller holds the lock.
+    pub(super) fn remove_tokens(
+        &self,
+        is_meant: impl Fn(&TokenStatus) -> bool,
+    ) -> Result<Vec<TokenStatus>, TlsError> {
         let meant = self.token_records()?.into_iter().filter(|(_, status)| is_meant(status));
         meant.map(|(name, status)| self.remove(&name).map(|()| status)).collect()
     }
@@ -244,7 +254,10 @@ impl PkiDir {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::test_support::founded, *};
+    use super::{
+        super::{authority::Authority, test_support::founded},
+        *,
+    };
 
     const TTL: Duration = Duration::from_secs(900);
 
@@ -261,6 +274,24 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_token_ends_with_the_authority_that_it_pins() {
+        let (_home, pki) = founded();
+        let old = pki.authorities().expect("one").remove(0);
+        let new = Authority::generate().expect("made");
+        pki.create_token(TTL).expect("a token");
+        pki.keep_key(&new).expect("kept");
+        pki.trust(&[&old.pem(), &new.pem()]).expect("trusted");
+        assert_eq!(pki.tokens().expect("listed").len(), 1);
+
+        pki.trust(&[&new.pem()]).expect("trusted");
+        assert_eq!(pki.tokens().expect("listed").len(), 0);
+
+        assert!(pki.create_token(TTL).expect("a token").pins(&new.certificate));
+        pki.trust(&[&new.pem()]).expect("trusted");
+        assert_eq!(pki.tokens().expect("listed").len(), 1);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //!
 //! Owns      the order of the steps, and which clients keep the old authority from being dropped.
 //! Holds     1. all progress is in the cluster, so the same command continues on any machine;
-//!           2. without `--force`, no client that the cluster knows of loses its access.
+//!           2. without `--force`, no client that the cluster knows of loses its access;
+//!           3. after status 0, no member has the old authority in its files.
 //! Never     moves a key: the members do.
 
 use super::{Invocation, check_usage, explained, fetch, has_ended};
@@ -16,7 +17,7 @@ use crate::{
     table,
 };
 use cairn_insight::{
-    AuthorityFacts, CertifiedKey, ClusterFacts, Presence, RotateRequest, RotationStep, message,
+    AuthorityFacts, CertifiedKey, ClusterFacts, MemberFacts, Presence, RotateRequest, RotationStep, message,
     text::{listed, shell_word},
 };
 use cairn_proto::etcdserverpb::AuthUserListRequest;
@@ -27,6 +28,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long clients may take to come back with their new files.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const UNFINISHED: &str = "Clients of the old authority still work: run the same command again to go on.";
+const FINISHED: &str = "The cluster has dropped the old authority: a further run would begin a new change.";
 
 struct Rotation {
     client: Client,
@@ -47,20 +49,24 @@ pub async fn run(call: Invocation) -> Outcome {
     let client = call.client().await?.repeating_writes();
     let rotation = Rotation { client, report: EventReporter::new(&call.values)? };
     let present = rotation.step(RotationStep::None, "").await?;
+    let timeout = call.values.duration("wait-for");
     let rotate = async {
         rotation.step(RotationStep::Begin, &present.id).await?;
-        let authority = rotation.wait_for_members(call.values.duration("wait-for")).await?;
+        let authority = rotation.wait_for_members(timeout).await?;
         if !authority.next_id.is_empty() {
             rotation.check_clients(&authority, call.values.switch("force")).await?;
             rotation.step(RotationStep::Finish, &authority.next_id).await?;
         }
-        let sentence = format!("Done. The old authority {} opens nothing any more.", present.id);
-        rotation.report.event("done", Object::new().optional("dropped", &present.id), &sentence)
+        Ok(())
     };
     until_signal(rotate).await.map_err(|failure| match failure.code {
         FailureCode::Warning => failure,
         _ => failure.and_line(UNFINISHED),
-    })
+    })?;
+    let dropped = until_signal(rotation.wait_until_dropped(&present.id, timeout)).await;
+    dropped.map_err(|failure| failure.and_line(FINISHED))?;
+    let sentence = format!("Done. The old authority {} opens nothing any more.", present.id);
+    rotation.report.event("done", Object::new().optional("dropped", &present.id), &sentence)
 }
 
 impl Rotation {
@@ -88,6 +94,33 @@ impl Rotation {
             }
             let fields = Object::new().field("members", &authority.waiting_for);
             self.report.status("waiting", fields, &format!("Waiting for {names}."))?;
+            sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Each member changes its files a moment after the cluster. Until then, its `ca.pem` has the old authority, and
+    /// `cairn token` makes tokens that the member withdraws at once.
+    async fn wait_until_dropped(&self, old_id: &str, timeout: Duration) -> Outcome {
+        let began = Instant::now();
+        loop {
+            let members = self.client.facts().await?.members;
+            let holders = members.iter().filter(|member| may_hold(member, old_id));
+            let holders = Vec::from_iter(holders.map(|member| member.name.clone()));
+            if holders.is_empty() {
+                return Ok(());
+            }
+            let names = listed(&Vec::from_iter(holders.iter().map(String::as_str)));
+            if began.elapsed() >= timeout {
+                let text =
+                    format!("the files of {names} may still have the old authority: see the log there");
+                return Err(Failure::error(text));
+            }
+            let fields = Object::new().field("members", &holders);
+            self.report.status(
+                "dropping",
+                fields,
+                &format!("Waiting for {names} to drop the old authority."),
+            )?;
             sleep(POLL_PAUSE).await;
         }
     }
@@ -172,6 +205,11 @@ impl Rotation {
         };
         self.report.event("clients", Object::new().field("clients", Array(clients.iter().map(json))), &text)
     }
+}
+
+fn may_hold(member: &MemberFacts, authority_id: &str) -> bool {
+    let is_unknown = matches!(member.presence(), Presence::Silent | Presence::Down);
+    is_unknown || member.authority_id == authority_id
 }
 
 fn is_of_user(key: &CertifiedKey) -> bool {
