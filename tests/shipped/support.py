@@ -9,10 +9,13 @@ Never     runs outside them: tests/tests/shipped.rs makes them.
 import contextlib
 import os
 import subprocess
+import sys
 import time
+import traceback
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
+from types import TracebackType
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 120
@@ -66,6 +69,13 @@ def member(program: str, name: str, port: int = 2379, flags: str = "") -> "subpr
     return process
 
 
+def print_cause_first(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+    """A log of CI may keep only the first lines of a failure."""
+    print(f"{kind.__name__}: {error}", file=sys.stderr)
+    traceback.print_tb(trace)
+
+
+sys.excepthook = print_cause_first
 assert os.getpid() == 1, "start this through tests/tests/shipped.rs"
 os.environ.clear()
 os.environ.update(PATH=f"{Path.cwd()}/bin:/usr/sbin:/usr/bin:/sbin:/bin", HOME=str(Path.cwd()))

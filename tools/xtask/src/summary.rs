@@ -49,7 +49,7 @@ fn whole_output(failure: &TestFailure) -> impl Iterator<Item = String> {
 
 /// Names every failure. The lines that are left show the start of each panic.
 fn failure_list(failures: &[TestFailure]) -> Vec<String> {
-    let lines_each = (FAILURE_LINES_MAX / failures.len().max(1)).clamp(1, 6);
+    let lines_each = (FAILURE_LINES_MAX / failures.len().max(1)).max(1);
     let lines = failures.iter().flat_map(|failure| whole_output(failure).take(lines_each));
     lines.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect()
 }
@@ -90,6 +90,16 @@ mod tests {
             "nothing                                ",
         ];
         assert_eq!(scorecard(&scores.map(str::to_owned)), wanted.join("\n"));
+    }
+
+    #[test]
+    fn a_lone_failure_gets_all_of_the_last_lines() {
+        let mut tests = CheckResult::one(false);
+        let panic = (0..40).map(|line| format!("line {line}")).collect();
+        tests.failures.push(TestFailure { panic, ..TestFailure::new("test a".to_owned()) });
+        let (text, _) = summarize(vec![("unit", Duration::ZERO, tests)]);
+        let last: Vec<&str> = text.lines().rev().take(25).collect();
+        assert_eq!([last[24], last[23], last[1]], ["==== failed", "test a", "    line 21"]);
     }
 
     #[test]
