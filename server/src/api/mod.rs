@@ -218,7 +218,7 @@ impl ApiState {
     /// Returns the takeover that answers clients until the member is ready.
     #[inline]
     pub(crate) fn forwarding(&self) -> Option<&Arc<Takeover>> {
-        self.takeover.as_ref().filter(|_| self.converts && self.member().is_none())
+        if self.converts && self.member().is_none() { self.takeover.as_ref() } else { None }
     }
 
     pub(crate) fn pki(&self) -> Option<&PkiDir> {

@@ -115,8 +115,11 @@ async fn try_once(
 }
 
 fn admitted(response: &PeerResponse, is_own: impl Fn(&String) -> bool) -> Option<BootstrapPlan> {
+    if response.status != StatusCode::OK {
+        return None;
+    }
     let cluster_id = u64::from_str_radix(response.headers.get(CLUSTER_ID)?.to_str().ok()?, 16).ok()?;
-    let mut members = parse(&response.body).filter(|_| response.status == StatusCode::OK)?;
+    let mut members = parse(&response.body)?;
     let own = members.remove(members.iter().position(|member| member.peer_urls.iter().any(&is_own))?);
     Some(BootstrapPlan {
         start: StartMode::Join { member_id: MemberId(own.id), cluster_id: ClusterId(cluster_id) },

@@ -12,7 +12,9 @@ use super::{
 };
 use crate::member::{ClusterId, MemberId, printable};
 use cairn_insight::{
-    ClusterFacts, MemberFacts, Presence, Role, Standby, TakeoverPhase, diagnosis::takeover_finding, message,
+    ClusterFacts, MemberFacts, Presence, Role, Standby, TakeoverPhase,
+    diagnosis::{Finding, takeover_finding},
+    message,
 };
 use cairn_proto::etcdserverpb as pb;
 use std::time::Duration;
@@ -117,38 +119,28 @@ impl Takeover {
 
     /// Logs the phase when it changes, and repeats it, until the caller drops this future.
     pub async fn keep_logging(&self) {
-        let mut logged = (String::new(), Instant::now());
+        let mut logged_line = String::new();
+        let mut logged_at = Instant::now();
         loop {
             sleep(PHASE_INTERVAL).await;
             let facts = self.facts();
             let Some(finding) = takeover_finding(&facts) else { continue };
             let members = finding.measurements.join("; ");
             let line = format!("{} {members}", finding.cause);
-            if line == logged.0 && logged.1.elapsed() < REMINDER_INTERVAL {
+            if line == logged_line && logged_at.elapsed() < REMINDER_INTERVAL {
                 continue;
             }
             let spare = facts.spare_voters;
-            let error = self.unreadiness().filter(|_| self.stage() != Stage::Open).unwrap_or_default();
+            let error = if self.stage() == Stage::Open { None } else { self.unreadiness() };
+            let error = error.unwrap_or_default();
+            let Finding { cause, next_step: advice, .. } = finding;
             if spare > 0 {
-                info!(
-                    "spare-voters" = spare,
-                    members,
-                    advice = finding.next_step,
-                    error,
-                    "{}",
-                    finding.cause
-                );
+                info!("spare-voters" = spare, members, advice, error, "{cause}");
             } else {
-                warn!(
-                    "spare-voters" = spare,
-                    members,
-                    advice = finding.next_step,
-                    error,
-                    "{}",
-                    finding.cause
-                );
+                warn!("spare-voters" = spare, members, advice, error, "{cause}");
             }
-            logged = (line, Instant::now());
+            logged_line = line;
+            logged_at = Instant::now();
         }
     }
 }

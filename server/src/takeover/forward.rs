@@ -153,7 +153,11 @@ impl Forwarder {
         let route = if urls.is_empty() { CallRoute::Hold } else { CallRoute::Forward };
         self.channel.set_endpoints(urls.iter().map(|url| Endpoint::new(url)).collect());
         self.route.send_if_modified(|current| {
-            *current != CallRoute::Local && std::mem::replace(current, route) != route
+            if *current == CallRoute::Local || *current == route {
+                return false;
+            }
+            *current = route;
+            true
         });
     }
 

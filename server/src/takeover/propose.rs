@@ -35,7 +35,9 @@ impl Takeover {
     pub async fn agree(self: &Arc<Takeover>) -> Result<Origin> {
         let mut surveys = self.survey.subscribe();
         let mut records = self.record.subscribe();
-        let mut promised = (self.report().acceptor.promised, None);
+        let mut promised = self.report().acceptor.promised;
+        // When this member has promised the ballot of another one.
+        let mut promised_at = None;
         loop {
             let own = self.report();
             let others =
@@ -45,12 +47,12 @@ impl Takeover {
                 self.decide(origin).await?;
                 return Ok(origin.clone());
             }
-            if own.acceptor.promised != promised.0 {
-                let is_own = own.acceptor.promised.member_id == self.member_id;
-                promised = (own.acceptor.promised, (!is_own).then(Instant::now));
+            if own.acceptor.promised != promised {
+                promised = own.acceptor.promised;
+                promised_at = (promised.member_id != self.member_id).then(Instant::now);
             }
             let wait_max = PROPOSER_ELECTIONS * Duration::from_millis(self.config.election_ms);
-            let gives_way = promised.1.is_some_and(|since| since.elapsed() < wait_max);
+            let gives_way = promised_at.is_some_and(|since| since.elapsed() < wait_max);
             let logs = [&own].into_iter().chain(&others).filter_map(|report| report.log.as_ref());
             if newest_of_quorum(logs).is_some() && !gives_way {
                 self.try_ballot().await?;

@@ -67,7 +67,8 @@ impl Takeover {
 
     async fn serve_page(&self, position: CopyPosition) -> Response<ResponseBody> {
         let is_source = self.origin().is_some_and(|origin| origin.source.member_id == self.member_id);
-        let Some(files) = self.files().filter(|_| is_source) else {
+        let files = if is_source { self.files() } else { None };
+        let Some(files) = files else {
             return reply(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "this member does not have the newest log of etcd\n",

@@ -25,7 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(50);
 /// A member waits this long for the source, if another member could send it a whole store.
-const SOURCE_PATIENCE: Duration = Duration::from_secs(10);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Takeover {
     /// Builds the store of a member that needs no other one.
@@ -115,7 +115,7 @@ impl Takeover {
                     Err(cause) => error = cause,
                 }
             }
-            if failed_since.get_or_insert_with(Instant::now).elapsed() > SOURCE_PATIENCE {
+            if failed_since.get_or_insert_with(Instant::now).elapsed() > SOURCE_TIMEOUT {
                 warn!(urls = urls.join(","), %error, "the member with the newest log of etcd does not send it");
                 if self.survey.borrow().reports().any(|(_, report)| report.stage() == Stage::Open) {
                     return Err(TakeoverError::Misfit);

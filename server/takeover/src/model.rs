@@ -171,8 +171,10 @@ impl TakeoverModel {
         let mut promises = Vec::new();
         for place in places(senders) {
             let (log, accepted) = cluster.members[place].promises[at]?;
-            let accepted = self.proposal(cluster, accepted);
-            let accepted = accepted.filter(|_| self.mistake != Some(Mistake::ProposerIgnoresAccepted));
+            let accepted = match self.mistake {
+                Some(Mistake::ProposerIgnoresAccepted) => None,
+                _ => self.proposal(cluster, accepted),
+            };
             promises.push((self.summary(place, log), Acceptor { promised: ballot(round), accepted }));
         }
         let (proposal, _) = propose(ballot(round), &promises)?;

@@ -25,7 +25,10 @@ const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
 /// # Errors
 /// If the files are damaged, or the disk fails.
 pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) -> Result<()> {
-    let Some((source, tail)) = open_unused(&dirs.member()).filter(|_| dirs.wal.is_none()) else {
+    if dirs.wal.is_some() {
+        return Ok(());
+    }
+    let Some((source, tail)) = open_unused(&dirs.member()) else {
         return Ok(());
     };
     dirs.check_names_are_free()?;

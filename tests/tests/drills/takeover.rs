@@ -186,7 +186,7 @@ impl TakeoverDrill {
         load.advance().await;
         self.world.heal();
         self.world.remove_distance();
-        load.judge(&self.members).await;
+        load.verify(&self.members).await;
         for line in
             ["this member votes", "gets the store of a peer", "fetching a snapshot", "cannot mirror etcd"]
         {

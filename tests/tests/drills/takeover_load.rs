@@ -87,12 +87,12 @@ impl Load {
     }
 
     /// Ends the load, and checks that every member has all that was acknowledged.
-    pub async fn judge(self, members: &[Server]) {
+    pub async fn verify(self, members: &[Server]) {
         match self {
             Load::Contending { workload, clients } => {
                 workload.is_done.store(true, Relaxed);
                 clients.join_all().await;
-                judge_history(&workload, members).await;
+                verify_history(&workload, members).await;
             }
             Load::Mixed { workload, writer } => {
                 writer.finish().await;
@@ -117,7 +117,7 @@ fn sessions(members: &[Server], first_number: usize) -> impl Iterator<Item = rec
     members.iter().enumerate().map(session)
 }
 
-async fn judge_history(workload: &workload::Workload, members: &[Server]) {
+async fn verify_history(workload: &workload::Workload, members: &[Server]) {
     let began = Instant::now();
     for session in sessions(members, members.len()) {
         let read = || record::Request::Single(RequestRange(range("a", "z")));

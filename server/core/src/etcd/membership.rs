@@ -73,7 +73,10 @@ pub fn apply(members: &mut Members, entry: &EtcdEntry) -> Result<(), MembershipE
 }
 
 fn parse_change(entry: &EtcdEntry) -> Option<conf::ConfChange> {
-    let change = ConfChange::decode(entry.data.clone()).ok().filter(|_| entry.kind == CONF_CHANGE)?;
+    if entry.kind != CONF_CHANGE {
+        return None;
+    }
+    let change = ConfChange::decode(entry.data.clone()).ok()?;
     let is_promotion =
         || serde_json::from_slice(&change.context).is_ok_and(|c: ChangeContext| c.is_promotion);
     let kind = match change.kind {

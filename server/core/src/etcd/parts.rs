@@ -50,7 +50,10 @@ impl<R: ReadAt> EtcdDatabase<R> {
         let fill = |pairs: &mut PairSink<'_>| {
             for name in self.database.buckets()? {
                 pairs.bucket(&name)?;
-                let Some(bucket) = self.database.bucket(&name)?.filter(|_| name != KEY) else { continue };
+                if name == KEY {
+                    continue;
+                }
+                let Some(bucket) = self.database.bucket(&name)? else { continue };
                 let mut cursor = bucket.cursor();
                 while let Some((key, value)) = cursor.next()? {
                     pairs.pair(key, value)?;

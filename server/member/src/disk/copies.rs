@@ -211,7 +211,9 @@ impl CopiedVfs {
     /// A release takes several calls, and a copy may list the directory between two of them.
     fn wait_before_retiring(&self, path: &Path) {
         let began = Instant::now();
-        if let Some(detector) = self.detector.get().filter(|_| is_segment(path)) {
+        if is_segment(path)
+            && let Some(detector) = self.detector.get()
+        {
             detector.wait(|| began.elapsed() < RETIRE_WAIT_MAX);
         }
     }

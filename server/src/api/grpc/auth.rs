@@ -27,7 +27,10 @@ pub fn caller(headers: &HeaderMap, by_certificate: Option<&Arc<str>>) -> Caller 
 
 pub(super) fn caller_from_metadata(metadata: &CallMetadata<'_>, by_certificate: Option<&Arc<str>>) -> Caller {
     let Some(value) = metadata.token.or(metadata.authorization) else {
-        let by_certificate = by_certificate.filter(|_| metadata.forwarded.is_none());
+        // The certificate of a call that a member has passed on is that member's, and not the client's.
+        if metadata.forwarded.is_some() {
+            return Caller::Nobody;
+        }
         return by_certificate.map_or(Caller::Nobody, |user| Caller::Certificate(user.clone()));
     };
     // Every token is text, so other bytes become an empty token, which is not valid.
