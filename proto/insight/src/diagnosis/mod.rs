@@ -21,7 +21,7 @@ pub use certificates::{CERTIFICATE_DAYS_MIN, ENDED_DAYS_MAX};
 use serde::Serialize;
 pub use takeover::takeover_finding;
 
-/// The upper half of the member id in the alarm by which `cairnctl migrate live` fences its source.
+/// The upper half of the member id in the alarm by which `cairnctl migrate` fences its source.
 pub const FENCE_MARK: u64 = 0xfe9c_ed00;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]

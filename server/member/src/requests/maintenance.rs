@@ -2,7 +2,7 @@
 //! Alarms, hashes and defragmentations.
 //!
 //! Owns      the path of these requests through the member.
-//! Holds     a client raises only an alarm that a member could raise.
+//! Holds     a client raises only an alarm that a member could raise, or the fence of a migration.
 //! Never     changes a membership.
 
 use super::{proposer::Proposer, reads::StoreReader};
@@ -14,6 +14,7 @@ use crate::{
     threads::defragment::DefragmentError,
 };
 use cairn_core::{Command, state::ApplyResult};
+use cairn_insight::diagnosis::FENCE_MARK;
 use cairn_mvcc::HashDone;
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::sync::Arc;
@@ -59,7 +60,8 @@ impl MaintenanceHandler {
         // Member 0 stands for a member that cannot be named (AL-1).
         let is_member =
             request.member_id == 0 || self.cluster.view().members.get(request.member_id).is_some();
-        if is_member { Ok(()) } else { Err(errors::MEMBER_NOT_FOUND) }
+        let is_fence = request.alarm() == pb::AlarmType::Corrupt && request.member_id >> 32 == FENCE_MARK;
+        if is_member || is_fence { Ok(()) } else { Err(errors::MEMBER_NOT_FOUND) }
     }
 
     /// Returns the hash of the current revision. etcd hashes its whole file here, for its own tests.

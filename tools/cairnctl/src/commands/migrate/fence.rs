@@ -54,7 +54,7 @@ impl Fence {
         let alarm_ids = corrupt_ids(source).await?;
         self.in_use = true;
         match self.activate(source, id, &alarm_ids).await {
-            // If the source is Cairn, it takes only the ids of its members.
+            // Cairn 0.2.0 takes only the ids of its members.
             Err(failure) if failure.is(errors::MEMBER_NOT_FOUND) => {
                 self.activate(source, lowest_member_id(source).await?, &alarm_ids).await?;
             }
