@@ -44,3 +44,5 @@ assert written and written <= set(sh(f"{shop} get --prefix /shop/ --keys-only").
 says(f"{shop} put /other v", "permission denied", 1)
 says(f"cairnctl --endpoints={first.address}:2379 {own} put /other v", "OK")
 assert first.at("--user=root:secret put k v") == "OK" and not first.findings().keys() - {"slow-disk"}
+assert "etcd renews no certificate" in second.at("migrate to-etcd back")
+assert sorted(path.name for path in Path("back").iterdir()) == ["m1", "m2", "m3"]

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replaces the program of three members of etcd, one at a time, under a real kube-apiserver.
+"""Replaces the program of three members of etcd, one at a time, under a real kube-apiserver. Then goes back.
 
 Owns      the members with their TLS and 1 GB of data, the writers, and a watch of the API server.
-Holds     no acknowledged write is lost, the watch sees each event once, and writes pause for under 3 s.
+Holds     no acknowledged write is lost, the watch sees each event once, and the takeover pauses writes for under 3 s.
 Never     restarts the API server, or changes a flag of a member.
 """
 
@@ -95,6 +95,17 @@ def ballast() -> str:
     return sh(f"{CLIENT} --command-timeout=100s get /ballast/ --prefix --print-value-only | sha256sum")
 
 
+def assert_equal_hashes() -> None:
+    hashes = json.loads(sh(f"{CLIENT} --command-timeout=100s endpoint hashkv --rev={revision} -w json"))
+    assert len(hashes) == 3 and len({each["HashKV"]["hash"] for each in hashes}) == 1, hashes
+
+
+def longest_pause(since: float) -> tuple[float, float]:
+    """Returns the length of the longest time without an acknowledged write, and its start."""
+    times = sorted(moment - since for moment in list(acknowledged.values()) if moment > since - 1)
+    return max((later - earlier, earlier) for earlier, later in itertools.pairwise(times))
+
+
 sh(f"{CAIRN} cert init; {CAIRN} cert issue peer peer --hosts={','.join(ADDRESSES)},127.0.0.1")
 sh(f"{CAIRN} cert issue client client")
 members = [run_member(ETCD, number) for number in range(3)]
@@ -120,6 +131,19 @@ for number, each in enumerate(ADDRESSES):
     print(f"m{number}: at {stopping - began:.1f} s etcd took {started - stopping:.1f} s to stop,", end=" ")
     print(f"and Cairn {time.monotonic() - started:.1f} s to be ready")
     wait_for_writes()
+pause, at = longest_pause(began)
+says("ls m?/member/CAIRN | wc -l", "3")
+assert_equal_hashes()
+assert ballast() == before
+
+going_back = time.monotonic()
+print(sh(f"{CLIENT} migrate to-etcd back"))
+print(f"the command took {time.monotonic() - going_back:.1f} s")
+for process in members:
+    stop(process)
+sh("rm -r m0 m1 m2; mv back/* .")
+members = [run_member(ETCD, number) for number in range(3)]
+wait_for_writes()
 ends.set()
 for thread in threads:
     thread.join()
@@ -133,11 +157,8 @@ until("all events", lambda: len(watched()) >= len(stored))
 assert sorted(watched()) == sorted(stored)
 assert watch.poll() is None and server.process.poll() is None
 assert ballast() == before
-hashes = json.loads(sh(f"{CLIENT} --command-timeout=100s endpoint hashkv --rev={revision} -w json"))
-assert len(hashes) == 3 and len({each["HashKV"]["hash"] for each in hashes}) == 1, hashes
-says("ls m?/member/CAIRN | wc -l", "3")
-times = sorted(moment - began for moment in acknowledged.values() if moment > began - 1)
-pause, at = max((later - earlier, earlier) for earlier, later in itertools.pairwise(times))
+assert_equal_hashes()
 print(f"{sh(f'{ETCD} --version').splitlines()[0]}: {len(acknowledged)} acknowledged writes are stored,", end=" ")
-print(f"one watch saw each once, and the longest pause took {pause:.2f} s, at {at:.1f} s")
+print(f"one watch saw each once, and the longest pause of the takeover took {pause:.2f} s, at {at:.1f} s")
+print(f"on the way back, writes paused for {longest_pause(going_back)[0]:.1f} s")
 assert pause < PAUSE_S_MAX

@@ -48,7 +48,15 @@ pub fn etcd() -> Option<Etcd> {
 /// Under `CI=true` if it cannot be built.
 pub fn etcd_3_7() -> Option<PathBuf> {
     static ETCD: OnceLock<Result<PathBuf, SetupError>> = OnceLock::new();
-    ETCD.get_or_init(build_etcd_3_7).as_ref().map_err(|reason| skip(&reason.to_string())).ok().cloned()
+    let built = ETCD.get_or_init(|| build_etcd("ETCD_3_7_BIN", "tests/etcd-3.7", "etcd-3.7.4"));
+    built.as_ref().map_err(|reason| skip(&reason.to_string())).ok().cloned()
+}
+
+/// Returns etcd 3.6.17: `ETCD_3_6_BIN`, or a build of the Go module in `tests/etcd-3.6`. Otherwise as [`etcd_3_7`].
+pub fn etcd_3_6() -> Option<PathBuf> {
+    static ETCD: OnceLock<Result<PathBuf, SetupError>> = OnceLock::new();
+    let built = ETCD.get_or_init(|| build_etcd("ETCD_3_6_BIN", "tests/etcd-3.6", "etcd-3.6.17"));
+    built.as_ref().map_err(|reason| skip(&reason.to_string())).ok().cloned()
 }
 
 /// Returns the directory with `etcdctl` and `etcdutl` 3.7: `ETCD_TOOLS_DIR`, or a build of the Go module in
@@ -224,11 +232,12 @@ fn build_commit(commit: &str, selection: &[&str]) -> Result<PathBuf, SetupError>
 }
 
 /// Go checks every module against `go.sum`.
-fn build_etcd_3_7() -> Result<PathBuf, SetupError> {
-    if let Some(path) = std::env::var_os("ETCD_3_7_BIN") {
+/// Returns the program that `variable` names, or else builds a Go module into the directory `name` of `target`.
+fn build_etcd(variable: &str, module: &str, name: &str) -> Result<PathBuf, SetupError> {
+    if let Some(path) = std::env::var_os(variable) {
         return Ok(PathBuf::from(path));
     }
-    let home = create(&target().join("etcd-3.7.4"))?;
+    let home = create(&target().join(name))?;
     let program = home.join("etcd");
     if program.is_file() {
         return Ok(program);
@@ -239,7 +248,7 @@ fn build_etcd_3_7() -> Result<PathBuf, SetupError> {
     run(Command::new("go")
         .args(["build", "-trimpath", "-buildvcs=false", "-o"])
         .arg(&built)
-        .current_dir(xtask::root().join("tests/etcd-3.7")))?;
+        .current_dir(xtask::root().join(module)))?;
     fs::rename(&built, &program).map_err(file_error(&program))?;
     Ok(program)
 }

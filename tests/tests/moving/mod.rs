@@ -14,3 +14,4 @@ mod members_file;
 mod snapshots;
 mod support;
 mod takeover;
+mod to_etcd;

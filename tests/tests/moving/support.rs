@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
 use cairn_tests::client::Client;
-use cairn_tests::process::{ChildGuard, bounded_command};
+use cairn_tests::cluster::accepted;
+use cairn_tests::process::{ChildGuard, bounded_command, cluster_flags};
 use cairn_tests::request::txn;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};
@@ -105,10 +106,13 @@ pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     }
 }
 
-/// Returns the versions of etcd to try: 3.5.1, in full runs 3.7.4, and those in `ETCD_OTHER_BINS`.
+/// Returns the versions of etcd to try: 3.5.1, in full runs 3.6.17 and 3.7.4, and those in `ETCD_OTHER_BINS`.
 pub fn etcds(etcd: &Etcd) -> Vec<Program> {
     let mut paths = vec![etcd.etcd.clone()];
-    paths.extend(scale::is_full().then(tools::etcd_3_7).flatten());
+    if scale::is_full() {
+        paths.extend(tools::etcd_3_6());
+        paths.extend(tools::etcd_3_7());
+    }
     paths.extend(std::env::var_os("ETCD_OTHER_BINS").iter().flat_map(std::env::split_paths));
     paths
         .into_iter()
@@ -125,7 +129,7 @@ pub fn into(server: &Server) -> String {
 
 pub async fn revision(client: &Client) -> i64 {
     let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    let response = cairn_tests::cluster::accepted(async || client.kv.clone().range(read.clone()).await).await;
+    let response = accepted(async || client.kv.clone().range(read.clone()).await).await;
     response.into_inner().header.expect("a header").revision
 }
 
@@ -165,6 +169,49 @@ pub fn protect(server: &Server) {
     let lines = "user add root:secret; user grant-role root root; role add reader; role grant-permission reader read k l; \
                  user add ann:first; user grant-role ann reader; user add robot --no-password; auth enable";
     lines.split("; ").for_each(|line| drop(etcdctl(server, line)));
+}
+
+/// Returns the id of the cluster, that of the server, and all members.
+pub async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
+    let mut list = etcdctl(server, "member list -w fields").lines().map(str::to_owned).collect::<Vec<_>>();
+    list.retain(|line| line.starts_with("\"ClusterID") || line.starts_with("\"MemberID"));
+    let id = |line: &str| line.rsplit(' ').next().and_then(|id| id.parse().ok()).expect("an id");
+    let client = server.client().await;
+    let listed = client.cluster.clone().member_list(pb::MemberListRequest::default()).await;
+    // With authentication on, only the ids are compared.
+    let mut members = listed.map(|listed| listed.into_inner().members).unwrap_or_default();
+    members.sort_by_key(|member| member.id);
+    (id(&list[0]), id(&list[1]), members)
+}
+
+/// Adds a member as kubeadm does: as a learner that is then promoted.
+pub async fn join(servers: &mut Vec<Server>, program: &Program) {
+    let mut new = Server::idle(program.clone());
+    let cluster = servers[0].client().await.cluster;
+    let add = pb::MemberAddRequest { peer_urls: vec![new.peer_url()], is_learner: true };
+    let added = accepted(async || cluster.clone().member_add(add.clone()).await).await.into_inner();
+    let named = |(at, server): (usize, &Server)| format!("m{at}={}", server.peer_url());
+    let all = Vec::from_iter(servers.iter().chain([&new]).enumerate().map(named));
+    new.give(cluster_flags(&format!("m{}", servers.len()), &all));
+    new.give(["--initial-cluster-state=existing".to_owned()]);
+    new.start_learner().await;
+    let promote = pb::MemberPromoteRequest { id: added.member.expect("a member").id };
+    accepted(async || cluster.clone().member_promote(promote).await).await;
+    servers.push(new);
+}
+
+/// Stops all members of Cairn, and starts etcd on the directories that `migrate to-etcd` has made in `dirs`.
+pub async fn swap_back(servers: &mut [Server], dirs: &Path, etcd: &Program) {
+    for (at, server) in servers.iter_mut().enumerate() {
+        server.kill();
+        std::fs::remove_dir_all(server.data_dir()).expect("ours");
+        std::fs::rename(dirs.join(format!("m{at}")), server.data_dir()).expect("each member has a directory");
+        server.become_another(&etcd.path);
+    }
+    servers.iter_mut().for_each(Server::begin);
+    for server in servers {
+        server.begun().await;
+    }
 }
 
 /// Everything that clients can read from a server.

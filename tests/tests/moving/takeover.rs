@@ -5,27 +5,16 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_proto::etcdserverpb as pb;
-use cairn_tests::cluster::accepted;
-use cairn_tests::process::{cluster_flags, free_port};
+use cairn_tests::process::free_port;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::volume::Volume;
 use cairn_tests::{scale, tools};
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::moving::support::{Content, cairnctl, etcdctl, etcds, fill, must, protect, run, until, write};
-
-async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
-    let mut list = etcdctl(server, "member list -w fields").lines().map(str::to_owned).collect::<Vec<_>>();
-    list.retain(|line| line.starts_with("\"ClusterID") || line.starts_with("\"MemberID"));
-    let id = |line: &str| line.rsplit(' ').next().and_then(|id| id.parse().ok()).expect("an id");
-    let client = server.client().await;
-    let listed = client.cluster.clone().member_list(pb::MemberListRequest::default()).await;
-    // With authentication on, only the ids are compared.
-    let mut members = listed.map(|listed| listed.into_inner().members).unwrap_or_default();
-    members.sort_by_key(|member| member.id);
-    (id(&list[0]), id(&list[1]), members)
-}
+use crate::moving::support::{
+    Content, cairnctl, etcdctl, etcds, fill, join, members, must, protect, refused, run, swap_back, until,
+    write,
+};
 
 fn checksums(dir: &Path) -> String {
     let line = "find . -type f | sort | xargs sha256sum";
@@ -129,22 +118,6 @@ async fn what_cannot_be_converted_is_refused_and_etcd_can_return() {
     assert!(server.log().contains("Cairn has run here"));
 }
 
-/// Adds a member as kubeadm does: as a learner that is then promoted.
-async fn join(servers: &mut Vec<Server>, program: &Program) {
-    let mut new = Server::idle(program.clone());
-    let cluster = servers[0].client().await.cluster;
-    let add = pb::MemberAddRequest { peer_urls: vec![new.peer_url()], is_learner: true };
-    let added = accepted(async || cluster.clone().member_add(add.clone()).await).await.into_inner();
-    let named = |(at, server): (usize, &Server)| format!("m{at}={}", server.peer_url());
-    let all = Vec::from_iter(servers.iter().chain([&new]).enumerate().map(named));
-    new.give(cluster_flags(&format!("m{}", servers.len()), &all));
-    new.give(["--initial-cluster-state=existing".to_owned()]);
-    new.start_learner().await;
-    let promote = pb::MemberPromoteRequest { id: added.member.expect("a member").id };
-    accepted(async || cluster.clone().member_promote(promote).await).await;
-    servers.push(new);
-}
-
 /// etcd 3.5.1 leaves a promoted member a learner in its database. A takeover that believed that would miscount.
 #[tokio::test]
 async fn a_cluster_of_promoted_learners_is_taken_over_and_status_tells_each_phase() {
@@ -179,6 +152,10 @@ async fn a_cluster_of_promoted_learners_is_taken_over_and_status_tells_each_phas
             servers[at].restart().await;
             until("it is ready", async || curl(&servers[at], "/readyz") == "ok\n").await;
             status_says(phase).await;
+            if at == 0 {
+                let line = format!("--endpoints={} migrate to-etcd unused", servers[at].url());
+                refused(&line, 1, "Cairn does not serve yet");
+            }
             content.is_served_by(&servers[at]);
             let json = format!("-sf {}/v3/kv/range -d{{\"key\":\"azAwMDAwMDA=\"}}", servers[at].url());
             assert!(must(Path::new("curl"), &json).contains("\"count\":\"1\""));
@@ -186,20 +163,13 @@ async fn a_cluster_of_promoted_learners_is_taken_over_and_status_tells_each_phas
         assert_eq!(members(&servers[0]).await, before);
         until("the end is logged", async || servers[0].log().contains("takeover from etcd is complete"))
             .await;
-        goes_back_to_etcd(&servers[0], program, &content).await;
-    }
-}
 
-/// The way back after the majority.
-async fn goes_back_to_etcd(cairn: &Server, program: Program, content: &Content) {
-    let mut back = Server::idle(program);
-    let snapshot = back.data_dir().with_file_name("back.db").display().to_string();
-    let version = must(&back.program().path, "--version")["etcd Version: ".len()..][..3].to_owned();
-    cairnctl(&format!("--endpoints={} snapshot save {snapshot} --storage-version={version}", cairn.url()));
-    let etcdutl = tools::etcd().expect("the test has checked it").etcdutl;
-    must(&etcdutl, &format!("snapshot restore {snapshot} {}", super::support::into(&back)));
-    back.restart().await;
-    content.is_served_by(&back);
+        let new = tempfile::tempdir().expect("a directory");
+        cairnctl(&format!("{endpoints} migrate to-etcd {}/dirs", new.path().display()));
+        swap_back(&mut servers, &new.path().join("dirs"), &program).await;
+        servers.iter().for_each(|server| content.is_served_by(server));
+        assert_eq!(members(&servers[0]).await, before);
+    }
 }
 
 #[tokio::test]

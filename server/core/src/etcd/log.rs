@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads etcd's write-ahead log (WA-1 to WA-6).
+//! Reads etcd's write-ahead log, and begins a new one (WA-1 to WA-6).
 //!
 //! Owns      frames, records, their running checksum, and the entries after a given index.
 //! Holds     1. only a torn end of the last segment is forgiven (WD-1). Other damage is an error with its offset;
@@ -92,12 +92,23 @@ pub struct HardState {
     pub commit: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
-struct SnapshotRecord {
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SnapshotRecord {
     #[prost(uint64, tag = "1")]
-    index: u64,
+    pub index: u64,
     #[prost(uint64, tag = "2")]
-    term: u64,
+    pub term: u64,
+    #[prost(message, optional, tag = "3")]
+    pub voters: Option<VoterLists>,
+}
+
+/// Raft's `ConfState`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct VoterLists {
+    #[prost(uint64, repeated, packed = "false", tag = "1")]
+    pub voters: Vec<u64>,
+    #[prost(uint64, repeated, packed = "false", tag = "2")]
+    pub learners: Vec<u64>,
 }
 
 /// The end of a log.
@@ -214,7 +225,7 @@ impl LogReader {
             }
             HARD_STATE => self.tail.hard_state = HardState::decode(data).ok()?,
             SNAPSHOT => {
-                let SnapshotRecord { index, term } = SnapshotRecord::decode(data).ok()?;
+                let SnapshotRecord { index, term, .. } = SnapshotRecord::decode(data).ok()?;
                 // A leader's snapshot replaces the entries of a deposed leader.
                 self.void(|old| old.index >= index && old.term < term);
                 if index > self.snapshot_index {
@@ -272,6 +283,31 @@ impl LogReader {
         }
         Ok(self.tail)
     }
+}
+
+/// Returns a log that has no entry, and begins after a snapshot.
+pub(super) fn first_segment(owner: LogOwner, snapshot: &SnapshotRecord, hard_state: HardState) -> Vec<u8> {
+    let records = [
+        (CHECKSUM, Vec::new()),
+        (METADATA, owner.encode_to_vec()),
+        // etcd begins each log with the snapshot of index 0.
+        (SNAPSHOT, SnapshotRecord::default().encode_to_vec()),
+        (SNAPSHOT, snapshot.encode_to_vec()),
+        (HARD_STATE, hard_state.encode_to_vec()),
+    ];
+    let mut segment = Vec::new();
+    let mut checksum = 0;
+    for (kind, data) in records {
+        checksum = crc32c::crc32c_append(checksum, &data);
+        let record = WalRecord { kind, checksum, data: data.into() }.encode_to_vec();
+        let len = record.len() as u64;
+        let padding = len.next_multiple_of(WORD_BYTES) - len;
+        let padding_bits = if padding == 0 { 0 } else { 1 << 63 | padding << 56 };
+        segment.extend((len | padding_bits).to_le_bytes());
+        segment.extend(record);
+        segment.resize(segment.len() + padding as usize, 0);
+    }
+    segment
 }
 
 /// Reads up to `len` bytes. The buffer grows with the bytes that are there, not with `len`.

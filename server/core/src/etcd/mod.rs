@@ -12,6 +12,7 @@ mod older;
 mod parts;
 mod release;
 mod requests;
+mod restart;
 mod save;
 pub mod v2;
 
@@ -19,6 +20,7 @@ pub use load::{EtcdDatabase, LoadError, LoadSummary};
 pub use older::{ConvertError, OLDEST, convert};
 pub use release::{ParseReleaseError, Release};
 pub use requests::{LogReplayer, ReplayError, ReplaySummary, replay};
+pub use restart::RestartFiles;
 pub use save::{DatabaseImage, SaveError, StateCapture};
 
 use cairn_mvcc::Revision;

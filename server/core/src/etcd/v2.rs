@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads what etcd 3.4 and 3.5 keep in their store of version 2: the members.
+//! Reads and writes what etcd 3.4 and 3.5 keep in their store of version 2: the members.
 //!
 //! Those versions do not believe the members in their database, and it is often wrong: it may lack a promotion or a
 //! new URL, and list members of the cluster from which it was restored.
@@ -11,13 +11,14 @@
 
 use super::{
     MemberRecord,
-    log::{ENTRY, EtcdEntry, RECORD_BYTES_MAX, WalRecord},
+    log::{ENTRY, EtcdEntry, RECORD_BYTES_MAX, SnapshotRecord, VoterLists, WalRecord},
 };
 use crate::state::members::Members;
 use bytes::Bytes;
 use cairn_proto::membershippb::Attributes;
 use prost::{Message, encoding::decode_varint};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::{
     collections::BTreeMap,
     io::{self, BufReader, ErrorKind, Read, Seek},
@@ -53,21 +54,28 @@ struct RaftSnapshot {
     metadata: SnapshotMetadata,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 struct SnapshotMetadata {
+    #[prost(message, optional, tag = "1")]
+    voters: Option<VoterLists>,
     #[prost(uint64, tag = "2")]
     index: u64,
+    #[prost(uint64, tag = "3")]
+    term: u64,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct V2Store {
     root: V2Node,
 }
 
-#[derive(Deserialize)]
+/// A directory, or else a key with its value.
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct V2Node {
+    #[serde(default)]
+    path: String,
     value: String,
     children: Option<BTreeMap<String, V2Node>>,
 }
@@ -117,7 +125,47 @@ impl V2Snapshot {
     }
 }
 
+/// Returns a `.snap` file whose store has these members, and nothing else.
+pub(super) fn snap_file(members: &Members, snapshot: &SnapshotRecord) -> Vec<u8> {
+    let mut root = V2Node::directory("/".to_owned());
+    let cluster = root.subdirectory("0");
+    for member in members.iter() {
+        let MemberRecord { id, peer_urls, is_learner, name, client_urls } = MemberRecord::from(member);
+        let node = cluster.subdirectory("members").subdirectory(&format!("{id:x}"));
+        node.set("raftAttributes", json!({ "peerURLs": peer_urls, "isLearner": is_learner }).to_string());
+        node.set("attributes", json!({ "name": name, "clientURLs": client_urls }).to_string());
+    }
+    for id in members.removed() {
+        cluster.subdirectory("removed_members").set(&format!("{id:x}"), String::new());
+    }
+    // The keys of clients would be here.
+    root.subdirectory("1");
+
+    let store = serde_json::to_vec(&V2Store { root }).expect("texts are JSON");
+    let SnapshotRecord { index, term, voters } = snapshot.clone();
+    let snapshot = RaftSnapshot { store: store.into(), metadata: SnapshotMetadata { voters, index, term } };
+    let snapshot = snapshot.encode_to_vec();
+    SnapFile { checksum: crc32c::crc32c(&snapshot), snapshot: snapshot.into() }.encode_to_vec()
+}
+
 impl V2Node {
+    fn directory(path: String) -> V2Node {
+        V2Node { path, value: String::new(), children: Some(BTreeMap::new()) }
+    }
+
+    /// Returns the directory of this name, and makes it if it is missing.
+    fn subdirectory(&mut self, name: &str) -> &mut V2Node {
+        let path = format!("{}/{name}", self.path.trim_end_matches('/'));
+        let children = self.children.as_mut().expect("only a directory has children");
+        children.entry(name.to_owned()).or_insert_with(|| V2Node::directory(path))
+    }
+
+    fn set(&mut self, name: &str, value: String) {
+        let node = self.subdirectory(name);
+        node.value = value;
+        node.children = None;
+    }
+
     fn child(&self, name: &str) -> Option<&V2Node> {
         self.children.as_ref()?.get(name)
     }
@@ -153,7 +201,9 @@ pub fn writes_v2_key(entry: &EtcdEntry) -> bool {
 /// A request of version 2 begins with its id and its method, which are the fields 1 and 2.
 fn is_v2_request(mut data: &[u8]) -> bool {
     let mut next = || decode_varint(&mut data).ok();
-    let (id_key, _id, method_key) = (next(), next(), next());
+    let id_key = next();
+    let _id = next();
+    let method_key = next();
     id_key == Some(1 << 3) && method_key == Some(2 << 3 | 2)
 }
 

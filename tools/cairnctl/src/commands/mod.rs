@@ -303,7 +303,7 @@ const COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec::group("downgrade", "Downgrade related commands", DOWNGRADE),
     CommandSpec::group("snapshot", "Manages etcd node snapshots", snapshot::COMMANDS),
-    CommandSpec::group("migrate", "Moves the data of etcd to Cairn", migrate::COMMANDS),
+    CommandSpec::group("migrate", "Moves the data of etcd to Cairn, and back", migrate::COMMANDS),
     backup::COMMAND,
     restore_point::COMMAND,
     recover::COMMAND,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `migrate`: moves the data of etcd to Cairn.
+//! `migrate`: moves the data of etcd to Cairn, and back.
 //!
 //! Owns      the commands and their flags.
 //! Never     does their work.
@@ -14,6 +14,7 @@ mod live;
 mod sides;
 mod spool;
 mod target;
+mod to_etcd;
 mod verify;
 
 pub(super) use sides::any_member;
@@ -72,5 +73,12 @@ pub const COMMANDS: &[CommandSpec] = &[
         about: "Opens Cairn for writes without a comparison, when the source is lost for good",
         flags: &[JSON],
         run: CommandAction::Leaf(|call| Box::pin(live::force_open(call))),
+    },
+    CommandSpec {
+        name: "to-etcd",
+        arguments: "<new directory>",
+        about: "Ends Cairn's writes, and makes a data directory of etcd for each member",
+        flags: &[JSON],
+        run: CommandAction::Leaf(|call| Box::pin(to_etcd::to_etcd(call))),
     },
 ];
