@@ -43,9 +43,9 @@ impl MemberSurvey {
             let responds = response.is_some();
             let leads = status.is_some_and(|status| status.leader == member.id);
             let applied_index = status.map_or(0, |status| status.raft_applied_index);
-            if !member.is_learner
-                && let Some((client, _)) = response
-            {
+            // A promoted member refuses changes until it has applied its own promotion.
+            let takes_changes = !member.is_learner && status.is_some_and(|status| !status.is_learner);
+            if takes_changes && let Some((client, _)) = response {
                 self.clients.insert(member.id, client);
                 self.remember(&member);
             }
