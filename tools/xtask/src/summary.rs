@@ -47,10 +47,12 @@ fn whole_output(failure: &TestFailure) -> impl Iterator<Item = String> {
     std::iter::once(failure.name.clone()).chain(output)
 }
 
-/// Names every failure. The lines that are left show the start of each panic.
+/// Names every failure. The lines that are left show the start of each panic, without its backtrace.
 fn failure_list(failures: &[TestFailure]) -> Vec<String> {
     let lines_each = (FAILURE_LINES_MAX / failures.len().max(1)).max(1);
-    let lines = failures.iter().flat_map(|failure| whole_output(failure).take(lines_each));
+    let is_of_message = |line: &String| line.trim() != "stack backtrace:";
+    let lines =
+        failures.iter().flat_map(|failure| whole_output(failure).take_while(is_of_message).take(lines_each));
     lines.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect()
 }
 
