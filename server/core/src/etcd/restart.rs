@@ -103,7 +103,7 @@ impl<R: ReadAt> RestartFiles<R> {
 fn is_left_out(bucket: &[u8], key: &[u8]) -> bool {
     match bucket {
         ALARM => AlarmMember::decode(key).is_ok_and(|alarm| alarm.alarm() == AlarmType::Corrupt),
-        // It has the cluster's version and a downgrade. etcd's leader sets the version anew.
+        // This bucket has only the cluster's version and a downgrade. etcd's leader sets the version anew.
         CLUSTER => true,
         META => key == STORAGE_VERSION,
         _ => false,
