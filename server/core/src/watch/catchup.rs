@@ -23,6 +23,7 @@ use bytes::Bytes;
 use cairn_mvcc::{Event, EventKind};
 use std::{
     collections::{HashMap, VecDeque},
+    ops::RangeInclusive,
     sync::{Arc, atomic::AtomicUsize},
 };
 
@@ -332,14 +333,15 @@ impl Hub {
         }
         let compacted = history.compact_revision()?;
         let ring_from = self.ring.first().unwrap_or(i64::MAX);
-        let is_owed =
-            |from, to| self.ready.range((from, StreamId::FIRST)..(to, StreamId::FIRST)).next().is_some();
-        let needs_history = is_owed(i64::MIN, ring_from);
-        let needs_ring = is_owed(ring_from, i64::MAX);
+        let in_history = i64::MIN..=ring_from - 1;
+        // A client may watch from the largest revision, so this includes it.
+        let in_ring = ring_from..=i64::MAX;
+        let needs_history = self.furthest_behind(&in_history).is_some();
+        let needs_ring = self.furthest_behind(&in_ring).is_some();
         let is_turn_of_ring = needs_ring && self.read_history;
         self.read_history = needs_history && !is_turn_of_ring;
-        let (from, to) = if self.read_history { (i64::MIN, ring_from) } else { (ring_from, i64::MAX) };
-        let watchers = self.take_lagging(from, to, compacted);
+        let revisions = if self.read_history { in_history } else { in_ring };
+        let watchers = self.take_lagging(&revisions, compacted);
         let Some(from) = watchers.iter().map(|(_, next, _)| *next).min() else {
             return Ok(if self.wants_plan() { CatchUpStep::Again } else { CatchUpStep::Idle });
         };
@@ -371,15 +373,24 @@ impl Hub {
         !self.ready.is_empty() || self.has_closed()
     }
 
-    /// Takes lagging watchers whose next revision is in `from..to`, the furthest behind first.
-    fn take_lagging(&mut self, from: i64, to: i64, compacted: i64) -> Vec<(WatcherKey, i64, WatchFilter)> {
+    /// Returns the lowest of `revisions` that a ready stream needs next, and that stream.
+    fn furthest_behind(&self, revisions: &RangeInclusive<i64>) -> Option<(i64, StreamId)> {
+        let first = self.ready.range((*revisions.start(), StreamId::FIRST)..).next();
+        first.copied().filter(|(next, _)| revisions.contains(next))
+    }
+
+    /// Takes lagging watchers whose next revision is in `revisions`, the furthest behind first.
+    fn take_lagging(
+        &mut self,
+        revisions: &RangeInclusive<i64>,
+        compacted: i64,
+    ) -> Vec<(WatcherKey, i64, WatchFilter)> {
         let mut taken = Vec::new();
         for _ in 0..WATCHERS_PER_STEP {
             if taken.len() == WATCHERS_PER_PLAN {
                 break;
             }
-            let furthest = self.ready.range((from, StreamId::FIRST)..(to, StreamId::FIRST)).next();
-            let Some(&(next, id)) = furthest else { break };
+            let Some((next, id)) = self.furthest_behind(revisions) else { break };
             let stream = self.stream_mut(id).expect("a stream that is ready is open");
             if !stream.outbox.has_capacity(stream.watchers.len()) {
                 stream.full = true;

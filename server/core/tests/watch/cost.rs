@@ -6,7 +6,7 @@
 //! Never     measures time.
 
 use crate::watch::script::World;
-use cairn_core::watch::{HubOptions, OutboxItem, hub::WATCHERS_PER_STEP, outbox};
+use cairn_core::watch::{CatchUpStep, HubOptions, OutboxItem, hub::WATCHERS_PER_STEP, outbox};
 use std::collections::BTreeSet;
 
 fn world() -> World {
@@ -171,4 +171,13 @@ fn streams_that_take_one_response_and_then_stall_share_a_bound() {
         println!("{streams} streams, {at_once} at once: their connections hold {} MiB", taken >> 20);
         assert!(taken <= outbox::ALL_BYTES_MAX / 2 + streams * (64 << 10));
     }
+}
+
+#[test]
+fn a_watcher_from_the_largest_revision_leaves_the_hub_idle_after_a_huge_revision() {
+    let mut world = world();
+    let puts = Vec::from_iter((0..10_240).map(|n| format!("put k{n:05} 1"))).join(" ");
+    run(&mut world, &[&format!("create s a..z start={}", i64::MAX), &puts]);
+    assert!(world.hub.wants_plan(), "the revision was postponed");
+    assert!(matches!(world.hub.plan(&world.store), Ok(CatchUpStep::Idle)));
 }
