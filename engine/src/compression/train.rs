@@ -38,6 +38,8 @@ const DICTIONARY_BYTES_MIN: usize = 1 << 10;
 const DICTIONARY_BYTES_MAX: usize = 110 << 10;
 /// This much of a sample is compressed as a whole first. That finds random values at a hundredth of a training's cost.
 const PROBE_BYTES: usize = 256 << 10;
+/// The probe has this many pieces from all over the sample, whose first values may be unlike the others.
+const PROBE_PIECES: usize = 16;
 /// A dictionary must shrink the values to this share of their plain size, in percent.
 const KEPT_PERCENT_MAX: usize = 75;
 /// It must also shrink them to this share of what the present dictionary leaves.
@@ -132,8 +134,8 @@ impl Sample {
         let trained = || self.values.iter().enumerate().filter(|(at, _)| !is_held_out(*at));
         let lengths: Vec<usize> = trained().map(|(_, value)| value.len()).collect();
         let bytes = trained().map(|(_, value)| &value[..]).collect::<Vec<_>>().concat();
-        let probe = &bytes[..bytes.len().min(PROBE_BYTES)];
-        let probed = zstd::bulk::compress(probe, LEVEL).ok()?;
+        let probe = probe_of(&bytes);
+        let probed = zstd::bulk::compress(&probe, LEVEL).ok()?;
         if probed.len() * 100 > probe.len() * KEPT_PERCENT_MAX {
             return None;
         }
@@ -158,7 +160,33 @@ impl Sample {
     }
 }
 
+fn probe_of(sample: &[u8]) -> Vec<u8> {
+    let parts = sample.chunks(sample.len().div_ceil(PROBE_PIECES).max(1));
+    Vec::from_iter(parts.map(|part| &part[..part.len().min(PROBE_BYTES / PROBE_PIECES)])).concat()
+}
+
 /// A fixed stride would hold out one kind of value if the kinds take turns.
 fn is_held_out(at: usize) -> bool {
     crate::random::mix(at as u64).is_multiple_of(HELD_OUT_EVERY as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::draw;
+
+    #[test]
+    fn encrypted_values_at_the_start_of_a_sample_do_not_prevent_a_dictionary() {
+        let mut sample = Sample::default();
+        for seed in 0..400 {
+            sample.add((0..125).flat_map(|step| draw(seed, step).to_le_bytes()).collect());
+        }
+        assert!(sample.bytes > PROBE_BYTES as u64);
+        assert!(sample.train(None).is_none(), "random values get no dictionary");
+        for seed in 0..1200 {
+            let word = |step| format!("{:016x}: ", draw(0, draw(seed, step) % 40));
+            sample.add((0..55).map(word).collect::<String>().into());
+        }
+        assert!(sample.train(None).is_some());
+    }
 }
