@@ -49,6 +49,7 @@ mod revision;
 mod scheduler;
 mod share;
 mod shared;
+mod sort;
 mod store;
 mod stream;
 mod sweep;

@@ -14,13 +14,14 @@ use bytes::Bytes;
 use cairn_engine::Result;
 
 use crate::counts::Counts;
-use crate::index::{KeyVersion, ReaderView};
+use crate::index::ReaderView;
 use crate::ops::{KeyRange, RangeEnd, RangeOp};
 use crate::outcome::{DeferredRange, OpError, RangeDone, end};
 use crate::pairs::{LIST_BYTES, PairCollector, Pairs};
-use crate::range::{LazyPair, PairOrder, SortedPairs, count_of, each_pair, ranked};
+use crate::range::{LazyPair, PairOrder, count_of, each_pair};
 use crate::read::Reader;
 use crate::revision::Revision;
+use crate::sort::{SortedPairs, sort_pairs};
 use crate::trees::damaged;
 
 /// The most memory that a part takes before its pairs are read. A damaged cell may state any size.
@@ -221,12 +222,12 @@ fn measure(
     let order = PairOrder::from(op);
     let mut kvs = PairCollector::for_part(snapshot, first_bytes_max);
     if order == PairOrder::Ranked {
-        let SortedPairs { pairs, count, more } = ranked(snapshot, op, at)?;
+        let SortedPairs { pairs, count, more } = sort_pairs(snapshot, op, at)?;
         measured.done.count = count;
         measured.done.more = more;
         for (revision, bytes) in pairs {
             if first.admit(Pairs::bytes_of(bytes)) {
-                pair_at(revision).add_to(snapshot, op, &mut kvs)?;
+                LazyPair::at(revision).add_to(snapshot, op, &mut kvs)?;
             } else {
                 measured.noted.push_back((revision, bytes));
             }
@@ -287,11 +288,6 @@ fn from(op: &RangeOp, key: &[u8], back: bool) -> KeyRange {
     }
 }
 
-/// Returns a pair whose fields, even the key, come from its record.
-fn pair_at(revision: Revision) -> LazyPair<'static> {
-    LazyPair::new(&[], KeyVersion { revision, life: None })
-}
-
 impl PartialRange {
     /// Returns a range without pairs, at the store's `revision`.
     fn empty(revision: i64) -> PartialRange {
@@ -333,7 +329,7 @@ impl PartialRange {
         while let Some((revision, bytes)) = self.noted.front()
             && (budget.admit(Pairs::bytes_of(*bytes)) || kvs.count() == 0)
         {
-            pair_at(*revision).add_to(snapshot, op, &mut kvs)?;
+            LazyPair::at(*revision).add_to(snapshot, op, &mut kvs)?;
             self.noted.pop_front();
         }
         if let (0, Some(keys)) = (kvs.count(), &mut self.rest) {

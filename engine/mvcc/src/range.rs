@@ -1,16 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Answers a range: which pairs, in which order, and how many.
 //!
-//! Owns      filters, orders and the limit, and the decision when a walk may stop early.
-//! Holds     1. pairs that sort equal stay in key order, in both directions (KV-19);
-//!           2. `count` includes the whole interval, regardless of limit and filters (KV-11);
-//!           3. a record is read only for a pair in the answer, or if an order or a filter needs a field that the
+//! Owns      filters, the two key orders, and the decision when a walk may stop early. `sort` has the other orders.
+//! Holds     1. `count` includes the whole interval, regardless of limit and filters (KV-11);
+//!           2. a record is read only for a pair in the answer, or if an order or a filter needs a field that the
 //!              index lacks.
 //! Never     decides which revision a range reads: the caller holds that revision.
 
 use std::ops::Bound;
 
-use bytes::Bytes;
 use cairn_engine::Result;
 
 use crate::cell::LiveKey;
@@ -32,7 +30,12 @@ impl<'k> LazyPair<'k> {
         LazyPair { key, found, record: None }
     }
 
-    fn record(&mut self, snapshot: &ReaderView<'_>) -> Result<&RevisionRecord> {
+    /// Returns a pair whose fields, even the key, come from its record.
+    pub(crate) fn at(revision: Revision) -> LazyPair<'k> {
+        LazyPair::new(&[], KeyVersion { revision, life: None })
+    }
+
+    pub(crate) fn record(&mut self, snapshot: &ReaderView<'_>) -> Result<&RevisionRecord> {
         let record = match self.record.take() {
             Some(record) => record,
             None => record_at(snapshot, self.found.revision)?,
@@ -42,7 +45,7 @@ impl<'k> LazyPair<'k> {
 
     /// Returns the pair without its value. Reads the record if the index has only the revision.
     #[inline(always)]
-    fn bare(&mut self, snapshot: &ReaderView<'_>) -> Result<KvRef<'_>> {
+    pub(crate) fn bare(&mut self, snapshot: &ReaderView<'_>) -> Result<KvRef<'_>> {
         let Some(life) = self.found.life else {
             return Ok(KvRef { value: &[], ..pair_of(self.record(snapshot)?)? });
         };
@@ -168,56 +171,4 @@ pub(crate) fn each_pair(
         index::each_key(snapshot, (Bound::Included(&op.keys.key), op.keys.upper()), at, see)?;
     }
     Ok((count, more))
-}
-
-/// The value by which a pair is sorted.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum SortKey {
-    Number(i64),
-    Bytes(Bytes),
-}
-
-fn rank(pair: &mut LazyPair<'_>, snapshot: &ReaderView<'_>, target: SortTarget) -> Result<SortKey> {
-    Ok(match target {
-        SortTarget::Key => SortKey::Number(0),
-        SortTarget::Mod => SortKey::Number(pair.found.revision.main),
-        SortTarget::Create => SortKey::Number(pair.bare(snapshot)?.create),
-        SortTarget::Version => SortKey::Number(pair.bare(snapshot)?.version),
-        SortTarget::Value => SortKey::Bytes(Bytes::copy_from_slice(pair_of(pair.record(snapshot)?)?.value)),
-    })
-}
-
-/// The pairs of a range that is sorted by another field than the key.
-pub(crate) struct SortedPairs {
-    /// The revision of each pair, and the number of bytes that the client gets.
-    pub(crate) pairs: Vec<(Revision, usize)>,
-    /// The number of keys in the interval.
-    pub(crate) count: i64,
-    /// Whether the limit left out some pairs.
-    pub(crate) more: bool,
-}
-
-pub(crate) fn ranked(snapshot: &ReaderView<'_>, op: &RangeOp, at: Revision) -> Result<SortedPairs> {
-    // KV-18: without an order and without filters, the limit applies before the sort, with one extra pair. The limit
-    // then applies again after the sort.
-    let cut_first = op.sort_order == SortOrder::None && !op.has_filter();
-    let most = match op.limit() {
-        Some(limit) if cut_first => limit.saturating_add(1),
-        _ => usize::MAX,
-    };
-    let mut pairs = Vec::new();
-    let (count, _) = each_pair(snapshot, op, at, false, most, |pair| {
-        let rank = rank(pair, snapshot, op.sort_target)?;
-        pairs.push((rank, pair.found.revision, pair.sent_bytes(snapshot, op)?));
-        Ok(true)
-    })?;
-    if op.sort_order == SortOrder::Descend {
-        pairs.sort_by(|(a, ..), (b, ..)| b.cmp(a));
-    } else {
-        pairs.sort_by(|(a, ..), (b, ..)| a.cmp(b));
-    }
-    let limit = op.limit().unwrap_or(usize::MAX);
-    let more = pairs.len() > limit;
-    let pairs = pairs.into_iter().take(limit).map(|(_, revision, bytes)| (revision, bytes)).collect();
-    Ok(SortedPairs { pairs, count, more })
 }

@@ -10,6 +10,7 @@ mod log;
 mod member;
 mod puts;
 mod reads;
+mod sorts;
 mod written;
 
 #[global_allocator]
