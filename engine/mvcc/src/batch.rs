@@ -52,7 +52,21 @@ pub struct Batch<'s> {
     scanned: AtomicU64,
     compactions: Vec<AppliedCompaction>,
     failed: Option<Error>,
+    omits_old_pairs: bool,
     pub(crate) meters: Meters,
+}
+
+/// What only Cairn's own state machine asks of a [`Batch`].
+pub trait BatchExt {
+    /// While `omit` is true, results lack the pairs that `prev_kv` asks for, which may not fit into memory. The writes
+    /// and their events are the same, and so is the count of ranges.
+    fn omit_old_pairs(&mut self, omit: bool);
+}
+
+impl BatchExt for Batch<'_> {
+    fn omit_old_pairs(&mut self, omit: bool) {
+        self.omits_old_pairs = omit;
+    }
 }
 
 impl<'s> Batch<'s> {
@@ -74,6 +88,7 @@ impl<'s> Batch<'s> {
             scanned: AtomicU64::default(),
             compactions: Vec::new(),
             failed: None,
+            omits_old_pairs: false,
             meters: Meters::default(),
         })
     }
@@ -291,9 +306,10 @@ impl<'s> Batch<'s> {
         if keeps || op.prev_kv {
             self.tally.ranges(1);
         }
+        let returns_old_pair = op.prev_kv && !self.omits_old_pairs;
         let record = match (&before, life) {
             (_, None) if keeps => return Err(OpError::KeyNotFound),
-            (Some(cell), Some(_)) if op.value.is_none() || op.prev_kv => {
+            (Some(cell), Some(_)) if op.value.is_none() || returns_old_pair => {
                 Some(record_at(&self.trees(), cell.newest)?)
             }
             _ => None,
@@ -309,7 +325,7 @@ impl<'s> Batch<'s> {
         let lease = op.lease.unwrap_or_else(|| life.map_or(0, |life| life.lease));
         self.put_pair(&op.key, value, lease, before.as_ref())?;
         // The record may have been read only to keep its value.
-        let prev_kv = if op.prev_kv { prev_kv } else { None };
+        let prev_kv = if returns_old_pair { prev_kv } else { None };
         Ok(PutDone { revision: self.revision_under_way(), prev_kv })
     }
 
@@ -402,9 +418,8 @@ impl<'s> Batch<'s> {
             self.tally.ranges(1);
         }
         self.tally.delete();
-        if !op.prev_kv
-            && let [KeyRange { key, end: RangeEnd::Single }] = parts
-        {
+        let returns_old_pairs = op.prev_kv && !self.omits_old_pairs;
+        if !returns_old_pairs && let [KeyRange { key, end: RangeEnd::Single }] = parts {
             // One key needs no walk.
             let deleted = i64::from(self.delete_key(key)?);
             return Ok(DeleteDone { revision: self.revision_under_way(), deleted, prev_kvs: Vec::new() });
@@ -416,7 +431,7 @@ impl<'s> Batch<'s> {
             trees.scan(&IDX, (Bound::Included(&part.key), part.upper()), |key, cell| {
                 trees.count_scanned()?;
                 if let IndexCell { newest, life: Some(_), .. } = cell_of(cell)? {
-                    if op.prev_kv {
+                    if returns_old_pairs {
                         prev_kvs.push(record_at(&trees, newest)?.into_message());
                     }
                     keys.push(Bytes::copy_from_slice(key));

@@ -26,6 +26,8 @@ mod history;
 mod holds;
 mod index;
 mod inspect;
+#[doc(hidden)]
+pub mod internal;
 mod keyset;
 mod kv;
 mod load;

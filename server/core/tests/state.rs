@@ -679,3 +679,34 @@ fn a_request_of_a_later_version_is_passed_over_until_the_cluster_is_of_it() {
     let why = world.ends_with(&Command::Later { since: Version::OWN });
     assert_eq!(why, "entry 2 of the log: a request that members of version 3.7 know");
 }
+
+#[test]
+fn only_the_member_whose_client_waits_reads_the_old_pairs_of_a_write() {
+    let in_txn = |request| {
+        let success = vec![pb::RequestOp { request: Some(request) }];
+        pb::TxnRequest { success, ..Default::default() }
+    };
+    let all = pb::DeleteRangeRequest { key: "a".into(), range_end: "z".into(), prev_kv: true };
+    let put = pb::PutRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+    let nested = Request::RequestTxn(in_txn(Request::RequestDeleteRange(all.clone())));
+    let cases = [
+        (Command::DeleteRange(all), 3),
+        (Command::Txn(in_txn(nested)), 3),
+        (Command::Txn(in_txn(Request::RequestPut(put))), 1),
+    ];
+    for (command, old_pairs) in cases {
+        let apply = |awaited| {
+            let mut world = World::new();
+            for line in ["put a 1", "put b 2", "put c 3"] {
+                world.run(line, &mut String::new());
+            }
+            let events = world.entry(EntryKind::Normal, command.encode(4), awaited).events;
+            (events, world.state.store_mut().reader().counts())
+        };
+        let (proposer_events, proposer) = apply(Some(command.clone()));
+        let (follower_events, follower) = apply(None);
+        assert_eq!(follower_events, proposer_events);
+        assert_eq!(follower.ranges, proposer.ranges, "etcd's metric is equal on all members");
+        assert_eq!(proposer.looked - follower.looked, old_pairs, "{command:?}");
+    }
+}

@@ -17,6 +17,7 @@ use crate::{
     timeline::{Timeline, stamp_of},
 };
 use cairn_engine::failpoints::failpoint;
+use cairn_mvcc::internal::BatchExt as _;
 use std::sync::Mutex;
 
 impl BatchApplier<'_, '_> {
@@ -81,6 +82,8 @@ impl BatchApplier<'_, '_> {
             }
         };
         self.by = by;
+        // No client waits on the other members, or in a replay.
+        self.batch.omit_old_pairs(answer.is_none());
         let kind = command.kind();
         let compacted_before = self.outcome_flags.compacted;
 
