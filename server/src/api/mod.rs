@@ -8,9 +8,11 @@
 pub(crate) mod gate;
 pub mod grpc;
 pub mod listen;
+mod options;
 mod router;
 pub mod web;
 
+use self::options::OptionsSource;
 use crate::audit::AuditLog;
 use crate::config::{Config, DaemonOptions};
 use crate::enrollment::{join::JoinServer, members_file::MembersFile};
@@ -91,9 +93,9 @@ pub struct TlsByRole {
 
 /// The state for serving requests.
 pub struct ApiState {
-    /// The configuration. A program can change it until this state begins to serve.
+    /// The configuration.
     pub config: Config,
-    options: OnceLock<DaemonOptions>,
+    options: OptionsSource,
     tls: TlsByRole,
     pub log: Log,
     pub metrics: Arc<Metrics>,
@@ -171,7 +173,7 @@ impl ApiState {
             converts: false,
             members_file: None,
             config: Config::from_options(options.clone()),
-            options: OnceLock::from(options),
+            options: OptionsSource::Fixed(Box::new(options)),
             tls: TlsByRole::default(),
             log,
             metrics,
@@ -185,15 +187,15 @@ impl ApiState {
         }
     }
 
-    /// Takes the options from the public field `config` at their first use, so that a program can still change it.
+    /// Takes the options from the public field `config`, so that a program can change it.
     #[must_use]
     pub(crate) fn with_editable_config(self) -> ApiState {
-        ApiState { options: OnceLock::new(), ..self }
+        ApiState { options: OptionsSource::Editable(Default::default()), ..self }
     }
 
     #[inline]
     pub(crate) fn options(&self) -> &DaemonOptions {
-        self.options.get_or_init(|| self.config.to_options())
+        self.options.get(&self.config)
     }
 
     /// Sets the size of the memory budget.

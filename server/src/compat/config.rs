@@ -353,11 +353,14 @@ mod tests {
     }
 
     #[test]
-    fn a_program_can_change_the_config_of_its_api_state_before_it_serves() {
+    fn a_program_can_change_the_config_of_its_api_state_before_and_after_it_has_served() {
         let (config, _) = Config::on_host(&RawConfig::default(), || None).expect("the defaults are valid");
         let mut api = ApiState::new(config, Log::fallback(), Arc::new(Metrics::new(false)));
-        api.config.max_txn_ops = 7;
-        assert_eq!(api.options().max_txn_ops, 7);
+        for ops in [7, 8, 7] {
+            api.config.max_txn_ops = ops;
+            assert_eq!(api.options().max_txn_ops, ops);
+            assert!(std::ptr::eq(api.options(), api.options()), "each value is converted once");
+        }
     }
 
     #[test]
