@@ -8,3 +8,6 @@ pub use crate::io::new_file::{
     CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename,
 };
 pub use crate::io::replace::{FileAccess, ReplaceOptions, TempName, replace_file};
+pub use crate::wal::inspect::harmless_log_damage;
+pub use crate::wal::join::{EntryPool, JoinError, LogSurvey};
+pub use crate::wal::upkeep::{WalExt, WalScrubStep};

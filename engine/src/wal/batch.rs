@@ -25,7 +25,7 @@ pub(super) const BATCH_HEADER_BYTES: usize = 40;
 pub(super) const RECORD_HEADER_BYTES: usize = 32;
 
 /// The largest valid index. A larger one is damage. The bound also keeps sums of indexes far from overflow.
-const INDEX_MAX: u64 = 1 << 62;
+pub(super) const INDEX_MAX: u64 = 1 << 62;
 
 const KIND_ENTRY: u8 = 1;
 const KIND_HARD_STATE: u8 = 2;
@@ -198,29 +198,30 @@ pub(super) fn finish(
     header[32..36].copy_from_slice(&chain.to_le_bytes());
     let header_crc = header_crc(header, salt, offset);
     header[12..16].copy_from_slice(&header_crc.to_le_bytes());
-    let crc = batch_crc(header, payload, salt, offset);
-    header[36..40].copy_from_slice(&crc.to_le_bytes());
+    let crc = checksum_from(buffer, (salt, offset)).finalize();
+    buffer[36..40].copy_from_slice(&crc.to_le_bytes());
     crc
 }
 
 fn header_crc(header: &[u8], salt: u64, offset: u64) -> u32 {
-    let mut crc = salted(salt, offset);
-    crc.update(&header[0..12]);
-    crc.update(&header[16..36]);
-    crc.finalize()
+    // One piece of whole 16 bytes takes far fewer instructions than several short ones.
+    let mut bytes = [0; 48];
+    bytes[0..8].copy_from_slice(&salt.to_le_bytes());
+    bytes[8..16].copy_from_slice(&offset.to_le_bytes());
+    bytes[16..28].copy_from_slice(&header[0..12]);
+    bytes[28..48].copy_from_slice(&header[16..36]);
+    crc32fast::hash(&bytes)
 }
 
-fn batch_crc(header: &[u8], payload: &[u8], salt: u64, offset: u64) -> u32 {
-    let mut crc = salted(salt, offset);
-    crc.update(&header[0..36]);
-    crc.update(payload);
-    crc.finalize()
-}
-
-fn salted(salt: u64, offset: u64) -> crc32fast::Hasher {
+/// Begins the checksum of a batch with `start`, which has its header and any part of its payload.
+pub(super) fn checksum_from(start: &[u8], (salt, offset): (u64, u64)) -> crc32fast::Hasher {
+    let mut bytes = [0; 52];
+    bytes[0..8].copy_from_slice(&salt.to_le_bytes());
+    bytes[8..16].copy_from_slice(&offset.to_le_bytes());
+    bytes[16..52].copy_from_slice(&start[0..36]);
     let mut crc = crc32fast::Hasher::new();
-    crc.update(&salt.to_le_bytes());
-    crc.update(&offset.to_le_bytes());
+    crc.update(&bytes);
+    crc.update(&start[BATCH_HEADER_BYTES..]);
     crc
 }
 
@@ -252,12 +253,12 @@ pub(super) fn decode_header(bytes: &[u8], salt: u64, offset: u64) -> Option<Batc
 /// Decodes the batch at the start of `bytes`. Checks and returns its header and its payload.
 pub(super) fn decode(bytes: &[u8], salt: u64, offset: u64) -> Result<(BatchHeader, &[u8]), NotABatch> {
     let header = decode_header(bytes, salt, offset).ok_or(NotABatch::NoHeader)?;
-    let (head, rest) = bytes.split_at(BATCH_HEADER_BYTES);
-    let payload = rest.get(..header.payload_bytes as usize).ok_or(NotABatch::BadPayload)?;
-    if header.crc != batch_crc(head, payload, salt, offset) {
+    let batch =
+        bytes.get(..BATCH_HEADER_BYTES + header.payload_bytes as usize).ok_or(NotABatch::BadPayload)?;
+    if header.crc != checksum_from(batch, (salt, offset)).finalize() {
         return Err(NotABatch::BadPayload);
     }
-    Ok((header, payload))
+    Ok((header, &batch[BATCH_HEADER_BYTES..]))
 }
 
 /// Iterates over the records of a payload, in order. It ends after the first error.

@@ -14,6 +14,9 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::index::BatchLocation;
+use super::parity;
+use super::repair::{RebuiltBlocks, repair_batches};
 use super::segment::{BLOCK, spare_name};
 use crate::error::{Error, Result};
 use crate::io::{Budget, OpenHow, Progress, VFile, Vfs};
@@ -33,6 +36,38 @@ pub(super) struct SegmentFile {
     pub(super) salt: u64,
     /// Length of the file if this process made it. 0 for a file of an earlier process, which is not recycled.
     pub(super) bytes: u64,
+    pub(super) has_parity: bool,
+}
+
+impl SegmentFile {
+    /// Reads the batches from `first` to `last` from the disk, and repairs the copy as far as their parity allows.
+    pub(super) fn read_repaired(
+        &self,
+        first: &BatchLocation,
+        last: &BatchLocation,
+    ) -> Result<(Vec<u8>, RebuiltBlocks)> {
+        let failed = |e| Error::io("read", &self.path, Some(first.offset), e);
+        let parity_blocks = if self.has_parity { parity::blocks_for(last.bytes) } else { 0 };
+        let end = last.offset + (last.bytes as u64).next_multiple_of(BLOCK) + parity_blocks as u64 * BLOCK;
+        // An older build cuts a torn parity block off.
+        let end = end.min(self.file.size().map_err(failed)?);
+        let mut bytes = vec![0; end.saturating_sub(first.offset) as usize];
+        self.file.read_medium(&mut bytes, first.offset).map_err(failed)?;
+        if !self.has_parity {
+            return Ok((bytes, RebuiltBlocks::new()));
+        }
+        let rebuilt = repair_batches(&mut bytes, self.salt, first.offset, None);
+        Ok((bytes, rebuilt))
+    }
+}
+
+/// Puts rebuilt blocks in the place of the damaged ones. A crash meanwhile can tear only what was damaged already.
+pub(super) fn write_blocks(path: &Path, file: &dyn VFile, blocks: &RebuiltBlocks) -> Result<()> {
+    for (offset, block) in blocks {
+        let written = file.write_direct(&[IoSlice::new(&*block.bytes)], *offset);
+        written.map_err(|e| Error::io("write", path, Some(*offset), e))?;
+    }
+    file.sync_data().map_err(|e| Error::io("sync", path, None, e))
 }
 
 /// A file that can become a segment.
@@ -140,7 +175,14 @@ impl LogFiles {
         if !planted("wal-segment-name-not-synced") {
             self.sync_dir()?;
         }
-        Ok(SegmentFile { path, file: spare.file, seq, salt, bytes: spare.bytes })
+        Ok(SegmentFile {
+            path,
+            file: spare.file,
+            seq,
+            salt,
+            bytes: spare.bytes,
+            has_parity: parity::is_announced(blocks),
+        })
     }
 
     /// Prepares one spare of `bytes`, within `budget`, unless `wanted` spares are ready.

@@ -90,6 +90,11 @@ impl LogOutline {
         Some(self.runs[after - 1].1)
     }
 
+    /// Returns the first known index of each term, with that term.
+    pub(super) fn terms(&self) -> Vec<(u64, u64)> {
+        [self.before].into_iter().chain(self.runs.iter().copied()).collect()
+    }
+
     /// Adds an entry and voids the ones that it replaces.
     pub(super) fn push(&mut self, index: u64, term: u64) -> Result<(), OutOfOrder> {
         if index > self.last + 1 {
@@ -207,8 +212,13 @@ impl BatchMap {
 
     /// Returns the batch that holds `index`.
     pub(super) fn find(&self, index: u64) -> Option<BatchLocation> {
+        self.from(index).next().filter(|location| location.first <= index)
+    }
+
+    /// Returns the batches with entries from `index` on.
+    pub(super) fn from(&self, index: u64) -> impl Iterator<Item = BatchLocation> {
         let at = self.locations.partition_point(|location| location.last < index);
-        self.locations.get(at).filter(|location| location.first <= index).copied()
+        self.locations.range(at..).copied()
     }
 }
 

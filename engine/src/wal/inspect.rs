@@ -19,7 +19,10 @@ use super::Wal;
 use super::batch::{
     self, BATCH_HEADER_BYTES, Entry, HardState, LogBase, RawRecord, RecordIter, SegmentCarry,
 };
-use super::recover::{self, Evidence, ReadExtent, ReadScope, TailState, newest_run};
+use super::recover::{
+    self, EntryVisitor, Evidence, ReadExtent, ReadScope, RecoveredLog, RunSegment, TailState, newest_run,
+};
+use super::repair::repair_segment;
 use super::segment::{BLOCK, HEAD_BYTES, SegmentHeader, is_spare, seq_of};
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, VFile, Vfs};
@@ -60,6 +63,14 @@ pub struct SegmentInfo {
     /// The largest index of any entry in the segment, including void ones; 0 = none.
     pub max_index: u64,
     file: Arc<dyn VFile>,
+    found: RunSegment,
+    /// The damage of the whole log, which only its newest segment has.
+    harmless: Vec<Error>,
+}
+
+/// Returns the damage of a log that costs no entry which its tree file lacks.
+pub fn harmless_log_damage(log: &LogInspector) -> &[Error] {
+    log.segments.last().map_or(&[], |newest| &newest.harmless)
 }
 
 /// One batch of a log.
@@ -71,7 +82,7 @@ pub struct BatchInfo {
     pub offset: u64,
     /// Length of header and records, without the padding.
     pub bytes: u64,
-    /// Empty for a seal.
+    /// Empty for a seal and for a parity block.
     pub records: Vec<LogRecord>,
 }
 
@@ -85,7 +96,7 @@ pub enum LogRecord {
     Carry(SegmentCarry),
 }
 
-struct SegmentReader<'v> {
+pub(super) struct SegmentReader<'v> {
     vfs: &'v dyn Vfs,
     names: Vec<PathBuf>,
     handles: Vec<Option<(Arc<dyn VFile>, u64)>>,
@@ -153,7 +164,11 @@ impl LogInspector {
         mut each: impl FnMut(&SegmentInfo, &BatchInfo) -> Result<(), E>,
     ) -> Result<(), E> {
         for segment in &self.segments {
-            let bytes = read(&segment.path, &*segment.file, segment.end)?;
+            let mut bytes = read(&segment.path, &*segment.file, segment.end)?;
+            for (offset, block) in &segment.found.rebuilt {
+                bytes[*offset as usize..][..block.bytes.len()].copy_from_slice(&*block.bytes);
+            }
+            let mut gaps = segment.found.gaps.iter().peekable();
             let overtaken = || Error::Overtaken { file: segment.path.clone() };
             let header = SegmentHeader::decode(&segment.path, &bytes).map_err(|_| overtaken())?;
             if header.seq != segment.seq {
@@ -161,6 +176,10 @@ impl LogInspector {
             }
             let mut offset = BLOCK;
             while offset < segment.end {
+                if let Some(gap) = gaps.next_if(|gap| gap.start == offset) {
+                    offset = gap.end;
+                    continue;
+                }
                 let (batch, next) =
                     batch_at(&segment.path, &bytes, header.salt, offset)?.ok_or_else(overtaken)?;
                 each(segment, &batch)?;
@@ -186,7 +205,8 @@ impl LogInspector {
         let mut chain = None;
         let mut end: Option<Corruption> = None;
         for file in run {
-            let bytes = reading.load(file, ReadExtent::Whole)?;
+            let mut bytes = reading.load(file, ReadExtent::Whole)?;
+            repair_segment(&mut bytes, None);
             let path = &reading.names[file];
             let (seq, salt) = match SegmentHeader::decode(path, &bytes) {
                 Ok(header) => (header.seq, header.salt),
@@ -221,7 +241,7 @@ impl LogInspector {
 }
 
 impl<'v> SegmentReader<'v> {
-    fn start(vfs: &'v dyn Vfs, dir: &Path) -> Result<SegmentReader<'v>> {
+    pub(super) fn start(vfs: &'v dyn Vfs, dir: &Path) -> Result<SegmentReader<'v>> {
         let listed = vfs.list(dir).map_err(|e| Error::io("list", dir, None, e))?;
         let (names, strangers): (Vec<_>, Vec<_>) =
             listed.into_iter().partition(|path| seq_of(path).is_some());
@@ -250,9 +270,26 @@ impl<'v> SegmentReader<'v> {
         Ok(bytes)
     }
 
+    fn owner(&self, dir: &Path) -> Result<u64> {
+        Ok(Wal::owner(self.vfs, dir)?.ok_or_else(|| Corruption::new(dir, "there is no log segment"))?)
+    }
+
+    /// Returns the owner of the log, and what [`recover::survey`] finds.
+    pub(super) fn survey(
+        mut self,
+        dir: &Path,
+        visitor: Option<EntryVisitor<'_>>,
+    ) -> Result<(u64, RecoveredLog)> {
+        let member_id = self.owner(dir)?;
+        let found = recover::survey(&self.names.clone(), member_id, visitor, |at, want, bytes| {
+            *bytes = self.load(at, want)?;
+            Ok(())
+        })?;
+        Ok((member_id, found))
+    }
+
     fn finish(mut self, dir: &Path, evidence: Option<Evidence>, scope: ReadScope) -> Result<LogInspector> {
-        let owner = Wal::owner(self.vfs, dir)?;
-        let member_id = owner.ok_or_else(|| Corruption::new(dir, "there is no log segment"))?;
+        let member_id = self.owner(dir)?;
         let names = self.names.clone();
         let found =
             recover::recover_scope(&names, member_id, evidence.as_ref(), scope, |at, want, bytes| {
@@ -264,15 +301,19 @@ impl<'v> SegmentReader<'v> {
             self.others.push((names[*leftover].clone(), bytes));
         }
         // A segment that was passed over has no known end.
-        let segments = found.run.iter().filter(|run| run.end > 0).map(|run| {
+        let segments = found.run.into_iter().filter(|run| run.end > 0).map(|run| {
             let (file, file_bytes) =
                 self.handles[run.file].clone().expect("each segment of the run was loaded");
             let path = names[run.file].clone();
-            SegmentInfo { path, seq: run.seq, file_bytes, end: run.end, max_index: run.max_index, file }
+            let RunSegment { seq, end, max_index, .. } = run;
+            SegmentInfo { path, seq, file_bytes, end, max_index, file, found: run, harmless: Vec::new() }
         });
+        let mut segments = Vec::from_iter(segments);
+        let newest = segments.last_mut().expect("the newest segment is always read");
+        newest.harmless = found.repaired.into_iter().map(Error::from).chain(found.damaged).collect();
         Ok(LogInspector {
             member_id,
-            segments: segments.collect(),
+            segments,
             others: self.others,
             base: found.index.base,
             hard_state: found.index.hard_state,

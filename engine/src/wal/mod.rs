@@ -3,7 +3,7 @@
 //!
 //! Owns      the segments in one directory, and what is kept of them in memory: terms, batch places, newest entries.
 //! Holds     1. `sync` returns `Ok` only after everything appended before it is durable;
-//!           2. no block is written twice while anything may need it; a recovered tail is never appended to;
+//!           2. no sound block is written twice while anything may need it; a recovered tail is never appended to;
 //!           3. after a failed write or sync, this process writes nothing more to the log;
 //!           4. an entry of index i voids every earlier one of index >= i, also after a crash.
 //! Never     starts a thread, reads a clock, draws a random number, or looks into an entry.
@@ -16,13 +16,18 @@ mod cache;
 mod files;
 #[cfg(feature = "sim")]
 pub mod fuzz;
+mod gap;
 mod index;
-mod inspect;
+pub(crate) mod inspect;
+pub(crate) mod join;
+mod parity;
 mod part;
 mod reader;
 mod recover;
+mod repair;
 mod salvage;
 mod segment;
+pub(crate) mod upkeep;
 mod writer;
 
 use std::collections::VecDeque;
@@ -36,7 +41,7 @@ use self::files::{LogFiles, SegmentFile};
 use self::index::{BatchMap, LogOutline};
 use self::recover::{ReadExtent, RunSegment};
 use self::writer::{PendingBatch, SegmentWriter};
-use crate::error::{Error, Result};
+use crate::error::{Corruption, Error, Result};
 use crate::io::{Budget, OpenHow, Progress, VFile, Vfs};
 use crate::mutants::planted;
 
@@ -83,6 +88,9 @@ pub struct WalOptions {
     /// The number of entries that can still be read after an open although the tree file has them already. They serve
     /// members that are a little behind. If the entries are large, fewer are kept.
     pub entries_kept: u64,
+    /// Each sync also writes one or two blocks of parity, so that any one damaged block can be rebuilt. A log can be
+    /// opened with either value, and by builds that lack this option.
+    pub parity: bool,
 }
 
 impl WalOptions {
@@ -97,6 +105,7 @@ impl WalOptions {
             batch_bytes_max: 8 << 20,
             cache_bytes: 16 << 20,
             entries_kept: 5000,
+            parity: false,
         }
     }
 }
@@ -133,7 +142,7 @@ pub struct Replay {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WalStats {
-    /// Batches written, including seals and carried states.
+    /// Batches written, including seals and carried states, but not parity blocks.
     pub batches: u64,
     /// Bytes written to segments, including padding.
     pub written_bytes: u64,
@@ -166,6 +175,7 @@ pub struct Wal {
     /// Never     held during I/O.
     shared: Mutex<WalShared>,
     passed_over: Vec<Error>,
+    repaired: Vec<Corruption>,
 }
 
 #[derive(Debug)]
@@ -187,6 +197,8 @@ struct WalShared {
     /// The error that every call returns after a write or sync failed.
     poisoned: Option<Error>,
     next_segment_bytes: u64,
+    /// Segments with a lower number are never recycled.
+    erased_below_seq: u64,
     stats: WalStats,
 }
 
@@ -222,11 +234,10 @@ impl Wal {
             return Ok(None);
         };
         let file = vfs.open(newest, OpenHow::Read).map_err(|e| Error::io("open", newest, None, e))?;
-        let mut header = [0; segment::BLOCK_BYTES];
-        let size = file.size().map_err(|e| Error::io("measure", newest, None, e))?;
-        let bytes = header.len().min(usize::try_from(size).unwrap_or(usize::MAX));
-        file.read_at(&mut header[..bytes], 0).map_err(|e| Error::io("read", newest, Some(0), e))?;
-        Ok(Some(segment::SegmentHeader::decode(newest, &header[..bytes])?.member_id))
+        let mut head = Vec::new();
+        read(newest, &*file, ReadExtent::Head, &mut head)?;
+        repair::repair_head(&mut head);
+        Ok(Some(segment::SegmentHeader::decode(newest, &head)?.member_id))
     }
 
     /// Makes a new log in `dir` that begins after `base`. A crash leaves either no log or this one.
@@ -252,11 +263,12 @@ impl Wal {
         Ok(Wal::new(options, files, writer, shared, Vec::new()))
     }
 
-    /// Opens the log in `dir` and compares it with what the tree file proves. Begins a new segment, cuts off a torn
-    /// tail, and removes leftovers of an earlier process.
+    /// Opens the log in `dir` and compares it with what the tree file proves. Repairs damaged blocks, begins a new
+    /// segment, cuts off a torn tail, and removes leftovers of an earlier process.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], with file and offset, if durable data cannot be read. Nothing is changed then.
+    /// [`Error::Corrupt`], with file and offset, if durable data that the tree file lacks cannot be read. Nothing is
+    /// changed then.
     /// [`Error::Format`] for the log of another member or of a newer build.
     pub fn open(dir: &Path, options: WalOptions, evidence: Evidence) -> Result<(Wal, Replay)> {
         let files = LogFiles::new(Arc::clone(&options.vfs), dir);
@@ -268,7 +280,7 @@ impl Wal {
             listed.into_iter().partition(|path| segment::seq_of(path).is_some());
         let mut handles: Vec<Option<Arc<dyn VFile>>> = vec![None; names.len()];
         if names.is_empty() {
-            return Err(crate::error::Corruption::new(dir, "there is no log segment").into());
+            return Err(Corruption::new(dir, "there is no log segment").into());
         }
         let load = |at: usize, want: ReadExtent, bytes: &mut Vec<u8>| {
             let file = match &mut handles[at] {
@@ -284,6 +296,11 @@ impl Wal {
         let found = recover::recover(&names, options.member_id, Some(&evidence), retained, load)?;
 
         assert_eq!(found.index.base.install, evidence.install, "a recovered log belongs to its tree file");
+        // The new segment follows the rebuilt blocks, so they are durable first.
+        for segment in found.run.iter().filter(|segment| !segment.rebuilt.is_empty()) {
+            let file = handles[segment.file].as_deref().expect("each segment of the run was loaded");
+            files::write_blocks(&names[segment.file], file, &segment.rebuilt)?;
+        }
         let mut shared = WalShared::new(&options, found.index.clone());
         shared.batches = found.batches;
         let newest = found.run.last().expect("a recovered log has a segment");
@@ -314,7 +331,8 @@ impl Wal {
             files.remove(&names[*leftover])?;
         }
         let replay = replay(&found.index, &evidence, found.tail);
-        Ok((Wal::new(options, files, writer, shared, found.damaged), replay))
+        let wal = Wal::new(options, files, writer, shared, found.damaged);
+        Ok((Wal { repaired: found.repaired, ..wal }, replay))
     }
 
     fn new(
@@ -324,7 +342,14 @@ impl Wal {
         shared: WalShared,
         passed_over: Vec<Error>,
     ) -> Wal {
-        Wal { options, files, writer: Mutex::new(writer), shared: Mutex::new(shared), passed_over }
+        Wal {
+            options,
+            files,
+            writer: Mutex::new(writer),
+            shared: Mutex::new(shared),
+            passed_over,
+            repaired: Vec::new(),
+        }
     }
 
     /// Returns the first index that can be read, or `last_index + 1` if the log has no entry.
@@ -408,7 +433,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns the damage in old segments that are no longer needed. Such segments are later removed like all others.
+    /// Returns the damage to entries that are no longer needed. Their segments are later removed like all others.
     pub fn passed_over(&self) -> &[Error] {
         &self.passed_over
     }
@@ -439,8 +464,11 @@ impl Wal {
         }
         // A busy log keeps large segments beyond the wanted spares: each one saves the zeros of a new file.
         let spare_bytes = self.options.segment_bytes * SPARES_MAX as u64;
+        let erases = retired[0].seq < self.shared().erased_below_seq;
         let keeps = |size: u64, spares: &[u64]| {
-            if size >= DOUBLING_BYTES {
+            if erases {
+                false
+            } else if size >= DOUBLING_BYTES {
                 size >= bytes / 2 && spares.iter().sum::<u64>() + size <= spare_bytes
             } else {
                 size >= bytes && spares.len() < wanted
@@ -503,6 +531,7 @@ impl WalShared {
             base_no: BatchNo(0),
             poisoned: None,
             next_segment_bytes: options.first_segment_bytes,
+            erased_below_seq: 0,
             stats: WalStats::default(),
         }
     }
@@ -550,7 +579,8 @@ fn live_segments(
         } else {
             file.size().map_err(|e| Error::io("measure", &path, None, e))?
         };
-        let segment = Arc::new(SegmentFile { path, file, seq: found.seq, salt: found.salt, bytes: 0 });
+        let RunSegment { seq, salt, has_parity, .. } = *found;
+        let segment = Arc::new(SegmentFile { path, file, seq, salt, bytes: 0, has_parity });
         segments.push_back(LiveSegment { segment, max_index: found.max_index, file_bytes });
     }
     Ok(segments)

@@ -69,6 +69,8 @@ impl LogPart {
             }
             Ok(())
         })?;
+        // A batch in a gap may have voided entries before it.
+        part.entries.truncate(inspector.last_index.saturating_sub(base.index) as usize);
         Ok(part)
     }
 

@@ -6,6 +6,7 @@
 //!           2. a segment is neither recycled nor rewritten while it is read.
 //! Never     holds the log's lock while it reads a file.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -103,9 +104,12 @@ impl WalShared {
             return EntrySource::Memory(entries);
         }
         let location = self.batches.find(lo).expect("an entry is in memory or in a batch on disk");
+        EntrySource::Disk(self.segment_of(&location), location)
+    }
+
+    pub(super) fn segment_of(&self, location: &BatchLocation) -> Arc<SegmentFile> {
         let oldest = self.segments.front().expect("a log has a segment").segment.seq;
-        let live = &self.segments[(location.seq - oldest) as usize];
-        EntrySource::Disk(Arc::clone(&live.segment), location)
+        Arc::clone(&self.segments[(location.seq - oldest) as usize].segment)
     }
 }
 
@@ -116,7 +120,23 @@ fn read_batch(segment: &SegmentFile, location: &BatchLocation, lo: u64, hi: u64)
         .file
         .read_at(&mut bytes, location.offset)
         .map_err(|e| Error::io("read", &segment.path, Some(location.offset), e))?;
-    let bytes = Bytes::from(bytes);
+    match entries_in(bytes.into(), segment, location, lo..hi) {
+        // The scrub or the next open writes the repair to the disk.
+        Err(_) if segment.has_parity => {
+            let (bytes, _) = segment.read_repaired(location, location)?;
+            entries_in(bytes.into(), segment, location, lo..hi)
+        }
+        read => read,
+    }
+}
+
+fn entries_in(
+    bytes: Bytes,
+    segment: &SegmentFile,
+    location: &BatchLocation,
+    wanted: Range<u64>,
+) -> Result<Vec<Entry>> {
+    let Range { start: lo, end: hi } = wanted;
     let damaged = |what: String| Error::from(Corruption::new(&segment.path, what).at(location.offset));
     let (header, payload) = batch::decode(&bytes, segment.salt, location.offset)
         .map_err(|_| damaged("checksum of a batch that was good when the log was opened".into()))?;

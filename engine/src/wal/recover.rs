@@ -10,13 +10,23 @@
 //!           3. if the tree file has all entries of a segment, only its first two blocks are read. So the work
 //!              depends on the entries to replay and not on the entries kept. Damage in such a segment is reported
 //!              and does not stop the recovery;
-//!           4. the work is bounded by the size of the input, for any input.
+//!           4. after damage that parity cannot repair, the log begins where its whole state was recorded again.
+//!              It is refused if there is no such place, or if the tree file lacks an entry before it;
+//!           5. the work is bounded by the size of the input, for any input.
 //! Never     changes anything: the caller cuts, deletes and begins the new segment.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::batch::{self, BATCH_HEADER_BYTES, BatchHeader, LogBase, RawRecord, RecordIter, SegmentCarry};
+use bytes::Bytes;
+
+use super::batch::{
+    self, BATCH_HEADER_BYTES, BatchHeader, Entry, LogBase, RawRecord, RecordIter, SegmentCarry,
+};
+use super::gap::resume_after;
 use super::index::{BatchLocation, BatchMap, BatchRange, LogOutline, OutOfOrder};
+use super::parity;
+use super::repair::{RebuiltBlocks, repair_head, repair_segment};
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::marks::hit;
@@ -51,7 +61,7 @@ pub enum TailState {
 }
 
 /// One segment of the run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RunSegment {
     /// Its place in the list of files given to `recover`.
     pub(super) file: usize,
@@ -61,7 +71,15 @@ pub(super) struct RunSegment {
     pub(super) max_index: u64,
     /// The end of its last batch; 0 if the segment was passed over.
     pub(super) end: u64,
+    pub(super) has_parity: bool,
+    /// The blocks that differ on the disk.
+    pub(super) rebuilt: RebuiltBlocks,
+    /// The bytes before `end` that cannot be read, in order.
+    pub(super) gaps: Vec<Range<u64>>,
 }
+
+/// Gets each readable entry, void or not, with the term of the entry before it.
+pub(super) type EntryVisitor<'v> = &'v mut dyn FnMut(Entry, u64);
 
 /// The part of a segment's file to read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,8 +114,12 @@ pub(super) struct RecoveredLog {
     pub(super) run: Vec<RunSegment>,
     /// Files that are no longer part of the log, by their place in the list.
     pub(super) leftovers: Vec<usize>,
-    /// The damage found in segments that are no longer needed.
+    /// The damage that parity could not repair, and that the reading has passed.
     pub(super) damaged: Vec<Error>,
+    /// The last such damage that has taken entries.
+    pub(super) gap: Option<Corruption>,
+    /// The rebuilt blocks that were proven durable. Others may be those of an ordinary torn write.
+    pub(super) repaired: Vec<Corruption>,
     pub(super) tail: TailState,
     /// Number and checksum of the last batch.
     pub(super) last_no: u64,
@@ -132,27 +154,66 @@ pub(super) fn recover_scope(
     member_id: u64,
     evidence: Option<&Evidence>,
     scope: ReadScope,
-    mut load: impl FnMut(usize, ReadExtent, &mut Vec<u8>) -> Result<()>,
+    load: impl FnMut(usize, ReadExtent, &mut Vec<u8>) -> Result<()>,
 ) -> Result<RecoveredLog> {
+    let reader = scan(files, member_id, scope, None, load)?;
+    match (&reader.gap, evidence) {
+        // Only a tree file can show that the lost entries are not needed.
+        (Some(gap), None) => Err(gap.clone().into()),
+        _ => reader.finish(evidence),
+    }
+}
+
+/// Reads all segments, and accepts a log that has lost entries.
+pub(super) fn survey(
+    files: &[PathBuf],
+    member_id: u64,
+    visitor: Option<EntryVisitor<'_>>,
+    load: impl FnMut(usize, ReadExtent, &mut Vec<u8>) -> Result<()>,
+) -> Result<RecoveredLog> {
+    scan(files, member_id, ReadScope::All, visitor, load)?.finish(None)
+}
+
+/// Describes a block that parity has repaired.
+pub(super) fn rebuilt_block(file: &Path, offset: u64) -> Corruption {
+    Corruption::new(file, "a block that its parity restores").at(offset)
+}
+
+fn scan<'a, 'v>(
+    files: &'a [PathBuf],
+    member_id: u64,
+    scope: ReadScope,
+    visitor: Option<EntryVisitor<'v>>,
+    mut load: impl FnMut(usize, ReadExtent, &mut Vec<u8>) -> Result<()>,
+) -> Result<LogScanner<'a, 'v>> {
     let (run, leftovers) = newest_run(files);
     if !leftovers.is_empty() {
         hit("log-leftovers");
     }
-    let mut reader = LogScanner::new(files, member_id, leftovers);
+    let mut reader = LogScanner::new(files, member_id, leftovers, visitor);
     let mut bytes = Vec::new();
     let mut heads = Vec::with_capacity(run.len());
     for &file in &run {
         load(file, ReadExtent::Head, &mut bytes)?;
+        let rebuilt = repair_head(&mut bytes);
         heads.push(match reader.head(file, &bytes) {
             Err(damage) if damage.is_corrupt() => Err(damage),
-            head => Ok(head?),
+            head => Ok(SegmentHead { rebuilt, ..head? }),
         });
     }
-    let from = match scope {
+    let mut from = match scope {
         ReadScope::All => 0,
         ReadScope::After(index) => first_after(&heads, index),
         ReadScope::Start { applied, entries_retained } => oldest_wanted(&heads, applied, entries_retained),
     };
+    // Without its head a segment has no salt, so all of it is lost.
+    if let Some(lost) = heads.iter().rposition(Result::is_err)
+        && (from..heads.len() - 1).contains(&lost)
+        && let Err(Error::Corrupt(damage)) = &heads[lost]
+    {
+        reader.gap = Some(Corruption::clone(damage));
+        from = lost + 1;
+    }
     for (at, head) in heads.iter().enumerate().take(from) {
         let next = heads[at + 1..].iter().flatten().next().expect("the first that is wanted is whole");
         reader.pass(run[at], head.as_ref().ok(), next);
@@ -161,9 +222,9 @@ pub(super) fn recover_scope(
     reader.damaged = heads.into_iter().filter_map(Result::err).collect();
     for (at, head) in wanted.iter().enumerate() {
         load(head.file, ReadExtent::Whole, &mut bytes)?;
-        reader.segment(head.file, &bytes, wanted.get(at + 1).map(|next| next.seal))?;
+        reader.segment(head.file, &mut bytes, wanted.get(at + 1))?;
     }
-    reader.finish(evidence)
+    Ok(reader)
 }
 
 /// Returns the first segment that may have a valid entry above `index`. A segment's carry has the last index before
@@ -219,9 +280,11 @@ struct SegmentHead {
     header: SegmentHeader,
     seal: SegmentSeal,
     carry: SegmentCarry,
+    rebuilt: RebuiltBlocks,
 }
 
-struct LogScanner<'a> {
+struct LogScanner<'a, 'v> {
+    visitor: Option<EntryVisitor<'v>>,
     files: &'a [PathBuf],
     member_id: u64,
     index: Option<LogOutline>,
@@ -229,14 +292,23 @@ struct LogScanner<'a> {
     run: Vec<RunSegment>,
     leftovers: Vec<usize>,
     damaged: Vec<Error>,
+    gap: Option<Corruption>,
     tail: TailState,
+    /// The newest batch that a later one has proven durable.
+    durable_no: u64,
     last_no: u64,
     chain: u32,
 }
 
-impl<'a> LogScanner<'a> {
-    fn new(files: &'a [PathBuf], member_id: u64, leftovers: Vec<usize>) -> LogScanner<'a> {
+impl<'a, 'v> LogScanner<'a, 'v> {
+    fn new(
+        files: &'a [PathBuf],
+        member_id: u64,
+        leftovers: Vec<usize>,
+        visitor: Option<EntryVisitor<'v>>,
+    ) -> Self {
         LogScanner {
+            visitor,
             files,
             member_id,
             index: None,
@@ -244,7 +316,9 @@ impl<'a> LogScanner<'a> {
             run: Vec::new(),
             leftovers,
             damaged: Vec::new(),
+            gap: None,
             tail: TailState::Clean,
+            durable_no: 0,
             last_no: 0,
             chain: 0,
         }
@@ -277,7 +351,7 @@ impl<'a> LogScanner<'a> {
         match RecordIter::new(&first, payload).next() {
             Some(Ok(RawRecord::Carry(carry))) => {
                 let seal = SegmentSeal { batch_no: first.batch_no, chain: first.chain };
-                Ok(SegmentHead { file, header, seal, carry })
+                Ok(SegmentHead { file, header, seal, carry, rebuilt: RebuiltBlocks::new() })
             }
             _ => Err(damaged("a segment does not begin with the state carried over")),
         }
@@ -293,12 +367,15 @@ impl<'a> LogScanner<'a> {
         let salt = head.map_or(0, |head| head.header.salt);
         // Any larger index in it was void before the next segment began.
         let max_index = next.carry.last_index;
-        self.run.push(RunSegment { file, seq, salt, max_index, end: 0 });
+        let rebuilt = head.map(|head| head.rebuilt.clone()).unwrap_or_default();
+        self.run.push(RunSegment { file, seq, salt, max_index, rebuilt, ..RunSegment::default() });
     }
 
-    /// Reads one segment of the run. Ends at `seal`, which is the first batch of the next segment, or at the end of
+    /// Reads one segment of the run. Ends at the first batch of the `next` segment, or at the end of
     /// the log if this is the newest segment.
-    fn segment(&mut self, file: usize, bytes: &[u8], seal: Option<SegmentSeal>) -> Result<()> {
+    fn segment(&mut self, file: usize, bytes: &mut [u8], next: Option<&SegmentHead>) -> Result<()> {
+        let seal = next.map(|next| next.seal);
+        let rebuilt = repair_segment(bytes, seal.map(|seal| seal.chain));
         let header = self.header(file, bytes)?;
         if seal.is_none() && (bytes.len() as u64) < header.file_bytes {
             let short = "the newest segment was cut, or the one after it is missing: its length";
@@ -311,7 +388,9 @@ impl<'a> LogScanner<'a> {
             self.last_no = first.batch_no.wrapping_sub(1);
             self.chain = first.chain;
         }
-        self.run.push(RunSegment { file, seq: header.seq, salt: header.salt, max_index: 0, end: BLOCK });
+        let SegmentHeader { seq, salt, .. } = header;
+        let has_parity = parity::is_announced(bytes);
+        self.run.push(RunSegment { file, seq, salt, has_parity, rebuilt, ..RunSegment::default() });
         let mut offset = BLOCK;
         while seal.is_none_or(|seal| self.last_no.wrapping_add(1) != seal.batch_no) {
             let rest = bytes.get(offset as usize..).unwrap_or_default();
@@ -322,11 +401,17 @@ impl<'a> LogScanner<'a> {
                     self.batch(file, offset, &batch, payload)?;
                     offset += ((BATCH_HEADER_BYTES + payload.len()) as u64).next_multiple_of(BLOCK);
                 }
-                _ if seal.is_some() => return Err(self.lost(file, offset, "the segment after it").into()),
-                _ => {
-                    self.tail = self.tail_at(file, bytes, offset, &header)?;
-                    break;
+                _ if seal.is_some() => {
+                    let lost = self.lost(file, offset, "the segment after it");
+                    offset = self.pass_gap(lost, bytes, offset, next)?;
                 }
+                _ => match self.tail_at(file, bytes, offset, &header) {
+                    Err(Error::Corrupt(lost)) => offset = self.pass_gap(*lost, bytes, offset, None)?,
+                    tail => {
+                        self.tail = tail?;
+                        break;
+                    }
+                },
             }
         }
         if let Some(seal) = seal.filter(|seal| seal.chain != self.chain) {
@@ -339,8 +424,47 @@ impl<'a> LogScanner<'a> {
                 .mismatch(format_args!("{:#010x}", seal.chain), format_args!("{:#010x}", self.chain));
             return Err(chain.into());
         }
-        self.run.last_mut().expect("pushed above").end = offset;
+        let segment = self.run.last_mut().expect("pushed above");
+        segment.end = offset;
+        segment.rebuilt.retain(|at, _| *at < offset);
         Ok(())
+    }
+
+    /// Passes the durable batch at `offset`, which is `lost`. Returns the offset at which the reading continues.
+    fn pass_gap(
+        &mut self,
+        lost: Corruption,
+        bytes: &[u8],
+        offset: u64,
+        next: Option<&SegmentHead>,
+    ) -> Result<u64> {
+        let segment = self.run.last_mut().expect("a batch is in a segment");
+        let Some(index) = self.index.as_mut().filter(|_| offset > BLOCK) else { return Err(lost.into()) };
+        let numbers = self.last_no.saturating_add(1)..next.map_or(u64::MAX, |next| next.seal.batch_no);
+        let point = resume_after(bytes, segment.salt, offset)
+            .filter(|point| numbers.contains(&point.header.batch_no));
+        let (resumed, SegmentSeal { batch_no, chain }, state) = match (point, next) {
+            (Some(point), _) => {
+                let BatchHeader { batch_no, chain, .. } = point.header;
+                (point.offset, SegmentSeal { batch_no, chain }, point.state)
+            }
+            (None, Some(next)) if !numbers.is_empty() => (offset, next.seal, next.carry),
+            (None, _) => return Err(lost.into()),
+        };
+        segment.gaps.push(offset..resumed);
+        segment.max_index = segment.max_index.max(state.last_index);
+        index.hard_state = state.hard_state;
+        // A log that still ends with the same index and term has the same entries. Otherwise the lost batches may
+        // have replaced any of them.
+        if index.carry() != state {
+            *index = LogOutline::from_carry(&state);
+            self.batches = BatchMap::default();
+            self.gap = Some(lost.clone());
+        }
+        self.damaged.push(lost.into());
+        self.last_no = batch_no - 1;
+        self.chain = chain;
+        Ok(resumed)
     }
 
     /// Decides what the unreadable block at `offset` of the newest segment means.
@@ -403,7 +527,15 @@ impl<'a> LogScanner<'a> {
         let before = (index.clone(), self.batches.clone());
         for record in records {
             match record.map_err(|what| damaged(format!("{what}, in batch {}", header.batch_no)))? {
-                RawRecord::Entry { index: i, term, .. } => {
+                RawRecord::Entry { index: i, term, kind, data } => {
+                    if let Some(visit) = &mut self.visitor
+                        && let Some(term_before) = index.term(i.wrapping_sub(1))
+                    {
+                        visit(
+                            Entry { index: i, term, kind, data: Bytes::copy_from_slice(data) },
+                            term_before,
+                        );
+                    }
                     if i <= index.last() {
                         hit("log-replaced");
                     }
@@ -432,6 +564,7 @@ impl<'a> LogScanner<'a> {
         if let Some((_, last)) = range.0 {
             assert!(index.last() == last, "entry {last} voids every entry after it");
         }
+        self.durable_no = header.durable_no;
         self.last_no = header.batch_no;
         self.chain = header.crc;
         Ok(())
@@ -466,6 +599,9 @@ impl<'a> LogScanner<'a> {
         if let Some(Evidence { applied_index: applied, .. }) = evidence
             && index.first() > applied.saturating_add(1)
         {
+            if let Some(gap) = self.gap {
+                return Err(gap.into());
+            }
             let gap = format!(
                 "the log begins at index {}, and the tree file ends at {applied}: a segment before this one is missing",
                 index.first()
@@ -473,12 +609,19 @@ impl<'a> LogScanner<'a> {
             return Err(Corruption::new(&self.files[first.file], gap).at(0).into());
         }
         let batches = if new_base.is_some() { BatchMap::default() } else { self.batches };
+        let mut repaired = Vec::new();
+        for segment in &self.run {
+            let proven = segment.rebuilt.iter().filter(|(_, block)| block.batch_no <= self.durable_no);
+            repaired.extend(proven.map(|(offset, _)| rebuilt_block(&self.files[segment.file], *offset)));
+        }
         Ok(RecoveredLog {
             index,
             batches,
             run: self.run,
             leftovers: self.leftovers,
             damaged: self.damaged,
+            gap: self.gap,
+            repaired,
             tail: self.tail,
             last_no: self.last_no,
             chain: self.chain,

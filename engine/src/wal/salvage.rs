@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use super::batch::{self, HardState, LogBase};
 use super::inspect::{LogRecord, batch_at};
 use super::part::LogPart;
+use super::repair::repair_segment;
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, Vfs};
@@ -72,6 +73,7 @@ pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
         let size = file.size().map_err(|e| Error::io("measure", path, None, e))?;
         let mut bytes = vec![0; usize::try_from(size).expect("a segment fits the address space")];
         file.read_at(&mut bytes, 0).map_err(|e| Error::io("read", path, Some(0), e))?;
+        repair_segment(&mut bytes, None);
         search.segment(path, &bytes, Some(*seq) == newest)?;
     }
     let BatchSearch { mut salvage, install, fresh, beyond, .. } = search;

@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!  0  magic "CAIRNWAL"      16  member id u64     40  salt of the file's former life u64, 0 = none
-//!  8  format u32            24  segment seq u64   48  length of the file u64, then zeros
+//!  8  format u32            24  segment seq u64   48  length of the file u64, then padding
 //! 12  feature flags u32     32  salt u64        4092  CRC-32 of the 4092 bytes before
 //! ```
 
@@ -30,7 +30,7 @@ const FEATURES: [&str; 0] = [];
 /// The largest number of a segment. A file with a larger number in its name is not a segment. The bound also keeps
 /// the numbers far from overflow.
 const SEQ_MAX: u64 = 1 << 62;
-const CRC_AT: usize = BLOCK_BYTES - 4;
+pub(super) const CRC_AT: usize = BLOCK_BYTES - 4;
 
 /// The content of the header block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,8 +56,7 @@ impl SegmentHeader {
         block[32..40].copy_from_slice(&self.salt.to_le_bytes());
         block[40..48].copy_from_slice(&self.former_salt.to_le_bytes());
         block[48..56].copy_from_slice(&self.file_bytes.to_le_bytes());
-        let crc = crc32fast::hash(&block[..CRC_AT]);
-        block[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+        set_checksum(&mut block);
         block
     }
 
@@ -93,11 +92,24 @@ impl SegmentHeader {
         Ok(SegmentHeader {
             member_id: u64_at(block, 16),
             seq: u64_at(block, 24),
-            salt: u64_at(block, 32),
+            salt: salt_of(block),
             former_salt: u64_at(block, 40),
             file_bytes: u64_at(block, 48),
         })
     }
+}
+
+pub(super) fn set_checksum(header: &mut [u8; BLOCK_BYTES]) {
+    let crc = crc32fast::hash(&header[..CRC_AT]);
+    header[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+}
+
+pub(super) fn has_checksum(header: &[u8; BLOCK_BYTES]) -> bool {
+    u32_at(header, CRC_AT) == crc32fast::hash(&header[..CRC_AT])
+}
+
+pub(super) fn salt_of(header: &[u8; BLOCK_BYTES]) -> u64 {
+    u64_at(header, 32)
 }
 
 /// Returns the name of segment `seq`, which was begun when `first_index` was the next index.

@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::batch::{self, LogBase, Record, SegmentCarry};
+use super::batch::{self, BATCH_HEADER_BYTES, LogBase, Record, SegmentCarry};
 use super::files::{LogFiles, SegmentFile, SpareFile};
 use super::index::{BatchLocation, BatchRange};
+use super::parity::{self, BatchStates};
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, segment_name};
 use super::{BatchNo, DurablePoint, LiveSegment, RecordBatch, Wal, WalOptions, WalShared};
 use crate::error::{Error, Result};
@@ -178,6 +179,17 @@ impl Wal {
         Ok(())
     }
 
+    /// Continues in a new segment, although the present one has room. Returns its number.
+    pub(super) fn change_segment_now(&self) -> Result<u64> {
+        let mut writer = self.writer.lock();
+        self.shared().healthy()?;
+        let changed = writer.sync_all().and_then(|()| writer.change_segment(self, OVERHEAD_BYTES));
+        let mut shared = self.shared();
+        writer.count(&mut shared);
+        changed.map_err(|error| writer.fail(&mut shared, error))?;
+        Ok(writer.segment.seq)
+    }
+
     fn write(&self, sync: bool) -> Result<DurablePoint> {
         let mut writer = self.writer.lock();
         // The queue leaves the lock, so that appends can go on during the write.
@@ -194,15 +206,7 @@ impl Wal {
             while let Some(pending) = queue.pop_back() {
                 shared.queue.push_front(pending);
             }
-            // Only a full disk that left no write in doubt allows another try.
-            if error.is_full() && !writer.dirty {
-                return Err(error);
-            }
-            let poisoned = error.poison(&writer.segment.path);
-            if !planted("wal-goes-on-after-a-failed-sync") {
-                shared.poisoned.get_or_insert_with(|| poisoned.clone());
-            }
-            return Err(if error.is_full() { poisoned } else { error });
+            return Err(writer.fail(&mut shared, error));
         }
         if shared.queue.is_empty() {
             // The next append then finds room in the queue.
@@ -230,7 +234,7 @@ impl Wal {
         while let Some(next) = queue.front() {
             let fitting = writer.fitting(queue);
             if fitting == 0 {
-                let bytes_min = next.bytes() + OVERHEAD_BYTES;
+                let bytes_min = writer.bytes_of(next) + OVERHEAD_BYTES;
                 // An open accepts a torn tail only in the newest segment.
                 writer.sync_all()?;
                 writer.change_segment(self, bytes_min)?;
@@ -243,13 +247,6 @@ impl Wal {
             }
         }
         if sync { writer.sync() } else { Ok(()) }
-    }
-}
-
-impl PendingBatch {
-    /// Returns the number of bytes that the batch takes on disk.
-    fn bytes(&self) -> u64 {
-        (self.buffer.len() as u64).next_multiple_of(BLOCK)
     }
 }
 
@@ -345,11 +342,39 @@ impl SegmentWriter {
         }
     }
 
+    fn parity_blocks_of(&self, pending: &PendingBatch) -> usize {
+        let has_parity = self.segment.has_parity && pending.records > 0;
+        if has_parity { parity::blocks_for(pending.buffer.len()) } else { 0 }
+    }
+
+    /// Returns the number of bytes that a batch takes on disk.
+    fn bytes_of(&self, pending: &PendingBatch) -> u64 {
+        (pending.buffer.len().div_ceil(BLOCK_BYTES) + self.parity_blocks_of(pending)) as u64 * BLOCK
+    }
+
+    /// Pads a finished batch, which goes to the present offset, and adds its parity blocks.
+    fn pad(&mut self, pending: &mut PendingBatch) {
+        let bytes = pending.buffer.len();
+        let padded = bytes.next_multiple_of(BLOCK_BYTES);
+        let total = self.bytes_of(pending) as usize;
+        pending.buffer.reserve_exact(total - bytes);
+        pending.buffer.resize(total, 0);
+        let states = BatchStates { before: self.end, after: pending.end };
+        let (batch, blocks) = pending.buffer.split_at_mut(padded);
+        for (part, block) in blocks.chunks_exact_mut(BLOCK_BYTES).enumerate() {
+            let location = (self.segment.salt, self.offset + (padded + part * BLOCK_BYTES) as u64);
+            let header = &mut block[..BATCH_HEADER_BYTES];
+            self.last_no += 1;
+            self.chain = batch::finish(header, location, 0, self.last_no, self.durable_no, self.chain);
+            parity::fill(block, &batch[..bytes], part, Some(&states));
+        }
+    }
+
     /// Returns how many batches at the front of `queue` fit the segment, with room for a seal after them.
     fn fitting(&self, queue: &VecDeque<PendingBatch>) -> usize {
         let mut end = self.offset + BLOCK;
         for (before, pending) in queue.iter().enumerate() {
-            end += pending.bytes();
+            end += self.bytes_of(pending);
             if end > self.capacity {
                 return before;
             }
@@ -377,7 +402,7 @@ impl SegmentWriter {
                 self.durable_no,
                 self.chain,
             );
-            pending.buffer.resize(bytes.next_multiple_of(BLOCK_BYTES), 0);
+            self.pad(pending);
             locations.push(BatchLocation {
                 seq: self.segment.seq,
                 offset: self.offset,
@@ -435,6 +460,9 @@ impl SegmentWriter {
         let location = (self.segment.salt, self.offset);
         let chain = batch::finish(&mut block, location, 0, no, self.durable_no, self.chain);
         block.resize(BLOCK_BYTES, 0);
+        if self.segment.has_parity {
+            parity::fill(&mut block, &[], 0, Some(&BatchStates { before: self.end, after: self.end }));
+        }
         self.segment
             .file
             .write_direct(&[IoSlice::new(&block)], self.offset)
@@ -481,6 +509,19 @@ impl SegmentWriter {
         Ok(())
     }
 
+    /// Ends all writing after `error`, unless another try is safe. Returns the error for the caller.
+    fn fail(&self, shared: &mut WalShared, error: Error) -> Error {
+        // Only a full disk that left no write in doubt allows another try.
+        if error.is_full() && !self.dirty {
+            return error;
+        }
+        let poisoned = error.poison(&self.segment.path);
+        if !planted("wal-goes-on-after-a-failed-sync") {
+            shared.poisoned.get_or_insert_with(|| poisoned.clone());
+        }
+        if error.is_full() { poisoned } else { error }
+    }
+
     pub(super) fn count(&self, shared: &mut WalShared) {
         shared.stats.batches = self.batches;
         shared.stats.written_bytes = self.written_bytes;
@@ -518,8 +559,12 @@ fn name_segment(
     let no = start.last_no + 1;
     let durable_no = start.last_no;
     let crc = batch::finish(&mut first, (salt, BLOCK), records, no, durable_no, start.chain);
+    let mut header = header.encode();
+    if options.parity {
+        first = parity::mirror_head(&mut header, &first).into();
+    }
     first.resize(BLOCK_BYTES, 0);
-    let blocks = [&header.encode()[..], &first].concat();
+    let blocks = [&header[..], &first].concat();
     let name = segment_name(start.seq, start.carry.last_index + 1);
     let segment = files.publish(spare, &name, start.seq, salt, &blocks)?;
     let file_bytes = segment.bytes;

@@ -28,7 +28,9 @@ pub fn runs() -> u64 {
 fn random_workload(disk: &SimVfs, history: &RefCell<History>, seed: u64) {
     let mut rng = SplitMix::new(seed);
     disk.phase("in-creation");
-    let Ok(mut wal) = Wal::create(Path::new(DIR), options(disk, seed), BASE) else { return };
+    let mut first_options = options(disk, seed);
+    first_options.parity = seed.is_multiple_of(3);
+    let Ok(mut wal) = Wal::create(Path::new(DIR), first_options, BASE) else { return };
     for round in 0..STEPS {
         let done = match rng.below(20) {
             0 => wal.seal(),

@@ -10,6 +10,7 @@ mod look;
 mod matrix;
 mod model;
 mod mutants;
+mod parity;
 mod reopen;
 mod script;
 mod threads;

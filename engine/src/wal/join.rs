@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Describes a log that may have a gap, and fills the gap from the logs of other members.
+//!
+//! Owns      the walk from the proven end of a log back to a checkpoint.
+//! Holds     Raft's log matching: an index and a term name one entry and all entries before it, on every member. So the
+//!           walk takes each entry by both, with the term of the one before it. An entry that a lost batch has
+//!           replaced is never reached, even in the member's own log.
+//! Never     changes a file, or proves that the logs are of one cluster.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::batch::{Entry, LogBase, SegmentCarry};
+use super::inspect::SegmentReader;
+use super::part::LogPart;
+use super::recover::EntryVisitor;
+use crate::error::{Corruption, Result};
+use crate::io::Vfs;
+
+/// What a log proves, although it may lack entries.
+#[derive(Clone, Debug)]
+pub struct LogSurvey {
+    pub member_id: u64,
+    /// The term, the vote, and the last index and term.
+    pub end: SegmentCarry,
+    /// All entries from this index on can be read.
+    pub first_index: u64,
+    /// The first known index of each term, with that term. They begin at the index before `first_index`.
+    pub terms: Vec<(u64, u64)>,
+    /// The damage that has taken the entries before `first_index`.
+    pub gap: Option<Corruption>,
+}
+
+impl LogSurvey {
+    /// Reads the whole log in `dir`.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`](crate::Error::Corrupt) if nothing proves where the log ended.
+    pub fn read(vfs: &dyn Vfs, dir: &Path) -> Result<LogSurvey> {
+        LogSurvey::read_with(vfs, dir, None)
+    }
+
+    fn read_with(vfs: &dyn Vfs, dir: &Path, visitor: Option<EntryVisitor<'_>>) -> Result<LogSurvey> {
+        let (member_id, found) = SegmentReader::start(vfs, dir)?.survey(dir, visitor)?;
+        let terms = found.index.terms();
+        Ok(LogSurvey { member_id, end: found.carry, first_index: found.index.first(), terms, gap: found.gap })
+    }
+}
+
+/// The readable entries of several logs of one cluster.
+pub struct EntryPool {
+    after: u64,
+    /// By index and term, each with the term of the entry before it.
+    entries: BTreeMap<(u64, u64), (Entry, u64)>,
+    has_conflict: bool,
+}
+
+/// Why a log cannot be put together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JoinError {
+    #[error("no WAL has a readable copy of entry {index} of term {term}")]
+    Missing { index: u64, term: u64 },
+    #[error("the WAL does not continue the checkpoint at entry {index} of term {term}")]
+    Unrelated { index: u64, term: u64 },
+}
+
+impl EntryPool {
+    /// Returns a pool that keeps the entries after this index.
+    pub fn after(index: u64) -> EntryPool {
+        EntryPool { after: index, entries: BTreeMap::new(), has_conflict: false }
+    }
+
+    /// Returns whether two logs had different entries with the same index and term. They are of two clusters then.
+    pub fn has_conflict(&self) -> bool {
+        self.has_conflict
+    }
+
+    /// Adds the entries of the log in `dir`.
+    ///
+    /// # Errors
+    /// As [`LogSurvey::read`]. The entries that were read before the error stay in the pool.
+    pub fn add(&mut self, vfs: &dyn Vfs, dir: &Path) -> Result<LogSurvey> {
+        let mut keep = |entry: Entry, term_before| {
+            if entry.index > self.after {
+                let known = self.entries.get(&(entry.index, entry.term));
+                self.has_conflict |= known.is_some_and(|(known, _)| known.data != entry.data);
+                self.entries.insert((entry.index, entry.term), (entry, term_before));
+            }
+        };
+        LogSurvey::read_with(vfs, dir, Some(&mut keep))
+    }
+
+    /// Returns the entries that `log` had after the checkpoint `base`, which may be another member's.
+    ///
+    /// # Errors
+    /// See [`JoinError`].
+    pub fn complete(&self, log: &LogSurvey, base: LogBase) -> Result<LogPart, JoinError> {
+        let SegmentCarry { last_index: mut index, last_term: mut term, hard_state, .. } = log.end;
+        let mut part = LogPart { member_id: log.member_id, base, hard_state, entries: Vec::new() };
+        if (term, index) <= (base.term, base.index) {
+            // The checkpoint has every entry of this log that was committed, or ever can be.
+            return Ok(part);
+        }
+        while index > base.index {
+            let (entry, term_before) =
+                self.entries.get(&(index, term)).ok_or(JoinError::Missing { index, term })?;
+            part.entries.push(entry.clone());
+            index -= 1;
+            term = *term_before;
+        }
+        if (index, term) != (base.index, base.term) {
+            return Err(JoinError::Unrelated { index: base.index, term: base.term });
+        }
+        part.entries.reverse();
+        Ok(part)
+    }
+}
