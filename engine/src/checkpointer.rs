@@ -26,6 +26,8 @@ use std::sync::atomic::Ordering;
 
 use crate::checkpoint::{Checkpoint, contexts, mapped};
 use crate::compression::Compressor;
+use crate::compression::recode::Recoding;
+use crate::dictionaries::list_copy;
 use crate::error::Result;
 use crate::failpoints::failpoint;
 use crate::fold::{CheckpointBuild, FoldAt, FoldContext, join};
@@ -103,6 +105,8 @@ pub(crate) struct Checkpointer {
     pub(crate) punch_from_ms: u64,
     shrinker: Shrinker,
     compressor: Compressor,
+    /// How far the published checkpoints have encoded the values again.
+    pub(crate) recoding: Option<Recoding>,
     /// The number of latest checkpoints in a row that failed because the disk was full. Each success lowers it by
     /// one. It is at most [`CUT_SHORT_MAX`].
     cut_short: u32,
@@ -137,6 +141,7 @@ impl Checkpointer {
             punch_from_ms: 0,
             shrinker: Shrinker::default(),
             compressor: Compressor::default(),
+            recoding: None,
             cut_short: 0,
         }
     }
@@ -177,9 +182,27 @@ impl Checkpointer {
         if self.building.is_some() || !frees {
             return Ok(false);
         }
+        self.repeat_anyway(shared)?;
+        Ok(true)
+    }
+
+    /// Makes a whole checkpoint with the commits of the newest one.
+    pub(crate) fn repeat_anyway(&mut self, shared: &DbShared) -> Result<()> {
+        self.file.healthy()?;
         self.begin(shared, shared.nothing_to_fold(), true);
         while self.build(shared, Budget::UNBOUNDED)? == Progress::More {}
-        Ok(true)
+        Ok(())
+    }
+
+    /// Makes a whole checkpoint that only continues the recoding, if there is one.
+    pub(crate) fn recode(&mut self, shared: &DbShared, budget: Budget) -> Result<Progress> {
+        let Some(recoding) = self.recoding.clone() else { return Ok(Progress::Done) };
+        self.file.healthy()?;
+        self.read_space_map(shared)?;
+        self.begin(shared, shared.nothing_to_fold(), true);
+        self.building.as_mut().expect("it was just begun").recoding = Some((recoding, budget.bytes));
+        while self.build(shared, Budget::UNBOUNDED)? == Progress::More {}
+        Ok(if self.recoding.is_some() { Progress::More } else { Progress::Done })
     }
 
     /// Begins a checkpoint with the commits of the newest one, if it can purge and no other checkpoint waits.
@@ -257,6 +280,7 @@ impl Checkpointer {
             relocation,
             rewritten_bytes: 0,
             compression: None,
+            recoding: None,
             frozen: frozen.captured,
             repeats,
         });
@@ -301,6 +325,9 @@ impl Checkpointer {
                 }
             }
             if building.is_folded() {
+                if let Some(list) = trees.dictionary_tree().and_then(|tree| building.roots[tree].ptr) {
+                    list_copy::write(&self.file, self.uuid, base.seq.0 + 1, list)?;
+                }
                 self.finish(shared)?;
                 return Ok(Progress::Done);
             }
@@ -394,8 +421,11 @@ impl Checkpointer {
             // If the process has no addresses left for a larger map, pages after this one are read with `read_at`.
             source = mapped(shared.options(), &self.file, self.space.file_pages()).unwrap_or(source);
         }
-        let empty =
-            building.frozen.overlay.entries() == 0 && building.relocation.is_none() && !building.purges_due;
+        let rewrites = building.relocation.is_some() || building.recoding.is_some() || building.purges_due;
+        let empty = building.frozen.overlay.entries() == 0 && !rewrites;
+        if let Some((recoding, _)) = building.recoding {
+            self.recoding = (!recoding.is_done()).then_some(recoding);
+        }
         self.empty_in_a_row = if empty { self.empty_in_a_row + 1 } else { 0 };
         if let Some(walk) = building.relocation {
             self.shrinker.relocated(walk);

@@ -16,7 +16,9 @@ use bytes::Bytes;
 
 use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
+use crate::compression::recode::Recoding;
 use crate::compression::{CompressionBuild, Compressor};
+use crate::dictionaries::DICTIONARIES_MAX;
 use crate::error::Result;
 use crate::options::{Growth, Options};
 use crate::page::{PAGE_BYTES, PageId, PageSink, TreeRoot};
@@ -94,6 +96,8 @@ pub(crate) struct CheckpointBuild {
     pub(crate) rewritten_bytes: u64,
     /// `None` before the first slice, and if the schema has no dictionaries.
     pub(crate) compression: Option<CompressionBuild>,
+    /// The checkpoint does nothing but continue this, for so many more plain bytes.
+    pub(crate) recoding: Option<(Recoding, u64)>,
 }
 
 /// A walk over all trees that moves their pages out of the tail.
@@ -130,6 +134,7 @@ pub(crate) enum FoldAt {
     /// In the ordered tree with this index, after this key.
     Ordered(usize, Option<Bytes>),
     Purges,
+    Recoding,
     Dictionaries,
     Relocation,
     Done,
@@ -174,6 +179,7 @@ impl CheckpointBuild {
             FoldAt::Append(tree_index, from) => return self.fold_append(tools, tree_index, from),
             FoldAt::Ordered(tree_index, after) => self.fold_ordered(tools, tree_index, after)?,
             FoldAt::Purges => return crate::io::uncached(|| self.purge(tools)),
+            FoldAt::Recoding => crate::io::uncached(|| self.recode(tools))?,
             FoldAt::Dictionaries => self.write_dictionaries(tools)?,
             FoldAt::Relocation => crate::io::uncached(|| self.relocate(tools))?,
             FoldAt::Done => {}
@@ -189,7 +195,7 @@ impl CheckpointBuild {
                 CompressionBuild::begin(tools.compressor, base, log, tools.options, tools.compresses)?;
             self.compression = Some(build);
         }
-        self.at = FoldAt::tree(tools.trees, 0);
+        self.at = if self.recoding.is_some() { FoldAt::Recoding } else { FoldAt::tree(tools.trees, 0) };
         Ok(())
     }
 
@@ -336,6 +342,26 @@ impl CheckpointBuild {
             keys.push(*entry.key().first_chunk().expect("an append tree has keys of 16 bytes"));
         }
         Ok(keys)
+    }
+
+    /// Encodes one slice of older values again.
+    fn recode(&mut self, tools: FoldContext<'_>) -> Result<()> {
+        let (recoding, bytes_left) = self.recoding.as_mut().expect("the fold is at it");
+        let build = self.compression.as_mut().expect("the schema has dictionaries");
+        let slice_bytes =
+            if *bytes_left == 0 { SLICE_PLAIN_BYTES } else { SLICE_PLAIN_BYTES.min(*bytes_left) };
+        *bytes_left = bytes_left.saturating_sub(slice_bytes);
+        let changes = build.recode(recoding, tools.options, slice_bytes)?;
+        let source = BuildSource { source: &self.source, queue: &self.queue };
+        let output = Cell::new(0);
+        let mut sink = sink(tools.space, &self.source, &self.queue, tools.options.growth, &output);
+        let root = &mut self.roots[COMPRESSED_TREE];
+        *root = tree::merge(&source, &mut sink, &self.ctxs[COMPRESSED_TREE], root, changes)?;
+        // If the list was full, the new dictionary must replace another one in this checkpoint.
+        if recoding.is_done() || (*bytes_left == 0 && build.dictionaries.len() <= DICTIONARIES_MAX) {
+            self.at = FoldAt::Dictionaries;
+        }
+        Ok(())
     }
 
     /// Brings the tree of dictionaries level with the values.

@@ -4,6 +4,10 @@
 //! Owns      the list of those items.
 //! Never     has code.
 
+pub use crate::compression::recode::RecodingGoal;
+pub use crate::dictionaries::DICTIONARIES_MAX;
+pub use crate::erase::{DbExt, ErasureStep, PageErasure};
+pub use crate::inspect::salvage::{Salvaged, StoreExt};
 pub use crate::io::new_file::{
     CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename,
 };

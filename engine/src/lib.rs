@@ -32,6 +32,7 @@ mod cursor;
 mod db;
 mod dictionaries;
 pub mod embedded;
+mod erase;
 mod error;
 pub mod failpoints;
 mod fold;

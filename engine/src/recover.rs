@@ -23,6 +23,7 @@ use std::sync::Arc;
 use crate::checkpoint::{Checkpoint, contexts, mapped};
 use crate::checkpointer::{Checkpointer, UnreadMap, WrittenSlot, ZEROS};
 use crate::commit::CommitMeta;
+use crate::dictionaries::list_copy;
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::format::crc;
 use crate::format::slot::{self, CommitSlot};
@@ -164,6 +165,11 @@ fn open_locked(
     let pages = file.pages()?;
     let (superblock, broken_twin) = read_superblock(&file, pages)?;
     let ring = SlotRing::read(&file, superblock.uuid)?;
+    if let Some(newest) = ring.newest_whole()
+        && let Some((page, copy)) = list_copy::replacement(&file, superblock.uuid, newest)?
+    {
+        file.write(page, &[IoSlice::new(&*copy)])?;
+    }
     let (chosen, refused) = ring.choose(&file, superblock.uuid, pages)?;
     if refused.is_some() {
         hit("slot-fallen-back");
@@ -334,6 +340,10 @@ impl SlotRing {
 
     pub(crate) fn whole(&self, seq: u64) -> Option<&CommitSlot> {
         self.positions.iter().filter_map(|at| at.slot.as_ref()).find(|slot| slot.seq == seq)
+    }
+
+    pub(crate) fn newest_whole(&self) -> Option<&CommitSlot> {
+        self.positions.iter().filter_map(|at| at.slot.as_ref()).max_by_key(|slot| slot.seq)
     }
 
     fn crc(&self, seq: u64) -> Option<u32> {

@@ -8,13 +8,13 @@
 //!              store;
 //!           3. each step reads the checkpoint that is the newest at that moment, so a pass holds no pages between
 //!              steps. Data that a checkpoint writes behind the pass was checked when it was written.
-//! Never     repairs. It only asks the next checkpoint to replace a damaged copy of a dictionary. It never waits
+//! Never     repairs anything but the dictionaries, of which the file has a second copy. It never waits
 //!           for the disk while it holds a lock that others need, and never sets its own speed.
 
 use crate::checkpoint::Checkpoint;
 use crate::commit::CheckpointSeq;
 use crate::db::Db;
-use crate::dictionaries::DictionarySet;
+use crate::dictionaries::{DictionarySet, list_copy};
 use crate::error::{Error, Result};
 use crate::format::slot::{self, CommitSlot};
 use crate::format::superblock::{SUPERBLOCKS, Superblock};
@@ -136,7 +136,7 @@ impl Db {
         scrubbed.bytes += pages * PAGE_BYTES as u64;
         scrubbed.reread += reread;
         if checkpoint.dictionary_tree() == Some(tree_index) && !scrubbed.damage.is_empty() {
-            excuse_damaged_copies(checkpoint, scrubbed);
+            excuse_damaged_copies(self, checkpoint, scrubbed);
         }
         next
     }
@@ -173,9 +173,18 @@ impl Db {
 }
 
 /// Takes back the reports of a step in the tree of dictionaries, if the next checkpoint can write all of them again.
-fn excuse_damaged_copies(checkpoint: &Checkpoint, scrubbed: &mut ScrubStep) {
+fn excuse_damaged_copies(db: &Db, checkpoint: &Checkpoint, scrubbed: &mut ScrubStep) {
     let repair = || {
         // A checkpoint replaces blobs without reading them, but it needs the leaf.
+        let list = checkpoint.dictionary_source().tree.and_then(|(_, root)| root.ptr);
+        let checkpointer = db.checkpointer();
+        let is_at = |damage: &Damage, page: PageId| matches!(&damage.error, Error::Corrupt(found) if found.page == Some(page.get()));
+        if let Some(list) = list.filter(|list| scrubbed.damage.iter().any(|damage| is_at(damage, list.page)))
+            && let Some(copy) = list_copy::find(&checkpointer.file, checkpointer.uuid, list)?
+        {
+            checkpointer.file.write(list.page, &[std::io::IoSlice::new(&*copy)])?;
+        }
+        drop(checkpointer);
         DictionarySet::read(checkpoint.dictionary_source())?;
         checkpoint.dictionaries()?.request_repair(checkpoint.dictionary_source())
     };

@@ -75,6 +75,8 @@ pub(crate) struct TreeFile {
     is_mapped: AtomicBool,
     /// Ranges of bytes that leave the page cache after the next sync. Only the writer takes this lock.
     cold_writes: Mutex<Vec<Range<u64>>>,
+    /// A damaged page of a file that is only read, and the bytes that reads return for it.
+    pub(crate) replaced_page: OnceLock<(PageId, Box<[u8; PAGE_BYTES]>)>,
     pub(crate) residency: Residency,
     pub(crate) counters: FileCounters,
 }
@@ -90,6 +92,7 @@ impl TreeFile {
             has_unsynced_pages: AtomicBool::new(false),
             is_mapped: AtomicBool::new(false),
             cold_writes: Mutex::default(),
+            replaced_page: OnceLock::new(),
             residency: Residency::default(),
             counters: FileCounters::default(),
         }
@@ -112,12 +115,25 @@ impl TreeFile {
 
     /// Reads from `first` until `out` is full. Tries a failed read again, and never reports it as damage.
     pub(crate) fn read(&self, first: PageId, out: &mut [u8]) -> Result<()> {
-        self.with_retries(first.byte_offset(), |offset| self.file.read_at(out, offset))
+        self.with_retries(first.byte_offset(), |offset| self.file.read_at(out, offset))?;
+        self.replace_page(first, out);
+        Ok(())
     }
 
     /// Reads as [`TreeFile::read`] does, but leaves the page cache as it was.
     pub(crate) fn read_uncached(&self, first: PageId, out: &mut [u8]) -> Result<()> {
-        self.with_retries(first.byte_offset(), |offset| self.file.read_uncached(out, offset))
+        self.with_retries(first.byte_offset(), |offset| self.file.read_uncached(out, offset))?;
+        self.replace_page(first, out);
+        Ok(())
+    }
+
+    fn replace_page(&self, first: PageId, out: &mut [u8]) {
+        if let Some((page, bytes)) = self.replaced_page.get()
+            && let Some(index) = page.get().checked_sub(first.get())
+            && let Some(damaged) = out.chunks_exact_mut(PAGE_BYTES).nth(index as usize)
+        {
+            damaged.copy_from_slice(&**bytes);
+        }
     }
 
     fn with_retries(&self, offset: u64, mut read: impl FnMut(u64) -> std::io::Result<()>) -> Result<()> {

@@ -12,13 +12,14 @@
 //!           4. the saved bytes never grow beyond [`SAVED_TIMES_MAX`] times the stored ones.
 //! Never     writes a page: `fold.rs` does.
 
+pub(crate) mod recode;
 mod train;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use self::train::{Sample, TrialSchedule, candidates};
+use self::train::{Sample, TrialSchedule};
 use crate::checkpoint::Checkpoint;
 use crate::dictionaries::codec::{self, Encoder};
 use crate::dictionaries::{
@@ -42,8 +43,7 @@ const SAVED_TIMES_MAX: u64 = 15;
 /// What compression remembers from one checkpoint to the next. A restart forgets it.
 #[derive(Default)]
 pub(crate) struct Compressor {
-    /// `None` before the first checkpoint that may compress.
-    schedule: Option<TrialSchedule>,
+    schedule: TrialSchedule,
     /// The encoder that was used last, and its dictionary.
     encoder: Option<(Arc<Dictionary>, Encoder)>,
     /// Values since the last one that shrank, whether they were tried or not.
@@ -127,16 +127,20 @@ impl CompressionBuild {
         options: &Options,
     ) -> Result<()> {
         let newest = self.dictionaries.newest();
-        let schedule =
-            compressor.schedule.get_or_insert_with(|| TrialSchedule::new(options, newest.is_some()));
-        let bytes = candidates(log, options).map(|value| value.len() as u64).sum();
-        let is_due = schedule.advance(options, bytes);
-        if !is_due || self.dictionaries.len() == DICTIONARIES_MAX {
+        if self.dictionaries.len() == DICTIONARIES_MAX {
             return Ok(());
         }
-        let sample = Sample::take(log, &self.base, options);
-        let present = newest.map(|newest| compressor.encoder_of(newest, &self.base)).transpose()?;
-        let Some(content) = sample.train(present).and_then(DictionaryContent::new) else { return Ok(()) };
+        let mut schedule = std::mem::take(&mut compressor.schedule);
+        let mut present = newest.map(|newest| compressor.encoder_of(newest, &self.base)).transpose()?;
+        let mut trained = None;
+        if schedule.advance(log, options, present.as_deref_mut()) {
+            trained = Sample::take(log, &self.base, options).train(present);
+        }
+        if let Some(dictionary) = &trained {
+            schedule.adopt(dictionary, log, options);
+        }
+        compressor.schedule = schedule;
+        let Some(content) = trained.and_then(DictionaryContent::new) else { return Ok(()) };
         hit("dictionary-trained");
         let dictionary = Dictionary::new(log.entry(0).key, Some(content));
         self.dictionaries.list.push((dictionary, DictionaryUsage::default()));
@@ -151,12 +155,16 @@ impl CompressionBuild {
         options: &Options,
         value: &[u8],
     ) -> Option<Vec<u8>> {
-        let is_wanted = self.encodes
-            && value.len() >= options.compress_bytes_min
-            && self.dictionaries.saved_bytes() <= self.stored_bytes.saturating_mul(SAVED_TIMES_MAX);
+        let is_wanted = self.encodes && value.len() >= options.compress_bytes_min && self.may_save_more(0);
         let frame = if is_wanted { self.try_encode(compressor, value) } else { None };
         self.stored_bytes += frame.as_ref().map_or(value.len(), Vec::len) as u64;
         frame
+    }
+
+    /// Returns whether invariant 4 allows another frame, beside saved bytes that no dictionary has counted yet.
+    fn may_save_more(&self, uncounted_bytes: u64) -> bool {
+        self.dictionaries.saved_bytes().saturating_add(uncounted_bytes)
+            <= self.stored_bytes.saturating_mul(SAVED_TIMES_MAX)
     }
 
     fn try_encode(&mut self, compressor: &mut Compressor, value: &[u8]) -> Option<Vec<u8>> {

@@ -3,9 +3,11 @@
 //!
 //! Owns      when a trial is due, its sample, and its verdict.
 //! Holds     1. a dictionary is judged by values that it was not trained on;
-//!           2. a trial takes bounded time and memory, and trials get rarer as the store writes more;
+//!           2. a trial takes bounded time and memory, and trials get rarer as long as the values shrink as before;
 //!           3. the same values give the same dictionary.
 //! Never     reads a clock, or writes.
+
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
@@ -15,12 +17,11 @@ use crate::error::Result;
 use crate::options::Options;
 use crate::overlay::AppendLog;
 use crate::schema::COMPRESSED_TREE;
+use crate::tree;
 
 // These sizes count in `Options::dictionary_sample_bytes`.
 /// The largest sample.
 const SAMPLE_MAX: u64 = 4;
-/// The first interval between trials in a store that was opened with a dictionary.
-const INTERVAL_AFTER_OPEN: u64 = 64;
 /// The longest interval. Training then adds about a quarter to the time of compressing.
 const INTERVAL_MAX: u64 = 512;
 
@@ -36,42 +37,116 @@ const HELD_OUT_EVERY: usize = 8;
 const DICTIONARY_PART: usize = 32;
 const DICTIONARY_BYTES_MIN: usize = 1 << 10;
 const DICTIONARY_BYTES_MAX: usize = 110 << 10;
-/// This much of a sample is compressed as a whole first. That finds random values at a hundredth of a training's cost.
+/// This much of a sample is compressed first. That finds random values at a hundredth of a training's cost.
 const PROBE_BYTES: usize = 256 << 10;
 /// The probe has this many pieces from all over the sample, whose first values may be unlike the others.
 const PROBE_PIECES: usize = 16;
-/// A dictionary must shrink the values to this share of their plain size, in percent.
+/// A value speaks for compression if it shrinks to this share of its plain size, in percent.
 const KEPT_PERCENT_MAX: usize = 75;
-/// It must also shrink them to this share of what the present dictionary leaves.
+/// By such values, a dictionary must shrink the sample to this share of what the present one leaves.
 const RENEWED_PERCENT_MAX: usize = 90;
+/// The compression ratio of a checkpoint is estimated from this many values.
+const RATIO_VALUES: usize = 32;
+/// A trial is due early if the stored share of the values changes by this part.
+const RATIO_CHANGE_PART: usize = 4;
+/// The most values that are read for a sample of a whole store.
+const SPREAD_VALUES_MAX: usize = 4096;
 
-/// Counts the written bytes until the next trial.
+/// With this dictionary zstd compresses as it does without one. Format 2 has a dictionary for every frame.
+const BLANK_DICTIONARY: &[u8] = &[0; 8];
+
+/// Decides when a trial is due. After an open that is as soon as there is a sample.
+#[derive(Default)]
 pub(super) struct TrialSchedule {
     interval_bytes: u64,
     written_bytes: u64,
+    /// The stored shares of the values, in percent, at which trials have found nothing better.
+    known_percent: Option<RangeInclusive<usize>>,
 }
 
 impl TrialSchedule {
-    pub(super) fn new(options: &Options, has_dictionary: bool) -> TrialSchedule {
-        let samples = if has_dictionary { INTERVAL_AFTER_OPEN } else { 1 };
-        TrialSchedule { interval_bytes: samples * options.dictionary_sample_bytes, written_bytes: 0 }
-    }
-
-    /// Counts more bytes. Returns true if a trial is due, and begins the next interval then.
-    pub(super) fn advance(&mut self, options: &Options, bytes: u64) -> bool {
-        self.written_bytes += bytes;
-        if self.written_bytes < self.interval_bytes {
+    /// Counts the values of a checkpoint. Returns true if a trial is due, and begins the next interval then.
+    pub(super) fn advance(
+        &mut self,
+        log: &AppendLog,
+        options: &Options,
+        present: Option<&mut Encoder>,
+    ) -> bool {
+        let sample_bytes = options.dictionary_sample_bytes;
+        self.written_bytes += candidates(log, options).map(|value| value.len() as u64).sum::<u64>();
+        if self.written_bytes < sample_bytes {
             return false;
         }
+        let Some(percent) = stored_percent(log, options, present) else { return false };
+        let margin = percent / RATIO_CHANGE_PART + 1;
+        let mut low = percent.saturating_sub(margin);
+        let mut high = percent + margin;
+        if self.written_bytes >= self.interval_bytes {
+            let grown = self.interval_bytes.max(sample_bytes) * INTERVAL_GROWTH;
+            self.interval_bytes = grown.min(INTERVAL_MAX * sample_bytes);
+        } else if let Some(known) = &self.known_percent {
+            if known.contains(&percent) {
+                return false;
+            }
+            // The range only grows, so kinds of values that take turns cause few trials.
+            low = low.min(*known.start());
+            high = high.max(*known.end());
+        }
+        self.known_percent = Some(low..=high);
         self.written_bytes = 0;
-        let longest = INTERVAL_MAX * options.dictionary_sample_bytes;
-        self.interval_bytes = (self.interval_bytes * INTERVAL_GROWTH).min(longest);
         true
+    }
+
+    /// Expects later values to shrink as those of `log` do with their new dictionary.
+    pub(super) fn adopt(&mut self, dictionary: &[u8], log: &AppendLog, options: &Options) {
+        let percent = stored_percent(log, options, Encoder::new(dictionary).as_mut());
+        self.known_percent = percent.map(|percent| 0..=percent + percent / RATIO_CHANGE_PART + 1);
     }
 }
 
+/// Estimates the stored share of the values of `log`. Returns `None` if none is long enough for compression.
+fn stored_percent(log: &AppendLog, options: &Options, encoder: Option<&mut Encoder>) -> Option<usize> {
+    let stride = candidates(log, options).count().div_ceil(RATIO_VALUES) | 1;
+    let values =
+        candidates(log, options).step_by(stride).map(|value| &value[..value.len().min(VALUE_BYTES_MAX)]);
+    let values = Vec::from_iter(values);
+    let stored: usize = match encoder {
+        Some(encoder) => {
+            values.iter().map(|value| encoder.encode(value).map_or(value.len(), <[u8]>::len)).sum()
+        }
+        // Together the values shrink about as each would with a dictionary.
+        None => zstd::bulk::compress(&values.concat(), LEVEL).ok()?.len(),
+    };
+    (stored * 100).checked_div(values.iter().map(|value| value.len()).sum())
+}
+
+/// Returns the stored length and the plain bytes of the values at `ranks`, in an order that spreads evenly over them.
+pub(super) fn spread_values(
+    checkpoint: &Checkpoint,
+    ranks: Range<u64>,
+) -> impl DoubleEndedIterator<Item = Result<(usize, Vec<u8>)>> {
+    let root = &checkpoint.roots[COMPRESSED_TREE];
+    let entries = ranks.end - ranks.start;
+    let stride = spread_stride(entries);
+    (0..entries).map(move |step| {
+        let rank = ranks.start + (u128::from(step) * u128::from(stride) % u128::from(entries)) as u64;
+        let (key, stored) =
+            tree::nth_entry(checkpoint.source(), checkpoint.ctx(COMPRESSED_TREE), root, rank)?;
+        Ok((stored.len(), checkpoint.plain(COMPRESSED_TREE, &key, &stored, &mut Vec::new())?.to_vec()))
+    })
+}
+
+/// Returns a stride near the golden section of `entries` that shares no factor with it, and so visits each once.
+fn spread_stride(entries: u64) -> u64 {
+    fn common_factor(a: u64, b: u64) -> u64 {
+        if b == 0 { a } else { common_factor(b, a % b) }
+    }
+    let golden = (entries as f64 * 0.618_033_988_75) as u64;
+    (golden..entries).find(|stride| common_factor(*stride, entries) == 1).unwrap_or(1)
+}
+
 /// Returns the values of `log` that are long enough for compression.
-pub(super) fn candidates<'l>(log: &'l AppendLog, options: &Options) -> impl Iterator<Item = &'l Bytes> {
+fn candidates<'l>(log: &'l AppendLog, options: &Options) -> impl Iterator<Item = &'l Bytes> {
     let bytes_min = options.compress_bytes_min;
     (0..log.len()).map(|at| &log.entry(at).value).filter(move |value| value.len() >= bytes_min)
 }
@@ -105,6 +180,29 @@ impl Sample {
         sample
     }
 
+    /// Takes values evenly from those at `ranks`.
+    pub(super) fn spread_over(
+        checkpoint: &Checkpoint,
+        ranks: Range<u64>,
+        options: &Options,
+    ) -> Result<Sample> {
+        let mut sample = Sample::default();
+        for value in spread_values(checkpoint, ranks).take(SPREAD_VALUES_MAX) {
+            let (_, plain) = value?;
+            sample.add_copy(&plain, options);
+            if sample.bytes >= SAMPLE_MAX * options.dictionary_sample_bytes {
+                break;
+            }
+        }
+        Ok(sample)
+    }
+
+    fn add_copy(&mut self, value: &[u8], options: &Options) {
+        if value.len() >= options.compress_bytes_min {
+            self.add(Bytes::copy_from_slice(&value[..value.len().min(VALUE_BYTES_MAX)]));
+        }
+    }
+
     fn add_older(&mut self, checkpoint: &Checkpoint, options: &Options, wanted: u64) -> Result<()> {
         let mut cursor = checkpoint.cursor(COMPRESSED_TREE);
         cursor.seek_last()?;
@@ -116,9 +214,7 @@ impl Sample {
             let Some(entry) = cursor.prev()? else { break };
             let stored = entry.value()?;
             let value = checkpoint.plain(COMPRESSED_TREE, entry.key(), &stored, &mut plain)?;
-            if value.len() >= options.compress_bytes_min {
-                self.add(Bytes::copy_from_slice(&value[..value.len().min(VALUE_BYTES_MAX)]));
-            }
+            self.add_copy(value, options);
         }
         Ok(())
     }
@@ -129,40 +225,65 @@ impl Sample {
         self.values.push(value);
     }
 
+    /// Returns the values to train on, joined, and their lengths.
+    fn training_values(&self) -> (Vec<u8>, Vec<usize>) {
+        let trained = || self.values.iter().enumerate().filter(|(at, _)| !is_held_out(*at));
+        let lengths = trained().map(|(_, value)| value.len()).collect();
+        (trained().map(|(_, value)| &value[..]).collect::<Vec<_>>().concat(), lengths)
+    }
+
+    /// Returns a new dictionary, however little it saves.
+    pub(super) fn train_anyway(&self) -> Vec<u8> {
+        let (bytes, lengths) = self.training_values();
+        let dictionary = dictionary_for(&bytes, &lengths);
+        if Encoder::new(&dictionary).is_some() { dictionary } else { BLANK_DICTIONARY.to_vec() }
+    }
+
     /// Returns a new dictionary, if one does clearly better than plain values and than `present`.
     pub(super) fn train(&self, present: Option<&mut Encoder>) -> Option<Vec<u8>> {
-        let trained = || self.values.iter().enumerate().filter(|(at, _)| !is_held_out(*at));
-        let lengths: Vec<usize> = trained().map(|(_, value)| value.len()).collect();
-        let bytes = trained().map(|(_, value)| &value[..]).collect::<Vec<_>>().concat();
-        let probe = probe_of(&bytes);
-        let probed = zstd::bulk::compress(&probe, LEVEL).ok()?;
-        if probed.len() * 100 > probe.len() * KEPT_PERCENT_MAX {
+        let (bytes, lengths) = self.training_values();
+        if !bytes.is_empty() && !has_compressible_piece(&bytes) {
             return None;
         }
-        let size = (bytes.len() / DICTIONARY_PART).clamp(DICTIONARY_BYTES_MIN, DICTIONARY_BYTES_MAX);
-        // zstd refuses a sample of very few values. A later trial has more.
-        let dictionary = zstd::dict::from_continuous(&bytes, &lengths, size).ok()?;
-
+        let dictionary = dictionary_for(&bytes, &lengths);
         let plain: usize = self.held_out().map(|value| value.len()).sum();
         let with_new = self.stored_bytes(&mut Encoder::new(&dictionary)?);
         let with_present = present.map_or(plain, |encoder| self.stored_bytes(encoder));
-        let beats_plain = with_new * 100 < plain * KEPT_PERCENT_MAX;
-        let beats_present = with_new * 100 < with_present * RENEWED_PERCENT_MAX;
-        (beats_plain && beats_present).then_some(dictionary)
+        (with_new * 100 < with_present * RENEWED_PERCENT_MAX).then_some(dictionary)
     }
 
     fn held_out(&self) -> impl Iterator<Item = &Bytes> {
         self.values.iter().enumerate().filter(|(at, _)| is_held_out(*at)).map(|(_, value)| value)
     }
 
+    /// Returns the bytes of the values that were held out. Those that shrink only a little count as plain.
     fn stored_bytes(&self, encoder: &mut Encoder) -> usize {
-        self.held_out().map(|value| encoder.encode(value).map_or(value.len(), <[u8]>::len)).sum()
+        let stored_len = |value: &Bytes| match encoder.encode(value) {
+            Some(frame) if shrinks_well(value, frame) => frame.len(),
+            _ => value.len(),
+        };
+        self.held_out().map(stored_len).sum()
     }
 }
 
-fn probe_of(sample: &[u8]) -> Vec<u8> {
-    let parts = sample.chunks(sample.len().div_ceil(PROBE_PIECES).max(1));
-    Vec::from_iter(parts.map(|part| &part[..part.len().min(PROBE_BYTES / PROBE_PIECES)])).concat()
+fn dictionary_for(bytes: &[u8], lengths: &[usize]) -> Vec<u8> {
+    let size = (bytes.len() / DICTIONARY_PART).clamp(DICTIONARY_BYTES_MIN, DICTIONARY_BYTES_MAX);
+    // zstd refuses a sample of very few values.
+    zstd::dict::from_continuous(bytes, lengths, size).unwrap_or_else(|_| BLANK_DICTIONARY.to_vec())
+}
+
+fn shrinks_well(plain: &[u8], frame: &[u8]) -> bool {
+    frame.len() * 100 <= plain.len() * KEPT_PERCENT_MAX
+}
+
+fn has_compressible_piece(sample: &[u8]) -> bool {
+    let piece_bytes = PROBE_BYTES / PROBE_PIECES;
+    let parts = sample.chunks(sample.len().div_ceil(PROBE_PIECES).max(piece_bytes));
+    let pieces = Vec::from_iter(parts.map(|part| &part[..part.len().min(piece_bytes)]));
+    let shrinks =
+        |bytes: &[u8]| zstd::bulk::compress(bytes, LEVEL).is_ok_and(|frame| shrinks_well(bytes, &frame));
+    // Long values may resemble each other without any repetition inside one.
+    shrinks(&pieces.concat()) || pieces.into_iter().any(shrinks)
 }
 
 /// A fixed stride would hold out one kind of value if the kinds take turns.

@@ -14,6 +14,7 @@
 //! ```
 
 pub(crate) mod codec;
+pub(crate) mod list_copy;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +28,7 @@ use crate::tree::{self, TreeContext};
 use crate::treefile::FileSource;
 
 /// A store with this many dictionaries trains no other until it has dropped one. Their entries fit one page.
-pub(crate) const DICTIONARIES_MAX: usize = 32;
+pub const DICTIONARIES_MAX: usize = 32;
 
 pub(crate) const COPIES: u8 = 2;
 

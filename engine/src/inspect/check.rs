@@ -55,6 +55,11 @@ impl Store {
             let damage = Corruption::new(self.path(), "one of the two superblocks; the next start heals it");
             findings.add(damage.page(twin.get()).into(), None);
         }
+        if let Some((page, _)) = self.file.replaced_page.get() {
+            let damage =
+                Corruption::new(self.path(), "one of the two lists of dictionaries; the next start heals it");
+            findings.add(damage.page(page.get()).into(), None);
+        }
         if let Some(refused) = self.refused() {
             findings.add(refused.clone().into(), None);
         }

@@ -14,6 +14,7 @@ mod check;
 mod copy;
 mod memory;
 mod page;
+pub(crate) mod salvage;
 mod scrub;
 
 pub use check::{Findings, HiddenKeys};
@@ -25,6 +26,7 @@ use std::sync::Arc;
 
 use crate::checkpoint::{Checkpoint, contexts, mapped};
 use crate::commit::CommitSeq;
+use crate::dictionaries::list_copy;
 use crate::error::{Corruption, Error, Result};
 use crate::format::slot::{CommitSlot, SLOTS};
 use crate::format::superblock::Superblock;
@@ -61,6 +63,13 @@ pub struct Store {
     trees: Arc<ResolvedSchema>,
     checkpoint: Arc<Checkpoint>,
     origin: PageOrigin,
+}
+
+/// Which checkpoint an open takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SlotChoice {
+    WithSoundRoots,
+    Newest,
 }
 
 /// Where the pages of a [`Store`] come from.
@@ -117,6 +126,10 @@ impl Store {
     /// # Errors
     /// As [`open`](Store::open).
     pub fn open_file(vfs: &Arc<dyn Vfs>, path: PathBuf, schema: Schema) -> Result<Store> {
+        Store::open_by(vfs, path, schema, SlotChoice::WithSoundRoots)
+    }
+
+    fn open_by(vfs: &Arc<dyn Vfs>, path: PathBuf, schema: Schema, choice: SlotChoice) -> Result<Store> {
         let vfs = Arc::clone(vfs);
         let options = Options { vfs, page_source: PageSourceKind::Pread, ..Options::default() };
         let trees = Arc::new(ResolvedSchema::new(schema));
@@ -129,8 +142,17 @@ impl Store {
             let ring = SlotRing::read(&file, superblock.uuid)?;
             // Measured after the ring is read, because the file may have grown for the slot that was just read.
             let pages = file.pages()?;
-            let chosen = ring.choose(&file, superblock.uuid, pages);
+            if let Some(newest) = ring.newest_whole()
+                && let Some(replacement) = list_copy::replacement(&file, superblock.uuid, newest)?
+            {
+                file.replaced_page.get_or_init(|| replacement);
+            }
+            let chosen = match ring.newest_whole() {
+                Some(newest) if choice == SlotChoice::Newest => Ok((newest, None)),
+                _ => ring.choose(&file, superblock.uuid, pages),
+            };
             let sound = matches!(&chosen, Ok((_, None))) && ring.is_whole() && broken_twin.is_none();
+            let sound = sound && file.replaced_page.get().is_none();
             if !sound && !ring.stands(&file, superblock.uuid)? {
                 if attempts == ATTEMPTS_MAX {
                     return Err(Error::Overtaken { file: path });
@@ -318,7 +340,7 @@ impl SlotRing {
     }
 
     fn newest(&self) -> u64 {
-        self.positions.iter().filter_map(|at| at.slot.as_ref()).map(|slot| slot.seq).max().unwrap_or(0)
+        self.newest_whole().map_or(0, |slot| slot.seq)
     }
 
     fn is_whole(&self) -> bool {

@@ -88,6 +88,14 @@ impl FreeExtents {
         self.by_start.iter().map(|(start, n)| (*start, *n))
     }
 
+    /// Returns the first free pages at or after `first`.
+    pub(crate) fn next_from(&self, first: u64) -> Option<(u64, u64)> {
+        match self.by_start.range(..=first).next_back() {
+            Some((start, n)) if start + n > first => Some((first, start + n - first)),
+            _ => self.by_start.range(first..).next().map(|(start, n)| (*start, *n)),
+        }
+    }
+
     fn insert(&mut self, start: u64, n: u64) {
         self.by_start.insert(start, n);
         self.by_size.insert((n, start));

@@ -264,6 +264,20 @@ impl SpaceMap {
         self.regions[region].free.contains(at, n)
     }
 
+    /// Returns true if a page that checkpoint `seq` no longer used is still not free.
+    pub(crate) fn is_pending_since(&self, seq: u64) -> bool {
+        self.pending.iter().any(|dead| dead.death <= seq)
+    }
+
+    /// Returns the start and the length of the first free run from page `first` on.
+    pub(crate) fn next_free(&self, first: u64) -> Option<(u64, u64)> {
+        self.regions.iter().enumerate().skip(locate(first).0).find_map(|(i, region)| {
+            let base = i as u64 * REGION_PAGES;
+            let (start, n) = region.free.next_from(first.saturating_sub(base))?;
+            Some((base + start, n))
+        })
+    }
+
     /// Returns true if any page from `first` on becomes free after later checkpoints.
     pub(crate) fn is_waiting_from(&self, first: u64) -> bool {
         self.pending.is_waiting_from(first)

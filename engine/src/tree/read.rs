@@ -123,6 +123,31 @@ where
     Ok(sum)
 }
 
+/// Returns the key and the value of the entry at `rank`, in a tree whose entries each weigh one.
+pub(crate) fn nth_entry<S>(
+    src: &S,
+    ctx: &TreeContext,
+    root: &TreeRoot,
+    mut rank: u64,
+) -> Result<(Vec<u8>, ValueRef), Error>
+where
+    S: PageSource + ?Sized,
+{
+    let (mut node, mut level) = open_root(src, ctx, root)?.expect("the tree has this entry");
+    while level > 0 {
+        level -= 1;
+        let mut index = 0;
+        while let Some(rest) = rank.checked_sub(node.child(ctx, index)?.weight) {
+            rank = rest;
+            index += 1;
+        }
+        node = Node::open(src, ctx, &node.child(ctx, index)?, level, node.birth())?;
+    }
+    let mut key = Vec::new();
+    node.full_key(src, ctx, rank as usize, &mut key)?;
+    Ok((key, node.into_value(src, ctx, rank as usize)?))
+}
+
 /// Returns the root node and its level.
 pub(super) fn open_root<S>(src: &S, ctx: &TreeContext, root: &TreeRoot) -> Result<Option<(Node, u8)>, Error>
 where

@@ -18,6 +18,8 @@ use cairn_engine::{
 
 use crate::store::model::{INSTALL, key, runs, seeds, tiny};
 
+mod recoding;
+
 const DIR: &str = "/member";
 const FILE: &str = "/member/engine.db";
 

@@ -1,0 +1,217 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Encodes the values of a store again, with dictionaries that are trained on the values that it has now.
+//!
+//! The keys of each earlier dictionary form a part. A part gets a new dictionary of its own if that saves space, because
+//! one dictionary cannot hold many kinds of values.
+//!
+//! Owns      the choice of these dictionaries, and their growth from the newest key down to the oldest.
+//! Holds     1. each checkpoint on the way is an ordinary one of format 2, so the work may end anywhere;
+//!           2. at the end no earlier dictionary is left, and with it no piece of a purged value.
+//! Never     writes a page.
+
+use std::ops::Range;
+
+use super::train::{Sample, spread_values};
+use super::{CompressionBuild, SAVED_TIMES_MAX, TreeChanges};
+use crate::checkpoint::Checkpoint;
+use crate::dictionaries::codec::Encoder;
+use crate::dictionaries::{COPIES, DICTIONARIES_MAX, Dictionary, DictionaryContent, DictionaryUsage};
+use crate::error::Result;
+use crate::options::Options;
+use crate::schema::{AppendKey, COMPRESSED_TREE};
+use crate::tree;
+
+/// To save space, a recoding must shrink the values to this share of their stored size, in percent.
+const KEPT_PERCENT_MAX: u64 = 90;
+/// The number of values by which that is estimated.
+const ESTIMATE_VALUES: u64 = 256;
+/// Reading an entry costs as much as this many bytes of a value.
+const ENTRY_BYTES: u64 = 64;
+
+const OLDEST: AppendKey = [0; 16];
+const NEWEST: AppendKey = [u8::MAX; 16];
+
+/// Why values are encoded again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RecodingGoal {
+    /// To save space, if that is clearly possible.
+    Smaller,
+    /// Also to replace all present dictionaries.
+    FreshDictionary,
+}
+
+/// A recoding under way.
+#[derive(Clone)]
+pub(crate) struct Recoding {
+    dictionary: Vec<u8>,
+    /// The keys from this one on are done.
+    from: AppendKey,
+    /// The first key of the present part.
+    part_start: AppendKey,
+}
+
+impl Recoding {
+    /// Trains a dictionary on the whole store. Returns `None` if the goal needs no recoding.
+    pub(crate) fn plan(
+        base: &Checkpoint,
+        options: &Options,
+        goal: RecodingGoal,
+        is_enabled: bool,
+    ) -> Result<Option<Recoding>> {
+        let dictionaries = base.dictionaries()?;
+        let is_required = goal == RecodingGoal::FreshDictionary && dictionaries.len() > 0;
+        let stored_bytes = base.roots[COMPRESSED_TREE].bytes;
+        let is_at_bound = dictionaries.saved_bytes() > stored_bytes.saturating_mul(SAVED_TIMES_MAX - 1);
+        let may_shrink = is_enabled && !is_at_bound && stored_bytes >= options.dictionary_sample_bytes;
+        if !is_required && !may_shrink {
+            return Ok(None);
+        }
+        let ranks = 0..base.roots[COMPRESSED_TREE].entries;
+        let saves_space = |dictionary: &[u8]| -> Result<bool> {
+            let sizes = estimate(base, ranks.clone(), options, dictionary)?;
+            Ok(sizes.recoded * 100 < sizes.stored * KEPT_PERCENT_MAX)
+        };
+        let sample = Sample::spread_over(base, ranks.clone(), options)?;
+        // Values that are compressed must stay so, even if they are too few to earn a first dictionary.
+        let trained = if is_required { Some(sample.train_anyway()) } else { sample.train(None) };
+        let dictionary = match trained {
+            Some(dictionary) if is_required || saves_space(&dictionary)? => dictionary,
+            _ => return Ok(None),
+        };
+        Ok(Some(Recoding { dictionary, from: NEWEST, part_start: NEWEST }))
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.from == OLDEST
+    }
+}
+
+/// The bytes of some values now, and with another dictionary.
+struct SizeEstimate {
+    stored: u64,
+    recoded: u64,
+}
+
+fn estimate(
+    base: &Checkpoint,
+    ranks: Range<u64>,
+    options: &Options,
+    dictionary: &[u8],
+) -> Result<SizeEstimate> {
+    let entries = ranks.end - ranks.start;
+    let mut encoder = Encoder::new(dictionary).expect("the trial has used it");
+    let mut stored = 0;
+    let mut recoded = 0;
+    // The sample began at the other end, so a dictionary is not judged by the values that it consists of.
+    for value in spread_values(base, ranks).rev().take(ESTIMATE_VALUES as usize) {
+        let (stored_len, plain) = value?;
+        let frame = if plain.len() >= options.compress_bytes_min { encoder.encode(&plain) } else { None };
+        stored += stored_len as u64;
+        recoded += frame.map_or(plain.len(), <[u8]>::len) as u64;
+    }
+    let of_all = |bytes: u64| bytes / entries.clamp(1, ESTIMATE_VALUES) * entries;
+    Ok(SizeEstimate { stored: of_all(stored), recoded: of_all(recoded) })
+}
+
+/// Returns the number of keys before `key`.
+fn rank_of(base: &Checkpoint, key: &AppendKey) -> Result<u64> {
+    let root = &base.roots[COMPRESSED_TREE];
+    let mut ranks = 0..root.entries;
+    while !ranks.is_empty() {
+        let middle = ranks.start.midpoint(ranks.end);
+        let (found, _) = tree::nth_entry(base.source(), base.ctx(COMPRESSED_TREE), root, middle)?;
+        ranks = if found[..] < key[..] { middle + 1..ranks.end } else { ranks.start..middle };
+    }
+    Ok(ranks.start)
+}
+
+impl CompressionBuild {
+    /// Goes on to the next older part. Returns whether it gets a dictionary of its own.
+    fn begin_part(&self, recoding: &mut Recoding, options: &Options) -> Result<bool> {
+        let base = &*self.base;
+        let starts = self.dictionaries.iter().map(|dictionary| dictionary.first_key);
+        recoding.part_start = starts.filter(|start| *start < recoding.from).max().unwrap_or(OLDEST);
+        let ranks = rank_of(base, &recoding.part_start)?..rank_of(base, &recoding.from)?;
+        let is_whole_store = ranks == (0..base.roots[COMPRESSED_TREE].entries);
+        if ranks.is_empty() || is_whole_store || self.dictionaries.len() >= DICTIONARIES_MAX {
+            return Ok(false);
+        }
+        let own = Sample::spread_over(base, ranks.clone(), options)?.train_anyway();
+        let with_present = estimate(base, ranks.clone(), options, &recoding.dictionary)?.recoded;
+        let with_own = estimate(base, ranks, options, &own)?.recoded + u64::from(COPIES) * own.len() as u64;
+        if with_own < with_present {
+            recoding.dictionary = own;
+        }
+        Ok(with_own < with_present)
+    }
+
+    /// Encodes about `plain_bytes` of the next older values again, and returns the changes of their tree. This
+    /// checkpoint must change that tree in no other way.
+    pub(crate) fn recode(
+        &mut self,
+        recoding: &mut Recoding,
+        options: &Options,
+        plain_bytes: u64,
+    ) -> Result<TreeChanges> {
+        let base = std::sync::Arc::clone(&self.base);
+        let is_new = recoding.from == recoding.part_start && self.begin_part(recoding, options)?;
+        let mut encoder = Encoder::new(&recoding.dictionary).expect("the trial has used it");
+        let mut changes = TreeChanges::new();
+        let mut usage = DictionaryUsage::default();
+        let mut buffer = Vec::new();
+        let mut cursor = base.cursor(COMPRESSED_TREE);
+        cursor.seek(&recoding.from)?;
+        let mut from = recoding.from;
+        let mut read_bytes = 0;
+        while read_bytes < plain_bytes {
+            let Some(entry) = cursor.prev()?.filter(|entry| entry.key() >= &recoding.part_start[..]) else {
+                from = recoding.part_start;
+                break;
+            };
+            from = *entry.key().first_chunk().expect("an append tree has keys of 16 bytes");
+            let stored = entry.value()?;
+            let was_compressed = base.is_compressed(COMPRESSED_TREE, &stored);
+            let plain = base.plain(COMPRESSED_TREE, &from, &stored, &mut buffer)?;
+            read_bytes += plain.len() as u64 + ENTRY_BYTES;
+            self.note_purged(&from, &stored, stored.len() as u64);
+            // A compressed value stays so even if compression is off. Otherwise the store could outgrow its quota.
+            let is_wanted = was_compressed || (self.is_enabled && plain.len() >= options.compress_bytes_min);
+            let frame =
+                if is_wanted && self.may_save_more(usage.saved_bytes) { encoder.encode(plain) } else { None };
+            if let Some(frame) = frame {
+                usage.values += 1;
+                usage.saved_bytes += (plain.len() - frame.len()) as u64;
+            }
+            if frame.is_some() || was_compressed {
+                let value = frame.unwrap_or(plain);
+                self.stored_bytes = self.stored_bytes + value.len() as u64 - stored.len() as u64;
+                changes.insert(from.to_vec(), Some(value.to_vec()));
+            }
+        }
+        self.extend_dictionary(recoding, from, usage, is_new);
+        Ok(changes)
+    }
+
+    /// Lets the new dictionary serve the keys down to `from`, and drops those that began in between. If it `is_new`,
+    /// the keys that are done keep theirs.
+    fn extend_dictionary(
+        &mut self,
+        recoding: &mut Recoding,
+        from: AppendKey,
+        mut usage: DictionaryUsage,
+        is_new: bool,
+    ) {
+        let list = &mut self.dictionaries.list;
+        let start = list.partition_point(|(dictionary, _)| dictionary.first_key < from);
+        let end = list.partition_point(|(dictionary, _)| {
+            dictionary.first_key < recoding.from || (dictionary.first_key == recoding.from && !is_new)
+        });
+        if let Some((_, so_far)) = list.drain(start..end).find(|(own, _)| own.first_key == recoding.from) {
+            usage.values += so_far.values;
+            usage.saved_bytes += so_far.saved_bytes;
+        }
+        let content = DictionaryContent::new(recoding.dictionary.clone()).expect("it has an encoder");
+        list.insert(start, (Dictionary::new(from, Some(content)), usage));
+        recoding.from = from;
+    }
+}
