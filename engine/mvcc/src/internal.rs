@@ -5,3 +5,4 @@
 //! Never     appears in the signature of an offered item.
 
 pub use crate::batch::BatchExt;
+pub use crate::salvage::{KeyLoss, SalvagePlan, StoreLoss};

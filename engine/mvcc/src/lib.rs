@@ -48,6 +48,7 @@ mod purge;
 mod range;
 mod read;
 mod revision;
+mod salvage;
 mod scheduler;
 mod share;
 mod shared;
