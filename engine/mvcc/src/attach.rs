@@ -18,17 +18,28 @@ pub(crate) fn attachment(lease: i64, key: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn keys_of_lease<T: TreeSource>(trees: &T, lease: i64) -> Result<Vec<Bytes>, Error> {
+    let mut keys = Vec::new();
+    scan_lease(trees, lease, |key| {
+        keys.push(Bytes::copy_from_slice(key));
+        true
+    })?;
+    Ok(keys)
+}
+
+/// Visits the keys of a lease until `visit` returns false.
+pub(crate) fn scan_lease<T: TreeSource>(
+    trees: &T,
+    lease: i64,
+    mut visit: impl FnMut(&[u8]) -> bool,
+) -> Result<(), Error> {
     let prefix = lease.to_be_bytes();
     // With an end, the walk does not pass the tombstones of the leases that ended before this one.
     let next = lease.cast_unsigned().checked_add(1).map(u64::to_be_bytes);
     let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next[..]));
-    let mut keys = Vec::new();
     trees.scan(&ATTACH, (Bound::Included(&prefix), end), |attachment, _| {
         trees.count_scanned()?;
-        keys.extend(attachment.strip_prefix(&prefix).map(Bytes::copy_from_slice));
-        Ok(true)
-    })?;
-    Ok(keys)
+        Ok(attachment.strip_prefix(&prefix).is_some_and(&mut visit))
+    })
 }
 
 /// Returns the first key at or after `from` that is attached to a lease.

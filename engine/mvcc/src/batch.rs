@@ -31,6 +31,7 @@ use crate::purge::{AppliedCompaction, Purger};
 use crate::revision::Revision;
 use crate::shared::SharedStore;
 use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
+use crate::write_memory::{CHANGE_BYTES, KEY_COPIES};
 
 /// A revision at or above every change.
 pub(crate) const NEWEST: Revision = Revision::new(i64::MAX, i64::MAX);
@@ -53,6 +54,7 @@ pub struct Batch<'s> {
     compactions: Vec<AppliedCompaction>,
     failed: Option<Error>,
     omits_old_pairs: bool,
+    memory_bytes: u64,
     pub(crate) meters: Meters,
 }
 
@@ -61,11 +63,18 @@ pub trait BatchExt {
     /// While `omit` is true, results lack the pairs that `prev_kv` asks for, which may not fit into memory. The writes
     /// and their events are the same, and so is the count of ranges.
     fn omit_old_pairs(&mut self, omit: bool);
+
+    /// Estimates the memory that the changes so far take.
+    fn memory_bytes(&self) -> u64;
 }
 
 impl BatchExt for Batch<'_> {
     fn omit_old_pairs(&mut self, omit: bool) {
         self.omits_old_pairs = omit;
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
     }
 }
 
@@ -89,6 +98,7 @@ impl<'s> Batch<'s> {
             compactions: Vec::new(),
             failed: None,
             omits_old_pairs: false,
+            memory_bytes: 0,
             meters: Meters::default(),
         })
     }
@@ -473,6 +483,7 @@ impl<'s> Batch<'s> {
             // Most revisions have one event, and the owner keeps thousands of them for its watchers.
             self.events.reserve_exact(1);
         }
+        self.memory_bytes += CHANGE_BYTES + KEY_COPIES * event.key.len() as u64 + event.kv.len() as u64;
         self.events.push(event);
     }
 

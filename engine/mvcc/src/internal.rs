@@ -6,3 +6,4 @@
 
 pub use crate::batch::BatchExt;
 pub use crate::salvage::{KeyLoss, SalvagePlan, StoreLoss};
+pub use crate::write_memory::{ReaderExt, change_bytes};

@@ -176,6 +176,11 @@ impl RevisionRecord {
         Some(message)
     }
 
+    /// Returns the fields in the bytes of a record, and whether it is a tombstone.
+    pub(crate) fn decode(record: &[u8]) -> Option<(KvRef<'_>, bool)> {
+        Some((KvRef::decode(RevisionRecord::message_in(record)?)?, record[0] == TOMBSTONE))
+    }
+
     pub(crate) fn is_tombstone(&self) -> bool {
         self.0[0] == TOMBSTONE
     }

@@ -60,6 +60,7 @@ mod trees;
 mod txn;
 mod usage;
 mod varint;
+mod write_memory;
 
 pub use batch::Batch;
 pub use counts::Counts;
