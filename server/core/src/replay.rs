@@ -7,6 +7,7 @@
 //!              have acknowledged any of them. An entry that was never committed was never refused either.
 //! Never     reads a clock: a lease keeps its last recorded remaining time.
 
+use crate::state::bounded::StateExt as _;
 use crate::{
     lessor::Lessor,
     replica::{CommittedEntry, log::LogEntry},
@@ -44,10 +45,11 @@ pub fn replay(
     state.issue_tokens_after(entries.last().map_or(index, |entry| entry.index));
     let mut rest = entries.into_iter().peekable();
     while rest.peek().is_some() {
-        let batch = next_batch(&mut rest)?;
-        let count = batch.len() as u64;
-        state.apply(0, batch, &mut BatchOutcome::default(), |_, _| {})?;
-        applied(count)?;
+        let mut batch = next_batch(&mut rest)?.into_iter();
+        while let before @ 1.. = batch.len() {
+            state.apply_some(0, &mut batch, &mut BatchOutcome::default(), |_, _| {})?;
+            applied((before - batch.len()) as u64)?;
+        }
     }
     Ok(state)
 }

@@ -4,5 +4,6 @@
 //! Owns      the list of those items.
 //! Never     has code.
 
+pub use crate::memory::limit::request_memory_bytes_max;
 pub use crate::net::transport::http2::acceptor::Http2Acceptor;
 pub use crate::security::pki::ca_files::{CaFiles, is_ca_key_missing};

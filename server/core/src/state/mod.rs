@@ -12,6 +12,7 @@
 
 pub mod alarms;
 mod applying;
+pub(crate) mod bounded;
 mod entries;
 mod limiting;
 pub mod members;
@@ -35,7 +36,7 @@ use crate::{
     limits::{cell::LimitsCell, records::MARK},
     mirror::Mirror,
     registry::Registry,
-    replica::{CommittedEntry, conf::ConfChange, log::LogEntry},
+    replica::{CommittedEntry, conf::ConfChange},
     timeline::Timeline,
     version::Version,
 };
@@ -43,6 +44,7 @@ use alarms::Alarms;
 use applying::{BatchApplier, BatchEffects};
 use bytes::Bytes;
 use cairn_engine::failpoints::failpoint;
+use cairn_mvcc::internal::BatchExt as _;
 use cairn_mvcc::{OpError, Reader, RevisionEvents, SmallTree, Store, TxnDone};
 use cairn_proto::{etcdserverpb as pb, membershippb};
 use limiting::AppliedLimits;
@@ -486,10 +488,23 @@ impl State {
         now_ms: u64,
         entries: Vec<CommittedEntry<ProposalContext<A>>>,
         outcome: &mut BatchOutcome<A>,
+        done: impl FnMut(CommandKind, bool),
+    ) -> Result<(), FatalError> {
+        self.apply_up_to(u64::MAX, now_ms, &mut entries.into_iter(), outcome, done)
+    }
+
+    /// Applies entries until their changes take `bytes_max` of memory.
+    fn apply_up_to<A>(
+        &mut self,
+        bytes_max: u64,
+        now_ms: u64,
+        entries: &mut std::vec::IntoIter<CommittedEntry<ProposalContext<A>>>,
+        outcome: &mut BatchOutcome<A>,
         mut done: impl FnMut(CommandKind, bool),
     ) -> Result<(), FatalError> {
-        let Some(last) = entries.last() else { return Ok(()) };
-        let LogEntry { index, term, .. } = last.entry;
+        if entries.len() == 0 {
+            return Ok(());
+        }
         let mut batch = self.store.batch()?;
         self.limits.begin(&mut batch);
         let mut applying = BatchApplier {
@@ -512,8 +527,12 @@ impl State {
             self.applied.index.0 += 1;
             assert_eq!(entry.index, self.applied.index.0, "entries are applied in order, each once");
             applying.apply_entry(&entry, context, &mut timeline, &self.history, outcome, &mut done)?;
+            if applying.batch.memory_bytes() >= bytes_max {
+                break;
+            }
         }
 
+        let BatchApplier { index, term, .. } = applying;
         let mut effects = applying.outcome_flags;
         // New rights are published before the commit. Otherwise a request could read this batch under the old ones.
         if effects.auth_changed {

@@ -14,6 +14,7 @@ pub use super::history::{History, HistoryChunk, HistoryError};
 use super::{
     hub::{Hub, StreamId, WATCHERS_PER_STEP, Watcher, WatcherKey, WatcherState},
     interest::Interest,
+    limit::TOO_MANY_OLD_VALUES,
     outbox::{Events, OutboxItem},
     ranges::WatcherIndex,
     ring::{EncodedRevision, before_among},
@@ -44,6 +45,8 @@ pub const BYTES_PER_PLAN: usize = 4 << 20;
 const RING_REVISIONS_PER_PLAN: usize = 4000;
 /// A plan ends with the revision that takes its lists past this number of events.
 const LISTED_PER_PLAN: usize = 100_000;
+/// The same for the bytes of events with old values.
+const OLD_BYTES_PER_PLAN: usize = 2 * BYTES_PER_PLAN;
 /// A revision with more events than this goes to one group of watchers in each plan.
 const SHARED_EVENTS_MAX: usize = 1000;
 /// If at most this many events arrived since the plan, `deliver` adds them under the hub's lock, and the watcher is
@@ -71,6 +74,7 @@ pub struct CatchUpPlan {
     recent: Option<(VecDeque<Arc<EncodedRevision>>, i64)>,
     compacted: i64,
     bytes_per_response: usize,
+    old_bytes_max: usize,
     watchers: Vec<(WatcherKey, i64, WatchFilter)>,
 }
 
@@ -143,9 +147,19 @@ pub struct CatchUpResult {
     /// The first `served` groups have everything up to this revision. The other groups got nothing.
     covered: i64,
     served: usize,
+    /// The old values of the revision `covered` are too large for the first group.
+    is_refused: bool,
     groups: Vec<FilterGroup>,
     /// Each watcher with the first revision it needed, and its group.
     watchers: Vec<(WatcherKey, i64, usize)>,
+}
+
+/// What a plan has put into the lists of its groups.
+#[derive(Default)]
+struct Listed {
+    events: usize,
+    /// The bytes of the different events that have an old value.
+    old_bytes: usize,
 }
 
 impl CatchUpPlan {
@@ -165,19 +179,26 @@ impl CatchUpPlan {
         }
         let mut covered = end;
         let mut served = groups.len();
-        let mut listed = 0;
+        let mut is_refused = false;
+        let mut listed = Listed::default();
         for revision in &revisions {
-            let large = revision.events().len() > SHARED_EVENTS_MAX && groups.len() > 1;
-            // A large revision gets a plan of its own, for one group. Otherwise every group could list all its events.
-            if large && listed > 0 {
-                covered = revision.main() - 1;
+            let list = |groups: &mut [FilterGroup]| self.list(revision, groups, &ranges, &revisions, history);
+            let has_many_events = revision.events().len() > SHARED_EVENTS_MAX && groups.len() > 1;
+            let added = if has_many_events { None } else { list(&mut groups)? };
+            let Some(added) = added else {
+                // A large revision gets a plan of its own, for one group. Otherwise every group could list all of it.
+                if listed.events > 0 {
+                    covered = revision.main() - 1;
+                    break;
+                }
+                is_refused = groups.len() == 1 || list(&mut groups[..1])?.is_none();
+                served = usize::from(!is_refused);
+                covered = revision.main();
                 break;
-            }
-            if large {
-                served = 1;
-            }
-            listed += self.list(revision, &mut groups[..served], &ranges, &revisions, history)?;
-            if large || listed > LISTED_PER_PLAN {
+            };
+            listed.events += added.events;
+            listed.old_bytes += added.old_bytes;
+            if listed.events > LISTED_PER_PLAN || listed.old_bytes > OLD_BYTES_PER_PLAN {
                 covered = revision.main();
                 break;
             }
@@ -186,7 +207,7 @@ impl CatchUpPlan {
             group.responses = cut(&group.events, self.bytes_per_response);
             group.events = Vec::new();
         }
-        Ok(CatchUpResult { now: self.now, covered, served, groups, watchers })
+        Ok(CatchUpResult { now: self.now, covered, served, is_refused, groups, watchers })
     }
 
     /// Reads the changes that the groups may want. Returns them with the last revision that they cover.
@@ -207,7 +228,8 @@ impl CatchUpPlan {
         Ok((encoded.collect(), chunk.covered.min(self.now)))
     }
 
-    /// Adds the events of a revision to the groups that want them. Returns how many it added.
+    /// Adds the events of a revision to the groups that want them. Adds none, and returns `None`, if their old values
+    /// are too large.
     fn list(
         &self,
         revision: &EncodedRevision,
@@ -215,15 +237,16 @@ impl CatchUpPlan {
         ranges: &WatcherIndex<usize>,
         revisions: &VecDeque<Arc<EncodedRevision>>,
         history: &dyn History,
-    ) -> Result<usize, HistoryError> {
+    ) -> Result<Option<Listed>, HistoryError> {
         let main = revision.main();
-        let mut listed = 0;
+        let mut listed = Listed::default();
         let mut found = Vec::new();
         for (at, event) in revision.events().iter().enumerate() {
             match groups {
                 [only] => found.extend(only.filter.interest.contains(&event.key).then_some(0)),
                 _ => ranges.matching(&event.key, |group| found.push(group)),
             }
+            let mut with_before: Option<Bytes> = None;
             for group in found.drain(..) {
                 let group = &mut groups[group];
                 if main < group.from || !group.filter.wants(event) {
@@ -232,20 +255,26 @@ impl CatchUpPlan {
                 let wants_before = group.filter.prev_kv && main > self.compacted;
                 let encoded = if !wants_before {
                     revision.plain(at)
-                } else if let Some(encoded) = revision.with_before(at) {
-                    encoded
+                } else if let Some(encoded) = with_before.clone().or_else(|| revision.with_before(at)) {
+                    with_before.insert(encoded).clone()
                 } else {
                     let before = match before_among(revisions, main, event) {
                         Some(before) => Some(before),
                         None => history.pair_before(main, event)?,
                     };
-                    revision.set_before(at, before.as_ref())
+                    with_before.insert(revision.offer_before(at, before.as_ref(), self.old_bytes_max)).clone()
                 };
                 group.events.push((main, encoded));
-                listed += 1;
+                listed.events += 1;
+            }
+            listed.old_bytes += with_before.map_or(0, |encoded| encoded.len());
+            // One event always fits, as its request did.
+            if at > 0 && listed.old_bytes > self.old_bytes_max {
+                groups.iter_mut().for_each(|group| group.events.retain(|(revision, _)| *revision < main));
+                return Ok(None);
             }
         }
-        Ok(listed)
+        Ok(Some(listed))
     }
 }
 
@@ -353,6 +382,7 @@ impl Hub {
             from,
             recent,
             compacted,
+            old_bytes_max: self.old_bytes_max,
             bytes_per_response: bytes_each.clamp(BYTES_PER_SMALL_RESPONSE, BYTES_PER_RESPONSE),
             watchers,
         }))
@@ -431,6 +461,10 @@ impl Hub {
             let is_waiting =
                 |watcher: &Watcher| watcher.state == WatcherState::Reading && watcher.next == owed;
             if !self.watchers.get(key).is_some_and(is_waiting) {
+                continue;
+            }
+            if caught.is_refused && group_index == 0 && owed <= caught.covered {
+                self.end_watcher(key, TOO_MANY_OLD_VALUES);
                 continue;
             }
             let group = &caught.groups[group_index];

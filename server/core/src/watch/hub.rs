@@ -189,6 +189,8 @@ pub struct Hub {
     pub(super) outboxes: Arc<OutboxTotals>,
     /// Whether the last plan read the history.
     pub(super) read_history: bool,
+    /// The most bytes of events with old values that one revision may have for a watcher.
+    pub(super) old_bytes_max: usize,
     slow: usize,
     pub(super) events_delivered: u64,
 }
@@ -210,6 +212,7 @@ impl Hub {
             wakers: Vec::new(),
             outboxes: Arc::default(),
             read_history: false,
+            old_bytes_max: usize::MAX,
             slow: 0,
             events_delivered: 0,
         }
@@ -381,17 +384,22 @@ impl Hub {
             let Some((key, watcher)) = self.watchers.at(place) else { continue };
             let (start, end) = watcher.interest.on_wire();
             let Err(reason) = may(watcher.owner.as_deref(), start, end) else { continue };
-            if watcher.state == WatcherState::Ended {
-                continue;
+            if watcher.state != WatcherState::Ended {
+                self.end_watcher(key, reason);
             }
-            let Watcher { stream: id, watch_id, .. } = *watcher;
-            // The watchers of a closed stream are removed with it.
-            let Some(stream) = self.streams.get_mut(id.0) else { continue };
-            stream.watchers.remove(&watch_id);
-            self.drop_watcher(key);
-            self.push(id, OutboxItem::Revoked { watch_id, reason, revision: self.revision });
         }
         (to < self.watchers.slot_count()).then_some(to)
+    }
+
+    /// Cancels a watcher, and tells its client why.
+    pub(super) fn end_watcher(&mut self, key: WatcherKey, reason: &'static str) {
+        let Watcher { stream: id, watch_id, .. } =
+            *self.watchers.get(key).expect("the caller checked that it lives");
+        // The watchers of a closed stream are removed with it.
+        let Some(stream) = self.streams.get_mut(id.0) else { return };
+        stream.watchers.remove(&watch_id);
+        self.drop_watcher(key);
+        self.push(id, OutboxItem::Revoked { watch_id, reason, revision: self.revision });
     }
 
     /// Makes every synced watcher lag from its next revision, because a snapshot was installed or revisions were

@@ -32,6 +32,7 @@ pub mod history;
 pub mod hub;
 pub mod interest;
 mod lag;
+pub(crate) mod limit;
 mod load;
 mod out;
 pub mod outbox;

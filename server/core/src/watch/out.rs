@@ -77,7 +77,7 @@ pub enum OutboxItem {
         watch_id: i64,
         revision: i64,
     },
-    /// The user who created the watcher may no longer read its keys.
+    /// The user who created the watcher may no longer read its keys, or a response would be too large.
     Revoked {
         watch_id: i64,
         reason: &'static str,

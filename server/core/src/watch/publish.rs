@@ -35,6 +35,8 @@ pub const HITS_MAX: usize = 10_000;
 /// revision may have more bytes.
 const REVISIONS_PER_PART: usize = 500;
 const BYTES_PER_PART: usize = 1 << 20;
+/// No more old values are read for a part once they have this size. A watcher that lacks one catches up later.
+const OLD_BYTES_PER_PART: usize = 8 << 20;
 
 /// New revisions before their announcement.
 pub struct PendingEvents {
@@ -50,13 +52,17 @@ impl PendingEvents {
     /// # Errors
     /// If the store cannot be read.
     pub fn read(&mut self, history: &dyn History) -> Result<(), HistoryError> {
+        let mut bytes = 0;
         for (revision, at, before) in self.wanted.drain(..) {
             let revision = &self.revisions[revision];
             let before = match before {
                 Some(before) => Some(before),
                 None => history.pair_before(revision.main(), &revision.events()[at])?,
             };
-            revision.set_before(at, before.as_ref());
+            bytes += revision.set_before(at, before.as_ref()).len();
+            if bytes > OLD_BYTES_PER_PART {
+                break;
+            }
         }
         Ok(())
     }

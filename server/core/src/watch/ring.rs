@@ -82,6 +82,13 @@ impl EncodedRevision {
         }
     }
 
+    /// Does what [`EncodedRevision::set_before`] does, but keeps the result only while all revisions that count with
+    /// this one take less than `bytes_max`.
+    pub fn offer_before(&self, at: usize, pair: Option<&Bytes>, bytes_max: usize) -> Bytes {
+        let has_room = self.total.load(Ordering::Relaxed) < bytes_max;
+        if has_room { self.set_before(at, pair) } else { encode(&self.events()[at], pair) }
+    }
+
     fn form<'a>(&self, forms: &'a OnceLock<Box<[OnceLock<Bytes>]>>, at: usize) -> &'a OnceLock<Bytes> {
         &forms.get_or_init(|| self.events().iter().map(|_| OnceLock::new()).collect())[at]
     }

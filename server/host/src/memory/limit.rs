@@ -45,6 +45,14 @@ pub fn overlay_bytes_max(budget_bytes: usize) -> u64 {
     (budget_bytes / OVERLAY_PART).min(OVERLAY_BYTES_MAX) as u64
 }
 
+/// Returns the memory that one request may take for stored keys and old values. Without the flag, that is the budget's
+/// part of the machine's memory, however large: a request is refused only if the machine could not bear it.
+pub fn request_memory_bytes_max(flag: u64) -> u64 {
+    let part =
+        || memory_limit(Path::new("/")).bytes.map_or(DEFAULT_BYTES_MAX as u64, |bytes| bytes / MEMORY_PART);
+    if flag > 0 { flag } else { part().max(BUDGET_BYTES_MIN as u64) }
+}
+
 pub fn default_budget_bytes() -> usize {
     budget_for(memory_limit(Path::new("/")).bytes)
 }

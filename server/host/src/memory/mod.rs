@@ -10,7 +10,7 @@
 
 mod account;
 mod budget;
-mod limit;
+pub(crate) mod limit;
 #[cfg(test)]
 mod tests;
 

@@ -1,0 +1,39 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Applies entries in transactions of a bounded size.
+//!
+//! Owns      that bound. The size of the entries is none: a short one may delete many keys, or copy a large value.
+//! Never     splits or refuses an entry.
+
+use super::{BatchOutcome, FatalError, ProposalContext, State};
+use crate::{command::CommandKind, replica::CommittedEntry};
+use std::vec::IntoIter;
+
+/// A transaction ends with the entry that takes its changes past this much memory.
+const TXN_BYTES: u64 = 16 << 20;
+
+/// What only Cairn's own crates ask of a [`State`].
+pub trait StateExt {
+    /// Does what [`State::apply`] does, for the first of `entries`: at least one, and as many as fit a transaction.
+    ///
+    /// # Errors
+    /// As [`State::apply`].
+    fn apply_some<A>(
+        &mut self,
+        now_ms: u64,
+        entries: &mut IntoIter<CommittedEntry<ProposalContext<A>>>,
+        outcome: &mut BatchOutcome<A>,
+        done: impl FnMut(CommandKind, bool),
+    ) -> Result<(), FatalError>;
+}
+
+impl StateExt for State {
+    fn apply_some<A>(
+        &mut self,
+        now_ms: u64,
+        entries: &mut IntoIter<CommittedEntry<ProposalContext<A>>>,
+        outcome: &mut BatchOutcome<A>,
+        done: impl FnMut(CommandKind, bool),
+    ) -> Result<(), FatalError> {
+        self.apply_up_to(TXN_BYTES, now_ms, entries, outcome, done)
+    }
+}
