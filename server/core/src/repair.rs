@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Replaces a damaged store with the store of a peer.
+//! Replaces a store with the store of a peer, because it is damaged or because the log has lost entries after it.
 //!
 //! Owns      the place for a damaged store, the content of the log next to it, and the check that the log continues
 //!           from another store.
@@ -10,12 +10,7 @@
 //! Never     asks a peer, or checks that a received store is whole: the receiver of a snapshot does.
 
 use crate::{LogIndex, Term, marks::hit, mutants::planted, state::members::REMOVED};
-use cairn_engine::{
-    Error, InstallId, Result,
-    inspect::Store,
-    io::Vfs,
-    wal::{LogInspector, LogRecord},
-};
+use cairn_engine::{Error, InstallId, Result, inspect::Store, internal::LogSurvey, io::Vfs};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use prost::Message as _;
@@ -110,37 +105,16 @@ impl KnownLog {
     /// Reads the whole log in `wal_dir`.
     ///
     /// # Errors
-    /// If the log is damaged: this member then cannot know what it promised.
+    /// If damage hides the end of the log: this member then cannot know what it promised.
     pub fn read(vfs: &dyn Vfs, wal_dir: &Path) -> Result<KnownLog> {
-        let inspector = LogInspector::open(vfs, wal_dir, || Ok(None))?;
-        let mut terms = vec![(LogIndex(inspector.base.index), Term(inspector.base.term))];
-        inspector.batches::<Error>(|_, batch| {
-            for record in &batch.records {
-                match record {
-                    LogRecord::Entry(entry) => {
-                        terms.retain(|(from, _)| *from < LogIndex(entry.index));
-                        if terms.last().is_none_or(|(_, term)| *term != Term(entry.term)) {
-                            terms.push((LogIndex(entry.index), Term(entry.term)));
-                        }
-                    }
-                    LogRecord::Base(base) => terms = vec![(LogIndex(base.index), Term(base.term))],
-                    LogRecord::Carry(carry)
-                        if terms.last().is_none_or(|last| last.0 < LogIndex(carry.last_index)) =>
-                    {
-                        terms.push((LogIndex(carry.last_index), Term(carry.last_term)));
-                    }
-                    LogRecord::HardState(_) | LogRecord::Carry(_) => {}
-                }
-            }
-            Ok(())
-        })?;
+        let LogSurvey { member_id, end, first_index, terms, .. } = LogSurvey::read(vfs, wal_dir)?;
         Ok(KnownLog {
-            member_id: inspector.member_id,
-            install: inspector.base.install,
-            first: inspector.first_index,
-            last: inspector.last_index,
-            commit: inspector.hard_state.commit,
-            terms,
+            member_id,
+            install: end.base.install,
+            first: first_index,
+            last: end.last_index,
+            commit: end.hard_state.commit,
+            terms: terms.into_iter().map(|(index, term)| (LogIndex(index), Term(term))).collect(),
         })
     }
 
@@ -166,6 +140,12 @@ impl KnownLog {
     /// Decides how a store fits whose last entry is `applied`, of this term. `other` is an id that no store of this
     /// member has had.
     pub fn fit_store(&self, LogIndex(applied): LogIndex, term: Term, other: InstallId) -> StoreFit {
+        // A gap may end in entries that only this member had, and no store ever reaches those. Once an earlier index is
+        // committed in a later term, neither they nor the entries after them can be committed.
+        let is_superseded = self.term(self.wanted()).is_some_and(|ours| ours < term);
+        if (self.commit + 1..self.wanted()).contains(&applied) && is_superseded {
+            return StoreFit::Install(other);
+        }
         if applied < self.wanted() && !planted("repair-takes-an-old-store") {
             return StoreFit::TooOld { wanted: self.wanted() };
         }
@@ -224,6 +204,13 @@ mod tests {
                 "{applied} of term {term}"
             );
         }
+    }
+
+    #[test]
+    fn a_store_that_ends_inside_a_gap_fits_only_if_a_later_term_has_replaced_the_gap() {
+        let log = KnownLog { commit: 5, ..log() };
+        assert_eq!(log.fit_store(LogIndex(7), Term(2), OTHER), StoreFit::TooOld { wanted: 10 });
+        assert_eq!(log.fit_store(LogIndex(7), Term(3), OTHER), StoreFit::Install(OTHER));
     }
 
     #[test]

@@ -69,6 +69,7 @@ pub(crate) fn open(options: MemberOptions) -> Result<OpenMember, StartError> {
         engine_options.tidy_bytes = engine_options.tidy_bytes.min(quota / TIDY_PART);
     }
     let mut wal_options = options.wal_options.clone();
+    wal_options.parity = true;
     wal_options.entries_kept = options.flags.catch_up_entries;
     let reserve_bytes = space::reserve_bytes(&*options.boot.options.vfs, &dir.member);
     space::fit(reserve_bytes, &mut engine_options, &mut wal_options);

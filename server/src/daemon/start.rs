@@ -39,6 +39,7 @@ use crate::{
     telemetry::observer::MetricsObserver,
 };
 use cairn_core::{data_dir_owner::UNFINISHED_DIR, internal::BootError};
+use cairn_host::internal::request_memory_bytes_max;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
 use std::{
@@ -76,6 +77,7 @@ pub(super) async fn start(
 ) -> Result<(RunningDaemon, Vec<Listener>), StartAbort> {
     let budget_bytes = memory::budget_bytes(options.flags.memory_budget_bytes).map_err(refused)?;
     options.member.boot.options.overlay_bytes_max = memory::overlay_bytes_max(budget_bytes);
+    options.member.request_memory_bytes_max = request_memory_bytes_max(options.flags.memory_budget_bytes);
     log_configuration(&options, budget_bytes);
     if options.flags.console && options.rest_prefix.as_ref().is_some_and(|path| path.starts_with("/console/"))
     {
@@ -230,7 +232,7 @@ async fn open(
             return Err(StartAbort::Exit(listed::begin_anew(&member)));
         }
         Err(StartError::Boot(BootError::FirstEntry(_))) if !options.found_cluster => {}
-        Err(StartError::Boot(error)) if error.is_of_store() && !options.force_new_cluster => {
+        Err(StartError::Boot(error)) if needs_peer_store(&error) && !options.force_new_cluster => {
             repair(api, &member, &error).await?;
             return Err(StartAbort::Exit(DaemonExit::Again));
         }
@@ -261,16 +263,26 @@ fn seed() -> u64 {
     RandomState::new().hash_one((now.as_nanos(), std::process::id()))
 }
 
-/// Replaces a damaged store by a peer's. The process must then start again. A single member has no peer to ask.
+fn needs_peer_store(error: &BootError) -> bool {
+    error.is_of_store() || matches!(error, BootError::LogGap { .. })
+}
+
+/// Replaces the store by a peer's. The process must then start again. A single member has no peer to ask.
 async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Result<(), StartAbort> {
     let mut urls = member.named_peers.clone();
     urls.extend(offline::peer_urls_in_store(member));
     urls.sort_unstable();
     urls.dedup();
     if urls.is_empty() {
-        return Err(StartAbort::Failed(ExitStatus::DataDamaged, error.to_string()));
+        let text =
+            format!("{error}; no other member has a copy: restore a backup, or run `engine surgery salvage`");
+        return Err(StartAbort::Failed(ExitStatus::DataDamaged, text));
     }
-    log_quarantine(&offline::quarantine_store(member)?, &error.to_string());
+    if error.is_of_store() {
+        log_quarantine(&offline::quarantine_store(member)?, &error.to_string());
+    } else {
+        warn!(%error, "the WAL has a gap; this member takes no part until it has a later checkpoint of a peer");
+    }
     offline::fetch_store(member, &urls, |receiver| api.take_store(receiver)).await?;
     info!("the member starts anew from the store of a peer");
     Ok(())

@@ -247,9 +247,10 @@ fn a_member_whose_log_lost_batches_stops_and_is_whole_again_under_a_new_id() {
         let segments = fs::read_dir(dir.path().join("data/member/wal")).expect("a log");
         let mut damaged = 0;
         for file in segments.map(|entry| entry.expect("an entry").path()) {
+            // Any later block would prove the member's vote, and let it keep its id.
             for at in offsets_of(&file, value(10).as_bytes()) {
                 let mut bytes = fs::read(&file).expect("a segment");
-                bytes[at] ^= 1;
+                bytes.truncate(at);
                 fs::write(&file, bytes).expect("written");
                 damaged += 1;
             }
@@ -259,7 +260,7 @@ fn a_member_whose_log_lost_batches_stops_and_is_whole_again_under_a_new_id() {
         let status = tokio::task::block_in_place(|| daemon.wait());
         assert_eq!(status.code(), Some(6), "{:#?}", daemon.log);
         let what = "remove the member and add it again with an empty data directory";
-        assert!(daemon.has_logged("was durable") && daemon.has_logged(what), "{:#?}", daemon.log);
+        assert!(daemon.has_logged(".wal is damaged") && daemon.has_logged(what), "{:#?}", daemon.log);
 
         // The advice in that line works.
         let through = trio.urls(leader);

@@ -40,7 +40,10 @@ pub enum BootError {
         dir.display()
     )]
     StoreBehind { dir: PathBuf, applied: u64, first: u64 },
-    /// Durable batches are lost.
+    /// Entries after the checkpoint are lost. The term, the vote and the end of the log are proven.
+    #[error("{damage}; the store ends at entry {applied}, and the WAL can be read again from entry {first}")]
+    LogGap { damage: EngineError, applied: u64, first: u64 },
+    /// Durable batches are lost, and nothing proves what they had.
     #[error(
         "{0}; this member may have lost its vote too, so it cannot continue under its id: remove the member and \
          add it again with an empty data directory; if it is the only member, restore it from a backup"

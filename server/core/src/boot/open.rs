@@ -18,7 +18,7 @@ use crate::{
     lessor::{Lessor, min_ttl_s},
     marks::hit,
     mutants::planted,
-    repair::{self, KnownLog},
+    repair,
     replica::{
         Replica, ReplicaConfig, bootstrap_entries,
         conf::{ChangeKind, ConfChange},
@@ -28,6 +28,7 @@ use crate::{
 };
 use cairn_engine::{
     Db, Error as EngineError, InstallId,
+    internal::LogSurvey,
     wal::{Evidence, HardState, LogBase, Wal, WalOptions},
 };
 use cairn_mvcc::{SCHEMA, Store};
@@ -178,10 +179,11 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
 /// Decides what is wrong when log and store do not fit. If the log is whole, no entry is lost, and the fault is in
 /// the store.
 fn classify_damage(config: &BootConfig, applied: u64, damage: EngineError) -> BootError {
-    match KnownLog::read(&*config.options.vfs, &config.wal_dir) {
-        Ok(log) if applied < log.wanted() => {
-            BootError::StoreBehind { dir: config.dir.clone(), applied, first: log.wanted() + 1 }
-        }
+    match LogSurvey::read(&*config.options.vfs, &config.wal_dir) {
+        Ok(LogSurvey { first_index: first, gap, .. }) if applied + 1 < first => match gap {
+            Some(gap) => BootError::LogGap { damage: gap.into(), applied, first },
+            None => BootError::StoreBehind { dir: config.dir.clone(), applied, first },
+        },
         _ => BootError::LogDamaged(damage),
     }
 }

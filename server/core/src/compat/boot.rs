@@ -92,7 +92,9 @@ impl From<internal::BootError> for BootError {
             Internal::LogMissing { dir, wal_dir } => BootError::LogMissing { dir, wal_dir },
             Internal::StoreAside { dir, aside } => BootError::StoreAside { dir, aside },
             Internal::StoreBehind { dir, applied, first } => BootError::StoreBehind { dir, applied, first },
-            Internal::LogDamaged(error) => BootError::LogDamaged(error),
+            Internal::LogDamaged(error) | Internal::LogGap { damage: error, .. } => {
+                BootError::LogDamaged(error)
+            }
             Internal::StoreMissing { dir, wal_dir } => BootError::StoreMissing { dir, wal_dir },
             Internal::Engine(error) => BootError::Engine(error),
             Internal::Log(error) => BootError::Log(error),

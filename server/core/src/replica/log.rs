@@ -231,8 +231,9 @@ impl Storage for LogStorage {
             return Err(Error::Store(StorageError::Compacted));
         }
         let bytes_max = max_size.into().map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
+        let is_for_follower = context.can_async();
         let read = match &self.fetcher {
-            Some(fetcher) if context.can_async() && !self.log.is_in_memory(low) => {
+            Some(fetcher) if is_for_follower && !self.log.is_in_memory(low) => {
                 let read = fetcher.borrow_mut().entries(&self.log, (low, high), bytes_max, context);
                 read.ok_or(Error::Store(StorageError::LogTemporarilyUnavailable))?
             }
@@ -240,6 +241,10 @@ impl Storage for LogStorage {
         };
         match read {
             Ok(entries) => Ok(entries.into_iter().map(to_raft).collect()),
+            // The follower gets a checkpoint instead. The scrub reports the damage.
+            Err(LogError::Engine(error)) if is_for_follower && error.is_corrupt() => {
+                Err(Error::Store(StorageError::Compacted))
+            }
             Err(error) => {
                 self.failed.borrow_mut().get_or_insert(error);
                 Ok(Vec::new())

@@ -34,7 +34,7 @@ const CALM_PART: u64 = 4;
 /// nearly full disk the two may alternate.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const OVER_AFTER: Duration = Duration::from_secs(5);
-const BLOCKS_BYTES: u64 = 8 << 10;
+const BLOCKS_BYTES: u64 = 16 << 10;
 
 impl MemberDisk {
     /// Refuses a write at once if there is no room for it.

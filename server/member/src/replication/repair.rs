@@ -59,6 +59,8 @@ const ROUNDS_SILENT: u32 = 10;
 /// How often a peer checks whether its newest checkpoint is new enough, and how many times at most.
 const CHECKPOINT: Duration = Duration::from_millis(200);
 const CHECKPOINTS_AWAITED: u32 = 50;
+const RECOVER_ADVICE: &str = "start the other members; if they are damaged too, stop all of them and run \
+    `cairnctl recover` with all their data directories, which joins what each can read";
 
 // ---- the peer that is asked ----
 
@@ -266,7 +268,11 @@ pub async fn fetch_store(
             break cluster_id;
         }
         if rounds % ROUNDS_SILENT == 0 {
-            warn!(urls = urls.join(","), "waiting for a peer that knows this member and can send it a store");
+            warn!(
+                urls = urls.join(","),
+                advice = RECOVER_ADVICE,
+                "waiting for a peer that knows this member and can send it a store"
+            );
         }
         rounds += 1;
         sleep(ROUND).await;
@@ -410,8 +416,8 @@ impl StoreRepair<'_> {
             }
             Ok((index, StoreFit::TooOld { wanted })) => {
                 self.wanted = wanted;
-                let reason = format!("it ends at {index}, and the log begins behind {wanted}");
-                info!("remote-peer-id" = %peer, error = reason, "the store of a peer is too old");
+                let reason = format!("it ends at {index}, and the log begins after {wanted}");
+                warn!("remote-peer-id" = %peer, error = reason, advice = RECOVER_ADVICE, "the store of a peer is too old");
                 Ok(false)
             }
             Ok((index, StoreFit::Foreign)) => {
@@ -421,7 +427,7 @@ impl StoreRepair<'_> {
             }
             // The sender's own store is damaged. Another peer may have a good one.
             Err(error) if error.is_corrupt() => {
-                error!("remote-peer-id" = %peer, %error, "the store of a peer is damaged");
+                error!("remote-peer-id" = %peer, %error, advice = RECOVER_ADVICE, "the store of a peer is damaged");
                 Ok(false)
             }
             Err(error) => Err(StartError::Boot(error.into())),

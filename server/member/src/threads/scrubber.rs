@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The scrub, which reads a member's store in the background to find damage.
+//! The scrub, which reads a member's store and then its WAL in the background to find damage.
 //!
 //! Owns      the position and the pace of the scrub, and the request for the alarm.
 //! Holds     1. in any second the scrub reads no more than its rate and the steps that it owes;
@@ -11,19 +11,25 @@
 //!           4. a page that the disk refuses to read waits for the peers without a limit. It gives no client a wrong
 //!              value, so the failed disk of one member never stops the writes of a majority;
 //!           5. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
-//!              reaches the end of a store of any size, however often it restarts.
+//!              reaches the end of a store of any size, however often it restarts;
+//!           6. damage in the WAL ends no member. Parity repairs it, or a checkpoint makes its entries unnecessary.
 //! Never     ends a member that is alone: its clients may never read the damaged part.
 
 use crate::{
-    config::EndReason, disk::scrub_position::ScrubPositionFile, shared::SharedState, state::ReplyTo,
+    config::EndReason,
+    disk::scrub_position::ScrubPositionFile,
+    shared::SharedState,
+    state::{CheckpointMessage, ReplyTo},
 };
 use cairn_core::Command;
 use cairn_engine::{
-    Damage, Error, Scrub,
+    Damage, Error, Scrub, ScrubStep,
+    internal::WalExt as _,
     io::{Budget, Pacer},
 };
 use cairn_proto::etcdserverpb as pb;
-use tracing::error;
+use std::ops::RangeInclusive;
+use tracing::{error, warn};
 
 /// A pass begins at least this long after the previous one began.
 const PASS_EVERY_MS: u64 = 3_600_000;
@@ -43,6 +49,8 @@ pub(super) struct Scrubber {
     pacer: Pacer,
     step_bytes: u64,
     scrub: Scrub,
+    /// The entries of the WAL that the pass has yet to read, once it has read the store.
+    entries_left: Option<RangeInclusive<u64>>,
     position_file: ScrubPositionFile,
     saved_ms: u64,
     /// An earlier process began this pass.
@@ -75,6 +83,7 @@ impl Scrubber {
             step_bytes: step,
             is_resumed: resumed.is_some(),
             scrub: resumed.unwrap_or_default(),
+            entries_left: None,
             position_file,
             saved_ms: now_ms,
             due_ms: now_ms,
@@ -99,7 +108,11 @@ impl Scrubber {
     fn step(&mut self, shared: &SharedState, now_ms: u64) {
         let steps = (((now_ms - self.due_ms) * STEPS_S).div_ceil(1000)).clamp(1, STEPS_OWED_MAX);
         let budget = Budget::bytes((steps * self.step_bytes).min(STEP_BYTES_MAX));
-        let step = shared.disk.db.scrub(&mut self.scrub, budget);
+        let mut step = match self.entries_left.take() {
+            Some(entries) => self.scrub_wal(shared, entries, budget),
+            None => self.scrub_store(shared, budget),
+        };
+        step.pass_ended &= self.entries_left.is_none();
         self.due_ms = now_ms + self.pacer.take(step.bytes, now_ms);
         if step.pass_ended {
             let period_ms = if self.is_resumed { 0 } else { PASS_EVERY_MS };
@@ -111,11 +124,37 @@ impl Scrubber {
             self.position_file.save(&self.scrub);
             self.saved_ms = now_ms;
         }
+        step.damage.iter().for_each(log_damage);
+        shared.observer.scrubbed(&step);
+    }
+
+    fn scrub_store(&mut self, shared: &SharedState, budget: Budget) -> ScrubStep {
+        let step = shared.disk.db.scrub(&mut self.scrub, budget);
         for damage in &step.damage {
-            log_damage(damage);
             self.record_damage(&damage.error);
         }
-        shared.observer.scrubbed(&step);
+        if step.pass_ended {
+            self.entries_left = Some(0..=shared.disk.wal.last_index());
+        }
+        step
+    }
+
+    fn scrub_wal(&mut self, shared: &SharedState, entries: RangeInclusive<u64>, budget: Budget) -> ScrubStep {
+        let (first, last) = entries.into_inner();
+        let step = shared.disk.wal.scrub(first, budget).unwrap_or_else(|error| {
+            shared.life.fail(shared.disk.failure_of(error));
+            Default::default()
+        });
+        for damage in &step.repaired {
+            warn!(error = %damage, advice = "check the disk", "repaired a block of the WAL");
+        }
+        if !step.lost.is_empty() {
+            // The applied entries are still in memory. Once a checkpoint has them, a restart does without the WAL's.
+            shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+        }
+        self.entries_left = step.next_index.filter(|next| *next <= last).map(|next| next..=last);
+        let damage = step.lost.into_iter().map(|error| Damage { error, keys: None }).collect();
+        ScrubStep { bytes: step.bytes, reread: 0, damage, pass_ended: true }
     }
 
     fn record_damage(&mut self, error: &Error) {
