@@ -231,7 +231,9 @@ impl DataDirs {
         let base = LogBase { index: origin.index(), term: origin.term, install };
         let hard_state = HardState { term: origin.term, vote: 0, commit: origin.index() };
         let part = LogPart { member_id, base, hard_state, entries: Vec::new() };
-        part.make_log(dir, WalOptions::new(self.options.vfs.clone(), member_id, salt), install)?;
+        let mut options = WalOptions::new(self.options.vfs.clone(), member_id, salt);
+        options.parity = true;
+        part.make_log(dir, options, install)?;
         Ok(())
     }
 

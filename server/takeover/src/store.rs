@@ -73,10 +73,8 @@ pub fn check_space(dir: &Path, database: &EtcdDatabase<File>, options: &Options)
 pub(crate) fn create(dir: &Path, member_id: u64, options: &Options) -> Result<Db> {
     remove_dir(dir)?;
     options.vfs.create_dir(dir).map_err(TakeoverError::io(dir))?;
-    let mut options = options.clone();
-    // A running member turns this on once it knows the builds of the others.
-    options.compress_values = false;
-    Ok(Db::create(dir, SCHEMA, InstallId(member_id), options)?)
+    // It compresses as every restore does: data that fitted a quota must fit it again.
+    Ok(Db::create(dir, SCHEMA, InstallId(member_id), options.clone())?)
 }
 
 pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
