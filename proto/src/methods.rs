@@ -151,6 +151,7 @@ const fn describe(rpc: Rpc) -> Method {
         Rpc::Revoke => ("/cairnpb.Certificates/Revoke", Unary, "RevokeRequest", "CertificateList", "", ExecutionPath::Raft),
         Rpc::Rotate => ("/cairnpb.Certificates/Rotate", Unary, "RotateRequest", "AuthorityFacts", "", ExecutionPath::Raft),
         Rpc::ChangeSettings => ("/cairnpb.Settings/ChangeSettings", Unary, "SettingsRequest", "SettingsResponse", "", ExecutionPath::Raft),
+        Rpc::Erase => ("/cairnpb.History/Erase", Unary, "EraseRequest", "EraseResponse", "", ExecutionPath::ReadIndex),
     };
     Method { path, kind, request, response, since, route, permission: rpc.policy().permission }
 }

@@ -144,7 +144,7 @@ const _: () = {
         let policy = Rpc::ALL[index].policy();
         let is_repeatable = matches!(policy.repeat, Repeat::Always);
         assert!(is_repeatable || !matches!(policy.memory, Memory::Remade), "a remade call is executed twice");
-        assert!(is_repeatable || matches!(policy.learner, Learner::Refuses), "a learner serves only reads");
+        assert!(is_repeatable || matches!(policy.learner, Learner::Refuses), "a learner changes no data");
         index += 1;
     }
 };

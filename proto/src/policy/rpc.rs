@@ -111,4 +111,5 @@ policies! {
     Revoke:               Root                Quorum    Always  Counted Charged  Refuses      Always    Finishes  No;
     Rotate:               Root                Quorum    Always  Counted Charged  Refuses      Always    Finishes  No;
     ChangeSettings:       Root                Quorum    Always  Counted Charged  Refuses      Never     Finishes  No;
+    Erase:                Root                Quorum    Always  Counted Charged  Serves       Always    Finishes  No;
 }

@@ -178,7 +178,7 @@ fn messages(method: &str) -> Vec<Vec<u8>> {
         | "List" => empty(),
         // The same holds for these methods, which etcd lacks.
         "Step" | "Change" | "Facts" | "Usage" | "SearchAudit" | "Times" | "Changes" | "Base" | "Sign"
-        | "ListCertificates" | "Revoke" | "Rotate" | "ChangeSettings" => empty(),
+        | "ListCertificates" | "Revoke" | "Rotate" | "ChangeSettings" | "Erase" => empty(),
         other => panic!("the matrix does not know {other}: say how it is tried"),
     }
 }
