@@ -60,6 +60,8 @@ pub struct MemberOptions {
     pub reach: PeerDialer,
     pub max_request_bytes: usize,
     pub max_txn_ops: usize,
+    /// The memory that one request may take for the keys and old values that it finds in the store.
+    pub request_memory_bytes_max: u64,
     pub compare: CompareConfig,
     pub auto_compaction: AutoCompaction,
     pub progress_interval: Duration,
@@ -106,6 +108,7 @@ impl MemberOptions {
             reach: PeerDialer::default(),
             max_request_bytes: default_of("max-request-bytes"),
             max_txn_ops: default_of("max-txn-ops"),
+            request_memory_bytes_max: u64::MAX,
             compare: CompareConfig::default(),
             downgrade_check: default_of("downgrade-check-time"),
             auto_compaction: default_of("auto-compaction-retention"),

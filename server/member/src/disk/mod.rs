@@ -40,6 +40,7 @@ pub(crate) mod quota;
 pub(crate) mod reserve;
 pub(crate) mod reserved;
 pub(crate) mod scrub_position;
+pub(crate) mod set_aside;
 pub(crate) mod slow;
 pub(crate) mod space;
 pub(crate) mod unsynced;

@@ -13,6 +13,7 @@ mod registry;
 
 pub use registry::current_settings;
 
+use crate::types::ErasureError;
 use crate::{
     config::{EndReason, MemberFailure, Observer},
     disk::{slow, unsynced::UnsyncedVfs},
@@ -26,6 +27,7 @@ use crate::{
 use cairn_core::{RpcError, boot::draw, data_dir_owner, repair};
 use cairn_engine::{InstallId, failpoints::failpoint};
 use cairn_host::process::failpoints::pass;
+use cairn_insight::EraseResponse;
 use parts::MemberParts;
 use std::{
     path::PathBuf,
@@ -113,6 +115,11 @@ pub async fn publish_member(member: &Member) -> Result<(), StartError> {
         "published local member to cluster through raft"
     );
     Ok(())
+}
+
+/// Removes every trace of compacted values from the files of a running member.
+pub async fn erase_member(member: &Member) -> Result<EraseResponse, ErasureError> {
+    member.parts.maintenance.erase().await
 }
 
 impl Member {

@@ -20,6 +20,7 @@ use crate::{
         leader_clock::LeaderClock,
         lease::{KeyListPermits, LeaseHandler},
         lease_forwarder::LeaseForwarder,
+        lease_memory::LeaseMemoryGuard,
         limits::LimitHandler,
         maintenance::MaintenanceHandler,
         membership::MembershipHandler,
@@ -28,6 +29,7 @@ use crate::{
         slices::SliceHasher,
         users::AuthHandler,
         version::VersionHandler,
+        write_memory::WriteMemoryGuard,
     },
     scheduling::{admission::AdmissionQueue, disk_reads::DiskReadPool},
     shared::SharedState,
@@ -39,6 +41,7 @@ use crate::{
     threads::{self, catchup::CatchUpParts, guard::spawn, log::LogParts, replica::ReplicaParts},
     types::MemberClock,
 };
+use cairn_core::internal::HubExt as _;
 use cairn_core::{
     boot::{BootedMember, draw},
     history::History,
@@ -49,6 +52,7 @@ use cairn_core::{
     timeline::Timeline,
     watch::{Hub, HubOptions},
 };
+use cairn_engine::internal::WalExt as _;
 use cairn_scheduler::stage::StagePool;
 use std::{
     io,
@@ -104,6 +108,9 @@ impl MemberParts {
                 "forcing restart member"
             );
         }
+        for damage in shared.disk.wal.repaired_at_open() {
+            warn!(error = %damage, advice = "check the disk", "repaired a block of the WAL");
+        }
         for damage in shared.disk.wal.passed_over() {
             warn!(error = %damage, "an old segment of the log is damaged, and nothing needs it");
         }
@@ -133,6 +140,8 @@ impl MemberParts {
         } = &*shared;
         let linearizer = &proposer.linearizer;
         let quota = part!(QuotaEnforcer: options, cluster, life, queues, proposer, disk);
+        let memory = part!(WriteMemoryGuard: options, auth, reads);
+        let lease_memory = Arc::new(LeaseMemoryGuard::new(options.request_memory_bytes_max, auth.clone(), reads.clone()));
         let forwarder = part!(LeaseForwarder: options, cluster);
         let limiter = part!(LimitHandler: clock, cluster, linearizer, auth, proposer, limits);
         let membership = part!(MembershipHandler: options, cluster, life, queues, linearizer, auth, proposer);
@@ -141,12 +150,13 @@ impl MemberParts {
         let backups = Arc::new(BackupTracker::new(cluster.clone(), proposer.clone(), history.clone()));
         let leader_clock = Arc::new(LeaderClock::new(cluster.clone(), proposer.clone(), history.clone()));
         MemberParts {
-            kv: part!(KvHandler: options, observer, cluster, life, linearizer, auth, reads, proposer, quota),
+            kv: part!(KvHandler:
+                options, observer, cluster, life, linearizer, auth, reads, proposer, quota, memory, lease_memory),
             leases: part!(LeaseHandler:
                 options, observer, clock, cluster, life, linearizer, auth, reads, proposer, quota, leases, forwarder,
                 key_lists),
             users: part!(AuthHandler: options, cluster, linearizer, auth, reads, proposer, passwords),
-            maintenance: part!(MaintenanceHandler: cluster, queues, auth, reads, proposer),
+            maintenance: part!(MaintenanceHandler: cluster, queues, auth, reads, proposer, disk),
             history: part!(HistoryHandler: shared, linearizer, reads, timeline, history, backups, leader_clock),
             versions: part!(VersionHandler: options, cluster, life, queues, linearizer, auth, reads, proposer, limiter),
             checker: part!(CorruptionChecker: options, observer, cluster, life, linearizer, reads, proposer, slices),
@@ -204,8 +214,10 @@ fn build_shared(
         hashing: Default::default(),
         purged: watch::Sender::new(state.store_mut().purged_revision()),
     });
+    // The events exist once in the hub, and once more in the response.
+    let old_bytes_max = usize::try_from(options.request_memory_bytes_max / 2).unwrap_or(usize::MAX);
     let shared = SharedState {
-        hub: Arc::new(HubLock::new(Hub::new(revision, hub_options))),
+        hub: Arc::new(HubLock::new(Hub::new(revision, hub_options).with_old_bytes_max(old_bytes_max))),
         leases: Arc::new(LeaseTable { lessor, revoked: Notify::new() }),
         compaction_clients: Default::default(),
         journal: Default::default(),

@@ -5,7 +5,7 @@
 //! Holds     the checks come in etcd's order: first the quota, then the form of the request (PUT-2, AUTH-10).
 //! Never     reads the store: `reads` does, where a long read holds up no other work.
 
-use super::quota::QuotaEnforcer;
+use super::{lease_memory::LeaseMemoryGuard, quota::QuotaEnforcer, write_memory::WriteMemoryGuard};
 use crate::{
     access::{Authorizer, Linearizer, Proposer, ReadCost, StoreReader, TxnResult},
     config::{Observer, RequestKind},
@@ -36,6 +36,8 @@ pub(crate) struct KvHandler {
     pub reads: Arc<StoreReader>,
     pub proposer: Arc<Proposer>,
     pub quota: Arc<QuotaEnforcer>,
+    pub memory: Arc<WriteMemoryGuard>,
+    pub lease_memory: Arc<LeaseMemoryGuard>,
 }
 
 impl KvHandler {
@@ -100,6 +102,9 @@ impl KvHandler {
     ) -> Result<serve::PutResponse, RpcError> {
         self.quota.check_quota(client, validate::put_cost(&request)).await?;
         validate::check_put(&request)?;
+        if let Some(check) = self.lease_memory.sample(&request) {
+            Box::pin(self.lease_memory.check(client, &request, check)).await?;
+        }
         match self.proposer.propose(client, Command::Put(request)).await? {
             ApplyResult::Put { revision, prev_kv } => {
                 Ok(convert::put_response(prev_kv, self.cluster.header_at(revision)))
@@ -114,6 +119,7 @@ impl KvHandler {
         request: pb::DeleteRangeRequest,
     ) -> Result<serve::DeleteRangeResponse, RpcError> {
         validate::check_delete_range(&request)?;
+        self.memory.check_delete(client, &request).await?;
         match self.proposer.propose(client, Command::DeleteRange(request)).await? {
             ApplyResult::DeleteRange { revision, deleted, prev_kvs } => {
                 Ok(convert::delete_response(deleted, prev_kvs, self.cluster.header_at(revision)))
@@ -153,6 +159,10 @@ impl KvHandler {
     async fn txn_done(&self, client: &ClientContext, request: pb::TxnRequest) -> Result<TxnDone, RpcError> {
         self.quota.check_quota(client, validate::txn_cost(&request)).await?;
         validate::check_txn(&request, self.options.max_txn_ops)?;
+        self.memory.check_txn(client, &request).await?;
+        for (put, check) in self.lease_memory.sample_txn(&request) {
+            Box::pin(self.lease_memory.check(client, put, check)).await?;
+        }
         match validate::txn_path(&request) {
             TxnPath::Propose => match self.proposer.propose(client, Command::Txn(request)).await? {
                 ApplyResult::Txn(done) => Ok(done),

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Alarms, hashes and defragmentations.
+//! Alarms, hashes, defragmentations and erasures.
 //!
 //! Owns      the path of these requests through the member.
 //! Holds     a client raises only an alarm that a member could raise, or the fence of a migration.
@@ -7,24 +7,26 @@
 
 use crate::{
     access::{Authorizer, Proposer, StoreReader},
+    disk::{files::MemberDisk, set_aside::find_copies},
     peer_client::hashes::HashKind,
     state::{CheckpointMessage, ClusterState, ThreadQueues},
-    types::{ClientContext, DefragmentError},
+    types::{ClientContext, DefragmentError, ErasureError},
 };
 use cairn_core::{Command, RpcError, state::ApplyResult};
-use cairn_insight::diagnosis::FENCE_MARK;
+use cairn_insight::{EraseResponse, diagnosis::FENCE_MARK, message};
 use cairn_mvcc::HashDone;
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Serves alarms, hashes and defragmentations.
+/// Serves alarms, hashes, defragmentations and erasures.
 pub(crate) struct MaintenanceHandler {
     pub cluster: Arc<ClusterState>,
     pub queues: Arc<ThreadQueues>,
     pub auth: Arc<Authorizer>,
     pub reads: Arc<StoreReader>,
     pub proposer: Arc<Proposer>,
+    pub disk: Arc<MemberDisk>,
 }
 
 impl MaintenanceHandler {
@@ -98,6 +100,29 @@ impl MaintenanceHandler {
                 done.ok_or(errors::COMPACTED)
             }
         }
+    }
+
+    /// Removes every trace of compacted values from this member's files.
+    pub async fn erase(&self) -> Result<EraseResponse, ErasureError> {
+        // The caller may have made the compaction at another member.
+        self.proposer.linearizer.catch_up().await.map_err(ErasureError::Member)?;
+        let header = self.cluster.header_at(self.reads.reader.revision().unwrap_or_default());
+        let stopped = || ErasureError::Member(errors::STOPPED);
+        let (to, done) = oneshot::channel();
+        self.queues.checkpointer.push(CheckpointMessage::Erase(to)).map_err(|_| stopped())?;
+        let compact_revision = done.await.map_err(|_| stopped())??;
+        let disk = self.disk.clone();
+        let copies =
+            tokio::task::spawn_blocking(move || find_copies(&disk.dir)).await.map_err(|_| stopped())?;
+        let unlisted =
+            |error| ErasureError::Engine(cairn_engine::Error::io("list", &self.disk.dir.member, None, error));
+        let copies = copies.map_err(unlisted)?.iter().map(|path| path.display().to_string()).collect();
+        Ok(message!(EraseResponse {
+            member_id: header.member_id,
+            compact_revision,
+            revision: header.revision,
+            copies: copies
+        }))
     }
 
     /// Folds the changes in memory into the tree file, and gives the free space at its end back. Readers and writers

@@ -5,7 +5,11 @@
 //! Holds     the replica has a pool of its own, so its timers never depend on a thread that waits for the disk.
 //! Never     handles a message.
 
-use crate::{scheduling::inbox::Inbox, stages::Stopwatch, types::DefragmentError};
+use crate::{
+    scheduling::inbox::Inbox,
+    stages::Stopwatch,
+    types::{DefragmentError, ErasureError},
+};
 use cairn_core::{
     EntryId, LogIndex, RpcError,
     admission::Permit,
@@ -118,6 +122,8 @@ pub(crate) enum CheckpointMessage {
     Purge,
     /// Fold everything, and give free space back.
     Defragment(oneshot::Sender<Result<(), DefragmentError>>),
+    /// Remove every trace of compacted values. The answer is the compact revision.
+    Erase(oneshot::Sender<Result<i64, ErasureError>>),
 }
 
 /// A wake-up without a message.

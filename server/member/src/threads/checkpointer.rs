@@ -13,8 +13,10 @@ use super::{
     },
     compression::CompressionSwitch,
     defragment::Defragmentation,
+    erasure::Erasure,
     purger::PurgePacer,
     quota::QuotaMonitor,
+    renewal::DictionaryRenewal,
     scrubber::Scrubber,
 };
 use crate::{
@@ -52,6 +54,8 @@ pub(crate) fn run(shared: &Arc<SharedState>) {
     let mut scrubber = Scrubber::new(shared);
     let mut scheduler = CheckpointScheduler::new(shared);
     let mut defragmentation = Defragmentation::default();
+    let mut erasure = Erasure::new();
+    let mut renewal = DictionaryRenewal::new();
     // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.
     fail_on_error(shared, shared.disk.db.read_space_map().map(drop));
     shared.disk.db.raise_size();
@@ -68,12 +72,13 @@ pub(crate) fn run(shared: &Arc<SharedState>) {
                     defragmentation.request(to);
                     scheduler.defragment_after = shared.reads.reader.compact_revision().unwrap_or_default();
                 }
+                CheckpointMessage::Erase(to) => erasure.request(shared, to),
                 CheckpointMessage::Checkpoint => scheduler.is_wanted = true,
                 CheckpointMessage::DurableCheckpoint(to) => waiters.push(to),
                 CheckpointMessage::Purge => {}
             }
         }
-        let rest = scheduler.work(shared, defragmentation.is_requested());
+        let rest = scheduler.work(shared, defragmentation.is_requested() || erasure.is_requested());
         timeout = match rest {
             Ok(Some(rest)) => rest,
             Ok(None) | Err(_) => POLL_INTERVAL,
@@ -82,6 +87,10 @@ pub(crate) fn run(shared: &Arc<SharedState>) {
         fail_on_error(shared, durable_checkpoint(shared, waiters));
         if let Some(scrubber) = &mut scrubber {
             scrubber.work(shared);
+        }
+        renewal.work(shared);
+        if erasure.step(shared, scheduler.purge.is_searching()) == Progress::More {
+            timeout = Duration::ZERO;
         }
         if scheduler.delays_defragmentation(shared) {
             continue;

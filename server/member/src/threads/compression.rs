@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Whether this member's checkpoints compress values.
 //!
-//! Owns      that decision, and the log's lines about dictionaries.
+//! Owns      that decision, the size of a step that compresses values again, and the log's lines about dictionaries.
 //! Holds     a store becomes format 2 only after every member has said that it knows the format, because any member
 //!           may need this store as a snapshot.
 //! Never     takes compression back: a store with compressed values stays format 2 until they are purged, or until
@@ -9,7 +9,24 @@
 
 use crate::shared::SharedState;
 use cairn_core::MemberId;
+use cairn_engine::io::Budget;
 use tracing::{info, warn};
+
+/// The plain bytes that one checkpoint encodes again. That takes about a tenth of a second.
+pub(super) const RECODING_STEP: Budget = Budget::bytes(16 << 20);
+/// New dictionaries may do worse than the old ones, but must not take the store beyond this share of its quota.
+const QUOTA_PERCENT_MAX: u64 = 95;
+/// The room for two copies of a dictionary, and for some values.
+const ROOM_BYTES_MIN: u64 = 512 << 10;
+
+/// Returns a step that fits the quota even if all its values become plain, or `None` if there is no room for one.
+pub(super) fn step_within_quota(shared: &SharedState) -> Option<Budget> {
+    // Otherwise only a write would show what the last step has added.
+    shared.disk.db.raise_size();
+    let Some(usage) = shared.disk.usage() else { return Some(RECODING_STEP) };
+    let room = (usage.quota_bytes / 100 * QUOTA_PERCENT_MAX).saturating_sub(usage.held_bytes);
+    (room >= ROOM_BYTES_MIN).then(|| Budget::bytes(RECODING_STEP.bytes.min(room / 2)))
+}
 
 pub(super) struct CompressionSwitch {
     /// The member that was last named in the log for its older build.

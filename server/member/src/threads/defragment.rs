@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A defragmentation: folds everything, and makes the tree file as small as its goal, its readers and its disk allow.
+//! A defragmentation: folds everything, compresses the values again if that saves space, and makes the tree file as
+//! small as its goal, its readers and its disk allow.
 //!
 //! Owns      the callers that wait for it, its phases, and its answer.
 //! Holds     1. it consists of ordinary checkpoints with other work between them, so writers and readers continue;
@@ -9,14 +10,16 @@
 //! Never     has a thread: the checkpointer calls it.
 
 use super::checkpoint::{CheckpointPace, checkpoint, confirm, keep_reserves};
+use super::compression::RECODING_STEP;
 use crate::{disk::reserve::SurplusPolicy, shared::SharedState, types::DefragmentError};
 use cairn_engine::{
     Error, ShrinkStep, ShrinkUrgency,
     failpoints::{failpoint, returned},
+    internal::{DbExt as _, RecodingGoal},
     io::Progress,
 };
 use tokio::sync::oneshot;
-use tracing::info;
+use tracing::{info, warn};
 
 /// A defragmentation begins with this many checkpoints. Only later checkpoints give space back: the third one frees
 /// what the first one replaced.
@@ -25,11 +28,20 @@ const FOLDS: u32 = 3;
 const MOVES_MIN: u64 = 64;
 const BYTES_A_MOVE: u64 = 1 << 20;
 
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Recoding {
+    #[default]
+    Undecided,
+    UnderWay,
+    Over,
+}
+
 /// The defragmentation that callers wait for, if there are any.
 #[derive(Default)]
 pub(super) struct Defragmentation {
     waiters: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
     folds_left: u32,
+    recoding: Recoding,
     /// The checkpoints that were made to move pages, and their bound.
     moves: u64,
     moves_max: u64,
@@ -39,6 +51,10 @@ impl Defragmentation {
     pub fn request(&mut self, to: oneshot::Sender<Result<(), DefragmentError>>) {
         self.waiters.push(to);
         self.folds_left = FOLDS;
+        // A caller that gave up and asks again must not make a long recoding begin anew.
+        if self.recoding == Recoding::Over {
+            self.recoding = Recoding::Undecided;
+        }
         self.moves = 0;
         self.moves_max = 0;
     }
@@ -90,6 +106,14 @@ impl Defragmentation {
             fold(shared)?;
             return Ok(Progress::More);
         }
+        if self.recoding != Recoding::Over {
+            // The defragmentation can do without it. Its next checkpoint meets a failed write too.
+            self.recoding = self.recode(shared).unwrap_or_else(|error| {
+                warn!(%error, "cannot compress the values of the store again");
+                Recoding::Over
+            });
+            return Ok(Progress::More);
+        }
         if self.move_pages(shared)? == Progress::More {
             return Ok(Progress::More);
         }
@@ -99,6 +123,21 @@ impl Defragmentation {
         checkpoint(shared, CheckpointPace::Hurried, false)?;
         keep_reserves(shared, SurplusPolicy::Free)?;
         Ok(Progress::Done)
+    }
+
+    fn recode(&mut self, shared: &SharedState) -> Result<Recoding, Error> {
+        let db = &shared.disk.db;
+        if shared.disk.space.is_short() {
+            return Ok(Recoding::Over);
+        }
+        if self.recoding == Recoding::Undecided && !db.begin_recoding(RecodingGoal::Smaller)? {
+            return Ok(Recoding::Over);
+        }
+        if db.recode(RECODING_STEP)? == Progress::More {
+            return Ok(Recoding::UnderWay);
+        }
+        self.folds_left = FOLDS;
+        Ok(Recoding::Over)
     }
 
     /// Makes one checkpoint that empties the tail of the file, unless that is done or cannot be done.

@@ -20,6 +20,7 @@ use crate::{
     stages::RequestStage,
     state::{LocalProposal, ReadWaiter, ReplyTo, StateMessage, wake_all},
 };
+use cairn_core::internal::StateExt as _;
 use cairn_core::{
     AutoCompaction, Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
@@ -273,29 +274,39 @@ impl StateStage {
         batch: Vec<CommittedEntry<LocalProposal>>,
         delivery: Delivery,
     ) -> Result<(), FatalError> {
-        let before = OverlayBacklog::measure(&self.shared);
-        match delivery {
-            Delivery::Direct => run_woken(|| self.apply(batch, delivery))?,
-            Delivery::ByRuntime => self.apply(batch, delivery)?,
+        let mut rest = batch.into_iter();
+        while rest.len() > 0 {
+            let before = OverlayBacklog::measure(&self.shared);
+            match delivery {
+                Delivery::Direct => run_woken(|| self.apply(&mut rest, delivery))?,
+                Delivery::ByRuntime => self.apply(&mut rest, delivery)?,
+            }
+            wait_for_overlay(&self.shared, before);
         }
-        wait_for_overlay(&self.shared, before);
         Ok(())
     }
 
+    /// Applies as many entries as fit one transaction.
     fn apply(
         &mut self,
-        batch: Vec<CommittedEntry<LocalProposal>>,
+        batch: &mut std::vec::IntoIter<CommittedEntry<LocalProposal>>,
         delivery: Delivery,
     ) -> Result<(), FatalError> {
         let started = Instant::now();
         let now_ms = self.shared.clock.ms_at(started);
-        let entries = batch.len();
-        let bytes = batch.iter().map(|one| one.entry.data.len() as u64).sum();
-        self.shared.proposer.preloader.before_apply(now_ms, &batch, || self.shared.hub().wants_old_values());
+        let bytes_of = |entries: &[CommittedEntry<_>]| {
+            entries.iter().map(|one| one.entry.data.len() as u64).sum::<u64>()
+        };
+        let entries_before = batch.len();
+        let bytes_before = bytes_of(batch.as_slice());
+        self.shared
+            .proposer
+            .preloader
+            .before_apply(now_ms, batch.as_slice(), || self.shared.hub().wants_old_values());
         let mut outcome =
             BatchOutcome { answers: std::mem::take(&mut self.spare_answers), ..Default::default() };
         let mut since = started;
-        self.state.apply(self.shared.now_ms(), batch, &mut outcome, |kind, succeeded| {
+        self.state.apply_some(self.shared.now_ms(), batch, &mut outcome, |kind, succeeded| {
             let now = Instant::now();
             let took = now.duration_since(since);
             since = now;
@@ -316,6 +327,8 @@ impl StateStage {
         let ended = Instant::now();
         self.respond(&mut outcome.answers, delivery, ended);
         self.spare_answers = outcome.answers;
+        let entries = entries_before - batch.len();
+        let bytes = bytes_before - bytes_of(batch.as_slice());
         let headroom = self.headroom();
         self.shared.proposer.admission.applied(ended, entries, bytes, self.permits.drain(..), headroom);
         clear_for_reuse(&mut self.permits);

@@ -20,4 +20,4 @@ pub use comparison::{AtStart, CompareConfig};
 pub(crate) use comparison::{ComparisonStatus, PEER_SLICE_COST, RevisionSlice, SLICE_COST, SliceError};
 pub use names::printable;
 pub(crate) use progress::{ComparisonProgress, RoundPosition};
-pub use reports::{DefragmentError, DiskShortage, PeerStats};
+pub use reports::{DefragmentError, DiskShortage, ErasureError, PeerStats};

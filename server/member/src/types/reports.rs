@@ -62,3 +62,18 @@ pub enum DefragmentError {
     #[error("{}", errors::STOPPED.text)]
     Stopped,
 }
+
+/// Why an erasure did not finish. Clients get the text.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ErasureError {
+    #[error("{0} still holds the old values: repeat the erasure when it has ended")]
+    Held(&'static str),
+    #[error("the disk is nearly full, and an erasure rewrites the store: free some space first")]
+    NoSpace,
+    #[error("the quota has no room for new dictionaries: compact the store, or raise --quota-backend-bytes")]
+    NoQuota,
+    #[error("{0}")]
+    Engine(Error),
+    #[error("{}", .0.text)]
+    Member(cairn_core::RpcError),
+}

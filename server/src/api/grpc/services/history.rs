@@ -1,16 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Cairn's own service for the times of revisions, and for continuous backups.
+//! Cairn's own service for the times of revisions, for continuous backups, and for erasures.
 //!
 //! Owns      the function behind each method.
 //! Never     changes a key.
 
-use super::{ServiceResult, authorize, respond, respond_with_stream, service::service};
-use crate::{api::grpc::status::RpcStatus, net::transport::body::WhenUnread};
-use cairn_insight::{
-    BaseRequest, BaseResponse, ChangesRequest, ChangesResponse, TimesRequest, TimesResponse, history_server,
+use super::{
+    ServiceResult, authorize, maintenance::defragment, respond, respond_with_stream, service::service,
 };
+use crate::{
+    api::grpc::status::{RpcStatus, UNKNOWN},
+    net::transport::body::WhenUnread,
+};
+use cairn_insight::{
+    BaseRequest, BaseResponse, ChangesRequest, ChangesResponse, EraseRequest, EraseResponse, TimesRequest,
+    TimesResponse, history_server,
+};
+use cairn_member::internal::{ErasureError, erase_member};
 use futures_util::{TryStreamExt as _, stream};
 use tonic::{Request, codegen::BoxStream};
+use tracing::{info, warn};
 
 pub(super) struct HistoryService;
 
@@ -29,6 +37,21 @@ service!(
             let messages = stream::poll_fn(move |context| messages.poll_recv(context)).err_into();
             let response = respond_with_stream::<BaseResponse>(WhenUnread::End, messages)?;
             Ok(response.map(|detached| Box::pin(detached) as BoxStream<BaseResponse>))
+        }
+
+        async fn erase(&self, request: Request<EraseRequest>) -> ServiceResult<EraseResponse> {
+            let call = authorize(&request)?;
+            info!("starting erasure");
+            let report = erase_member(&call.member).await.map_err(|error| {
+                warn!(%error, "failed to erase");
+                match error {
+                    ErasureError::Member(error) => RpcStatus::from(error),
+                    other => RpcStatus::new(UNKNOWN, other.to_string()),
+                }
+            })?;
+            let copies = report.copies.join(",");
+            info!("compact-revision" = report.compact_revision, copies, "finished erasure");
+            respond(defragment(&call.api, &call.member).await.map(|_| report))
         }
     }
 );

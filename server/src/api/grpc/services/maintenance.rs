@@ -119,7 +119,7 @@ async fn catch_up(member: &Member) -> Result<(), RpcStatus> {
     Err(errors::LEADER_CHANGED.into())
 }
 
-async fn defragment(api: &ApiState, member: &Member) -> Result<DefragmentResponse, RpcStatus> {
+pub(super) async fn defragment(api: &ApiState, member: &Member) -> Result<DefragmentResponse, RpcStatus> {
     let affects_health = api.options().gates.stop_grpc_on_defrag;
     if affects_health {
         api.set_unhealthy(UnhealthyReason::Defragmenting, true);
