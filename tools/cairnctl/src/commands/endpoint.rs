@@ -64,7 +64,7 @@ pub const ALARM: &[CommandSpec] = &[
 ];
 
 /// The endpoints that are asked: those of `--endpoints`, or of all members.
-async fn selected_endpoints(call: &Invocation) -> Outcome<(Connector, Vec<Endpoint>)> {
+pub(super) async fn selected_endpoints(call: &Invocation) -> Outcome<(Connector, Vec<Endpoint>)> {
     let connector = Connector::new(&call.values)?;
     let endpoints = if call.values.switch("cluster") {
         member::all_endpoints(&connector).await?.iter().map(|name| Endpoint::new(name)).collect()

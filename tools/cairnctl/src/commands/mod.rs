@@ -13,6 +13,7 @@ mod complete;
 mod console;
 mod ctx;
 mod endpoint;
+mod erase;
 mod help;
 mod history;
 mod hold;
@@ -271,9 +272,11 @@ const COMMANDS: &[CommandSpec] = &[
         name: "defrag",
         arguments: "",
         about: "Defragments the storage of the etcd members with given endpoints",
-        flags: &[endpoint::CLUSTER[0], offline::DATA_DIR.own(), offline::TIMEOUT.own()],
+        flags: &[endpoint::CLUSTER[0], erase::ERASE.own(), offline::DATA_DIR.own(), offline::TIMEOUT.own()],
         run: CommandAction::Leaf(|call| {
-            if call.values.is_set("data-dir") {
+            if call.values.switch("erase") {
+                Box::pin(erase::erase(call))
+            } else if call.values.is_set("data-dir") {
                 Box::pin(offline::defrag(call))
             } else {
                 Box::pin(endpoint::defrag(call))
