@@ -362,7 +362,8 @@ async fn a_daemon_starts_on_what_surgery_made() {
     let segment = format!("{:016x}-", number(record, "segment"));
     let mut files = log.map(|entry| entry.expect("an entry").path());
     let file = files.find(|path| path.to_string_lossy().contains(&segment)).expect("the segment");
-    flip(&file, number(record, "offset") + 100);
+    // The parity would restore one block.
+    (0..3).for_each(|block| flip(&file, number(record, "offset") + block * 4096 + 100));
     engine(&["check", text(&dir)], 1);
     let out = engine(&["surgery", "cut-wal", text(&dir), text(&data("cut")), YES], 0);
     assert!(out.contains("lost        entries "), "{out}");

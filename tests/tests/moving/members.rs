@@ -36,6 +36,15 @@ async fn recover_takes_the_newest_log_and_says_what_may_be_lost() {
     old[1].kill();
     old[2].rot_store();
 
+    // The older store and the damaged member's WAL together have every write.
+    let printed = cairnctl(&format!("recover {behind} {rotten}"));
+    assert!(
+        printed.contains("nothing: every acknowledged write") && printed.contains("repaired"),
+        "{printed}"
+    );
+    let wal = old[2].data_dir().join("member/wal");
+    std::fs::remove_dir_all(&wal).expect("the test owns it");
+    std::fs::create_dir(&wal).expect("the test owns it");
     let printed = cairnctl(&format!("recover {behind} {rotten}"));
     assert!(printed.contains(&format!("writes after revision {before}")) && printed.contains("damaged"));
     let mut new = [Server::idle(Program::cairn()), Server::idle(Program::cairn())];

@@ -8,7 +8,7 @@
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 
 #[rustfmt::skip]
 #[path = "compat/cli.rs"]
@@ -16,7 +16,7 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 
-pub use crate::compat::command_line::{Cli, Command, DefragArgs, SurgeryCommand};
+pub use crate::compat::command_line::{Cli, Command, DefragArgs, SurgeryCommand, WalCommand};
 
 #[derive(Args, Debug)]
 pub struct ScrubArgs {
@@ -105,22 +105,6 @@ pub struct SurgeryArgs {
     /// Confirm that the reported loss is acceptable
     #[arg(long, required = true)]
     pub i_accept_data_loss: bool,
-}
-
-#[derive(Subcommand, Debug)]
-pub enum WalCommand {
-    /// List the records of the log
-    ///
-    /// Lists every record of every batch, oldest first, also records that a later one replaced. If the log
-    /// is damaged, lists the records before the damage.
-    #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Dump(WalDump),
-
-    /// Check the log alone, and against the store it belongs to
-    ///
-    /// DIR may also be the directory of a log alone.
-    #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Verify(MemberArgs),
 }
 
 /// Where the files of a member are.

@@ -5,13 +5,14 @@
 //! Holds     these types are private to the tool, so they may gain commands and flags in any release.
 //! Never     knows the engine: this file is compiled into the build script too.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
 use crate::cli::{
     BackupArgs, BenchArgs, CheckArgs, DumpArgs, ExportArgs, GetArgs, ImportArgs, MapArgs, MemberArgs,
-    PageArgs, PagesArgs, RestoreArgs, ScrubArgs, StatsArgs, SurgeryArgs, WalCommand, or_backup,
+    PageArgs, PagesArgs, RestoreArgs, ScrubArgs, StatsArgs, SurgeryArgs, WalDump, or_backup,
 };
 
 const EXIT_CODES: &str = "\
@@ -27,7 +28,8 @@ Exit status:
 /// that only look accept a backup too. The member may be running: these commands never block it,
 /// follow its newest checkpoint, and do not report its normal writes as damage.
 /// `dump`, `get`, `stats` and `export` show the newest checkpoint and the log that follows it. Together
-/// they hold everything that the member has acknowledged.
+/// they hold everything that the member has acknowledged. These four also read the file of
+/// `snapshot save`, which they unpack in TMPDIR.
 #[derive(Parser, Debug)]
 #[command(name = "engine", version, after_help = EXIT_CODES, verbatim_doc_comment)]
 #[command(subcommand_required = true, arg_required_else_help = true, disable_help_subcommand = true)]
@@ -52,7 +54,8 @@ pub(crate) enum Command {
     ///
     /// Walks all trees of the newest checkpoint. Checks the checksum of every page, and the order, births,
     /// weights and counts in the trees. Compares the space map with the pages that the trees use, and the
-    /// log with the checkpoint. Reports all damage, not only the first.
+    /// log with the checkpoint. Reports all damage, not only the first, and marks as harmless what costs
+    /// no data.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Check(CheckArgs),
 
@@ -199,6 +202,59 @@ pub(crate) enum SurgeryCommand {
     /// a new one at the checkpoint.
     #[command(verbatim_doc_comment)]
     CutWal(SurgeryArgs),
+
+    /// Copy all that can be read into a new cluster, and list what is lost
+    ///
+    /// For damage to a store or its log. Keeps the newest readable value of each key, and no history. The
+    /// result is a cluster of one member, with new ids and a revision that is higher by a billion. If a lost
+    /// record may have restricted access, only a new administrator has any. The exit status is 1 if anything
+    /// but history is lost. If other members are left, run `cairnctl recover` on all of them first.
+    #[command(verbatim_doc_comment)]
+    Salvage(SalvageArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SalvageArgs {
+    #[command(flatten)]
+    pub surgery: SurgeryArgs,
+
+    /// The name of the new member [default: that of the old one]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// Its peer URLs [default: those of the old one]
+    #[arg(long, value_name = "URLS")]
+    pub initial_advertise_peer_urls: Option<String>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum WalCommand {
+    /// List the records of the log
+    ///
+    /// Lists every record of every batch, oldest first, also records that a later one replaced. If the log
+    /// is damaged, lists the records before the damage.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Dump(WalDumpArgs),
+
+    /// Check the log alone, and against the store it belongs to
+    ///
+    /// DIR may also be the directory of a log alone.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Verify(MemberArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct WalDumpArgs {
+    #[command(flatten)]
+    pub records: WalDump,
+
+    /// Decode the entries as requests; with =Put,DeleteRange list only such kinds
+    #[arg(long, value_name = "KIND", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
+    pub requests: Option<Vec<String>>,
+
+    /// List only requests for keys with this prefix
+    #[arg(long, requires = "requests")]
+    pub prefix: Option<OsString>,
 }
 
 #[derive(Args, Debug)]

@@ -32,8 +32,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use clap::error::ErrorKind;
 
-use cli::WalCommand;
-use command_line::{Cli, Command, SurgeryCommand};
+use command_line::{Cli, Command, SurgeryCommand, WalCommand};
 use outcome::{Failure, Outcome};
 use output::Output;
 
@@ -96,6 +95,7 @@ fn command(command: &Command, output: &mut Output) -> Outcome {
             commands::surgery::rebuild_map(args, output)
         }
         Command::Surgery(SurgeryCommand::CutWal(args)) => commands::surgery::cut_wal(args, output),
+        Command::Surgery(SurgeryCommand::Salvage(args)) => commands::salvage::run(args, output),
     }
 }
 

@@ -9,8 +9,11 @@ use std::sync::Arc;
 
 use cairn_backup::files::FileFormat;
 use cairn_core::data_dir_owner::UNFINISHED_DIR;
+use cairn_core::repair::quarantine_file;
+use cairn_engine::inspect::Store;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::snapshot::BackupFiles;
+use cairn_mvcc::{InspectedStore, SCHEMA};
 
 use crate::cli;
 use crate::outcome::{Failure, Outcome};
@@ -26,6 +29,8 @@ pub struct MemberPaths {
     pub log: Option<PathBuf>,
     /// The backup, if the files are in one.
     pub backup: Option<PathBuf>,
+    /// The temporary directory that has the files, if they were made from a snapshot. It goes with the last clone.
+    pub _unpacked: Option<Arc<tempfile::TempDir>>,
 }
 
 pub const STORE_FILE: &str = "engine.db";
@@ -33,7 +38,39 @@ pub const STORE_FILE: &str = "engine.db";
 impl MemberPaths {
     /// Finds a member's directories, for a command that copies or repairs them.
     pub fn find(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
-        MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref())
+        MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref())?.of_member()
+    }
+
+    /// Does the same, and also accepts a member that has set its damaged store aside.
+    pub fn find_damaged(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
+        MemberPaths::find(args).or_else(|missing| {
+            let mut candidates = [args.dir.clone(), args.dir.join("member")].into_iter();
+            let store = candidates.find(|dir| quarantine_file(dir).is_file()).ok_or(missing)?;
+            let log = args.wal_dir.clone().unwrap_or_else(|| store.join("wal"));
+            Ok(MemberPaths::in_dirs(&store, log.is_dir().then_some(log)))
+        })
+    }
+
+    /// Returns the store's file, or the damaged one if the member has set that aside and has got no other.
+    pub fn store_or_quarantined(&self) -> PathBuf {
+        if self.store_file().exists() { self.store_file() } else { quarantine_file(&self.store) }
+    }
+
+    /// Refuses the store of a program that embeds the engine. It has no keys, and would look damaged.
+    pub fn of_member(self) -> Outcome<MemberPaths> {
+        let Ok(store) = Store::open(&self.vfs, &self.store, SCHEMA) else { return Ok(self) };
+        let has_index = store
+            .slot()
+            .roots
+            .iter()
+            .any(|(id, _)| SCHEMA.iter().any(|tree| (tree.id, tree.name) == (*id, "idx")));
+        if has_index || InspectedStore::new(store.view()).is_ok() {
+            return Ok(self);
+        }
+        Err(Failure::Unable(format!(
+            "{} is the store of a program that embeds the engine, not of a member: check, scrub, pages and wal read it",
+            self.store.display()
+        )))
     }
 
     /// Finds a member's directories or a backup, for a command that only reads.
@@ -74,12 +111,12 @@ impl MemberPaths {
         let files = BackupFiles::open(&StdVfs, file)?;
         let store = file.to_path_buf();
         let log = files.log_dir();
-        Ok(MemberPaths { vfs: Arc::new(files), backup: Some(store.clone()), store, log })
+        Ok(MemberPaths { vfs: Arc::new(files), backup: Some(store.clone()), store, log, _unpacked: None })
     }
 
     /// Takes the files in the directories `store` and `log`.
     pub fn in_dirs(store: &Path, log: Option<PathBuf>) -> MemberPaths {
-        MemberPaths { vfs: Arc::new(StdVfs), store: store.to_path_buf(), log, backup: None }
+        MemberPaths { vfs: Arc::new(StdVfs), store: store.to_path_buf(), log, backup: None, _unpacked: None }
     }
 
     fn find_dir(dir: &Path, wal_dir: Option<&Path>) -> Outcome<MemberPaths> {

@@ -13,6 +13,7 @@ use cairn_backup::files::SnapshotError;
 use cairn_backup::{BackupError, ErrorKind};
 use cairn_core::state::FatalError;
 use cairn_engine::Error;
+use cairn_mvcc::OpError;
 
 pub const DAMAGED: u8 = 1;
 pub const COULD_NOT_INSPECT: u8 = 2;
@@ -102,6 +103,15 @@ impl From<BackupError> for Failure {
         match error.kind() {
             ErrorKind::Damaged => Failure::Damage(error.to_string()),
             _ => Failure::Unable(error.to_string()),
+        }
+    }
+}
+
+impl From<OpError> for Failure {
+    fn from(error: OpError) -> Failure {
+        match error {
+            OpError::Engine(error) => error.into(),
+            other => Failure::Unable(other.to_string()),
         }
     }
 }

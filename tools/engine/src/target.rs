@@ -18,10 +18,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_backup::load;
 use cairn_core::data_dir_owner::{UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
-use cairn_engine::InstallId;
 use cairn_engine::io::{StdVfs, Vfs as _};
 use cairn_engine::wal::WalOptions;
+use cairn_engine::{Db, InstallId};
+use cairn_mvcc::SCHEMA;
+use tempfile::TempDir;
 
 use crate::interrupt::{self, OutputStage};
 use crate::new_file::parent_of;
@@ -265,5 +268,27 @@ pub fn install() -> Outcome<InstallId> {
 
 /// Returns the options of a member's new log.
 pub fn wal_options(member_id: u64) -> Outcome<WalOptions> {
-    Ok(WalOptions::new(Arc::new(StdVfs), member_id, random()?))
+    let mut options = WalOptions::new(Arc::new(StdVfs), member_id, random()?);
+    options.parity = true;
+    Ok(options)
+}
+
+/// Makes a directory that only this user can read, and that goes when the result is dropped.
+pub fn private_dir(prefix: &str, parent: &Path) -> Outcome<TempDir> {
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let made = tempfile::Builder::new().prefix(prefix).permissions(mode).tempdir_in(parent);
+    made.map_err(|error| Failure::io("make a directory in", parent, &error))
+}
+
+/// Changes a new store in one transaction, outside its log.
+pub fn edit_store<T>(dir: &Path, edit: impl FnOnce(&mut cairn_mvcc::Batch<'_>) -> Outcome<T>) -> Outcome<T> {
+    let (db, _) = Db::open(dir, SCHEMA, cairn_engine::Options::default())?;
+    let meta = db.view().meta().clone();
+    let mut store = cairn_mvcc::Store::open(db.clone())?;
+    let mut batch = store.batch()?;
+    let result = edit(&mut batch)?;
+    batch.commit(meta.applied_index, meta.applied_term)?;
+    load::settle(&db)?;
+    db.confirm()?;
+    Ok(result)
 }

@@ -7,7 +7,8 @@
 //! Never     repairs.
 
 use cairn_engine::inspect::{Findings, Store, with_store};
-use cairn_engine::{Corruption, Error};
+use cairn_engine::internal::StoreExt as _;
+use cairn_engine::{Corruption, DICTIONARIES, Error};
 use cairn_mvcc::{ContentCheck, InspectedStore, SCHEMA};
 use serde::Serialize;
 
@@ -91,18 +92,11 @@ pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
     let mut report = examine_store(paths, deep)?;
     report.file = paths.store_file().display().to_string();
     if let Some(dir) = &paths.log {
-        match log::inspect(dir, Some(paths)) {
-            Ok(log) => {
-                report.log_state = "sound";
-                report.log = Some(log);
-            }
-            Err(error @ Error::Corrupt(_)) => {
-                report.log_state = "damaged";
-                report.damage.push(DamageReport::new(&error, None, SCHEMA));
-                report.damages += 1;
-            }
-            Err(other) => return Err(other.into()),
-        }
+        let (log, damage) = log::check(dir, Some(paths))?;
+        report.log = log;
+        report.log_state = if damage.is_empty() { "sound" } else { "damaged" };
+        report.damages += damage.len() as u64;
+        report.damage.extend(damage);
     }
     report.verdict = Soundness::from_damages(report.damages).word();
     Ok(report)
@@ -122,7 +116,9 @@ fn examine_store(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
 fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
     let mut findings = Findings::default();
     store.check_head(&mut findings);
+    let in_head = findings.damage.len();
     let used = store.used_runs()?;
+    let start_rebuilds_map = used.is_none();
     let total = used.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum::<u64>());
     let mut progress = Progress::new("checking", ProgressUnit::Bytes, total * PAGE);
     let (trees, extents) = walk(store, &mut findings, &mut progress)?;
@@ -145,6 +141,13 @@ fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
             older.push(OlderCheckpoint { seq, state: check_older(store, seq, &mut findings)? });
         }
     }
+    let mut damage = damage::list(&findings, store.schema());
+    for (at, found) in damage.iter_mut().enumerate() {
+        // A start replaces what is damaged in the head. Whether the log reaches an older checkpoint is its own finding.
+        let is_spare_copy = found.tree.as_deref() == Some(DICTIONARIES.name) && store.has_all_dictionaries();
+        let is_map = at as u64 == before && start_rebuilds_map && whole;
+        found.harmless = at < in_head || is_spare_copy || is_map;
+    }
     Ok(CheckReport {
         file: store.path().display().to_string(),
         checkpoint: store.slot().seq,
@@ -155,7 +158,7 @@ fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
         older,
         log_state: "none",
         log: None,
-        damage: damage::list(&findings, store.schema()),
+        damage,
         damages: findings.count,
         verdict: "",
     })
@@ -272,6 +275,10 @@ fn print(report: &CheckReport, args: &cli::CheckArgs, output: &mut Output) -> Ou
     facts.print(output)?;
     output.line("")?;
     damage::print(output, &report.damage, report.damages)?;
+    let harmless = report.damage.iter().filter(|found| found.harmless).count() as u64;
+    if harmless > 0 && harmless == report.damages && report.log.is_some() {
+        output.line("no data is lost, and a member starts on these files: check the disk")?;
+    }
     let about = format!("checkpoint {} of {}, {}", report.checkpoint, report.file, size(report.pages * PAGE));
     let (paint, verdict) = match report.damages {
         0 => (TextStyle::Good, format!("sound: {about}")),

@@ -31,6 +31,9 @@ pub struct DamageReport {
     /// The keys that cannot be read because of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyRange>,
+    /// It costs no data, and a member starts with it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub harmless: bool,
 }
 
 /// Keys from `low` up to `high`.
@@ -98,7 +101,7 @@ impl DamageReport {
 
     fn for_file(file: String, what: String) -> DamageReport {
         let (offset, page, tree, expected, found, keys) = Default::default();
-        DamageReport { file, offset, page, tree, what, expected, found, keys }
+        DamageReport { file, offset, page, tree, what, expected, found, keys, harmless: false }
     }
 
     /// Prints the finding on one line, without the file.
@@ -119,7 +122,9 @@ impl DamageReport {
         line.push_str(&self.what);
         self.expected.iter().for_each(|expected| line.push_str(&format!(", expected {expected}")));
         self.found.iter().for_each(|found| line.push_str(&format!(", found {found}")));
-        if let Some(KeyRange { low, high }) = &self.keys {
+        if self.harmless {
+            line.push_str("; harmless");
+        } else if let Some(KeyRange { low, high }) = &self.keys {
             let high = high.as_ref().map_or("the end".to_owned(), TreeKey::describe);
             line.push_str(&format!("; hides keys {} to {high}", low.describe()));
         }

@@ -106,7 +106,7 @@ struct OpenStore {
 impl MemberContents {
     /// Finds the store and the log that the command line names. Warns on standard error if there is no log.
     pub fn find(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
-        let paths = MemberPaths::find_readable(&cli::MemberArgs {
+        let paths = super::unpack::find_keys(&cli::MemberArgs {
             dir: store.dir.clone(),
             wal_dir: args.wal_dir.clone(),
         })?;

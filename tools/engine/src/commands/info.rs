@@ -92,7 +92,7 @@ const TREE_COLUMNS: &[Column] =
     &[right("ID"), left("TREE"), left("KIND"), right("HEIGHT"), right("ENTRIES"), right("BYTES")];
 
 pub fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
-    let paths = MemberPaths::find_readable(args)?;
+    let paths = MemberPaths::find_readable(args)?.of_member()?;
     let (mut report, mut damages) = with_store(&paths.vfs, &paths.store, SCHEMA, read)?;
     report.file = paths.store_file().display().to_string();
     if let Some(dir) = &paths.log {

@@ -4,15 +4,18 @@
 //! Owns      the check of a log against its store, and the log's figures.
 //! Never     reads a record.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::harmless_log_damage;
 use cairn_engine::wal::{Evidence, LogInspector, TailState};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
+use super::damage::DamageReport;
 use super::vfs;
 use crate::bytes::{grouped, size};
 use crate::member_paths::MemberPaths;
@@ -56,6 +59,27 @@ pub struct TornAt {
 pub fn inspect(log: &Path, paths: Option<&MemberPaths>) -> Result<LogReport, Error> {
     let (opened, applied) = inspect_log(log, paths)?;
     Ok(report(log, &opened, applied))
+}
+
+/// Does the same, and lists all damage. There is no report if a member would refuse the log.
+pub fn check(
+    log: &Path,
+    paths: Option<&MemberPaths>,
+) -> Result<(Option<LogReport>, Vec<DamageReport>), Error> {
+    let (opened, applied) = match inspect_log(log, paths) {
+        Err(error @ Error::Corrupt(_)) => return Ok((None, vec![DamageReport::new(&error, None, SCHEMA)])),
+        read => read?,
+    };
+    let mut found = harmless_log_damage(&opened).to_vec();
+    if !found.is_empty() {
+        // A running member may have written the block just after it was read.
+        let again = BTreeSet::from_iter(
+            harmless_log_damage(&inspect_log(log, paths)?.0).iter().map(Error::to_string),
+        );
+        found.retain(|error| again.contains(&error.to_string()));
+    }
+    let harmless = |error| DamageReport { harmless: true, ..DamageReport::new(error, None, SCHEMA) };
+    Ok((Some(report(log, &opened, applied)), found.iter().map(harmless).collect()))
 }
 
 /// Returns the whole log, and the applied index that it was checked against.

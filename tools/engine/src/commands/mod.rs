@@ -18,6 +18,7 @@ pub mod from_etcd;
 pub mod get;
 pub mod import;
 pub mod info;
+mod join;
 mod log;
 pub mod map;
 pub mod page;
@@ -27,13 +28,16 @@ mod picture;
 mod private_copy;
 pub mod rebuild;
 pub mod recover;
+mod requests;
 pub mod restore;
 mod root_password;
+pub mod salvage;
 pub mod scrub;
 mod start_flags;
 pub mod stats;
 pub mod stopped;
 pub mod surgery;
+mod unpack;
 mod users;
 pub mod wal;
 
@@ -91,7 +95,8 @@ fn refuse_one_of_several(members: usize, what: &str) -> Outcome<()> {
     }
     Err(Failure::Unable(format!(
         "it is one of {members} members of a cluster, and could forget its votes and the entries that it \
-         acknowledged: do not {what}, but remove it and add a new member"
+         acknowledged: do not {what}, but remove it and add a new member; if all members are damaged, run \
+         cairnctl recover with all their directories"
     )))
 }
 

@@ -10,6 +10,7 @@
 //! Never     changes the directories that it compares.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use cairn_core::Command;
 use cairn_core::auth::Auth;
@@ -17,15 +18,19 @@ use cairn_core::founders::name_of;
 use cairn_core::replay::replay;
 use cairn_core::state::stored_auth;
 use cairn_engine::Options;
+use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
+use cairn_engine::wal::LogPart;
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use serde::Serialize;
+use tempfile::TempDir;
 
 use super::backup::{CopyReporter, read_newest};
 use super::restore::{ClusterPlan, NewCluster, REQUEST, found};
 use super::root_password::PasswordReset;
 use super::start_flags::start_flags;
+use super::{join, vfs};
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
@@ -66,10 +71,13 @@ struct Survivor {
     #[serde(skip)]
     auth: Auth,
     #[serde(skip)]
-    place: MemberPaths,
+    store_file: PathBuf,
+    /// The entries after that store.
+    #[serde(skip)]
+    log: LogPart,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, Clone)]
 struct DamagedDir {
     dir: String,
     damage: String,
@@ -80,6 +88,15 @@ struct RecoveryReport {
     /// The newest comes first.
     survivors: Vec<Survivor>,
     damaged: Vec<DamagedDir>,
+    /// The damaged directories whose losses the others make up for. They are among the survivors.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    repaired: Vec<DamagedDir>,
+    /// No store was sound, so the new cluster has only the newest value of each key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    history_lost: bool,
+    /// Keeps the store that was rebuilt.
+    #[serde(skip)]
+    _rebuilt: Option<TempDir>,
     /// The ids of the voters whose directories were not read.
     missing_voters: BTreeSet<String>,
     /// Whether the missing voters are a quorum.
@@ -106,17 +123,33 @@ pub fn run(
     let mut damaged = Vec::new();
     // The locks last to the end, so no member starts between the comparison and the copy.
     let mut locks = Vec::new();
+    let mut members = Vec::new();
     for member in dirs {
-        let paths = MemberPaths::find(member)?;
+        let paths = MemberPaths::find_damaged(member)?;
         let dir = member.dir.display().to_string();
         locks.push(StoppedMemberLock::acquire(&paths.store)?);
-        match Survivor::read(paths, dir.clone()) {
+        match Survivor::read(&paths, dir.clone()) {
             Ok(survivor) => survivors.push(survivor),
             Err(Failure::Damage(damage)) => damaged.push(DamagedDir { dir, damage }),
             Err(other) => return Err(other),
         }
+        members.push(paths);
     }
-    let mut report = RecoveryReport::from_survivors(survivors, damaged)?;
+    let mut report = RecoveryReport::from_survivors(survivors, damaged.clone());
+    let may_gain = match &report {
+        Ok(report) => report.may_have_lost_writes && !damaged.is_empty(),
+        Err(failure) => matches!(failure, Failure::Damage(_)),
+    };
+    if may_gain {
+        let beside =
+            |args: &cli::RestoreArgs| Some(args.dir.ancestors().find(|dir| dir.is_dir())?.to_path_buf());
+        let scratch = new.map_or_else(std::env::temp_dir, |args| beside(args).unwrap_or_else(|| ".".into()));
+        report = match (RecoveryReport::from_joined(dirs, &members, damaged, &scratch), report) {
+            (Err(Failure::Damage(_)), Ok(unjoined)) => Ok(unjoined),
+            (joined, _) => joined,
+        };
+    }
+    let mut report = report?;
     report.print_comparison(new, output)?;
     if let Some(args) = new {
         let newest = &report.survivors[0];
@@ -126,7 +159,7 @@ pub fn run(
             "the new cluster begins with the log that Raft would elect"
         );
         report.start_flags = start_flags(args, &newest.members)?;
-        report.new_cluster = Some(newest.refound(args, root_password)?);
+        report.new_cluster = Some(newest.refound(args, root_password, report.history_lost)?);
         report.root_password_reset = root_password.is_some();
     }
     report.print_result(new, output)?;
@@ -134,13 +167,22 @@ pub fn run(
 }
 
 impl Survivor {
-    fn read(paths: MemberPaths, dir: String) -> Outcome<Survivor> {
+    fn read(paths: &MemberPaths, dir: String) -> Outcome<Survivor> {
         if paths.log.is_none() {
             return Err(Failure::Unable(format!(
                 "there is no log in {dir}: say where it is with --from-wal-dir"
             )));
         }
-        let (store, mut part) = read_newest(&paths)?;
+        if !paths.store_file().exists() {
+            return Err(Failure::Damage("the member has set its damaged store aside".into()));
+        }
+        let (store, log) = read_newest(paths)?;
+        join::verify(&store)?;
+        Survivor::new(&store, log, dir)
+    }
+
+    fn new(store: &Store, log: LogPart, dir: String) -> Outcome<Survivor> {
+        let mut part = log.clone();
         let mut progress =
             Progress::new("reading the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
         let mut tick = |entries| {
@@ -169,19 +211,26 @@ impl Survivor {
             voters: [voters, cluster.members.voters_and_learners().0],
             members: cluster.members.iter().cloned().collect(),
             auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
-            place: paths,
+            store_file: store.path().to_path_buf(),
+            log,
         })
     }
 
     /// Makes a member of a new cluster. The copy checks every page.
-    fn refound(&self, args: &cli::RestoreArgs, root_password: Option<&str>) -> Outcome<NewCluster> {
-        let state_id = format!("recovered-{}-{}-{}", self.cluster_id, self.term, self.index);
+    fn refound(
+        &self,
+        args: &cli::RestoreArgs,
+        root_password: Option<&str>,
+        history_lost: bool,
+    ) -> Outcome<NewCluster> {
+        let how = if history_lost { "rebuilt" } else { "recovered" };
+        let state_id = format!("{how}-{}-{}-{}", self.cluster_id, self.term, self.index);
         let reset =
             root_password.map(|password| PasswordReset::new(&self.auth, &state_id, password)).transpose()?;
         let founding = founding(args, state_id, reset.as_ref())?;
         let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
-        let (store, mut part) = read_newest(&self.place)?;
-        let snapshot = Snapshot::of_store(store)?;
+        let mut part = self.log.clone();
+        let snapshot = Snapshot::of_store(Store::open_file(&vfs(), self.store_file.clone(), SCHEMA)?)?;
         let dir = target.store().to_path_buf();
         let install = target::install()?;
         let to = RestoreTo { dir, schema: SCHEMA, options: Options::default(), install, log: None };
@@ -191,7 +240,11 @@ impl Survivor {
         if let Some(by) = args.bump_revision {
             part.append(REQUEST, Command::Skip { by: by.get() }.encode(0));
         }
-        let new = found(&target, part, &founding, install)?;
+        let mut new = found(&target, part, &founding, install)?;
+        if history_lost && new.compact_revision < self.revision {
+            target::edit_store(target.store(), |batch| Ok(batch.compact(self.revision)?))?;
+            new.compact_revision = self.revision;
+        }
         // The password changes before the directory gets its name, so no member starts with the old one.
         if let Some(reset) = reset {
             reset.apply(target.store())?;
@@ -225,15 +278,50 @@ fn founding(
     })
 }
 
+fn every_directory_is_damaged(what: &str) -> Failure {
+    Failure::Damage(format!(
+        "every directory is damaged: {what}; restore a backup, or keep what can be read with engine surgery salvage"
+    ))
+}
+
 impl RecoveryReport {
+    /// Compares the members after each has got from the others what its damage has taken.
+    fn from_joined(
+        dirs: &[cli::MemberArgs],
+        members: &[MemberPaths],
+        mut repaired: Vec<DamagedDir>,
+        scratch: &Path,
+    ) -> Outcome<RecoveryReport> {
+        let joined = join::join(members, scratch).map_err(|failure| match failure {
+            Failure::Damage(missing) => every_directory_is_damaged(&missing),
+            other => other,
+        })?;
+        let store = Store::open_file(&vfs(), joined.store_file, SCHEMA)?;
+        let mut survivors = Vec::new();
+        let mut damaged = Vec::new();
+        for (member, log) in dirs.iter().zip(joined.logs) {
+            let dir = member.dir.display().to_string();
+            match log {
+                Ok(log) => survivors.push(Survivor::new(&store, log, dir)?),
+                Err(Failure::Damage(damage)) => damaged.push(DamagedDir { dir, damage }),
+                Err(other) => return Err(other),
+            }
+        }
+        repaired.retain(|before| damaged.iter().all(|still| still.dir != before.dir));
+        let report = RecoveryReport::from_survivors(survivors, damaged)?;
+        Ok(RecoveryReport {
+            repaired,
+            history_lost: joined.rebuilt.is_some(),
+            _rebuilt: joined.rebuilt,
+            ..report
+        })
+    }
+
     fn from_survivors(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<RecoveryReport> {
         survivors.sort_by_key(|survivor| std::cmp::Reverse((survivor.term, survivor.index)));
         let Some(newest) = survivors.first() else {
             let all: Vec<&str> = damaged.iter().map(|damaged| damaged.damage.as_str()).collect();
-            return Err(Failure::Damage(format!(
-                "every directory is damaged: {}; restore a backup, or see engine surgery --help",
-                all.join("; ")
-            )));
+            return Err(every_directory_is_damaged(&all.join("; ")));
         };
         if let Some(other) =
             survivors.iter().find(|other| other.index > 0 && other.cluster_id != newest.cluster_id)
@@ -256,6 +344,9 @@ impl RecoveryReport {
         Ok(RecoveryReport {
             survivors,
             damaged,
+            repaired: Vec::new(),
+            history_lost: false,
+            _rebuilt: None,
             missing_voters,
             may_have_lost_writes,
             new_cluster: None,
@@ -294,6 +385,12 @@ impl RecoveryReport {
         facts.add("newest", &newest.dir);
         for DamagedDir { dir, damage } in &self.damaged {
             facts.add("damaged", format!("{dir}: {damage}"));
+        }
+        for DamagedDir { dir, damage } in &self.repaired {
+            facts.add("repaired", format!("{dir}: {}", damage.split(';').next().unwrap_or_default()));
+        }
+        if self.history_lost {
+            facts.add("history", "compacted: the store was rebuilt from its live keys");
         }
         if !self.missing_voters.is_empty() {
             facts.add("missing voters", Vec::from_iter(self.missing_voters.iter().cloned()).join(", "));

@@ -41,6 +41,9 @@ use crate::target::{self, NewDataDir};
 /// The kind of a log entry that holds a request.
 pub(super) const REQUEST: u8 = 0;
 
+/// This leaves half of all revisions for later writes.
+const BUMP_MAX: u64 = 1 << 62;
+
 // The defaults of etcd.
 const NAME: &str = "default";
 const CLUSTER_TOKEN: &str = "etcd-cluster";
@@ -65,7 +68,7 @@ pub(crate) struct NewCluster {
     name: String,
     member_id: String,
     revision: i64,
-    compact_revision: i64,
+    pub(super) compact_revision: i64,
     members: Vec<NewMember>,
 }
 
@@ -120,6 +123,7 @@ impl ClusterPlan {
     }
 
     pub(super) fn with_default_token(args: &cli::RestoreArgs, token: &str) -> Outcome<ClusterPlan> {
+        check_bump(args)?;
         let name = args.name.as_deref().unwrap_or(NAME);
         let own = args.initial_advertise_peer_urls.as_deref();
         let named = match &args.initial_cluster {
@@ -153,6 +157,15 @@ impl ClusterPlan {
     }
 }
 
+fn check_bump(args: &cli::RestoreArgs) -> Outcome<()> {
+    if args.bump_revision.is_some_and(|by| by.get() > BUMP_MAX) {
+        return Err(Failure::Usage(format!(
+            "--bump-revision leaves too few revisions for later writes: give at most {BUMP_MAX}; a billion is usual"
+        )));
+    }
+    Ok(())
+}
+
 /// Checks that the member is in the list with these URLs (BO-3). URLs are compared as texts, without asking a name
 /// server.
 fn check_own(named: &InitialCluster, name: &str, own: Option<&str>) -> Outcome<()> {
@@ -179,6 +192,7 @@ fn check_own(named: &InitialCluster, name: &str, own: Option<&str>) -> Outcome<(
 }
 
 pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
+    check_bump(args)?;
     let source = BackupSource::detect(&args.file)?;
     for note in source.notes() {
         eprintln!("{note}");
@@ -294,6 +308,7 @@ pub(super) fn found(
     install: InstallId,
 ) -> Outcome<NewCluster> {
     let (db, _) = Db::open(target.store(), SCHEMA, Options::default())?;
+    db.set_compression(db.stats().dictionaries > 0);
     let mut progress =
         Progress::new("applying the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
     let mut state = replay(&db, part.entries, |entries| {

@@ -9,17 +9,16 @@
 
 use std::path::Path;
 
-use cairn_backup::load;
 use cairn_core::auth::{Auth, ROOT, RecordWrite, records};
-use cairn_engine::{Db, Options};
-use cairn_mvcc::{SCHEMA, SmallTree};
+use cairn_mvcc::SmallTree;
 use cairn_proto::authpb::{User, UserAddOptions};
 use sha2::{Digest as _, Sha256};
 
 use crate::outcome::{Failure, Outcome};
+use crate::target::edit_store;
 
 /// The default of `--bcrypt-cost`.
-const BCRYPT_COST: u32 = 10;
+pub(super) const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores all further bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 
@@ -57,17 +56,12 @@ impl PasswordReset {
 
     /// Changes the new store in the directory `store`.
     pub fn apply(self, store: &Path) -> Outcome<()> {
-        let (db, _) = Db::open(store, SCHEMA, Options::default())?;
-        let meta = db.view().meta().clone();
-        let mut store = cairn_mvcc::Store::open(db.clone())?;
-        let mut batch = store.batch()?;
-        for RecordWrite { key, value } in self.writes {
-            let stored = batch.small_put(SmallTree::Auth, &key, value.expect("a record has a value"));
-            stored.map_err(|error| Failure::Unable(format!("cannot store the new password: {error}")))?;
-        }
-        batch.commit(meta.applied_index, meta.applied_term)?;
-        load::settle(&db)?;
-        Ok(db.confirm()?)
+        edit_store(store, |batch| {
+            for RecordWrite { key, value } in self.writes {
+                batch.small_put(SmallTree::Auth, &key, value.expect("a record has a value"))?;
+            }
+            Ok(())
+        })
     }
 }
 

@@ -12,6 +12,8 @@ use cairn_backup::load;
 use cairn_core::etcd::EtcdDatabase;
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::{DbExt as _, RecodingGoal};
+use cairn_engine::io::{Budget, Progress};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::{HashDone, OpError, SCHEMA};
 
@@ -23,6 +25,10 @@ use crate::{cli, target};
 
 pub fn shrink(store: &Path) -> Outcome<()> {
     let (db, _) = Db::open(store, SCHEMA, Options::default())?;
+    // The other members may run an older build, so a store of format 1 stays so.
+    db.set_compression(db.stats().dictionaries > 0);
+    db.begin_recoding(RecodingGoal::Smaller)?;
+    while db.recode(Budget::bytes(load::FOLD_BYTES))? == Progress::More {}
     Ok(load::finish(&db)?)
 }
 

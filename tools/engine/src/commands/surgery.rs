@@ -6,6 +6,7 @@
 //!           2. the result is checked like any other store, and the command returns that verdict.
 //! Never     reports data as saved unless the check of the copy saw it.
 
+use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
 use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage, salvage};
 use cairn_engine::{Error, Options, surgery};
@@ -56,10 +57,21 @@ struct SurgeryReport {
 
 /// Entries of the log from one index on.
 #[derive(Serialize, Clone, Copy)]
-struct LostEntries {
-    from_index: u64,
+pub(super) struct LostEntries {
+    pub from_index: u64,
     /// The last lost entry that is known.
-    to_index: Option<u64>,
+    pub to_index: Option<u64>,
+}
+
+impl LostEntries {
+    pub fn describe(self) -> String {
+        let LostEntries { from_index, to_index } = self;
+        match to_index {
+            Some(to) if to == from_index => format!("entry {to} of the log, and any behind it"),
+            Some(to) => format!("entries {from_index} to {to} of the log, and any behind them"),
+            None => format!("any entry of the log from {from_index} on: whether there was one is not known"),
+        }
+    }
 }
 
 /// The damaged store, and the directory for its copy.
@@ -140,12 +152,8 @@ impl SurgeryJob<'_> {
 }
 
 fn what_is_lost(done: &SurgeryResult, entry_count: u64, now: &CheckpointReport, has_log: bool) -> String {
-    if let Some(LostEntries { from_index, to_index }) = done.lost {
-        return match to_index {
-            Some(to) if to == from_index => format!("entry {to} of the log, and any behind it"),
-            Some(to) => format!("entries {from_index} to {to} of the log, and any behind them"),
-            None => format!("any entry of the log from {from_index} on: whether there was one is not known"),
-        };
+    if let Some(lost) = done.lost {
+        return lost.describe();
     }
     match &done.left {
         None => "nothing".to_owned(),
@@ -205,19 +213,12 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     let base = LogBase { index: meta.applied_index, term: meta.applied_term, install };
     let members = members_of(&store)?;
     refuse_one_of_several(members.len(), "cut its log")?;
-    drop(store);
     let (mut salvaged, reason) = match &case.paths.log {
         None => (None, None),
         Some(dir) => {
-            let reason = match log::inspect(dir, Some(&case.paths)) {
-                Ok(_) => {
-                    let dir = dir.display();
-                    return Err(Failure::Unable(format!(
-                        "the log in {dir} is sound: there is nothing to cut"
-                    )));
-                }
-                Err(error @ Error::Corrupt(_)) => DamageReport::new(&error, None, SCHEMA),
-                Err(other) => return Err(other.into()),
+            let Some(reason) = log::check(dir, Some(&case.paths))?.1.into_iter().next() else {
+                let dir = dir.display();
+                return Err(Failure::Unable(format!("the log in {dir} is sound: there is nothing to cut")));
             };
             (Some(salvage(&*vfs(), dir, base)?), Some(reason))
         }
@@ -234,6 +235,9 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
         Some(Salvage { part, known_index, complete, .. }) => (part, Some(known_index), complete),
         None => (nothing(), None, false),
     };
+    // Before its first checkpoint, only the log of a member names the others.
+    let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
+    refuse_one_of_several(state.cluster().members.iter().count(), "cut its log")?;
     if part.member_id == 0 {
         part.member_id = members.first().copied().ok_or_else(|| {
             let reason = "the log does not name its member, and the store has no member: restore a backup";

@@ -11,9 +11,10 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use super::damage::{self, DamageReport};
-use super::{log, vfs};
+use super::{log, requests, vfs};
 use crate::bytes::{escaped, put};
 use crate::cli;
+use crate::command_line::WalDumpArgs;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
@@ -41,9 +42,11 @@ struct RecordRow<'r> {
     data: bool,
 }
 
-pub fn dump(args: &cli::WalDump, output: &mut Output) -> Outcome {
-    let (dir, paths) = MemberPaths::find_log(&args.place)?;
-    let mut printer = RecordPrinter { args, table: StreamingTable::new(COLUMNS), output };
+pub fn dump(args: &WalDumpArgs, output: &mut Output) -> Outcome {
+    requests::check_kinds(args.requests.as_deref().unwrap_or_default())?;
+    let (dir, paths) = MemberPaths::find_log(&args.records.place)?;
+    let columns = if args.requests.is_some() { requests::COLUMNS } else { COLUMNS };
+    let mut printer = RecordPrinter { args, table: StreamingTable::new(columns), output };
     let damage = match log::inspect_log(&dir, paths.as_ref()) {
         Ok((view, _)) => {
             view.batches(|segment, batch| printer.batch(segment.seq, batch))?;
@@ -66,21 +69,24 @@ pub fn dump(args: &cli::WalDump, output: &mut Output) -> Outcome {
 }
 
 struct RecordPrinter<'s> {
-    args: &'s cli::WalDump,
+    args: &'s WalDumpArgs,
     table: StreamingTable,
     output: &'s mut Output,
 }
 
 impl RecordPrinter<'_> {
     fn batch(&mut self, segment: u64, batch: &BatchInfo) -> Outcome<()> {
-        let row = |record| RecordRow { segment, batch, record, data: self.args.data };
+        let row = |record| RecordRow { segment, batch, record, data: self.args.records.data };
         let rows: Vec<RecordRow<'_>> = match &batch.records[..] {
+            // A parity block is written with its batch, so that is not durable yet.
+            [] if batch.durable_no + 1 < batch.batch_no => Vec::new(),
             [] => vec![row(None)],
             records => records.iter().map(|record| row(Some(record))).collect(),
         };
         for row in rows {
             match (self.wanted(&row), self.output.json) {
                 (false, _) => {}
+                (true, _) if self.args.requests.is_some() => self.request(row.record)?,
                 (true, true) => self.output.json(&row)?,
                 (true, false) => self.table.row(self.output, row.cells())?,
             }
@@ -88,8 +94,22 @@ impl RecordPrinter<'_> {
         Ok(())
     }
 
+    fn request(&mut self, record: Option<&LogRecord>) -> Outcome<()> {
+        let Some(LogRecord::Entry(entry)) = record else { return Ok(()) };
+        let kinds = self.args.requests.as_deref().unwrap_or_default();
+        let prefix = self.args.prefix.as_deref().unwrap_or_default().as_encoded_bytes();
+        let rows = requests::rows_of(entry, self.args.records.data);
+        for row in rows.iter().filter(|row| row.is_of(kinds) && row.touches(prefix)) {
+            match self.output.json {
+                true => self.output.json(row)?,
+                false => self.table.row(self.output, row.cells())?,
+            }
+        }
+        Ok(())
+    }
+
     fn wanted(&self, row: &RecordRow<'_>) -> bool {
-        let cli::WalDump { from, to, .. } = self.args;
+        let cli::WalDump { from, to, .. } = &self.args.records;
         match row.record {
             Some(LogRecord::Entry(entry)) => {
                 from.is_none_or(|from| entry.index >= from) && to.is_none_or(|to| entry.index < to)
@@ -194,13 +214,8 @@ impl Serialize for RecordRow<'_> {
 
 pub fn verify(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
     let (dir, paths) = MemberPaths::find_log(args)?;
-    let (report, damage) = match log::inspect(&dir, paths.as_ref()) {
-        Ok(report) => (Some(report), None),
-        Err(error @ Error::Corrupt(_)) => (None, Some(DamageReport::new(&error, None, &[]))),
-        Err(other) => return Err(other.into()),
-    };
-    let verdict = Soundness::from_damages(u64::from(damage.is_some()));
-    let damage: Vec<DamageReport> = damage.into_iter().collect();
+    let (report, damage) = log::check(&dir, paths.as_ref())?;
+    let verdict = Soundness::from_damages(damage.len() as u64);
     if output.json {
         output.json(&VerifyReport { log: report, damage, verdict: verdict.word() })?;
         return Ok(verdict);
@@ -209,6 +224,8 @@ pub fn verify(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
         let mut facts = FactList::default();
         report.facts(&mut facts);
         facts.print(output)?;
+    }
+    if damage.is_empty() {
         let against = if paths.is_some() { "itself and the store" } else { "itself" };
         output.line(&output.paint(TextStyle::Good, &format!("sound: held against {against}")))?;
     }

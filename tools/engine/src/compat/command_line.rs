@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The released types of a parsed command line.
 //!
-//! Owns      `Cli`, `Command`, `SurgeryCommand` and `DefragArgs` of `cli`, and how each is read from clap's matches.
+//! Owns      `Cli`, `Command`, `WalCommand`, `SurgeryCommand` and `DefragArgs` of `cli`, and how each is read from
+//!           clap's matches.
 //!           The build script compiles this file too.
 //! Holds     the grammar and the help are those of `command_line`. A command that these types lack is a usage error.
 //! Never     gains a variant or a field.
@@ -13,7 +14,7 @@ use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand}
 
 use crate::cli::{
     BackupArgs, BenchArgs, CheckArgs, DumpArgs, ExportArgs, GetArgs, ImportArgs, MapArgs, MemberArgs,
-    PageArgs, PagesArgs, RestoreArgs, ScrubArgs, StatsArgs, SurgeryArgs, WalCommand,
+    PageArgs, PagesArgs, RestoreArgs, ScrubArgs, StatsArgs, SurgeryArgs, WalDump,
 };
 use crate::command_line;
 
@@ -127,6 +128,14 @@ released_subcommands! {
         "import" => Import(ImportArgs),
         "bench" => Bench(BenchArgs),
         "surgery" => Surgery(SurgeryCommand),
+    }
+}
+
+released_subcommands! {
+    /// A command of `engine wal`.
+    WalCommand {
+        "dump" => Dump(WalDump),
+        "verify" => Verify(MemberArgs),
     }
 }
 

@@ -127,3 +127,17 @@ fn every_command_reads_a_log_that_is_longer_than_what_a_start_reads() {
     engine(dir, &["check", "store"]).with(1);
     readers("damaged");
 }
+
+#[test]
+fn requests_are_decoded_and_filtered_by_kind_and_key() {
+    let temp = World::sample().stop();
+    let list =
+        |flags: &[&str], code| engine(temp.path(), &[&["wal", "dump", "store"], flags].concat()).with(code);
+    let late = json(&list(&["--requests", "--prefix=late", "--data", "--json"], 0));
+    assert_eq!(Vec::from_iter(late.iter().map(|row| &row["request"])), ["Put", "DeleteRange"]);
+    assert_eq!(late[0]["value"], "in the log alone");
+    let table = list(&["--requests=deleterange,Compaction"], 0);
+    assert_eq!(table.lines().count(), 4, "{table}");
+    assert!(table.contains("registry/pods/item-000") && table.contains("revision 200"), "{table}");
+    list(&["--requests=Putt"], 64);
+}

@@ -11,6 +11,7 @@ mod layout;
 mod live;
 mod log;
 mod restore;
+mod salvage;
 mod scrub;
 mod surgery;
 mod usage;

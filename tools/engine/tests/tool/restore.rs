@@ -204,3 +204,15 @@ fn a_snapshot_of_etcd_is_called_that_and_not_damaged() {
     fs::remove_file(temp.path().join("cut.db")).expect("it is there");
     assert_eq!(names(temp.path()), ["s.db"]);
 }
+
+#[test]
+fn a_bump_that_leaves_no_revisions_for_later_writes_is_refused() {
+    let temp = World::sample().stop();
+    engine(temp.path(), &["backup", "store", "saved"]).with(0);
+    engine(
+        temp.path(),
+        &["restore", "saved", "new", "--bump-revision=9223372036854775000", "--mark-compacted"],
+    )
+    .with(64);
+    assert!(!temp.path().join("new").exists());
+}

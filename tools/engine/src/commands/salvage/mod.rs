@@ -1,0 +1,204 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `engine surgery salvage`: makes a new cluster from all that can be read of a damaged member.
+//!
+//! Owns      the choice of the checkpoint, the use of the log after it, and what replaces lost records.
+//! Holds     1. the result has other ids and a bumped revision, so no member or client takes it for the old cluster;
+//!           2. the exit code is 0 only if nothing but history is lost;
+//!           3. the result is verified, and has the report beside it, before it gets its name.
+//! Never     changes the damaged member.
+
+mod lockout;
+mod report;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+use std::path::Path;
+
+use cairn_core::Command;
+use cairn_core::founders::name_of;
+use cairn_core::lessor::StoredLease;
+use cairn_core::state::lease_entry;
+use cairn_engine::inspect::Store;
+use cairn_engine::internal::{EntryPool, ReplaceOptions, StoreExt as _, replace_file};
+use cairn_engine::wal::{self, LogPart};
+use cairn_mvcc::internal::SalvagePlan;
+use cairn_mvcc::{Batch, SCHEMA, SmallTree};
+use cairn_proto::membershippb::Member;
+use prost::Message as _;
+
+use self::report::SalvageReport;
+use super::join::{base_of, load_plan, refuse_foreign_log, verify};
+use super::requests::earlier_leases;
+use super::restore::{ClusterPlan, REQUEST, found};
+use super::start_flags::start_flags;
+use super::surgery::LostEntries;
+use super::vfs;
+use crate::cli;
+use crate::command_line::SalvageArgs;
+use crate::copy::StoppedMemberLock;
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Failure, Outcome};
+use crate::output::Output;
+use crate::target::{self, NewDataDir, edit_store};
+
+/// More revisions than any lost end of a log has.
+const BUMP: u64 = 1_000_000_000;
+/// The TTL of a lease whose own record is lost. Its holder has this long to renew it.
+const LOST_LEASE_TTL_S: i64 = 3_600;
+const REPORT_FILE: &str = "salvage.json";
+
+pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
+    let paths = MemberPaths::find_damaged(&args.surgery.place)?;
+    let log_dir = paths.log.clone().ok_or_else(|| {
+        Failure::Unable(format!(
+            "{} has no WAL: name its directory with --wal-dir, or an empty one if it is lost",
+            paths.store.display()
+        ))
+    })?;
+    if log_dir.join("wal").is_dir() || log_dir.join("member").is_dir() {
+        return Err(Failure::Unable(format!(
+            "{} is no WAL directory: name the one that has the .wal files",
+            log_dir.display()
+        )));
+    }
+    let _at_rest = StoppedMemberLock::acquire(&paths.store)?;
+    let target = NewDataDir::begin(&args.surgery.to)?;
+    let checkpoints = checkpoints(&paths)?;
+    let (base, mut plan) = choose_checkpoint(&checkpoints, &log_dir)?;
+    let (mut part, lost_entries) = read_log(base, &log_dir)?;
+    if plan.loss.small_trees.contains(&SmallTree::Meta) {
+        // These records depend on each other.
+        plan.small_records.retain(|(tree, ..)| *tree != SmallTree::Meta);
+    }
+    let old_members = members_in(&plan);
+    let new = new_member(args, old_members.iter().find(|member| member.id == part.member_id))?;
+    let founding = ClusterPlan::from_args(&new)?;
+
+    let install = target::install()?;
+    let mut leases = load_plan(&plan, base, target.store(), install)?;
+    if plan.loss.small_trees.contains(&SmallTree::Lease) {
+        leases.extend(earlier_leases(&part.entries));
+    }
+    let regranted = edit_store(target.store(), |batch| grant_missing(batch, leases))?;
+    let applied_entries = part.entries.len() as u64;
+    part.append(REQUEST, Command::Skip { by: BUMP }.encode(0));
+    let cluster = found(&target, part, &founding, install)?;
+    // A lost entry may have been a revocation too.
+    let may_lack_rules = lost_entries.is_some()
+        || [SmallTree::Auth, SmallTree::Meta].iter().any(|tree| plan.loss.small_trees.contains(tree));
+    let lockout = edit_store(target.store(), |batch| {
+        for (alarm, _) in batch.small_scan(SmallTree::Alarm)? {
+            batch.small_delete(SmallTree::Alarm, &alarm)?;
+        }
+        may_lack_rules.then(|| lockout::lock_out(batch, target.store())).transpose()
+    })?;
+    verify(&Store::open(&vfs(), target.store(), SCHEMA)?)?;
+
+    let report = SalvageReport {
+        applied_entries,
+        lost: lost_entries,
+        regranted_leases: regranted,
+        lockout,
+        start_flags: start_flags(&new, &old_members)?,
+        ..SalvageReport::new(&args.surgery, base, plan.loss, cluster)?
+    };
+    write_private(
+        &target.store().join(REPORT_FILE),
+        &serde_json::to_vec(&report).expect("its keys are texts"),
+    )?;
+    target.finish()?;
+    report.print(output)
+}
+
+/// Returns the checkpoints that the file still has, the newest first.
+fn checkpoints(paths: &MemberPaths) -> Outcome<Vec<Store>> {
+    let newest = Store::open_damaged(&vfs(), paths.store_or_quarantined(), SCHEMA);
+    // The exit code for damage would say that there is a result.
+    let newest = newest.map_err(|error| Failure::Unable(format!("nothing can be salvaged: {error}")))?;
+    let mut all = Vec::new();
+    for seq in newest.seqs_before() {
+        all.extend(newest.before(seq)?);
+    }
+    all.insert(0, newest);
+    Ok(all)
+}
+
+/// Returns the newest checkpoint, unless it has a loss that an older one and the log together avoid.
+fn choose_checkpoint<'s>(all: &'s [Store], log_dir: &Path) -> Outcome<(&'s Store, SalvagePlan<'s>)> {
+    let plan_of =
+        |at: usize| SalvagePlan::new(&all[at], &Vec::from_iter(all[..at].iter().chain(&all[at + 1..])));
+    let newest = plan_of(0)?;
+    if !newest.loss.is_nothing() {
+        for (at, older) in all.iter().enumerate().skip(1) {
+            let (part, lost) = read_log(older, log_dir)?;
+            let plan = plan_of(at)?;
+            if lost.is_none() && part.last_index() >= base_of(&all[0]).index && plan.loss.is_nothing() {
+                return Ok((older, plan));
+            }
+        }
+    }
+    Ok((&all[0], newest))
+}
+
+/// Returns the entries after a checkpoint, up to the first one that is lost.
+fn read_log(checkpoint: &Store, dir: &Path) -> Outcome<(LogPart, Option<LostEntries>)> {
+    let base = base_of(checkpoint);
+    let mut pool = EntryPool::after(base.index);
+    let survey = match pool.add(&*vfs(), dir) {
+        Err(error) if error.is_corrupt() => None,
+        read => Some(read?),
+    };
+    if let Some(log) = &survey {
+        refuse_foreign_log(checkpoint, log, dir)?;
+    }
+    // A log that ends before its own checkpoint has lost its end.
+    let survey = survey.filter(|log| log.end.last_index >= base.index);
+    if let Some(Ok(part)) = survey.as_ref().map(|log| pool.complete(log, base)) {
+        return Ok((part, None));
+    }
+    let part = wal::salvage(&*vfs(), dir, base)?.part;
+    let lost =
+        LostEntries { from_index: part.last_index() + 1, to_index: survey.map(|log| log.end.last_index) };
+    Ok((part, Some(lost)))
+}
+
+fn members_in(plan: &SalvagePlan<'_>) -> Vec<Member> {
+    let records = plan.small_records.iter().filter(|(tree, ..)| *tree == SmallTree::Member);
+    records.filter_map(|(.., value)| Member::decode(&value[..]).ok()).collect()
+}
+
+/// Describes the new member. It has the name and the URLs of the `old` one, unless flags give others.
+fn new_member(args: &SalvageArgs, old: Option<&Member>) -> Outcome<cli::RestoreArgs> {
+    let old_name = old.map(name_of).filter(|name| !name.is_empty()).map(str::to_owned);
+    let old_urls = old.and_then(|old| old.raft_attributes.as_ref()).map(|raft| raft.peer_urls.join(","));
+    Ok(cli::RestoreArgs {
+        file: args.surgery.place.dir.clone(),
+        dir: args.surgery.to.clone(),
+        wal_dir: None,
+        name: args.name.clone().or(old_name),
+        initial_cluster: None,
+        initial_cluster_token: Some(format!("salvaged-{:x}", target::random()?)),
+        initial_advertise_peer_urls: args.initial_advertise_peer_urls.clone().or(old_urls),
+        bump_revision: NonZeroU64::new(BUMP),
+        mark_compacted: true,
+        skip_hash_check: false,
+    })
+}
+
+/// Grants those of `leases` that have no record, and returns them. Their keys would otherwise never expire.
+fn grant_missing(batch: &mut Batch<'_>, leases: BTreeSet<i64>) -> Outcome<Vec<String>> {
+    let mut granted = Vec::new();
+    for id in leases {
+        let (key, value) =
+            lease_entry(StoredLease { id, ttl_s: LOST_LEASE_TTL_S, remaining_s: 0, granted_index: 1 });
+        if batch.small_get(SmallTree::Lease, &key)?.is_none() {
+            batch.small_put(SmallTree::Lease, &key, value)?;
+            granted.push(format!("{id:x}"));
+        }
+    }
+    Ok(granted)
+}
+
+fn write_private(path: &Path, content: &[u8]) -> Outcome<()> {
+    replace_file(path, content, ReplaceOptions::default()).map_err(|error| Failure::io("write", path, &error))
+}
