@@ -13,7 +13,7 @@ use cairn_sim::{
 use std::process::ExitCode;
 
 const USAGE: &str =
-    "usage: cairn-sim [--members N | --forced] (--seeds N [--first S] | --seed S [--steps LIST] [--trace])
+    "usage: cairn-sim [--members N | --forced | --damaged] (--seeds N [--first S] | --seed S [--steps LIST] [--trace])
        cairn-sim --raft (--seeds N [--first S] | --seed S)";
 /// The most members in a simulated cluster. More would take time without finding more.
 const MEMBERS_MAX: u64 = 7;
@@ -65,6 +65,7 @@ fn arguments() -> Result<Arguments, UsageError> {
                 other => return Err(UsageError::Members(other)),
             },
             "--forced" => parsed.founders = InitialSize::LostButOne,
+            "--damaged" => parsed.founders = InitialSize::AllDamaged,
             "--raft" => parsed.raft = true,
             "--seeds" => parsed.seeds = Some(number()?),
             "--first" => parsed.first = number()?,

@@ -130,6 +130,8 @@ pub enum HostMutant {
     ReadByLeader,
     /// A member with a damaged store returns under its id with an empty directory.
     RepairedWithoutItsLog,
+    /// A member whose log has a gap cuts it there, and votes with the rest.
+    VotesDespiteAGap,
 }
 
 impl HostMutant {

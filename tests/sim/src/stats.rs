@@ -111,4 +111,10 @@ counts! {
     logs_unharmed,
     logs_lost,
     logs_replaced,
+    /// How often all members were damaged at once; starts that found a gap in the log; runs in which no running peer
+    /// could fill a gap; how many of these ended because no log had a copy either.
+    all_damaged,
+    gaps,
+    needed_an_operator,
+    without_a_copy,
 }

@@ -58,6 +58,8 @@ pub enum Action {
     Scrub,
     /// Changes bits of a member's log on its disk.
     RotLog,
+    /// All members lose their power, and each finds damage in its log.
+    DamageAll,
     /// An operator takes the next step to replace a member with a damaged log.
     Replace,
 }
@@ -70,6 +72,8 @@ pub enum InitialSize {
     Drawn,
     /// A few members. All except one are lost for good in the middle of the run.
     LostButOne,
+    /// Three or five members, which are all damaged at once.
+    AllDamaged,
 }
 
 impl InitialSize {
@@ -77,6 +81,7 @@ impl InitialSize {
         match self {
             InitialSize::Of(members) => members,
             InitialSize::Drawn => one_of(rng, &[3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 1, 1, 5, 5, 7]),
+            InitialSize::AllDamaged => one_of(rng, &[3, 3, 3, 3, 5]),
             InitialSize::LostButOne => one_of(rng, &[3, 3, 3, 2, 2, 1, 5]),
         }
     }
@@ -170,6 +175,7 @@ impl Swarm {
         use Action::*;
         let cluster = founders != InitialSize::Of(1);
         let is_short = founders == InitialSize::LostButOne;
+        let damages_all = founders == InitialSize::AllDamaged;
         let founders = founders.draw(rng);
         let mut weights = vec![
             (Write, one_of(rng, if cluster { &[100, 200, 400] } else { &[40, 100, 200] })),
@@ -225,6 +231,10 @@ impl Swarm {
                 weights.extend([(RotLog, 6), (Replace, 20)]);
             }
         }
+        if damages_all {
+            weights.retain(|(action, _)| ![Change, Lose, Rot, RotLog, Replace, Calm].contains(action));
+            weights.extend([(DamageAll, 3), (Calm, 200), (Time, 100), (Lead, 4), (Scrub, 10)]);
+        }
         let rates = match rng.below(4) {
             1 if cluster => vec![90, 100, 110],
             2 if cluster => vec![50, 100, 150],
@@ -250,6 +260,7 @@ impl Swarm {
             users: rng.clone().one_in(3),
             steps: match cluster {
                 true if is_short => 2 * SHORT_STEPS,
+                true if damages_all => 1_500,
                 true => 10_000,
                 false => 3_000,
             },
@@ -304,6 +315,8 @@ impl Swarm {
         options.segment_bytes = self.segment_bytes * 4;
         options.batch_bytes_max = self.batch_bytes;
         options.cache_bytes = self.cache_bytes;
+        // Other runs keep the logs that 0.3.0 wrote, where one damaged block can cost the member.
+        options.parity = self.weights.iter().any(|(action, _)| *action == Action::DamageAll);
         options
     }
 

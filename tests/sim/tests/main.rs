@@ -5,6 +5,7 @@
 //! Holds     they share a process, so none of them may depend on process-wide state.
 //! Never     has a test itself.
 
+mod all_damaged;
 mod bare;
 mod cluster;
 mod fairness;

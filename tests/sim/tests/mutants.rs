@@ -188,8 +188,10 @@ fn every_mistake_of_the_core_has_seeds_that_look_for_it() {
 fn mistakes_of_a_host_are_found() {
     let clusters = HostMutant::OF_CLUSTERS.iter().map(|one| (one, InitialSize::Drawn, "cluster"));
     let members = HostMutant::ALL.iter().map(|one| (one, InitialSize::Of(1), "sim"));
+    let gap =
+        (&("cluster-vote-despite-a-gap", HostMutant::VotesDespiteAGap), InitialSize::AllDamaged, "cluster");
     let mut missed = Vec::new();
-    for ((name, mistake), founders, by) in clusters.chain(members) {
+    for ((name, mistake), founders, by) in clusters.chain(members).chain([gap]) {
         let look = || search(seeds(SEEDS_HOST), |seed| whole(World::sabotaged(seed, founders, *mistake)));
         if mutants::is_wanted(name) && search_for(name, by, look).is_none() {
             missed.push(name);

@@ -15,6 +15,8 @@ use cairn_proto::etcdserverpb as pb;
 
 /// The most rounds.
 const ROUNDS: u64 = 400;
+/// An operator joins the logs each time that members have waited for this many rounds.
+const OPERATOR_ROUNDS: u64 = 25;
 /// How much time passes for each exchange, and how much more a round may wait while leases expire.
 const EXCHANGE_MS: u64 = 100;
 const WAIT_MS: u64 = 2_000;
@@ -33,16 +35,21 @@ impl World {
             host.paused_until_ms = 0;
         }
         let boots_max = self.hosts.iter().map(|host| host.boots).max().unwrap_or_default() + BOOTS_MAX;
-        for _ in 0..ROUNDS {
+        for round in 1..=ROUNDS {
             if self.is_at_rest() {
                 break;
+            }
+            if round % OPERATOR_ROUNDS == 0 && !self.join_logs() {
+                return Ok(());
             }
             self.wait();
             for at in 0..self.hosts.len() {
                 if self.hosts[at].node.is_none() && !self.hosts[at].gone {
                     let booted = self.boot(at);
                     self.settle(at, booted)?;
-                    if self.hosts[at].boots > boots_max + self.stats.installs + self.stats.rot_found {
+                    if self.hosts[at].boots
+                        > boots_max + self.stats.installs + self.stats.rot_found + self.stats.gaps
+                    {
                         return Err(self.violation(format!("member {at} does not start without faults")));
                     }
                 }

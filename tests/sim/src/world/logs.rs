@@ -30,8 +30,8 @@ const HEAD_BLOCKS: u64 = 2;
 
 /// The facts of a log before its damage.
 pub(super) struct IntactLog {
-    last: u64,
-    hard_state: HardState,
+    pub last: u64,
+    pub hard_state: HardState,
 }
 
 /// The place of the damage.

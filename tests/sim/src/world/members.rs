@@ -44,6 +44,8 @@ pub(super) struct Host {
     /// The damaged segments of its log, and the facts of the log before the damage, until the next start.
     pub log_rot: Vec<PathBuf>,
     pub log_held: Option<logs::IntactLog>,
+    /// The log lacks entries after the checkpoint, so the member waits for the store of a peer.
+    pub has_gap: bool,
     /// The log lost the member's promise, so a new member replaces this one. `replaced_by` is set once the new member
     /// is added.
     pub gave_up: bool,
@@ -93,6 +95,7 @@ impl Host {
             rotten: false,
             log_rot: Vec::new(),
             log_held: None,
+            has_gap: false,
             gave_up: false,
             replaced_by: None,
             is_forced: false,
@@ -162,7 +165,7 @@ impl World {
         let node = booted.map_err(|e| {
             let why = format!("start: {e}");
             match e {
-                BootError::LogDamaged(_) => StepError::LogDamaged(why),
+                BootError::LogDamaged(_) | BootError::LogGap { .. } => StepError::LogDamaged(why),
                 e if e.is_of_store() => StepError::Damaged(why),
                 _ => StepError::Failed(why),
             }

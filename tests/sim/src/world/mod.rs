@@ -19,6 +19,7 @@
 //!              stop.
 //! Never     uses random numbers that do not come from its seed, so a failing run can be repeated.
 
+mod all_damaged;
 mod changes;
 mod clients;
 mod end;
@@ -77,6 +78,7 @@ impl fmt::Display for Violation {
         write!(f, "repeat with: cargo sim ")?;
         match founders {
             InitialSize::Of(members) => write!(f, "--members {members} ")?,
+            InitialSize::AllDamaged => write!(f, "--damaged ")?,
             InitialSize::LostButOne => write!(f, "--forced ")?,
             InitialSize::Drawn => {}
         }
@@ -381,6 +383,11 @@ impl World {
         match done {
             Ok(()) => Ok(()),
             Err(StepError::Broken(what)) => Err(self.violation(format!("member {at}: {what}"))),
+            Err(StepError::LogDamaged(reason)) if self.stats.all_damaged > 0 => {
+                self.note(format_args!("member {at} failed: {reason}"));
+                self.find_gap(at);
+                Ok(())
+            }
             Err(StepError::LogDamaged(reason)) if logs::has_rotten_log(&self.hosts[at]) => {
                 self.stats.failures += 1;
                 self.note(format_args!("member {at} failed: {reason}"));
@@ -479,6 +486,7 @@ impl World {
                 self.rot_log(at);
                 Ok(())
             }
+            Action::DamageAll => self.damage_all(),
             Action::Replace => self.replace(at),
             Action::Time | Action::Partition | Action::Calm => unreachable!("done above"),
         }

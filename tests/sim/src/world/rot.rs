@@ -80,9 +80,9 @@ impl World {
         self.note(format_args!("member {at} sets its store aside"));
     }
 
-    /// Returns whether the member can start. If its store was set aside, it first asks a peer for another one.
+    /// Returns whether the member can start. If its store was set aside or its log has a gap, it first asks a peer.
     pub(super) fn has_store(&mut self, at: usize) -> Result<bool, StepError> {
-        if !is_quarantined(&self.hosts[at]) {
+        if !is_quarantined(&self.hosts[at]) && !self.hosts[at].has_gap {
             return Ok(true);
         }
         let runs = |from: &usize| *from != at && self.hosts[*from].node.is_some() && !self.is_paused(*from);
@@ -100,6 +100,7 @@ impl World {
         let term = received.meta().applied_term;
         match known.fit_store(LogIndex(index), Term(term), InstallId(self.rng.next_u64())) {
             StoreFit::Install(install) => {
+                self.hosts[at].has_gap = false;
                 let cut = self.faults && self.rng.one_in(4);
                 if cut {
                     self.arm(at);
