@@ -27,7 +27,7 @@ const OBJECTS_PER_TXN: u64 = 50;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-fn object(number: u64) -> String {
+pub(crate) fn object(number: u64) -> String {
     let mut rng = StdRng::seed_from_u64(number);
     let condition = |at| {
         let uid: u32 = rng.random();
@@ -39,7 +39,7 @@ fn object(number: u64) -> String {
 }
 
 /// Writes the objects with these numbers, each under its own key.
-async fn write_objects(client: &Client, numbers: std::ops::Range<u64>) {
+pub(crate) async fn write_objects(client: &Client, numbers: std::ops::Range<u64>) {
     for first in numbers.clone().step_by(OBJECTS_PER_TXN as usize) {
         let batch = first..numbers.end.min(first + OBJECTS_PER_TXN);
         let request =
@@ -49,14 +49,14 @@ async fn write_objects(client: &Client, numbers: std::ops::Range<u64>) {
 }
 
 /// Lets a member apply all that is committed, and makes a checkpoint of it.
-async fn checkpoint(server: &Server) {
+pub(crate) async fn checkpoint(server: &Server) {
     let client = server.client().await;
     accepted(async || client.clone().kv.range(get("/")).await).await;
     accepted(async || client.clone().maintenance.defragment(DefragmentRequest {}).await).await;
 }
 
 /// Runs a program that must succeed. Returns its output and its errors.
-fn run(program: &Path, args: &[&str]) -> (String, String) {
+pub(crate) fn run(program: &Path, args: &[&str]) -> (String, String) {
     let output = Command::new(program).args(args).output().expect("the program runs");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -64,15 +64,15 @@ fn run(program: &Path, args: &[&str]) -> (String, String) {
     (stdout, stderr)
 }
 
-fn cairnctl(server: &Server, args: &[&str]) -> (String, String) {
+pub(crate) fn cairnctl(server: &Server, args: &[&str]) -> (String, String) {
     run(&tools::cairnctl(), &[&["--endpoints", &server.url()], args].concat())
 }
 
-fn text(path: &Path) -> &str {
+pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("a path of the tests")
 }
 
-fn engine_json(dir: &Path, args: &[&str]) -> Value {
+pub(crate) fn engine_json(dir: &Path, args: &[&str]) -> Value {
     let (stdout, _) = run(&tools::engine(), &[args, &[text(dir), "--json"]].concat());
     serde_json::from_str(&stdout).expect("JSON")
 }
@@ -90,7 +90,7 @@ fn rewrite(server: &Server, format: &str) {
     fs::rename(new.join("member"), dir.join("member")).expect("the test owns it");
 }
 
-async fn assert_equal_hashes(servers: &[Server]) {
+pub(crate) async fn assert_equal_hashes(servers: &[Server]) {
     let mut hashes = Vec::new();
     let mut revision = 0;
     for server in servers {
@@ -106,14 +106,14 @@ async fn assert_equal_hashes(servers: &[Server]) {
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "at revision {revision}: {hashes:?}");
 }
 
-async fn assert_objects(server: &Server, count: u64) {
+pub(crate) async fn assert_objects(server: &Server, count: u64) {
     let client = server.client().await;
     let pairs = accepted(async || client.clone().kv.range(all_keys()).await).await.into_inner().kvs;
     assert_eq!(pairs.len() as u64, count);
     assert!(pairs.iter().zip(0..).all(|(pair, number)| pair.value == object(number)));
 }
 
-async fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+pub(crate) async fn wait_until(what: &str, is_done: impl Fn() -> bool) {
     let begin = Instant::now();
     while !is_done() {
         assert!(begin.elapsed() < WAIT_MAX, "{what} never happens");

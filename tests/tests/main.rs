@@ -38,6 +38,7 @@ mod rounds;
 mod scripts;
 mod shipped;
 mod streams;
+mod survival;
 mod tour;
 mod upgrade;
 mod watches;

@@ -169,6 +169,14 @@ fn the_objects_of_a_real_control_plane_take_under_a_third_of_their_size() {
 }
 
 #[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn no_file_has_an_erased_secret_of_kubernetes() {
+    if runs() {
+        check("erasing.py", &[&tools::cairn(), &tools::cairnctl(), &tools::engine(), &kubernetes()]);
+    }
+}
+
+#[test]
 fn an_etcd_with_users_moves_into_a_cluster_of_init() {
     if let Some(etcd) = runs().then(tools::etcd).flatten() {
         check("arriving.py", &[&tools::cairn(), &tools::cairnctl(), &etcd.etcd]);

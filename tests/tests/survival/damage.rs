@@ -1,0 +1,253 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Damaged files of real members: what repairs itself, what `cairnctl recover` joins, and what a lone member loses.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use cairn_proto::etcdserverpb::AlarmRequest;
+use cairn_tests::cluster::{accepted, leader};
+use cairn_tests::request::put;
+use cairn_tests::server::{Program, Server};
+use cairn_tests::tools;
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use super::{attempt, files_below, is_full_run, offsets_of, revision, three};
+use crate::compression::{
+    assert_equal_hashes, assert_objects, checkpoint, object, run, text, wait_until, write_objects,
+};
+
+const BLOCK: u64 = 4096;
+/// The objects below the first number are in the checkpoint. The others are only in the WAL, each in its own batch.
+const IN_STORE: u64 = 50;
+const OBJECTS: u64 = 56;
+/// CI damages one block in this many.
+const BLOCK_STRIDE: usize = 23;
+
+fn flip(path: &Path, offset: u64) {
+    let file = File::options().read(true).write(true).open(path).expect("the test owns it");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset)
+        .and_then(|()| file.write_all_at(&[byte[0] ^ 4], offset))
+        .expect("flips");
+}
+
+/// Flips a bit in each copy of an object that the files below `path` have. In a WAL, that is a batch and its parity.
+fn lose_object(path: &Path, number: u64) {
+    let mut copies = 0;
+    for file in files_below(path) {
+        for offset in offsets_of(&object(number)[80..120], &file) {
+            flip(&file, offset);
+            copies += 1;
+        }
+    }
+    assert!(copies > 0, "{} has object {number}", path.display());
+}
+
+fn wal_of(member: &Server) -> PathBuf {
+    member.data_dir().join("member/wal")
+}
+
+async fn write_singly(members: &[Server]) {
+    let client = members[0].client().await;
+    for number in IN_STORE..OBJECTS {
+        accepted(async || client.clone().kv.put(put(format!("/pods/{number:06}"), object(number))).await)
+            .await;
+        join_all(members.iter().map(async |member| revision(&member.client().await).await)).await;
+    }
+}
+
+async fn fill(members: &[Server]) {
+    write_objects(&members[0].client().await, 0..IN_STORE).await;
+    join_all(members.iter().map(checkpoint)).await;
+    write_singly(members).await;
+}
+
+async fn start_all(members: &mut [Server]) {
+    members.iter_mut().for_each(Server::begin);
+    join_all(members.iter_mut().map(Server::begun)).await;
+}
+
+/// Returns the place of one bit in each block of a member that is not all zeros.
+fn written_blocks(member: &Server) -> Vec<(PathBuf, u64)> {
+    let mut places = Vec::new();
+    for file in files_below(&member.data_dir()) {
+        let bytes = fs::read(&file).expect("the member is stopped");
+        for (block, number) in bytes.chunks(BLOCK as usize).zip(0..) {
+            if block != &[0; BLOCK as usize][..block.len()] {
+                let used = block.iter().rposition(|byte| *byte != 0).expect("it is not all zeros") as u64 + 1;
+                places.push((file.clone(), number * BLOCK + number * 997 % used));
+            }
+        }
+    }
+    places.into_iter().step_by(if is_full_run() { 1 } else { BLOCK_STRIDE }).collect()
+}
+
+/// The files of stopped members, to which each round returns.
+struct SavedFiles(Vec<(PathBuf, Vec<u8>)>);
+
+impl SavedFiles {
+    fn after_kill(members: &mut [Server]) -> SavedFiles {
+        members.iter_mut().for_each(Server::kill);
+        let files = members.iter().flat_map(|member| files_below(&member.data_dir()));
+        SavedFiles(files.map(|file| (file.clone(), fs::read(file).expect("reads"))).collect())
+    }
+
+    fn restore(&self, members: &[Server]) {
+        for file in members.iter().flat_map(|member| files_below(&member.data_dir())) {
+            fs::remove_file(file).expect("the test owns it");
+        }
+        self.0.iter().for_each(|(file, bytes)| fs::write(file, bytes).expect("the test owns it"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_bit_in_any_block_of_one_of_three_members_needs_no_operator() {
+    let mut members = three().await;
+    fill(&members).await;
+    let saved = SavedFiles::after_kill(&mut members);
+    let places = written_blocks(&members[0]);
+    for (file, offset) in &places {
+        println!("{} at {offset}", file.display());
+        saved.restore(&members);
+        flip(file, *offset);
+        start_all(&mut members[1..]).await;
+        members[0].begin();
+        let dir = members[0].data_dir();
+        wait_until("the repair", || attempt(&tools::engine(), &["check", text(&dir)]).0 == 0).await;
+        members[0].begun().await;
+        assert_objects(&members[0], OBJECTS).await;
+        let client = members[1].client().await;
+        let alarms = accepted(async || client.clone().maintenance.alarm(AlarmRequest::default()).await).await;
+        assert_eq!(alarms.into_inner().alarms, []);
+        members.iter_mut().for_each(Server::kill);
+    }
+    println!("{} blocks were damaged in turn", places.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_one_bit_in_any_block_of_a_lone_member_salvage_keeps_each_key_or_names_it() {
+    let mut members = [Server::start(Program::cairn()).await];
+    fill(&members).await;
+    let saved = SavedFiles::after_kill(&mut members);
+    let places = written_blocks(&members[0]);
+    let mut largest_loss = 0;
+    for (file, offset) in &places {
+        let place = format!("{} at {offset}", file.display());
+        saved.restore(&members);
+        flip(file, *offset);
+        let from = members[0].data_dir();
+        let to = tempfile::tempdir().expect("a directory");
+        let words = ["surgery", "salvage", text(&from), text(to.path()), "--i-accept-data-loss", "--json"];
+        let (code, report, errors) = attempt(&tools::engine(), &words);
+        let report: Value = serde_json::from_str(&report).unwrap_or_else(|_| panic!("{place}: {errors}"));
+        let lost = report["keys"].as_array().expect("a list");
+        run(&tools::engine(), &["check", "--deep", text(to.path())]);
+        let (dump, _) = run(&tools::engine(), &["dump", "--values", "--json", text(to.path())]);
+        let kept =
+            Vec::from_iter(dump.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")));
+        for number in 0..OBJECTS {
+            let is_it = |pair: &&Value| pair["key"] == format!("/pods/{number:06}");
+            let is_kept = kept.iter().find(is_it).is_some_and(|pair| pair["value"] == object(number));
+            assert_ne!(is_kept, lost.iter().any(|pair| is_it(&pair)), "object {number} after {place}");
+        }
+        assert!(lost.is_empty() || code == 1, "{place}");
+        assert!(file.ends_with("engine.db") || code == 0, "{place}: one block of the WAL costs nothing");
+        largest_loss = largest_loss.max(lost.len());
+    }
+    println!(
+        "{} blocks were damaged in turn; the largest loss was {largest_loss} of {OBJECTS} keys",
+        places.len()
+    );
+    assert!(largest_loss <= 11, "a leaf of 32 KiB has no more of these objects");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_a_gap_keeps_its_id_and_gets_the_checkpoint_of_a_peer() {
+    let mut members = three().await;
+    fill(&members).await;
+    members.iter_mut().for_each(Server::kill);
+    lose_object(&wal_of(&members[0]), IN_STORE + 1);
+    // The one other member that runs has no leader.
+    start_all(&mut members[..2]).await;
+    assert!(members[0].log().contains("the WAL has a gap"));
+    assert_objects(&members[0], OBJECTS).await;
+    assert_equal_hashes(&members[..2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_cannot_read_an_old_entry_sends_a_checkpoint_and_starts_again() {
+    let mut members = three().await;
+    write_objects(&members[0].client().await, 0..IN_STORE).await;
+    members[2].stop().await;
+    write_singly(&members[..2]).await;
+    // After a restart the entries are only on the disk.
+    join_all(members[..2].iter_mut().map(Server::stop)).await;
+    start_all(&mut members[..2]).await;
+    let leads = leader(&members[..2]).await;
+    lose_object(&wal_of(&members[leads]), IN_STORE + 1);
+    members[2].restart().await;
+    assert_objects(&members[2], OBJECTS).await;
+    assert_eq!(members[leads].exit_status(), None);
+    members[leads].kill();
+    members[leads].restart().await;
+    assert_equal_hashes(&members).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_joins_three_members_whose_stores_and_logs_are_all_damaged() {
+    let mut members = three().await;
+    fill(&members).await;
+    members.iter_mut().for_each(Server::kill);
+    let dirs = Vec::from_iter(members.iter().map(Server::data_dir));
+    for (at, dir) in (0..).zip(&dirs) {
+        lose_object(&dir.join("member/wal"), IN_STORE + at);
+        lose_object(&dir.join("member/engine.db"), 5 + 15 * at);
+    }
+    members[0].begin();
+    wait_until("the advice", || members[0].log().contains("cairnctl recover")).await;
+    members[0].kill();
+
+    let mut new = Server::idle(Program::cairn());
+    let mut words = Vec::from_iter(["recover"].into_iter().chain(dirs.iter().map(|dir| text(dir))));
+    let (code, _, errors) = attempt(&tools::cairnctl(), &words[..2]);
+    assert!(code != 0 && errors.contains("no store has a readable copy of"), "{errors}");
+    let flags = [
+        format!("--data-dir={}", new.data_dir().display()),
+        format!("--initial-advertise-peer-urls={}", new.peer_url()),
+    ];
+    words.extend(flags.iter().map(String::as_str));
+    let (report, _) = run(&tools::cairnctl(), &words);
+    assert!(report.contains("nothing: every acknowledged write") && report.contains("compacted"), "{report}");
+    run(&tools::engine(), &["check", "--deep", text(&new.data_dir())]);
+    new.restart().await;
+    assert_objects(&new, OBJECTS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_member_stops_at_a_gap_and_its_salvage_lets_only_a_new_administrator_in() {
+    let mut members = [Server::start(Program::cairn()).await];
+    fill(&members).await;
+    let [member] = &mut members;
+    member.kill();
+    lose_object(&wal_of(member), IN_STORE + 2);
+    member.begin();
+    assert_eq!(member.ended().await.code(), Some(6));
+    assert!(member.log().contains("engine surgery salvage"));
+
+    let dir = member.data_dir();
+    let new = dir.join("new");
+    let words = ["surgery", "salvage", text(&dir), text(&new), "--i-accept-data-loss"];
+    let (code, report, errors) = attempt(&tools::engine(), &words);
+    assert!(code == 1 && report.contains("with losses"), "{report}{errors}");
+    member.give([format!("--data-dir={}", new.display())]);
+    member.begin();
+    let ctl =
+        |words: &[&str]| attempt(&tools::cairnctl(), &[&["--endpoints", &member.url()], words].concat());
+    wait_until("the refusal", || ctl(&["get", "/pods/000000"]).2.contains("user name is empty")).await;
+    let login = fs::read_to_string(new.join("member/salvage.login")).expect("salvage wrote it");
+    assert_eq!(ctl(&["--user", login.trim(), "auth", "disable"]).0, 0);
+    assert_objects(member, IN_STORE + 2).await;
+    assert!(revision(&member.client().await).await > 1_000_000_000);
+}
