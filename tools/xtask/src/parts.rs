@@ -67,7 +67,7 @@ const PARTS: &[Part] = &[
 /// The parts of `cargo xtask test quick`.
 const QUICK: [&str; 4] = ["licence", "fmt", "cargo", "lint"];
 /// The suites of the part `process` that compute for under a third of their time. They run beside the others.
-const SECOND_LANE: [&str; 11] = [
+const SECOND_LANE: [&str; 12] = [
     "backups",
     "distant",
     "drills",
@@ -77,11 +77,14 @@ const SECOND_LANE: [&str; 11] = [
     "roles",
     "scripts",
     "streams",
+    "survival",
     "tour",
     "watches",
 ];
 /// The lowest priority of a thread.
 const NICEST: i32 = 19;
+/// The builds for the process tests come before the other background work, which can fill the waits of those tests.
+const BUILD_NICENESS: i32 = 10;
 
 /// Returns the names of all parts.
 pub fn names() -> Vec<&'static str> {
@@ -217,12 +220,13 @@ impl TestRun<'_> {
 
     /// Builds what the process tests need, and runs the chosen parts of the background, all with a low priority.
     fn background(&self) -> Outcome<Vec<PartResult>> {
-        // On Linux this concerns only this thread, and the threads and programs that it starts.
-        rustix::process::setpriority_process(None, NICEST)
-            .map_err(|e| TaskError::failed("setpriority", e))?;
+        lower_priority(BUILD_NICENESS)?;
         let queue = Mutex::new(self.chosen.iter().filter(|part| part.lane == Lane::Background));
         let next = || queue.lock().next();
-        let work = || std::iter::from_fn(next).map(|part| self.part(part)).collect::<Outcome<Vec<_>>>();
+        let work = || {
+            lower_priority(NICEST)?;
+            std::iter::from_fn(next).map(|part| self.part(part)).collect::<Outcome<Vec<_>>>()
+        };
         // The foreground waits for the builds, so each worker begins with one.
         let (first, second) = std::thread::scope(|scope| {
             let second = scope.spawn(|| self.other_programs().and_then(|_| work()));
@@ -345,6 +349,14 @@ impl TestRun<'_> {
         command.envs([RUN_SEED, "PROPTEST_RNG_SEED"].map(|variable| (variable, self.seed.to_string())));
         command
     }
+}
+
+/// On Linux this concerns only the calling thread, and the threads and programs that it starts.
+fn lower_priority(niceness: i32) -> Outcome<()> {
+    let lower = |now: i32| rustix::process::setpriority_process(None, now.max(niceness));
+    rustix::process::getpriority_process(None)
+        .and_then(lower)
+        .map_err(|e| TaskError::failed("setpriority", e))
 }
 
 fn is_in_second_lane(suite: &Suite) -> bool {
