@@ -96,7 +96,7 @@ pub(crate) struct CheckpointBuild {
     pub(crate) rewritten_bytes: u64,
     /// `None` before the first slice, and if the schema has no dictionaries.
     pub(crate) compression: Option<CompressionBuild>,
-    /// The checkpoint does nothing but continue this, for so many more plain bytes.
+    /// The recoding that this checkpoint continues, and its remaining budget in plain bytes. It changes nothing else.
     pub(crate) recoding: Option<(Recoding, u64)>,
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Applies entries in transactions of a bounded size.
 //!
-//! Owns      that bound. The size of the entries is none: a short one may delete many keys, or copy a large value.
+//! Owns      that bound. Entry sizes cannot give it: a short entry may delete many keys, or copy a large value.
 //! Never     splits or refuses an entry.
 
 use super::{BatchOutcome, FatalError, ProposalContext, State};

@@ -22,7 +22,7 @@ use cairn_proto::{
 };
 use std::sync::Arc;
 
-/// So many single keys need no estimate, because the limit on the size of a request has bounded each.
+/// A write of up to this many single keys needs no estimate, because the request size limit bounds each old value.
 const SINGLE_KEYS_MAX: usize = 8;
 
 const TOO_MUCH_MEMORY: RpcError = RpcError {

@@ -12,7 +12,7 @@ use cairn_core::MemberId;
 use cairn_engine::io::Budget;
 use tracing::{info, warn};
 
-/// The plain bytes that one checkpoint encodes again. That takes about a tenth of a second.
+/// One checkpoint compresses at most about this many plain bytes again.
 pub(super) const RECODING_STEP: Budget = Budget::bytes(16 << 20);
 /// New dictionaries may do worse than the old ones, but must not take the store beyond this share of its quota.
 const QUOTA_PERCENT_MAX: u64 = 95;

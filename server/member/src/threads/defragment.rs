@@ -51,7 +51,7 @@ impl Defragmentation {
     pub fn request(&mut self, to: oneshot::Sender<Result<(), DefragmentError>>) {
         self.waiters.push(to);
         self.folds_left = FOLDS;
-        // A caller that gave up and asks again must not make a long recoding begin anew.
+        // A retry after a client's timeout must not restart a long recoding.
         if self.recoding == Recoding::Over {
             self.recoding = Recoding::Undecided;
         }
