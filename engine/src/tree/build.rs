@@ -10,8 +10,8 @@
 use std::collections::HashMap;
 
 use super::TreeContext;
+use super::extent::walk_blob;
 use super::items::{ItemQueue, separator};
-use super::read::walk_blob;
 use crate::error::Error;
 use crate::format::blob::{BlobRef, SEGMENT_BYTES_MAX, encode_segment};
 use crate::format::header::seal;

@@ -7,7 +7,8 @@
 //! Never     knows where the copy is.
 
 use super::TreeContext;
-use super::read::{ExtentBuf, Node, walk_blob};
+use super::extent::{ExtentBuf, walk_blob};
+use super::read::Node;
 use crate::error::{Error, Result};
 use crate::format::DecodeError;
 use crate::format::blob::BlobRef;

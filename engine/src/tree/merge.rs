@@ -14,7 +14,7 @@
 use super::build::{NodePacker, NodeWriter, Separator};
 use super::items::{ItemPayload, ItemQueue};
 use super::read::Node;
-use super::{TreeContext, read};
+use super::{TreeContext, extent};
 use crate::error::Error;
 use crate::format::DecodeError;
 use crate::format::blob::{BlobRef, SEGMENT_BYTES_MAX};
@@ -409,7 +409,7 @@ where
                 let weight = match ctx.weight {
                     super::Weight::One => 1,
                     super::Weight::Of(weight) => {
-                        weight(key, &read::read_blob(src, ctx, &blob, node.birth())?)
+                        weight(key, &extent::read_blob(src, ctx, &blob, node.birth())?)
                     }
                 };
                 items.push(key, tail, ItemPayload { bytes: &blob.encode(), blob: true, weight });
@@ -447,7 +447,7 @@ where
     fn drop_blob(&mut self, key: &[u8], blob: &BlobRef, parent_birth: u64) -> Result<(), Error> {
         match &mut self.dropped {
             DroppedValues::Report(report) => {
-                let start = read::blob_start(self.writer.src, self.writer.ctx, blob, parent_birth)?;
+                let start = extent::blob_start(self.writer.src, self.writer.ctx, blob, parent_birth)?;
                 report(key, &start, blob.len.into());
             }
             DroppedValues::ReleaseUnread if blob.len as usize <= SEGMENT_BYTES_MAX => {

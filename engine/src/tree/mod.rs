@@ -14,6 +14,7 @@ mod branches;
 mod build;
 pub(crate) mod copy;
 mod cursor;
+mod extent;
 mod items;
 mod merge;
 mod read;

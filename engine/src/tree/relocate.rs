@@ -12,8 +12,9 @@
 
 use super::TreeContext;
 use super::build::NodeWriter;
+use super::extent::{ExpectedExtent, ExtentBuf, read_blob, walk_blob};
 use super::items::{ItemPayload, ItemQueue};
-use super::read::{ExpectedExtent, ExtentBuf, Node, read_blob, walk_blob};
+use super::read::Node;
 use crate::error::Error;
 use crate::format::blob::{BlobRef, SEGMENT_BYTES_MAX};
 use crate::format::node::ValueCell;

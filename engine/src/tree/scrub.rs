@@ -9,7 +9,8 @@
 //! Never     looks at what keys and values mean; `verify` does.
 
 use super::TreeContext;
-use super::read::{Node, walk_blob};
+use super::extent::walk_blob;
+use super::read::Node;
 use super::verify::{ExtentKind, Visitor};
 use crate::error::Error;
 use crate::format::DecodeError;

@@ -8,7 +8,8 @@
 //!              it.
 //! Never     repairs.
 
-use super::read::{ExtentBuf, Node, open_root, read_blob, walk_blob};
+use super::extent::{ExtentBuf, read_blob, walk_blob};
+use super::read::{Node, open_root};
 use super::{TreeContext, Weight};
 use crate::error::Error;
 use crate::format::DecodeError;
