@@ -7,7 +7,7 @@
 pub use crate::compression::recode::RecodingGoal;
 pub use crate::dictionaries::DICTIONARIES_MAX;
 pub use crate::erase::{DbExt, ErasureStep, PageErasure};
-pub use crate::inspect::salvage::{Salvaged, StoreExt};
+pub use crate::inspect::salvage::{StoreExt, TreePart};
 pub use crate::io::new_file::{
     CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename,
 };

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_engine::inspect::{HiddenKeys, Store as Checkpoint};
-use cairn_engine::internal::{Salvaged, StoreExt as _};
+use cairn_engine::internal::{StoreExt as _, TreePart};
 use cairn_engine::{Db, Result};
 
 use crate::index::{cell_of, revision_of};
@@ -171,8 +171,8 @@ impl<'s> SalvagePlan<'s> {
         let mut hidden = Vec::new();
         self.sources[0].0.salvage(&IDX, &ALL_KEYS, &mut |found| {
             match found {
-                Salvaged::Hidden(keys) => hidden.push(keys),
-                Salvaged::Entry(key, cell) => {
+                TreePart::Hidden(keys) => hidden.push(keys),
+                TreePart::Entry(key, cell) => {
                     let cell = cell_of(cell)?;
                     if cell.life.is_some() {
                         each(key, cell.newest);
@@ -191,8 +191,8 @@ impl<'s> SalvagePlan<'s> {
     ) -> Result<Vec<(i64, i64)>> {
         let mut unread: Vec<(i64, i64)> = Vec::new();
         read_records(&self.sources, Vec::new(), key_after(self.meta.revision), &mut |found| match found {
-            Salvaged::Entry(key, record) => each(change_of(revision_of("rev", key)?, record)?, record),
-            Salvaged::Hidden(keys) => {
+            TreePart::Entry(key, record) => each(change_of(revision_of("rev", key)?, record)?, record),
+            TreePart::Hidden(keys) => {
                 let (first, last) = revisions_of(&keys);
                 match unread.last_mut() {
                     Some((_, end)) if *end + 1 >= first => *end = last,
@@ -213,8 +213,8 @@ impl<'s> SalvagePlan<'s> {
         };
         let (source, _) = self.sources[at];
         source.salvage(tree.def(), keys, &mut |found| match found {
-            Salvaged::Hidden(keys) => self.read_small_tree(tree, at + 1, &keys),
-            Salvaged::Entry(key, value) => {
+            TreePart::Hidden(keys) => self.read_small_tree(tree, at + 1, &keys),
+            TreePart::Entry(key, value) => {
                 self.small_records.push((tree, key.to_vec(), Bytes::copy_from_slice(value)));
                 Ok(())
             }
@@ -283,17 +283,17 @@ fn read_records(
     sources: &[(&Checkpoint, i64)],
     low: Vec<u8>,
     high: Vec<u8>,
-    each: &mut dyn FnMut(Salvaged<'_>) -> Result<()>,
+    each: &mut dyn FnMut(TreePart<'_>) -> Result<()>,
 ) -> Result<()> {
     if low >= high {
         return Ok(());
     }
     let [(source, revision), others @ ..] = sources else {
-        return each(Salvaged::Hidden(HiddenKeys { low, high: Some(high) }));
+        return each(TreePart::Hidden(HiddenKeys { low, high: Some(high) }));
     };
     let end = key_after(*revision).clamp(low.clone(), high.clone());
     source.salvage(&REV, &HiddenKeys { low, high: Some(end.clone()) }, &mut |found| match found {
-        Salvaged::Hidden(keys) => {
+        TreePart::Hidden(keys) => {
             read_records(others, keys.low, keys.high.expect("the walk has an end"), each)
         }
         entry => each(entry),

@@ -16,10 +16,10 @@ use crate::io::Vfs;
 use crate::page::{NodePtr, PageId};
 use crate::recover::read_page;
 use crate::schema::{Schema, TreeDef};
-use crate::tree::salvage::{Found, TreeSalvage, key_after, unless_damaged};
+use crate::tree::salvage::{StoredPart, TreeSalvage, key_after, unless_damaged};
 
 /// A part of a damaged tree.
-pub enum Salvaged<'s> {
+pub enum TreePart<'s> {
     /// A key and its plain value.
     Entry(&'s [u8], &'s [u8]),
     Hidden(HiddenKeys),
@@ -41,7 +41,7 @@ pub trait StoreExt: Sized {
         &self,
         tree: &TreeDef,
         keys: &HiddenKeys,
-        each: &mut dyn FnMut(Salvaged<'_>) -> Result<()>,
+        each: &mut dyn FnMut(TreePart<'_>) -> Result<()>,
     ) -> Result<()>;
 
     /// Returns true if each dictionary has a copy that can be read.
@@ -57,17 +57,17 @@ impl StoreExt for Store {
         &self,
         tree: &TreeDef,
         keys: &HiddenKeys,
-        each: &mut dyn FnMut(Salvaged<'_>) -> Result<()>,
+        each: &mut dyn FnMut(TreePart<'_>) -> Result<()>,
     ) -> Result<()> {
         let checkpoint = &self.checkpoint;
         let tree_index = self.trees.index_of(tree);
         let mut buffer = Vec::new();
-        let hidden = |low: &[u8], high| Salvaged::Hidden(HiddenKeys { low: low.to_vec(), high });
-        let mut decode = |found: Found<'_>| match found {
-            Found::Hidden((low, high)) => each(hidden(low, high.map(<[u8]>::to_vec))),
-            Found::Entry(key, stored) => {
+        let hidden = |low: &[u8], high| TreePart::Hidden(HiddenKeys { low: low.to_vec(), high });
+        let mut decode = |found: StoredPart<'_>| match found {
+            StoredPart::Hidden((low, high)) => each(hidden(low, high.map(<[u8]>::to_vec))),
+            StoredPart::Entry(key, stored) => {
                 match unless_damaged(checkpoint.plain(tree_index, key, stored, &mut buffer))? {
-                    Some(value) => each(Salvaged::Entry(key, value)),
+                    Some(value) => each(TreePart::Entry(key, value)),
                     None => each(hidden(key, Some(key_after(key)))),
                 }
             }

@@ -15,7 +15,7 @@ use crate::page::{NodePtr, PageSource, TreeRoot};
 pub(crate) type KeySpan<'k> = (&'k [u8], Option<&'k [u8]>);
 
 /// What a walk finds, in the order of the keys.
-pub(crate) enum Found<'f> {
+pub(crate) enum StoredPart<'f> {
     Entry(&'f [u8], &'f [u8]),
     Hidden(KeySpan<'f>),
 }
@@ -26,7 +26,7 @@ pub(crate) struct TreeSalvage<'s, S> {
     pub(crate) wanted: KeySpan<'s>,
     /// Returns every leaf of this tree whose first page is sound.
     pub(crate) all_leaves: &'s dyn Fn() -> Result<Vec<NodePtr>>,
-    pub(crate) each: &'s mut dyn FnMut(Found<'_>) -> Result<()>,
+    pub(crate) each: &'s mut dyn FnMut(StoredPart<'_>) -> Result<()>,
 }
 
 /// A leaf below a damaged branch.
@@ -72,7 +72,7 @@ impl<S: PageSource> TreeSalvage<'_, S> {
         let wanted = self.wanted;
         for (index, key) in keys.iter().enumerate().filter(|(_, key)| contains(wanted, key)) {
             match unless_damaged(node.value(self.src, self.ctx, index))? {
-                Some(value) => (self.each)(Found::Entry(key, &value))?,
+                Some(value) => (self.each)(StoredPart::Entry(key, &value))?,
                 None => self.hide((key, Some(&key_after(key))))?,
             }
         }
@@ -114,7 +114,7 @@ impl<S: PageSource> TreeSalvage<'_, S> {
     }
 
     fn hide(&mut self, span: KeySpan<'_>) -> Result<()> {
-        overlap(span, self.wanted).map_or(Ok(()), |span| (self.each)(Found::Hidden(span)))
+        overlap(span, self.wanted).map_or(Ok(()), |span| (self.each)(StoredPart::Hidden(span)))
     }
 }
 

@@ -156,7 +156,7 @@ pub struct CatchUpResult {
 
 /// What a plan has put into the lists of its groups.
 #[derive(Default)]
-struct Listed {
+struct ListingTotals {
     events: usize,
     /// The bytes of the different events that have an old value.
     old_bytes: usize,
@@ -180,7 +180,7 @@ impl CatchUpPlan {
         let mut covered = end;
         let mut served = groups.len();
         let mut is_refused = false;
-        let mut listed = Listed::default();
+        let mut listed = ListingTotals::default();
         for revision in &revisions {
             let list = |groups: &mut [FilterGroup]| self.list(revision, groups, &ranges, &revisions, history);
             let has_many_events = revision.events().len() > SHARED_EVENTS_MAX && groups.len() > 1;
@@ -237,9 +237,9 @@ impl CatchUpPlan {
         ranges: &WatcherIndex<usize>,
         revisions: &VecDeque<Arc<EncodedRevision>>,
         history: &dyn History,
-    ) -> Result<Option<Listed>, HistoryError> {
+    ) -> Result<Option<ListingTotals>, HistoryError> {
         let main = revision.main();
-        let mut listed = Listed::default();
+        let mut listed = ListingTotals::default();
         let mut found = Vec::new();
         for (at, event) in revision.events().iter().enumerate() {
             match groups {

@@ -29,7 +29,7 @@ const MOVES_MIN: u64 = 64;
 const BYTES_A_MOVE: u64 = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Recoding {
+enum RecodingPhase {
     #[default]
     Undecided,
     UnderWay,
@@ -41,7 +41,7 @@ enum Recoding {
 pub(super) struct Defragmentation {
     waiters: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
     folds_left: u32,
-    recoding: Recoding,
+    recoding: RecodingPhase,
     /// The checkpoints that were made to move pages, and their bound.
     moves: u64,
     moves_max: u64,
@@ -52,8 +52,8 @@ impl Defragmentation {
         self.waiters.push(to);
         self.folds_left = FOLDS;
         // A retry after a client's timeout must not restart a long recoding.
-        if self.recoding == Recoding::Over {
-            self.recoding = Recoding::Undecided;
+        if self.recoding == RecodingPhase::Over {
+            self.recoding = RecodingPhase::Undecided;
         }
         self.moves = 0;
         self.moves_max = 0;
@@ -106,11 +106,11 @@ impl Defragmentation {
             fold(shared)?;
             return Ok(Progress::More);
         }
-        if self.recoding != Recoding::Over {
+        if self.recoding != RecodingPhase::Over {
             // The defragmentation can do without it. Its next checkpoint meets a failed write too.
             self.recoding = self.recode(shared).unwrap_or_else(|error| {
                 warn!(%error, "cannot compress the values of the store again");
-                Recoding::Over
+                RecodingPhase::Over
             });
             return Ok(Progress::More);
         }
@@ -125,19 +125,19 @@ impl Defragmentation {
         Ok(Progress::Done)
     }
 
-    fn recode(&mut self, shared: &SharedState) -> Result<Recoding, Error> {
+    fn recode(&mut self, shared: &SharedState) -> Result<RecodingPhase, Error> {
         let db = &shared.disk.db;
         if shared.disk.space.is_short() {
-            return Ok(Recoding::Over);
+            return Ok(RecodingPhase::Over);
         }
-        if self.recoding == Recoding::Undecided && !db.begin_recoding(RecodingGoal::Smaller)? {
-            return Ok(Recoding::Over);
+        if self.recoding == RecodingPhase::Undecided && !db.begin_recoding(RecodingGoal::Smaller)? {
+            return Ok(RecodingPhase::Over);
         }
         if db.recode(RECODING_STEP)? == Progress::More {
-            return Ok(Recoding::UnderWay);
+            return Ok(RecodingPhase::UnderWay);
         }
         self.folds_left = FOLDS;
-        Ok(Recoding::Over)
+        Ok(RecodingPhase::Over)
     }
 
     /// Makes one checkpoint that empties the tail of the file, unless that is done or cannot be done.
