@@ -214,7 +214,7 @@ impl CheckpointBuild {
             next.set(i + 1);
             let entry = log.entry(i);
             let frame = match &mut compression {
-                Some(build) => build.encode(tools.compressor, tools.options, &entry.value),
+                Some(build) => build.encode(tools.compressor, tools.options, &entry.key, &entry.value),
                 None => None,
             };
             let Some(frame) = frame else { return Some((&entry.key, Cow::Borrowed(&entry.value[..]))) };

@@ -1,17 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Compression in one checkpoint: a new dictionary, the values, and the changes of the tree of dictionaries.
+//! Compression in one checkpoint: new dictionaries, the values, and the changes of the tree of dictionaries.
 //!
 //! A checkpoint compresses each value of the schema's first tree alone, with zstd and a dictionary that the store has
 //! trained on its own values. The log and the overlays have only plain values, so no write waits for this.
 //!
 //! Owns      which dictionaries the next checkpoint has, and the count of the values that need each.
-//! Holds     1. a new dictionary begins at the first key that its checkpoint adds, so every older value keeps its own;
+//! Holds     1. a new dictionary begins at a key that its checkpoint adds, so every older value keeps its own;
 //!           2. a dictionary reaches the disk with the first values that need it, and goes only with the last
 //!              of them;
 //!           3. a build that fails changes no dictionary of the checkpoint before it;
 //!           4. the saved bytes never grow beyond [`SAVED_TIMES_MAX`] times the stored ones.
 //! Never     writes a page: `fold.rs` does.
 
+mod parts;
 pub(crate) mod recode;
 mod train;
 
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use self::parts::{PartDictionary, train_parts};
 use self::train::{Sample, TrialSchedule};
 use crate::checkpoint::Checkpoint;
 use crate::dictionaries::codec::{self, Encoder};
@@ -30,7 +32,7 @@ use crate::marks::hit;
 use crate::mutants::planted;
 use crate::options::Options;
 use crate::overlay::AppendLog;
-use crate::schema::COMPRESSED_TREE;
+use crate::schema::{AppendKey, COMPRESSED_TREE};
 
 /// After this many values in a row that did not shrink, only one in [`SKIPPED_MAX`] is tried, until one shrinks.
 const MISSES_MAX: u32 = 32;
@@ -39,6 +41,9 @@ const SKIPPED_MAX: u32 = 64;
 /// Values stay plain while compression saves this many times the stored bytes. A limit on the size of the file so also
 /// limits the plain data, whose size decides what a hash, a list or an export costs. Zeros would shrink a thousandfold.
 const SAVED_TIMES_MAX: u64 = 15;
+
+/// One checkpoint leaves this part of the free places for dictionaries to later ones.
+const SPARED_PART: usize = 4;
 
 /// What compression remembers from one checkpoint to the next. A restart forgets it.
 #[derive(Default)]
@@ -59,8 +64,10 @@ pub(crate) struct CompressionBuild {
     base: Arc<Checkpoint>,
     pub(crate) dictionaries: DictionarySet,
     is_enabled: bool,
-    /// The compressor's encoder is that of the newest dictionary, and serves the keys that this checkpoint adds.
-    encodes: bool,
+    /// The position of the dictionary that serves the keys being added. The compressor has its encoder.
+    serving: Option<usize>,
+    /// The position of the next new dictionary, which takes over at its first key.
+    upcoming: usize,
     /// The bytes of the tree with the values added so far.
     stored_bytes: u64,
     /// The dictionaries that this checkpoint writes again.
@@ -95,11 +102,13 @@ impl CompressionBuild {
     ) -> Result<CompressionBuild> {
         let dictionaries = base.dictionaries()?.clone();
         let stored_bytes = base.roots[COMPRESSED_TREE].bytes;
+        let older = dictionaries.len();
         let mut build = CompressionBuild {
             base,
             dictionaries,
             is_enabled,
-            encodes: false,
+            serving: None,
+            upcoming: older,
             stored_bytes,
             repaired: Vec::new(),
             values_tried: 0,
@@ -113,9 +122,9 @@ impl CompressionBuild {
             return Ok(build);
         }
         build.train_if_due(compressor, log, options)?;
-        if let Some(newest) = build.dictionaries.newest() {
-            compressor.encoder_of(newest, &build.base)?;
-            build.encodes = true;
+        build.serving = older.checked_sub(1);
+        if let Some(serving) = build.serving {
+            compressor.encoder_of(&build.dictionaries.list[serving].0, &build.base)?;
         }
         Ok(build)
     }
@@ -132,31 +141,59 @@ impl CompressionBuild {
         }
         let mut schedule = std::mem::take(&mut compressor.schedule);
         let mut present = newest.map(|newest| compressor.encoder_of(newest, &self.base)).transpose()?;
-        let mut trained = None;
+        let mut trained = Vec::new();
         if schedule.advance(log, options, present.as_deref_mut()) {
-            trained = Sample::take(log, &self.base, options).train(present);
+            trained = self.train(log, options, present);
         }
-        if let Some(dictionary) = &trained {
-            schedule.adopt(dictionary, log, options);
+        if let Some(newest) = trained.last() {
+            schedule.adopt(newest, log, options);
         }
         compressor.schedule = schedule;
-        let Some(content) = trained.and_then(DictionaryContent::new) else { return Ok(()) };
-        hit("dictionary-trained");
-        let dictionary = Dictionary::new(log.entry(0).key, Some(content));
-        self.dictionaries.list.push((dictionary, DictionaryUsage::default()));
-        compressor.misses = 0;
+        for PartDictionary { first_entry, bytes } in trained {
+            let Some(content) = DictionaryContent::new(bytes) else { continue };
+            hit("dictionary-trained");
+            let dictionary = Dictionary::new(log.entry(first_entry).key, Some(content));
+            self.dictionaries.list.push((dictionary, DictionaryUsage::default()));
+        }
+        assert!(self.dictionaries.len() <= DICTIONARIES_MAX, "the list of dictionaries fits one page");
         Ok(())
     }
 
-    /// Returns the frame to store for a new value, or `None` if the value stays plain.
+    /// Returns the dictionaries for `log` that do clearly better than `present`: none, one, or one for each kind.
+    fn train(
+        &self,
+        log: &AppendLog,
+        options: &Options,
+        mut present: Option<&mut Encoder>,
+    ) -> Vec<PartDictionary> {
+        let single = Sample::take(log, &self.base, options).train(present.as_deref_mut());
+        let mut encoder = single.as_deref().and_then(Encoder::new);
+        let free = DICTIONARIES_MAX - self.dictionaries.len();
+        let parts = train_parts(log, options, encoder.as_mut().or(present), free - free / SPARED_PART);
+        parts.unwrap_or_else(|| Vec::from_iter(single.map(|bytes| PartDictionary { first_entry: 0, bytes })))
+    }
+
+    /// Returns the frame to store for the value of a new key, or `None` if the value stays plain. The keys ascend.
     pub(crate) fn encode(
         &mut self,
         compressor: &mut Compressor,
         options: &Options,
+        key: &AppendKey,
         value: &[u8],
     ) -> Option<Vec<u8>> {
-        let is_wanted = self.encodes && value.len() >= options.compress_bytes_min && self.may_save_more(0);
-        let frame = if is_wanted { self.try_encode(compressor, value) } else { None };
+        if let Some((next, _)) = self.dictionaries.list.get(self.upcoming)
+            && next.first_key <= *key
+        {
+            compressor.encoder_of(next, &self.base).expect("its trial has used it, and it is in memory");
+            compressor.misses = 0;
+            self.serving = Some(self.upcoming);
+            self.upcoming += 1;
+        }
+        let is_wanted = value.len() >= options.compress_bytes_min && self.may_save_more(0);
+        let frame = match self.serving {
+            Some(serving) if is_wanted => self.try_encode(compressor, serving, value),
+            _ => None,
+        };
         self.stored_bytes += frame.as_ref().map_or(value.len(), Vec::len) as u64;
         frame
     }
@@ -167,17 +204,17 @@ impl CompressionBuild {
             <= self.stored_bytes.saturating_mul(SAVED_TIMES_MAX)
     }
 
-    fn try_encode(&mut self, compressor: &mut Compressor, value: &[u8]) -> Option<Vec<u8>> {
+    fn try_encode(&mut self, compressor: &mut Compressor, serving: usize, value: &[u8]) -> Option<Vec<u8>> {
         let is_tried = compressor.misses < MISSES_MAX || compressor.misses.is_multiple_of(SKIPPED_MAX);
         compressor.misses = compressor.misses.wrapping_add(1);
         if !is_tried {
             return None;
         }
         self.values_tried += 1;
-        let (_, encoder) = compressor.encoder.as_mut().expect("`begin` has made the encoder");
+        let (_, encoder) = compressor.encoder.as_mut().expect("the serving dictionary has its encoder");
         let frame = encoder.encode(value)?;
         compressor.misses = 0;
-        let (_, usage) = self.dictionaries.list.last_mut().expect("the encoder is that of the newest");
+        let (_, usage) = &mut self.dictionaries.list[serving];
         usage.values += 1;
         usage.saved_bytes += (value.len() - frame.len()) as u64;
         Some(frame.to_vec())

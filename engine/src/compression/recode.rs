@@ -15,13 +15,15 @@ use super::train::{Sample, spread_values};
 use super::{CompressionBuild, SAVED_TIMES_MAX, TreeChanges};
 use crate::checkpoint::Checkpoint;
 use crate::dictionaries::codec::Encoder;
-use crate::dictionaries::{COPIES, DICTIONARIES_MAX, Dictionary, DictionaryContent, DictionaryUsage};
+use crate::dictionaries::{
+    DICTIONARIES_MAX, Dictionary, DictionaryContent, DictionaryUsage, stored_dictionary_bytes,
+};
 use crate::error::Result;
 use crate::options::Options;
 use crate::schema::{AppendKey, COMPRESSED_TREE};
 use crate::tree;
 
-/// To save space, a recoding must shrink the values to this share of their stored size, in percent.
+/// To save space, a recoding must shrink the values and their dictionaries to this share of their stored size, in percent.
 const KEPT_PERCENT_MAX: u64 = 90;
 /// The number of values by which that is estimated.
 const ESTIMATE_VALUES: u64 = 256;
@@ -61,15 +63,21 @@ impl Recoding {
         let dictionaries = base.dictionaries()?;
         let is_required = goal == RecodingGoal::FreshDictionary && dictionaries.len() > 0;
         let stored_bytes = base.roots[COMPRESSED_TREE].bytes;
-        let is_at_bound = dictionaries.saved_bytes() > stored_bytes.saturating_mul(SAVED_TIMES_MAX - 1);
-        let may_shrink = is_enabled && !is_at_bound && stored_bytes >= options.dictionary_sample_bytes;
+        let dictionary_bytes = base.dictionary_source().tree.map_or(0, |(_, root)| root.bytes);
+        let is_worthwhile = |bytes: u64| bytes * 100 < (stored_bytes + dictionary_bytes) * KEPT_PERCENT_MAX;
+        // No dictionary may shrink the values below this size.
+        let floor_bytes = stored_bytes.saturating_add(dictionaries.saved_bytes()) / (SAVED_TIMES_MAX + 1);
+        let may_shrink =
+            is_enabled && is_worthwhile(floor_bytes) && stored_bytes >= options.dictionary_sample_bytes;
         if !is_required && !may_shrink {
             return Ok(None);
         }
         let ranks = 0..base.roots[COMPRESSED_TREE].entries;
         let saves_space = |dictionary: &[u8]| -> Result<bool> {
             let sizes = estimate(base, ranks.clone(), options, dictionary)?;
-            Ok(sizes.recoded * 100 < sizes.stored * KEPT_PERCENT_MAX)
+            let recoded_bytes =
+                u128::from(stored_bytes) * u128::from(sizes.recoded) / u128::from(sizes.stored.max(1));
+            Ok(is_worthwhile(floor_bytes.max(recoded_bytes as u64) + stored_dictionary_bytes(dictionary)))
         };
         let sample = Sample::spread_over(base, ranks.clone(), options)?;
         // Values that are compressed must stay so, even if they are too few to earn a first dictionary.
@@ -138,7 +146,7 @@ impl CompressionBuild {
         }
         let own = Sample::spread_over(base, ranks.clone(), options)?.train_anyway();
         let with_present = estimate(base, ranks.clone(), options, &recoding.dictionary)?.recoded;
-        let with_own = estimate(base, ranks, options, &own)?.recoded + u64::from(COPIES) * own.len() as u64;
+        let with_own = estimate(base, ranks, options, &own)?.recoded + stored_dictionary_bytes(&own);
         if with_own < with_present {
             recoding.dictionary = own;
         }

@@ -11,6 +11,7 @@ use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
+use super::parts::PartDictionary;
 use crate::checkpoint::Checkpoint;
 use crate::dictionaries::codec::{Encoder, LEVEL};
 use crate::error::Result;
@@ -28,7 +29,7 @@ const INTERVAL_MAX: u64 = 512;
 /// Each interval is this many times as long as the one before it.
 const INTERVAL_GROWTH: u64 = 4;
 /// A sample has this much of a long value.
-const VALUE_BYTES_MAX: usize = 32 << 10;
+pub(super) const VALUE_BYTES_MAX: usize = 32 << 10;
 /// The search for older values ends after this many entries, because most may be too short.
 const OLDER_ENTRIES_MAX: usize = 1 << 16;
 /// One value in this many is kept out of the training, to judge its result.
@@ -36,7 +37,7 @@ const HELD_OUT_EVERY: usize = 8;
 /// A dictionary has this part of the sample's size, within the bounds below.
 const DICTIONARY_PART: usize = 32;
 const DICTIONARY_BYTES_MIN: usize = 1 << 10;
-const DICTIONARY_BYTES_MAX: usize = 110 << 10;
+pub(super) const DICTIONARY_BYTES_MAX: usize = 110 << 10;
 /// This much of a sample is compressed first. That finds random values at a hundredth of a training's cost.
 const PROBE_BYTES: usize = 256 << 10;
 /// The probe has this many pieces from all over the sample, whose first values may be unlike the others.
@@ -73,11 +74,11 @@ impl TrialSchedule {
         present: Option<&mut Encoder>,
     ) -> bool {
         let sample_bytes = options.dictionary_sample_bytes;
-        self.written_bytes += candidates(log, options).map(|value| value.len() as u64).sum::<u64>();
+        self.written_bytes += candidates(log, 0, options).map(|value| value.len() as u64).sum::<u64>();
         if self.written_bytes < sample_bytes {
             return false;
         }
-        let Some(percent) = stored_percent(log, options, present) else { return false };
+        let Some(percent) = stored_percent(candidates(log, 0, options), present) else { return false };
         let margin = percent / RATIO_CHANGE_PART + 1;
         let mut low = percent.saturating_sub(margin);
         let mut high = percent + margin;
@@ -97,18 +98,21 @@ impl TrialSchedule {
         true
     }
 
-    /// Expects later values to shrink as those of `log` do with their new dictionary.
-    pub(super) fn adopt(&mut self, dictionary: &[u8], log: &AppendLog, options: &Options) {
-        let percent = stored_percent(log, options, Encoder::new(dictionary).as_mut());
+    /// Expects later values to shrink as those of `log` do with the newest of their dictionaries.
+    pub(super) fn adopt(&mut self, newest: &PartDictionary, log: &AppendLog, options: &Options) {
+        let values = candidates(log, newest.first_entry, options);
+        let percent = stored_percent(values, Encoder::new(&newest.bytes).as_mut());
         self.known_percent = percent.map(|percent| 0..=percent + percent / RATIO_CHANGE_PART + 1);
     }
 }
 
-/// Estimates the stored share of the values of `log`. Returns `None` if none is long enough for compression.
-fn stored_percent(log: &AppendLog, options: &Options, encoder: Option<&mut Encoder>) -> Option<usize> {
-    let stride = candidates(log, options).count().div_ceil(RATIO_VALUES) | 1;
-    let values =
-        candidates(log, options).step_by(stride).map(|value| &value[..value.len().min(VALUE_BYTES_MAX)]);
+/// Estimates the stored share of `values`. Returns `None` if there are none.
+fn stored_percent<'v>(
+    values: impl Iterator<Item = &'v Bytes> + Clone,
+    encoder: Option<&mut Encoder>,
+) -> Option<usize> {
+    let stride = values.clone().count().div_ceil(RATIO_VALUES) | 1;
+    let values = values.step_by(stride).map(|value| &value[..value.len().min(VALUE_BYTES_MAX)]);
     let values = Vec::from_iter(values);
     let stored: usize = match encoder {
         Some(encoder) => {
@@ -145,10 +149,14 @@ fn spread_stride(entries: u64) -> u64 {
     (golden..entries).find(|stride| common_factor(*stride, entries) == 1).unwrap_or(1)
 }
 
-/// Returns the values of `log` that are long enough for compression.
-fn candidates<'l>(log: &'l AppendLog, options: &Options) -> impl Iterator<Item = &'l Bytes> {
+/// Returns the values of `log`, from the entry `first` on, that are long enough for compression.
+fn candidates<'l>(
+    log: &'l AppendLog,
+    first: usize,
+    options: &Options,
+) -> impl Iterator<Item = &'l Bytes> + Clone {
     let bytes_min = options.compress_bytes_min;
-    (0..log.len()).map(|at| &log.entry(at).value).filter(move |value| value.len() >= bytes_min)
+    (first..log.len()).map(|at| &log.entry(at).value).filter(move |value| value.len() >= bytes_min)
 }
 
 /// Values for a trial.
@@ -161,12 +169,22 @@ pub(super) struct Sample {
 impl Sample {
     /// Takes values evenly from all of `log`. If these are too few, adds the newest ones of `checkpoint`.
     pub(super) fn take(log: &AppendLog, checkpoint: &Checkpoint, options: &Options) -> Sample {
+        let mut sample = Sample::spread_evenly(candidates(log, 0, options), options);
+        // Damage to an old value must not stop the checkpoints. The sample ends there, and the scrub reports it.
+        sample.add_older(checkpoint, options, SAMPLE_MAX * options.dictionary_sample_bytes).ok();
+        sample
+    }
+
+    /// Takes values evenly from all of `values`.
+    pub(super) fn spread_evenly<'v>(
+        values: impl Iterator<Item = &'v Bytes> + Clone,
+        options: &Options,
+    ) -> Sample {
         let wanted = SAMPLE_MAX * options.dictionary_sample_bytes;
-        let offered: u64 =
-            candidates(log, options).map(|value| value.len().min(VALUE_BYTES_MAX) as u64).sum();
+        let offered: u64 = values.clone().map(|value| value.len().min(VALUE_BYTES_MAX) as u64).sum();
         let mut sample = Sample::default();
         let mut passed = 0;
-        for value in candidates(log, options) {
+        for value in values {
             // A value joins whenever the sample has fallen behind its share of the bytes that were passed.
             let is_behind =
                 u128::from(sample.bytes) * u128::from(offered) <= u128::from(passed) * u128::from(wanted);
@@ -175,8 +193,6 @@ impl Sample {
             }
             passed += value.len().min(VALUE_BYTES_MAX) as u64;
         }
-        // Damage to an old value must not stop the checkpoints. The sample ends there, and the scrub reports it.
-        sample.add_older(checkpoint, options, wanted).ok();
         sample
     }
 
@@ -227,9 +243,11 @@ impl Sample {
 
     /// Returns the values to train on, joined, and their lengths.
     fn training_values(&self) -> (Vec<u8>, Vec<usize>) {
-        let trained = || self.values.iter().enumerate().filter(|(at, _)| !is_held_out(*at));
-        let lengths = trained().map(|(_, value)| value.len()).collect();
-        (trained().map(|(_, value)| &value[..]).collect::<Vec<_>>().concat(), lengths)
+        let mut order = Vec::from_iter((0..self.values.len()).filter(|at| !is_held_out(*at)));
+        // zstd trains only on the first three quarters, which would leave out the newest kinds of values.
+        order.sort_unstable_by_key(|at| crate::random::mix(*at as u64));
+        let trained = Vec::from_iter(order.into_iter().map(|at| &self.values[at][..]));
+        (trained.concat(), trained.iter().map(|value| value.len()).collect())
     }
 
     /// Returns a new dictionary, however little it saves.
@@ -241,15 +259,26 @@ impl Sample {
 
     /// Returns a new dictionary, if one does clearly better than plain values and than `present`.
     pub(super) fn train(&self, present: Option<&mut Encoder>) -> Option<Vec<u8>> {
-        let (bytes, lengths) = self.training_values();
-        if !bytes.is_empty() && !has_compressible_piece(&bytes) {
+        if !has_compressible_piece(&self.values.concat()) {
             return None;
         }
+        let (bytes, lengths) = self.training_values();
         let dictionary = dictionary_for(&bytes, &lengths);
         let plain: usize = self.held_out().map(|value| value.len()).sum();
         let with_new = self.stored_bytes(&mut Encoder::new(&dictionary)?);
         let with_present = present.map_or(plain, |encoder| self.stored_bytes(encoder));
         (with_new * 100 < with_present * RENEWED_PERCENT_MAX).then_some(dictionary)
+    }
+
+    /// Estimates what `encoder` leaves of `plain_bytes` of values like these.
+    pub(super) fn estimate(&self, plain_bytes: u64, encoder: Option<&mut Encoder>) -> u64 {
+        let held_out_bytes: usize = self.held_out().map(|value| value.len()).sum();
+        match encoder {
+            Some(encoder) if held_out_bytes > 0 => {
+                plain_bytes.saturating_mul(self.stored_bytes(encoder) as u64) / held_out_bytes as u64
+            }
+            _ => plain_bytes,
+        }
     }
 
     fn held_out(&self) -> impl Iterator<Item = &Bytes> {

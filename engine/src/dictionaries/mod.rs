@@ -76,6 +76,15 @@ pub(crate) struct DictionaryContent {
     decoder: Decoder,
 }
 
+/// Returns the bytes that all copies of a dictionary take.
+pub(crate) fn stored_dictionary_bytes(dictionary: &[u8]) -> u64 {
+    u64::from(COPIES) * copy_bytes(dictionary) as u64
+}
+
+fn copy_bytes(dictionary: &[u8]) -> usize {
+    (size_of::<u32>() + dictionary.len()).max(VALUE_INLINE_MAX + 1)
+}
+
 impl DictionaryContent {
     pub(crate) fn new(bytes: Vec<u8>) -> Option<DictionaryContent> {
         let decoder = Decoder::new(&bytes)?;
@@ -86,7 +95,7 @@ impl DictionaryContent {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let len = u32::try_from(self.bytes.len()).expect("a dictionary is small");
         let mut value = [&len.to_le_bytes()[..], &self.bytes].concat();
-        value.resize(value.len().max(VALUE_INLINE_MAX + 1), 0);
+        value.resize(copy_bytes(&self.bytes), 0);
         value
     }
 

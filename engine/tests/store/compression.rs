@@ -85,8 +85,13 @@ impl World {
     }
 
     fn try_write(&mut self, kind: Kind, count: u64) -> Result<(), Error> {
+        self.try_write_kinds(&[kind], count)
+    }
+
+    /// Writes `count` values of each kind in turn, all in one checkpoint.
+    fn try_write_kinds(&mut self, kinds: &[Kind], count: u64) -> Result<(), Error> {
         let mut txn = self.db.begin()?;
-        for _ in 0..count {
+        for kind in kinds.iter().flat_map(|kind| std::iter::repeat_n(*kind, count as usize)) {
             self.last += 1;
             let value = value(kind, self.last);
             txn.append(&LOG, key(self.last, 0), Bytes::copy_from_slice(&value));

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The size of a store follows from its values and not from their history, and an erased value leaves no trace.
 
-use cairn_engine::internal::{DbExt as _, ErasureStep, PageErasure, RecodingGoal};
+use cairn_engine::internal::{DICTIONARIES_MAX, DbExt as _, ErasureStep, PageErasure, RecodingGoal};
 use cairn_engine::io::Progress;
 
 use super::*;
@@ -148,4 +148,38 @@ fn a_damaged_list_of_dictionaries_costs_no_value() {
         world = world.reopen(|_| ());
         world.assert_exact();
     }
+}
+
+#[test]
+fn many_kinds_of_values_take_the_same_space_in_one_checkpoint_as_in_many() {
+    let kinds = Vec::from_iter([Kind::Random].into_iter().chain((1..=12).map(Kind::Family)));
+    let mut stepwise = World::new();
+    kinds.iter().for_each(|kind| stepwise.write(*kind, 200));
+    let mut at_once = World::new();
+    at_once.try_write_kinds(&kinds, 200).expect("makes a checkpoint");
+    let sizes =
+        [&stepwise, &at_once].map(|world| world.stored_bytes() + world.db.view().root(&DICTIONARIES).bytes);
+    assert!(sizes[1] * 100 < sizes[0] * 115, "{sizes:?}");
+    at_once.purge(|index| index % 400 < 250);
+    at_once.reopen(|_| ()).assert_exact();
+}
+
+#[test]
+fn one_kind_of_value_gets_one_dictionary_and_forty_kinds_leave_places_for_later_ones() {
+    let mut world = World::new();
+    world.write(Kind::Family(0), 2_000);
+    assert_eq!(world.db.stats().dictionaries, 1);
+    world.try_write_kinds(&Vec::from_iter((1..=40).map(Kind::Family)), 500).expect("makes a checkpoint");
+    let dictionaries = world.db.stats().dictionaries;
+    assert!((10..DICTIONARIES_MAX as u64).contains(&dictionaries), "{dictionaries} dictionaries");
+    world.reopen(|_| ()).assert_exact();
+}
+
+#[test]
+fn the_dictionary_of_a_checkpoint_knows_its_last_kind_of_value_too() {
+    let mut world = World::new();
+    let kinds = [1, 1, 1, 1, 2].map(Kind::Family);
+    world.try_write_kinds(&kinds, 40).expect("makes a checkpoint");
+    let saved = world.db.stats().saved_bytes;
+    assert!(saved > 3 * world.stored_bytes(), "{saved} bytes are saved, {} are left", world.stored_bytes());
 }
