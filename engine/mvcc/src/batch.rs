@@ -353,7 +353,7 @@ impl<'s> Batch<'s> {
         let kv = KvRef { key, create, modified: at.main, version, value, lease };
         let StoredPair { record, key: stored_key, message } = StoredPair::pair(kv);
         let size = record.len() as u64;
-        let own_key = (record.len() > hist::SHORT_RECORD_BYTES).then_some(key);
+        let own_key = hist::repeats_key(key, &record).then_some(key);
         self.txn.append(&REV, at.to_key(), record);
 
         let prev = before.map(|cell| cell.newest);
@@ -404,10 +404,10 @@ impl<'s> Batch<'s> {
             };
             (stored, kv.create, kv.version, Some(life))
         };
-        let long = stored.record.len() > hist::SHORT_RECORD_BYTES;
+        let has_key = delete || hist::repeats_key(kv.key, &stored.record);
         self.txn.append(&REV, at.to_key(), stored.record);
         if at.main >= compact {
-            let key = (delete || long).then_some(kv.key);
+            let key = has_key.then_some(kv.key);
             let entry = hist::HistEntry { key, delete, prev, create, version };
             self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
         }

@@ -3,8 +3,8 @@
 //!
 //! Owns      the encoding: flags, previous revision, create revision, version, then the key up to the end. Also
 //!           decides which entries contain a key.
-//! Holds     1. an entry contains the whole event except the value. If the record of a put is short, the entry also
-//!              lacks the key. Reading it in the record costs hardly more;
+//! Holds     1. an entry contains the whole event except the value. If the record of a put is short, or consists
+//!              mostly of its key, the entry also lacks the key. Reading it in the record costs hardly more;
 //!           2. a deletion contains its key, because the purge removes its record before the entry;
 //!           3. a put that creates a key links to the tombstone before it, if that was still known at the time.
 //! Never     says whether that tombstone was known: two stores may differ in this, so no answer depends on it.
@@ -19,7 +19,12 @@ const KEY_IN_RECORD: u8 = 8;
 
 /// The largest record from which the key is read. A walk over the history then reads about as much as if the entries
 /// contained the keys, and a store of small pairs saves one copy of each key.
-pub(crate) const SHORT_RECORD_BYTES: usize = 256;
+const SHORT_RECORD_BYTES: usize = 256;
+
+/// Returns whether the entry of a put contains its key, which the record has too.
+pub(crate) fn repeats_key(key: &[u8], record: &[u8]) -> bool {
+    record.len() > SHORT_RECORD_BYTES.max(2 * key.len())
+}
 
 /// One change of one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -13,7 +13,8 @@ use super::{is_full_run, put_all};
 use crate::compression::{cairnctl, checkpoint, engine_json, object, run, text};
 
 const SPREAD_PERCENT_MAX: u64 = 15;
-const KINDS: [&str; 5] = ["objects", "encrypted", "encrypted first", "changing objects", "long keys"];
+const KINDS: [&str; 6] =
+    ["objects", "encrypted", "encrypted first", "changing objects", "long keys", "random keys"];
 
 fn pair(kind: &str, number: u64, count: u64) -> PutRequest {
     let key = format!("/registry/{number:07}");
@@ -25,6 +26,10 @@ fn pair(kind: &str, number: u64, count: u64) -> PutRequest {
         }
         "changing objects" if number > count / 2 => put(key, object(number).to_uppercase()),
         "long keys" => put(key + &object(number)[..700], "small"),
+        "random keys" => {
+            StdRng::seed_from_u64(number).fill_bytes(&mut random);
+            put(&random[..700], "small")
+        }
         _ => put(key, object(number)),
     }
 }
