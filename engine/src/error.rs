@@ -134,8 +134,15 @@ impl fmt::Display for Corruption {
         if let Some(found) = &self.found {
             write!(f, ", found {found}")?;
         }
-        f.write_str("; keep the file for inspection and restore this member from a peer or a backup")
+        f.write_str(DAMAGE_ADVICE)
     }
+}
+
+const DAMAGE_ADVICE: &str = "; keep the file for inspection and restore this member from a peer or a backup";
+
+/// Returns the text of an error without the general advice for damage, for a caller that knows a better next step.
+pub fn without_advice(error: &dyn fmt::Display) -> String {
+    error.to_string().replace(DAMAGE_ADVICE, "")
 }
 
 impl From<Corruption> for Error {

@@ -2,16 +2,20 @@
 //! Items that are shared between Cairn's crates. They are not offered to other programs, and may change in any release.
 //!
 //! Owns      the list of those items.
-//! Never     has code.
+//! Never     has a function.
 
 pub use crate::compression::recode::RecodingGoal;
 pub use crate::dictionaries::DICTIONARIES_MAX;
 pub use crate::erase::{DbExt, ErasureStep, PageErasure};
+pub use crate::error::without_advice;
 pub use crate::inspect::salvage::{StoreExt, TreePart};
 pub use crate::io::new_file::{
     CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename,
 };
 pub use crate::io::replace::{FileAccess, ReplaceOptions, TempName, replace_file};
-pub use crate::wal::inspect::harmless_log_damage;
+#[cfg(feature = "sim")]
+pub use crate::sim::vfs::make_unreadable;
+pub use crate::wal::end::{END_MARKER_FILE, LostEnd};
+pub use crate::wal::inspect::{harmless_log_damage, inspect_across_gaps};
 pub use crate::wal::join::{EntryPool, JoinError, LogSurvey};
 pub use crate::wal::upkeep::{WalExt, WalScrubStep};

@@ -288,6 +288,15 @@ impl VFile for StdFile {
         Ok(self.file.metadata()?.len())
     }
 
+    fn identity(&self) -> io::Result<Option<u64>> {
+        use std::os::unix::fs::MetadataExt as _;
+        let metadata = self.file.metadata()?;
+        // A file system reuses the numbers of inodes. The number of the device may change at a restart.
+        let born = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        let born_ns = born.map_or(0, |born| born.as_nanos() as u64);
+        Ok(Some(crate::random::mix(metadata.ino()) ^ born_ns))
+    }
+
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
         let reserved = unless_refused(Fallback::Fallocate, "fallocate", self.reserve_space(offset, bytes))?;
         let end = offset + bytes;

@@ -97,6 +97,11 @@ pub trait VFile: Send + Sync + fmt::Debug {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Returns the length in bytes. The engine never relies on it alone; the file formats say why.
     fn size(&self) -> io::Result<u64>;
+    /// Returns a number that a rename and a restart of the machine keep, and that a copy of the file does not have.
+    /// Returns `None` if the file has no such number. A type that wraps another file should forward this call.
+    fn identity(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
     /// Reserves space for the range, and grows the file if needed. New bytes read as zeros. If the file system can
     /// promise it, a full disk fails this call and not a later write. If it cannot reserve space, the file only
     /// grows.

@@ -48,7 +48,7 @@ mod disk;
 mod explorer;
 mod fault;
 mod interleaved;
-mod vfs;
+pub(crate) mod vfs;
 
 pub use self::explorer::{Explorer, ImageFailure, SearchLimits, SearchReport};
 pub use self::fault::Fault;

@@ -69,6 +69,8 @@ struct VfsState {
     fired: bool,
     sync_failed: bool,
     punch_refused: bool,
+    /// Each read that includes one of these bytes fails, until a write replaces it.
+    unreadable: Vec<(Ino, u64)>,
     blocks: BlockUsage,
     /// Calls made, for each fault in `Fault::ALL`.
     matching: [u64; Fault::ALL.len()],
@@ -297,6 +299,13 @@ impl SimVfs {
     }
 }
 
+/// Makes one byte of a file that exists fail with EIO, as a bad sector does, until it is written again.
+pub fn make_unreadable(disk: &SimVfs, path: &Path, offset: u64) {
+    let mut state = disk.state();
+    let ino = *state.cache.names.get(path).expect("the file exists");
+    state.unreadable.push((ino, offset));
+}
+
 impl VfsState {
     fn point(&self) -> CrashPoint {
         CrashPoint {
@@ -522,6 +531,10 @@ impl VFile for SimFile {
         state.counters.reads += 1;
         state.counters.read_bytes += bytes.len() as u64;
         state.enter_or_fail(CallKind::Read)?;
+        let range = offset..offset.saturating_add(bytes.len() as u64);
+        if state.unreadable.iter().any(|(ino, at)| *ino == self.ino && range.contains(at)) {
+            return Err(eio());
+        }
         if state.cache.files[&self.ino].read(bytes, offset) {
             Ok(())
         } else {
@@ -541,6 +554,8 @@ impl VFile for SimFile {
         match state.enter(CallKind::Write) {
             None => {
                 state.blocks.take(self.ino, offset, bytes.len() as u64)?;
+                let range = offset..offset + bytes.len() as u64;
+                state.unreadable.retain(|(ino, at)| *ino != self.ino || !range.contains(at));
                 state.change(DiskChange::Write { ino: self.ino, offset, bytes });
                 Ok(())
             }
@@ -572,6 +587,10 @@ impl VFile for SimFile {
 
     fn size(&self) -> io::Result<u64> {
         Ok(self.disk.state().cache.files[&self.ino].len())
+    }
+
+    fn identity(&self) -> io::Result<Option<u64>> {
+        Ok(Some(self.ino))
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {

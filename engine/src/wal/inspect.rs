@@ -19,6 +19,8 @@ use super::Wal;
 use super::batch::{
     self, BATCH_HEADER_BYTES, Entry, HardState, LogBase, RawRecord, RecordIter, SegmentCarry,
 };
+use super::end::{EndMarker, LostEnd, lost_end};
+use super::load::read_segment;
 use super::recover::{
     self, EntryVisitor, Evidence, ReadExtent, ReadScope, RecoveredLog, RunSegment, TailState, newest_run,
 };
@@ -101,6 +103,17 @@ pub(super) struct SegmentReader<'v> {
     names: Vec<PathBuf>,
     handles: Vec<Option<(Arc<dyn VFile>, u64)>>,
     others: Vec<(PathBuf, u64)>,
+    marker: Option<EndMarker>,
+}
+
+/// Reads a log that a member would refuse because it lacks entries. Its batches continue after each gap.
+///
+/// # Errors
+/// [`Error::Corrupt`] if the damage hides where the batches continue.
+pub fn inspect_across_gaps(vfs: &dyn Vfs, dir: &Path) -> Result<LogInspector> {
+    let mut reader = SegmentReader::start(vfs, dir)?;
+    let (member_id, found) = reader.survey(dir, None)?;
+    reader.into_inspector(member_id, found)
 }
 
 impl LogInspector {
@@ -242,13 +255,20 @@ impl LogInspector {
 
 impl<'v> SegmentReader<'v> {
     pub(super) fn start(vfs: &'v dyn Vfs, dir: &Path) -> Result<SegmentReader<'v>> {
-        let listed = vfs.list(dir).map_err(|e| Error::io("list", dir, None, e))?;
+        let list = || vfs.list(dir).map_err(|e| Error::io("list", dir, None, e));
+        let mut listed = list()?;
+        let marker = EndMarker::read(vfs, &listed);
+        if marker.is_some() {
+            // A running member may have begun a segment, and marked a batch in it, since the first listing.
+            listed = list()?;
+        }
         let (names, strangers): (Vec<_>, Vec<_>) =
             listed.into_iter().partition(|path| seq_of(path).is_some());
         if names.is_empty() {
             return Err(Corruption::new(dir, "there is no log segment").into());
         }
-        let mut reading = SegmentReader { vfs, handles: vec![None; names.len()], names, others: Vec::new() };
+        let handles = vec![None; names.len()];
+        let mut reading = SegmentReader { vfs, handles, names, others: Vec::new(), marker };
         for spare in strangers.into_iter().filter(|path| is_spare(path)) {
             let (_, bytes) = reading.open(&spare)?;
             reading.others.push((spare, bytes));
@@ -276,7 +296,7 @@ impl<'v> SegmentReader<'v> {
 
     /// Returns the owner of the log, and what [`recover::survey`] finds.
     pub(super) fn survey(
-        mut self,
+        &mut self,
         dir: &Path,
         visitor: Option<EntryVisitor<'_>>,
     ) -> Result<(u64, RecoveredLog)> {
@@ -296,6 +316,18 @@ impl<'v> SegmentReader<'v> {
                 *bytes = self.load(at, want)?;
                 Ok(())
             })?;
+        if let Some(refusal) = self.lost_end(member_id, &found).as_ref().and_then(LostEnd::refusal) {
+            return Err(refusal);
+        }
+        self.into_inspector(member_id, found)
+    }
+
+    pub(super) fn lost_end(&self, member_id: u64, found: &RecoveredLog) -> Option<LostEnd> {
+        lost_end(self.marker, member_id, found, &self.names)
+    }
+
+    fn into_inspector(mut self, member_id: u64, found: RecoveredLog) -> Result<LogInspector> {
+        let names = std::mem::take(&mut self.names);
         for leftover in &found.leftovers {
             let (_, bytes) = self.open(&names[*leftover])?;
             self.others.push((names[*leftover].clone(), bytes));
@@ -337,8 +369,8 @@ fn may_pass(error: &Error) -> bool {
 }
 
 fn read(path: &Path, file: &dyn VFile, bytes: u64) -> Result<Vec<u8>> {
-    let mut out = vec![0; usize::try_from(bytes).expect("a segment fits the address space")];
-    file.read_at(&mut out, 0).map_err(|e| Error::io("read", path, Some(0), e))?;
+    let mut out = Vec::new();
+    read_segment(path, file, bytes, &mut out)?;
     Ok(out)
 }
 

@@ -8,9 +8,11 @@
 //! Never     changes a file, or proves that the logs are of one cluster.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use super::batch::{Entry, LogBase, SegmentCarry};
+use super::end::LostEnd;
 use super::inspect::SegmentReader;
 use super::part::LogPart;
 use super::recover::EntryVisitor;
@@ -29,6 +31,8 @@ pub struct LogSurvey {
     pub terms: Vec<(u64, u64)>,
     /// The damage that has taken the entries before `first_index`.
     pub gap: Option<Corruption>,
+    /// The log was longer than `end`, so it proves neither its vote nor all that it has acknowledged.
+    pub lost_end: Option<LostEnd>,
 }
 
 impl LogSurvey {
@@ -40,10 +44,26 @@ impl LogSurvey {
         LogSurvey::read_with(vfs, dir, None)
     }
 
+    /// Does the same for a member that wants to continue with this log.
+    ///
+    /// # Errors
+    /// Also if the log has lost its end.
+    pub fn read_own(vfs: &dyn Vfs, dir: &Path) -> Result<LogSurvey> {
+        let survey = LogSurvey::read(vfs, dir)?;
+        survey.lost_end.as_ref().and_then(LostEnd::refusal).map_or(Ok(survey), Err)
+    }
+
     fn read_with(vfs: &dyn Vfs, dir: &Path, visitor: Option<EntryVisitor<'_>>) -> Result<LogSurvey> {
-        let (member_id, found) = SegmentReader::start(vfs, dir)?.survey(dir, visitor)?;
-        let terms = found.index.terms();
-        Ok(LogSurvey { member_id, end: found.carry, first_index: found.index.first(), terms, gap: found.gap })
+        let mut reader = SegmentReader::start(vfs, dir)?;
+        let (member_id, found) = reader.survey(dir, visitor)?;
+        Ok(LogSurvey {
+            member_id,
+            end: found.carry,
+            first_index: found.index.first(),
+            terms: found.index.terms(),
+            lost_end: reader.lost_end(member_id, &found),
+            gap: found.gap,
+        })
     }
 }
 
@@ -88,6 +108,25 @@ impl EntryPool {
             }
         };
         LogSurvey::read_with(vfs, dir, Some(&mut keep))
+    }
+
+    /// Returns the readable entries after `index`, in order. Some may have been replaced, or never committed.
+    pub fn entries_after(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.range((index + 1, 0)..).map(|(_, (entry, _))| entry)
+    }
+
+    /// Returns the runs of indexes between `after` and `before` of which no log has any entry.
+    pub fn missing_runs(&self, after: u64, before: u64) -> Vec<RangeInclusive<u64>> {
+        let present = self.entries_after(after).map(|entry| entry.index).take_while(|index| *index < before);
+        let mut runs = Vec::new();
+        let mut next = after + 1;
+        for index in present.chain([before]) {
+            if index > next {
+                runs.push(next..=index - 1);
+            }
+            next = index + 1;
+        }
+        runs
     }
 
     /// Returns the entries that `log` had after the checkpoint `base`, which may be another member's.

@@ -13,6 +13,7 @@
 
 mod batch;
 mod cache;
+pub(crate) mod end;
 mod files;
 #[cfg(feature = "sim")]
 pub mod fuzz;
@@ -20,6 +21,7 @@ mod gap;
 mod index;
 pub(crate) mod inspect;
 pub(crate) mod join;
+mod load;
 mod parity;
 mod part;
 mod reader;
@@ -37,6 +39,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::cache::EntryCache;
+use self::end::{END_MARKER_FILE, EndMarker, LostEnd, lost_end};
 use self::files::{LogFiles, SegmentFile};
 use self::index::{BatchMap, LogOutline};
 use self::recover::{ReadExtent, RunSegment};
@@ -176,6 +179,7 @@ pub struct Wal {
     shared: Mutex<WalShared>,
     passed_over: Vec<Error>,
     repaired: Vec<Corruption>,
+    lost_end: Option<LostEnd>,
 }
 
 #[derive(Debug)]
@@ -251,8 +255,14 @@ impl Wal {
         }
         vfs.create_dir(dir).map_err(|e| Error::io("create", dir, None, e))?;
         let files = LogFiles::new(vfs, dir);
-        for stale in files.list()?.into_iter().filter(|path| segment::is_spare(path)) {
-            files.remove(&stale)?;
+        for stale in files.list()? {
+            if segment::is_spare(&stale) {
+                files.remove(&stale)?;
+            } else if stale.ends_with(END_MARKER_FILE) {
+                // The marker of an earlier log would refuse this one, so it is durably gone first.
+                files.remove(&stale)?;
+                files.sync_dir()?;
+            }
         }
         let index = LogOutline::new(base);
         let mut shared = WalShared::new(&options, index.clone());
@@ -294,6 +304,10 @@ impl Wal {
         };
         let retained = options.entries_kept;
         let found = recover::recover(&names, options.member_id, Some(&evidence), retained, load)?;
+        let lost_end = lost_end(EndMarker::read(&*options.vfs, &others), options.member_id, &found, &names);
+        if let Some(refusal) = lost_end.as_ref().and_then(LostEnd::refusal) {
+            return Err(refusal);
+        }
 
         assert_eq!(found.index.base.install, evidence.install, "a recovered log belongs to its tree file");
         // The new segment follows the rebuilt blocks, so they are durable first.
@@ -332,7 +346,7 @@ impl Wal {
         }
         let replay = replay(&found.index, &evidence, found.tail);
         let wal = Wal::new(options, files, writer, shared, found.damaged);
-        Ok((Wal { repaired: found.repaired, ..wal }, replay))
+        Ok((Wal { repaired: found.repaired, lost_end, ..wal }, replay))
     }
 
     fn new(
@@ -349,6 +363,7 @@ impl Wal {
             shared: Mutex::new(shared),
             passed_over,
             repaired: Vec::new(),
+            lost_end: None,
         }
     }
 
@@ -614,8 +629,7 @@ fn read(path: &Path, file: &dyn VFile, want: ReadExtent, bytes: &mut Vec<u8>) ->
         ReadExtent::Head => size.min(segment::HEAD_BYTES),
         ReadExtent::Whole => size,
     };
-    bytes.resize(usize::try_from(size).expect("a segment fits the address space"), 0);
-    file.read_at(bytes, 0).map_err(|e| Error::io("read", path, Some(0), e))
+    load::read_segment(path, file, size, bytes)
 }
 
 /// Cuts the recovered segment at the end of its last batch. This frees the space allocated beyond.

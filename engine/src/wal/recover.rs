@@ -4,7 +4,7 @@
 //! Owns      the rule that tells a torn tail from lost data, and all checks at open.
 //! Holds     1. an unreadable block counts as the end of the log only if nothing proves that its content was durable.
 //!              Such a proof is a later batch that says so, the next segment, the tree file's applied index, or the
-//!              commit index;
+//!              commit index. The caller adds the end marker (`end.rs`);
 //!           2. the contiguous run of segments that ends at the newest one is the log; older ones are leftovers of a
 //!              release;
 //!           3. if the tree file has all entries of a segment, only its first two blocks are read. So the work

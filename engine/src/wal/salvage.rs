@@ -12,7 +12,9 @@
 use std::path::{Path, PathBuf};
 
 use super::batch::{self, HardState, LogBase};
+use super::end::EndMarker;
 use super::inspect::{LogRecord, batch_at};
+use super::load::read_segment;
 use super::part::LogPart;
 use super::repair::repair_segment;
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
@@ -51,6 +53,7 @@ struct BatchSearch {
 /// [`Error::Format`] for the log of a newer build; a directory or file that cannot be read at all.
 pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
     let listed = vfs.list(dir).map_err(|e| Error::io("list", dir, None, e))?;
+    let marker = EndMarker::read(vfs, &listed);
     let mut segments: Vec<(u64, PathBuf)> =
         listed.into_iter().filter_map(|path| Some((seq_of(&path)?, path))).collect();
     segments.sort_unstable();
@@ -71,10 +74,16 @@ pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
         before = Some(*seq);
         let file = vfs.open(path, OpenHow::Read).map_err(|e| Error::io("open", path, None, e))?;
         let size = file.size().map_err(|e| Error::io("measure", path, None, e))?;
-        let mut bytes = vec![0; usize::try_from(size).expect("a segment fits the address space")];
-        file.read_at(&mut bytes, 0).map_err(|e| Error::io("read", path, Some(0), e))?;
+        let mut bytes = Vec::new();
+        read_segment(path, &*file, size, &mut bytes)?;
         repair_segment(&mut bytes, None);
         search.segment(path, &bytes, Some(*seq) == newest)?;
+    }
+    if let (Some(marker), Some((last_no, _)), Some((_, newest))) = (marker, search.chain, segments.last())
+        && let Some(loss) = marker.loss(search.salvage.part.member_id, last_no, newest)
+    {
+        search.gap(loss.damage);
+        search.salvage.known_index = search.salvage.known_index.max(loss.last_index);
     }
     let BatchSearch { mut salvage, install, fresh, beyond, .. } = search;
     let gap_closed = salvage.damage.is_empty() || (!fresh && !beyond);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a member does for its open log in the background: the scrub, and the erasure of old segments.
+//! What a member does for its open log besides writing it: the end marker, the scrub, and the erasure of old segments.
 //!
 //! Owns      one step of the scrub, and the change to a segment without any earlier content.
 //! Holds     a repair writes only the bytes that a block had before its damage, and syncs them.
@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use super::end::LostEnd;
 use super::files::SegmentFile;
 use super::index::BatchLocation;
 use super::{Wal, batch};
@@ -28,6 +29,16 @@ pub struct WalScrubStep {
 pub trait WalExt {
     /// Returns the damaged blocks that the open has rebuilt.
     fn repaired_at_open(&self) -> &[Corruption];
+
+    /// Returns what the log lacks if it is a copy that ends before its original did.
+    fn lost_end_of_copy(&self) -> Option<&LostEnd>;
+
+    /// Records in a file of its own how far the log is durable, with one small write and no sync. An open then
+    /// refuses a log that damage has cut before this point.
+    ///
+    /// # Errors
+    /// A failure costs only that protection, and the call may be repeated.
+    fn mark_end(&self) -> Result<()>;
 
     /// Reads about `budget` of the entries from `index` on from the disk, and repairs their damaged blocks.
     ///
@@ -52,6 +63,14 @@ pub trait WalExt {
 impl WalExt for Wal {
     fn repaired_at_open(&self) -> &[Corruption] {
         &self.repaired
+    }
+
+    fn lost_end_of_copy(&self) -> Option<&LostEnd> {
+        self.lost_end.as_ref()
+    }
+
+    fn mark_end(&self) -> Result<()> {
+        self.writer.lock().mark_end(&self.files, self.options.member_id)
     }
 
     fn scrub(&self, index: u64, budget: Budget) -> Result<WalScrubStep> {

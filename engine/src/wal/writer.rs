@@ -14,6 +14,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::batch::{self, BATCH_HEADER_BYTES, LogBase, Record, SegmentCarry};
+use super::end::{DurableEnd, EndMarkerWriter};
 use super::files::{LogFiles, SegmentFile, SpareFile};
 use super::index::{BatchLocation, BatchRange};
 use super::parity::{self, BatchStates};
@@ -71,6 +72,12 @@ pub(super) struct SegmentWriter {
     /// The newest append that is written, and the state of the log after it.
     written: BatchNo,
     end: SegmentCarry,
+    /// The newest batch with records that this process has written; 0 = none.
+    records_no: u64,
+    /// That batch at the last sync, and the last index after it.
+    synced_records_no: u64,
+    synced_index: u64,
+    marker: EndMarkerWriter,
     /// True while written records, or the name of a new segment, may or may not survive a crash.
     dirty: bool,
     /// True while any written byte is not synced, including a seal.
@@ -333,6 +340,10 @@ impl SegmentWriter {
             durable_no: last.0,
             written: BatchNo(0),
             end,
+            records_no: 0,
+            synced_records_no: 0,
+            synced_index: 0,
+            marker: EndMarkerWriter::default(),
             dirty: false,
             unsynced: false,
             sealed: true,
@@ -402,6 +413,9 @@ impl SegmentWriter {
                 self.durable_no,
                 self.chain,
             );
+            if pending.records > 0 {
+                self.records_no = self.last_no;
+            }
             self.pad(pending);
             locations.push(BatchLocation {
                 seq: self.segment.seq,
@@ -447,7 +461,15 @@ impl SegmentWriter {
         self.dirty = false;
         self.unsynced = false;
         self.durable_no = self.last_no;
+        self.synced_records_no = self.records_no;
+        self.synced_index = self.end.last_index;
         Ok(())
+    }
+
+    /// Makes the end marker name the newest durable batch with records.
+    pub(super) fn mark_end(&mut self, files: &LogFiles, member_id: u64) -> Result<()> {
+        let end = DurableEnd { member_id, batch_no: self.synced_records_no, last_index: self.synced_index };
+        self.marker.write(files, end)
     }
 
     /// Writes an empty batch, whose header says what is durable.

@@ -3,10 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_engine::internal::{EntryPool, JoinError, LogSurvey, WalExt as _, harmless_log_damage};
+use cairn_engine::internal::{
+    END_MARKER_FILE, EntryPool, JoinError, LogSurvey, WalExt as _, harmless_log_damage, make_unreadable,
+};
 use cairn_engine::io::{Budget, Vfs as _};
 use cairn_engine::sim::SimVfs;
-use cairn_engine::wal::{Entry, Evidence, HardState, LogInspector, LogRecord, Record, Wal, WalOptions};
+use cairn_engine::wal::{
+    Entry, Evidence, HardState, LogInspector, LogRecord, Record, Wal, WalOptions, salvage,
+};
 use cairn_engine::{Error, Result};
 
 use crate::wal::script::{BASE, DIR, INSTALL, data, entry, options};
@@ -115,6 +119,89 @@ fn a_lost_batch_costs_nothing_if_the_checkpoint_has_it_and_otherwise_the_log_doe
 }
 
 #[test]
+fn a_log_whose_end_is_wiped_at_any_block_opens_whole_or_not_at_all() {
+    let (sound, wal) = sample();
+    wal.append(vec![entry(9, 9, 10)]).and_then(|_| wal.sync()).expect("syncs");
+    wal.mark_end().expect("the disk works");
+    let (path, last_batch, _) = place_of(&sound, 9, 9);
+    let bytes = sound.contents(&path).expect("reads");
+    for wiped_from in (2 * BLOCK..=bytes.len() as u64).step_by(BLOCK as usize) {
+        let disk = sound.restarted();
+        let mut wiped = bytes.clone();
+        wiped[wiped_from as usize..].fill(0);
+        disk.plant(&path, &wiped);
+        let is_whole = wiped_from > last_batch;
+        assert_eq!(LogSurvey::read_own(&disk, Path::new(DIR)).is_ok(), is_whole, "from {wiped_from}");
+        let salvaged = salvage(&disk, Path::new(DIR), BASE).expect("reads");
+        assert_eq!((salvaged.complete, salvaged.known_index), (is_whole, 9), "from {wiped_from}");
+        match open(&disk, 0) {
+            Ok(opened) => assert!(entries(&opened) == entries(&wal), "from {wiped_from}"),
+            Err(error) => assert!(!is_whole && error.to_string().contains("entries up to 9"), "{error}"),
+        }
+    }
+}
+
+#[test]
+fn a_copy_whose_marker_was_read_after_its_segments_opens_and_knows_what_it_lacks() {
+    let (original, wal) = sample();
+    let copy = original.restarted();
+    wal.append(vec![entry(9, 9, 10)]).and_then(|_| wal.sync()).expect("syncs");
+    wal.mark_end().expect("the disk works");
+    let marker = Path::new(DIR).join(END_MARKER_FILE);
+    // These take the inode numbers that the original has used meanwhile.
+    copy.plant(Path::new("/other"), &[]);
+    copy.plant(Path::new("/another"), &[]);
+    copy.plant(&marker, &original.contents(&marker).expect("reads"));
+    assert_eq!(inspect(&copy).last_index, 8);
+    let opened = open(&copy, 0).expect("a copy opens");
+    assert_eq!(opened.lost_end_of_copy().map(|lost| lost.last_index), Some(9));
+}
+
+#[test]
+fn a_log_without_its_newest_segment_does_not_open() {
+    let (disk, wal) = sample();
+    wal.mark_end().expect("the disk works");
+    disk.remove(&wal.segment_path()).expect("removes");
+    assert!(open(&disk.restarted(), 0).is_err_and(|error| error.to_string().contains("has lost its end")));
+}
+
+#[test]
+fn a_damaged_end_marker_or_that_of_an_earlier_log_refuses_nothing() {
+    let (sound, wal) = sample();
+    wal.mark_end().expect("the disk works");
+    let marker = Path::new(DIR).join(END_MARKER_FILE);
+    for byte in 0..sound.contents(&marker).expect("reads").len() as u64 {
+        let disk = sound.restarted();
+        disk.flip(&marker, byte, 64);
+        assert!(entries(&open(&disk, 0).expect("opens")) == entries(&wal), "byte {byte}");
+    }
+    let disk = SimVfs::new();
+    disk.create_dir(Path::new(DIR)).expect("makes it");
+    disk.plant(&marker, &sound.contents(&marker).expect("reads"));
+    drop(Wal::create(Path::new(DIR), with_parity(&disk, 2), BASE).expect("a new log"));
+    assert_eq!(open(&disk.after_power_loss(), 0).expect("opens").last_index(), 0);
+}
+
+#[test]
+fn one_block_that_the_disk_cannot_read_costs_nothing_and_two_cut_nothing() {
+    let (sound, wal) = sample();
+    for segment in inspect(&sound).segments {
+        for block in (0..segment.file_bytes).step_by(BLOCK as usize) {
+            let disk = sound.after_power_loss();
+            make_unreadable(&disk, &segment.path, block);
+            let opened = open(&disk, 0).unwrap_or_else(|error| panic!("block {block}: {error}"));
+            assert!(entries(&opened) == entries(&wal), "block {block} of segment {}", segment.seq);
+            assert_eq!(opened.state().1, LAST_VOTE);
+        }
+    }
+    let disk = sound.after_power_loss();
+    let (path, batch, parity) = place_of(&disk, 8, 1);
+    make_unreadable(&disk, &path, batch);
+    make_unreadable(&disk, &path, parity);
+    assert!(matches!(open(&disk, 8), Err(Error::Io(_))));
+}
+
+#[test]
 fn a_joined_log_never_has_an_entry_that_the_lost_batch_had_replaced() {
     let (own, _) = log_of([entry(1, 1, 9), entry(2, 1, 9), entry(2, 2, 9), entry(3, 2, 9)]);
     let (peer, _) = log_of([entry(1, 1, 9), entry(2, 2, 9)]);
@@ -123,6 +210,7 @@ fn a_joined_log_never_has_an_entry_that_the_lost_batch_had_replaced() {
     let mut pool = EntryPool::after(0);
     let log = pool.add(&own, Path::new(DIR)).expect("it proves its end");
     assert_eq!(pool.complete(&log, BASE), Err(JoinError::Missing { index: 2, term: 2 }));
+    assert_eq!(pool.missing_runs(0, 7), [4..=6]);
     pool.add(&peer, Path::new(DIR)).expect("it proves its end");
     let joined = pool.complete(&log, BASE).expect("each entry has a copy").entries;
     assert_eq!(Vec::from_iter(joined.iter().map(|entry| entry.term)), [1, 2, 2]);
@@ -163,4 +251,13 @@ fn after_an_erasure_no_file_has_an_earlier_entry_even_if_segments_were_recycled(
     wal.release(20).expect("releases");
     assert!(wal.is_erased().expect("syncs"));
     assert!(!has_entry(&disk.after_power_loss()));
+}
+
+#[test]
+fn logs_with_different_entries_of_one_index_and_term_are_a_conflict() {
+    let mut pool = EntryPool::after(0);
+    for (bytes, has_conflict) in [(9, false), (9, false), (10, true)] {
+        pool.add(&log_of([entry(1, 1, bytes)]).0, Path::new(DIR)).expect("it is sound");
+        assert_eq!(pool.has_conflict(), has_conflict);
+    }
 }

@@ -107,7 +107,7 @@ impl KnownLog {
     /// # Errors
     /// If damage hides the end of the log: this member then cannot know what it promised.
     pub fn read(vfs: &dyn Vfs, wal_dir: &Path) -> Result<KnownLog> {
-        let LogSurvey { member_id, end, first_index, terms, .. } = LogSurvey::read(vfs, wal_dir)?;
+        let LogSurvey { member_id, end, first_index, terms, .. } = LogSurvey::read_own(vfs, wal_dir)?;
         Ok(KnownLog {
             member_id,
             install: end.base.install,

@@ -19,6 +19,7 @@ use cairn_core::watch::{
     CatchUpPlan, CatchUpResult, CatchUpStep, HistoryError, Hub, HubOptions, ReaderHistory,
 };
 use cairn_core::{Command, EntryId, LogIndex, RpcError, Term};
+use cairn_engine::internal::WalExt as _;
 use cairn_engine::{
     Db, Error, Scrub,
     io::{Budget, Progress},
@@ -109,6 +110,8 @@ pub struct Node {
     freezing: bool,
     /// The newest batch that the log's stage knows to be durable.
     synced: u64,
+    /// The log has parity, and so gets an end marker as the daemon's does.
+    marks_end: bool,
     /// A planted mistake that the checks must find.
     sabotage: Option<HostMutant>,
 }
@@ -163,6 +166,7 @@ impl Node {
         boots: u64,
         sabotage: Option<HostMutant>,
     ) -> Result<Node, BootError> {
+        let marks_end = config.wal_options.parity;
         let BootedMember { member_id, db, wal, state, lessor, replica, .. } = boot(config)?;
         let reader = state.reader();
         let revision = reader.revision().map_err(|e| BootError::State(e.into()))?;
@@ -173,6 +177,7 @@ impl Node {
         }
         Ok(Node {
             id: member_id.0,
+            marks_end,
             db,
             wal,
             hub,
@@ -362,6 +367,10 @@ impl Node {
         }
         match self.wal.sync() {
             Ok(point) => {
+                if self.marks_end {
+                    // As in the daemon, a failure costs only the marker.
+                    self.wal.mark_end().ok();
+                }
                 self.db.log_durable(point.last_index);
                 self.durable = self.durable.max(Some(point.batch_no.0));
                 let has_synced_more = self.synced < point.batch_no.0;

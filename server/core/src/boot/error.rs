@@ -11,7 +11,7 @@ use crate::{
     replica::{ReplicaStartError, log::LogError},
     state::FatalError,
 };
-use cairn_engine::Error as EngineError;
+use cairn_engine::{Error as EngineError, internal::without_advice};
 use std::path::PathBuf;
 
 /// Why a member cannot be made or opened. Its files are unchanged.
@@ -41,12 +41,16 @@ pub enum BootError {
     )]
     StoreBehind { dir: PathBuf, applied: u64, first: u64 },
     /// Entries after the checkpoint are lost. The term, the vote and the end of the log are proven.
-    #[error("{damage}; the store ends at entry {applied}, and the WAL can be read again from entry {first}")]
+    #[error(
+        "{}; the store ends at entry {applied}, and the WAL can be read again from entry {first}",
+        without_advice(damage)
+    )]
     LogGap { damage: EngineError, applied: u64, first: u64 },
     /// Durable batches are lost, and nothing proves what they had.
     #[error(
         "{0}; this member may have lost its vote too, so it cannot continue under its id: remove the member and \
-         add it again with an empty data directory; if it is the only member, restore it from a backup"
+         add it again with an empty data directory; if it is the only member, restore it from a backup, or run \
+         `engine surgery cut-wal`"
     )]
     LogDamaged(EngineError),
     #[error(

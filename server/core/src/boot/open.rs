@@ -179,7 +179,7 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
 /// Decides what is wrong when log and store do not fit. If the log is whole, no entry is lost, and the fault is in
 /// the store.
 fn classify_damage(config: &BootConfig, applied: u64, damage: EngineError) -> BootError {
-    match LogSurvey::read(&*config.options.vfs, &config.wal_dir) {
+    match LogSurvey::read_own(&*config.options.vfs, &config.wal_dir) {
         Ok(LogSurvey { first_index: first, gap, .. }) if applied + 1 < first => match gap {
             Some(gap) => BootError::LogGap { damage: gap.into(), applied, first },
             None => BootError::StoreBehind { dir: config.dir.clone(), applied, first },
@@ -193,9 +193,15 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<M
     let member_id = MemberId(wal_options.member_id);
     // The number of the first store in this directory. A store from a snapshot gets another number.
     let install = InstallId(member_id.0);
+    let store_missing =
+        || BootError::StoreMissing { dir: config.dir.clone(), wal_dir: config.wal_dir.clone() };
     let wal = if has_log {
         let evidence = Evidence { applied_index: 0, applied_term: 0, install };
-        Wal::open(&config.wal_dir, wal_options, evidence)?.0
+        match Wal::open(&config.wal_dir, wal_options, evidence) {
+            // The log is sound, and continues a store that had entries.
+            Err(error) if error.is_corrupt() && begins_late(config) => return Err(store_missing()),
+            opened => opened?.0,
+        }
     } else {
         Wal::create(&config.wal_dir, wal_options, LogBase { index: 0, term: 0, install })?
     };
@@ -207,7 +213,7 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<M
         StartMode::Join { .. } => (Vec::new(), Promise::default()),
     };
     if wal.last_index() > entries.len() as u64 {
-        return Err(BootError::StoreMissing { dir: config.dir.clone(), wal_dir: config.wal_dir.clone() });
+        return Err(store_missing());
     }
     if wal.last_index() == 0 && !entries.is_empty() {
         // With these entries the member would be missing from its own cluster, and wait for a leader for ever.
@@ -224,6 +230,11 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<M
     // The store comes last, because a store without a log cannot start (invariant 1).
     let db = Db::create(&config.dir, SCHEMA, install, config.options.clone())?;
     Ok(MemberFiles { db, wal, applied: EntryId::default() })
+}
+
+fn begins_late(config: &BootConfig) -> bool {
+    let survey = LogSurvey::read(&*config.options.vfs, &config.wal_dir);
+    survey.is_ok_and(|log| log.first_index > 1 && log.gap.is_none())
 }
 
 /// Makes the log of a member that is its own cluster and has applied nothing. Its store was filled by other means,

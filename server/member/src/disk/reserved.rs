@@ -129,6 +129,10 @@ impl VFile for ReservedFile {
         Ok(())
     }
 
+    fn identity(&self) -> io::Result<Option<u64>> {
+        self.inner.identity()
+    }
+
     fn size(&self) -> io::Result<u64> {
         self.inner.size()
     }

@@ -162,6 +162,10 @@ impl VFile for TimedFile {
         self.time("change of length", || self.inner.set_len(len))
     }
 
+    fn identity(&self) -> io::Result<Option<u64>> {
+        self.inner.identity()
+    }
+
     fn size(&self) -> io::Result<u64> {
         self.inner.size()
     }

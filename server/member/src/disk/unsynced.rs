@@ -38,7 +38,8 @@ impl Vfs for UnsyncedVfs {
     forward_vfs!(0);
 }
 
-/// The methods that go past the cache keep their defaults, which use it.
+/// The methods that go past the cache keep their defaults, which use it. So does `identity`: without syncs, an end marker
+/// of the WAL would not be true.
 impl VFile for UnsyncedFile {
     fn sync_data(&self) -> io::Result<()> {
         Ok(())

@@ -52,7 +52,7 @@ use cairn_core::{
     timeline::Timeline,
     watch::{Hub, HubOptions},
 };
-use cairn_engine::internal::WalExt as _;
+use cairn_engine::internal::{WalExt as _, without_advice};
 use cairn_scheduler::stage::StagePool;
 use std::{
     io,
@@ -109,10 +109,22 @@ impl MemberParts {
             );
         }
         for damage in shared.disk.wal.repaired_at_open() {
-            warn!(error = %damage, advice = "check the disk", "repaired a block of the WAL");
+            warn!(error = without_advice(damage), advice = "check the disk", "repaired a block of the WAL");
+        }
+        if let Some(lost) = shared.disk.wal.lost_end_of_copy() {
+            warn!(
+                "original-last-index" = lost.last_index,
+                advice = "do not let this copy return to a cluster of several members",
+                "this WAL is a copy, and lacks the last writes of its original"
+            );
         }
         for damage in shared.disk.wal.passed_over() {
-            warn!(error = %damage, "an old segment of the log is damaged, and nothing needs it");
+            let error = without_advice(damage);
+            warn!(
+                error,
+                advice = "check the disk",
+                "an old segment of the log is damaged, and nothing needs it"
+            );
         }
         update_cluster(&shared, &state);
         let is_removed = state.cluster().members.is_removed(shared.member_id.0);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The log's stage: makes one write and one sync for everything that was appended since the last one.
 //!
-//! Owns      the calls of `Wal::sync` and `Wal::seal`.
+//! Owns      the calls of `Wal::sync` and `Wal::seal`, and the pace of the WAL's end marker.
 //! Holds     an entry is reported as durable only after a sync that covers it.
 //! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
 
@@ -12,15 +12,18 @@ use crate::{
     state::{CheckpointMessage, Lifecycle, RaftStatus, ThreadQueues},
 };
 use cairn_core::internal::Input;
-use cairn_engine::{Error, wal::Wal};
+use cairn_engine::{Error, internal::WalExt as _, wal::Wal};
 use cairn_scheduler::stage::{NextTurn, Runner, Stage};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use tracing::warn;
 
 /// After this time without an append the newest batch is sealed. Then damage to it can be proven.
 const QUIET: Duration = Duration::from_millis(100);
+/// Under load the end marker is written this often. Otherwise each sync would cost a further system call.
+const MARK_EVERY: Duration = Duration::from_millis(10);
 /// The pause before the next try on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
@@ -38,12 +41,17 @@ struct LogStage {
     requests: Vec<()>,
     /// When to seal the newest batch. `None` if it is sealed.
     seal_at: Option<Instant>,
+    /// A sync that ends at this time or later writes the end marker.
+    mark_at: Instant,
+    /// The last write of the end marker has failed.
+    is_marker_failing: bool,
 }
 
 pub(crate) fn start(parts: LogParts) {
     let queues = parts.queues.clone();
     let life = parts.life.clone();
-    let stage = LogStage { parts, requests: Vec::new(), seal_at: None };
+    let mark_at = Instant::now();
+    let stage = LogStage { parts, requests: Vec::new(), seal_at: None, mark_at, is_marker_failing: false };
     queues.log.start(Box::new(GuardedStage { name: "log", life, stage }), NextTurn::Now);
 }
 
@@ -60,21 +68,40 @@ impl Stage for LogStage {
         if !is_open {
             sync(parts);
             seal(parts);
+            self.mark_end();
             return NextTurn::Never;
         }
         if !self.requests.is_empty() {
             if let Some((batch, ended)) = sync(parts) {
                 self.seal_at = Some(ended + QUIET);
+                if ended >= self.mark_at {
+                    self.mark_at = ended + MARK_EVERY;
+                    self.mark_end();
+                }
+                let queues = &self.parts.queues;
                 // The replica's turn may commit entries. This thread then applies them, and wakes no other.
-                parts.queues.log.end_turn_soon();
+                queues.log.end_turn_soon();
                 // A closed queue means that the member ends, and then no stage needs this message.
-                parts.queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
+                queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
             }
         } else if self.seal_at.is_some_and(|time| time <= Instant::now()) {
             self.seal_at = None;
             seal(parts);
+            self.mark_end();
         }
         NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))
+    }
+}
+
+impl LogStage {
+    fn mark_end(&mut self) {
+        let marked = self.parts.disk.wal.mark_end();
+        if let Err(error) = &marked
+            && !self.is_marker_failing
+        {
+            warn!(%error, "cannot write the end marker of the WAL; the member continues without it");
+        }
+        self.is_marker_failing = marked.is_err();
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
 use cairn_core::Command;
 use cairn_engine::{
     Damage, Error, Scrub, ScrubStep,
-    internal::WalExt as _,
+    internal::{WalExt as _, without_advice},
     io::{Budget, Pacer},
 };
 use cairn_proto::etcdserverpb as pb;
@@ -146,7 +146,7 @@ impl Scrubber {
             Default::default()
         });
         for damage in &step.repaired {
-            warn!(error = %damage, advice = "check the disk", "repaired a block of the WAL");
+            warn!(error = without_advice(damage), advice = "check the disk", "repaired a block of the WAL");
         }
         if !step.lost.is_empty() {
             // The applied entries are still in memory. Once a checkpoint has them, a restart does without the WAL's.

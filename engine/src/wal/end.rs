@@ -1,0 +1,147 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The end marker: a small file beside the segments that names a batch which was durable.
+//!
+//! Damage that takes the last batches together with their parity leaves what a torn write leaves. The marker lies
+//! elsewhere on the disk, so it still shows that the log was longer.
+//!
+//! Owns      the layout of that file, and its comparison with a log.
+//! Holds     1. it names a batch only after that batch's sync, so a marker that can be read is true;
+//!           2. a marker that is old, damaged or missing proves nothing, and refuses no log. So it is never synced;
+//!           3. only the file that was written refuses a log. A program that copies the directory of a running member
+//!              may read the marker after the segments, and such a copy must open as it would after a crash.
+//! Never     stands in for a lost term or vote: later batches may be lost too.
+//!
+//! ```text
+//!  0  magic "CAIRNWE1"     16  batch number u64     32  identity of this file u64
+//!  8  member id u64        24  last index u64       40  CRC-32 of the bytes before
+//! ```
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::files::LogFiles;
+use super::recover::RecoveredLog;
+use super::segment::{u32_at, u64_at};
+use crate::error::{Corruption, Error, Result};
+use crate::io::{OpenHow, VFile, Vfs};
+
+/// The name of the marker in the directory of a log.
+pub const END_MARKER_FILE: &str = "end";
+
+const MAGIC: &[u8; 8] = b"CAIRNWE1";
+const CRC_AT: usize = 40;
+const MARKER_BYTES: usize = CRC_AT + 4;
+
+/// A durable batch with records, and the last index of the log after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct DurableEnd {
+    pub(super) member_id: u64,
+    pub(super) batch_no: u64,
+    pub(super) last_index: u64,
+}
+
+/// A marker that was read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EndMarker {
+    end: DurableEnd,
+    is_copy: bool,
+}
+
+/// The end that a log had according to its marker, and no longer has.
+#[derive(Clone, Debug)]
+pub struct LostEnd {
+    pub damage: Corruption,
+    /// The log had entries up to this index, and perhaps more.
+    pub last_index: u64,
+    /// The marker is a copy, so the segments may only have been copied before it.
+    pub is_in_copy: bool,
+}
+
+impl LostEnd {
+    /// Returns the error for a member that would continue with this log, unless it is a copy.
+    pub fn refusal(&self) -> Option<Error> {
+        (!self.is_in_copy).then(|| self.damage.clone().into())
+    }
+}
+
+impl EndMarker {
+    /// Returns the marker among the `listed` files of a log, unless it is missing or cannot be read.
+    pub(super) fn read(vfs: &dyn Vfs, listed: &[PathBuf]) -> Option<EndMarker> {
+        let path = listed.iter().find(|path| path.ends_with(END_MARKER_FILE))?;
+        let file = vfs.open(path, OpenHow::Read).ok()?;
+        let mut bytes = [0; MARKER_BYTES];
+        file.read_at(&mut bytes, 0).ok()?;
+        if !bytes.starts_with(MAGIC) || u32_at(&bytes, CRC_AT) != crc32fast::hash(&bytes[..CRC_AT]) {
+            return None;
+        }
+        let [member_id, batch_no, last_index, identity] = [8, 16, 24, 32].map(|at| u64_at(&bytes, at));
+        let is_copy = file.identity().ok()? != Some(identity);
+        Some(EndMarker { end: DurableEnd { member_id, batch_no, last_index }, is_copy })
+    }
+
+    /// Describes the loss if the log of `member_id` ends too early, with batch `last_no` in the file `newest`.
+    pub(super) fn loss(self, member_id: u64, last_no: u64, newest: &Path) -> Option<LostEnd> {
+        let DurableEnd { batch_no, last_index, .. } = self.end;
+        if member_id != self.end.member_id || last_no >= batch_no {
+            return None;
+        }
+        let what = format!(
+            "the WAL has lost its end: batches {} to {batch_no} were durable, with entries up to {last_index}, as the \
+             file `{END_MARKER_FILE}` beside it proves",
+            last_no + 1,
+        );
+        Some(LostEnd { damage: Corruption::new(newest, what), last_index, is_in_copy: self.is_copy })
+    }
+}
+
+/// Compares a log with its marker. `names` are the files from which it was recovered.
+pub(super) fn lost_end(
+    marker: Option<EndMarker>,
+    member_id: u64,
+    log: &RecoveredLog,
+    names: &[PathBuf],
+) -> Option<LostEnd> {
+    let newest = log.run.last().expect("a recovered log has a segment");
+    let lost = marker?.loss(member_id, log.last_no, &names[newest.file])?;
+    Some(LostEnd { damage: lost.damage.at(newest.end), ..lost })
+}
+
+/// Keeps the marker of an open log current.
+#[derive(Debug, Default)]
+pub(super) struct EndMarkerWriter {
+    /// The file and its identity, from the first write on.
+    file: Option<(Arc<dyn VFile>, Option<u64>)>,
+    written_no: u64,
+}
+
+impl EndMarkerWriter {
+    /// Writes nothing on a file system whose files have no identity.
+    pub(super) fn write(&mut self, files: &LogFiles, end: DurableEnd) -> Result<()> {
+        if end.batch_no == self.written_no {
+            return Ok(());
+        }
+        assert!(end.batch_no > self.written_no, "the durable end never goes back");
+        let path = || files.dir.join(END_MARKER_FILE);
+        let failed = |action, error| Error::io(action, &path(), None, error);
+        if self.file.is_none() {
+            let file = files.vfs.open(&path(), OpenHow::Create).map_err(|e| failed("open", e))?;
+            let identity = file.identity().map_err(|e| failed("identify", e))?;
+            self.file = Some((file, identity));
+        }
+        if let Some((file, Some(identity))) = &self.file {
+            file.write_all_at(&encode(end, *identity), 0).map_err(|e| failed("write", e))?;
+        }
+        self.written_no = end.batch_no;
+        Ok(())
+    }
+}
+
+fn encode(end: DurableEnd, identity: u64) -> [u8; MARKER_BYTES] {
+    let fields = [end.member_id, end.batch_no, end.last_index, identity];
+    let mut bytes = [0; MARKER_BYTES];
+    bytes[..MAGIC.len()].copy_from_slice(MAGIC);
+    bytes[MAGIC.len()..CRC_AT].copy_from_slice(fields.map(u64::to_le_bytes).as_flattened());
+    let crc = crc32fast::hash(&bytes[..CRC_AT]);
+    bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+    bytes
+}
