@@ -15,7 +15,8 @@ use serde_json::Value;
 
 use super::{attempt, files_below, is_full_run, offsets_of, revision, three};
 use crate::compression::{
-    assert_equal_hashes, assert_objects, checkpoint, object, run, text, wait_until, write_objects,
+    assert_equal_hashes, assert_objects, checkpoint, engine_json, object, run, text, wait_until,
+    write_objects,
 };
 
 const BLOCK: u64 = 4096;
@@ -43,6 +44,27 @@ fn lose_object(path: &Path, number: u64) {
         }
     }
     assert!(copies > 0, "{} has object {number}", path.display());
+}
+
+/// Overwrites the WAL with zeros from the batch of this object to the end of its segment.
+fn wipe_wal_from(member: &Server, number: u64) {
+    let first_lost = &object(number)[80..120];
+    let has_it = |file: &PathBuf| !offsets_of(first_lost, file).is_empty();
+    let segment = files_below(&wal_of(member)).into_iter().find(has_it).expect("the WAL has the object");
+    let mut bytes = fs::read(&segment).expect("the member is stopped");
+    bytes[(offsets_of(first_lost, &segment)[0] / BLOCK * BLOCK) as usize..].fill(0);
+    fs::write(&segment, bytes).expect("the test owns it");
+}
+
+/// Waits until the end marker names the last write.
+async fn wait_for_marker(member: &Server) {
+    let dir = member.data_dir();
+    let marked = || {
+        let marker = fs::read(wal_of(member).join("end")).expect("the member has written");
+        u64::from_le_bytes(*marker[24..].first_chunk().expect("it has an index"))
+    };
+    let last_index = engine_json(&dir, &["wal", "verify"])["log"]["last_index"].as_u64();
+    wait_until("the end marker", || Some(marked()) >= last_index).await;
 }
 
 fn wal_of(member: &Server) -> PathBuf {
@@ -177,6 +199,45 @@ async fn a_member_with_a_gap_keeps_its_id_and_gets_the_checkpoint_of_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_wal_has_lost_its_end_stops_and_names_the_loss() {
+    let mut members = [Server::start(Program::cairn()).await];
+    fill(&members).await;
+    let [member] = &mut members;
+    wait_for_marker(member).await;
+    member.kill();
+    wipe_wal_from(member, IN_STORE);
+    member.begin();
+    assert_eq!(member.ended().await.code(), Some(6));
+    let (code, report, _) = attempt(&tools::engine(), &["check", text(&member.data_dir())]);
+    assert!(code == 1 && report.contains("1 damage in the WAL"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_prefers_members_that_have_lost_their_last_write_to_one_that_is_far_behind() {
+    let mut members = three().await;
+    write_objects(&members[0].client().await, 0..IN_STORE).await;
+    members[2].stop().await;
+    write_singly(&members[..2]).await;
+    join_all(members[..2].iter().map(wait_for_marker)).await;
+    members[..2].iter_mut().for_each(Server::kill);
+    members[..2].iter().for_each(|member| wipe_wal_from(member, OBJECTS - 1));
+    let dirs = Vec::from_iter(members.iter().map(Server::data_dir));
+    let mut new = Server::idle(Program::cairn());
+    let flags = [
+        format!("--data-dir={}", new.data_dir().display()),
+        format!("--initial-advertise-peer-urls={}", new.peer_url()),
+    ];
+    let words = ["recover", text(&dirs[2]), text(&dirs[0]), text(&dirs[1]), &flags[0], &flags[1]];
+    let (report, _) = run(&tools::cairnctl(), &words);
+    assert!(
+        report.contains("has lost its end") && report.contains("the missing voters were a quorum"),
+        "{report}"
+    );
+    new.restart().await;
+    assert_objects(&new, OBJECTS - 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_cannot_read_an_old_entry_sends_a_checkpoint_and_starts_again() {
     let mut members = three().await;
     write_objects(&members[0].client().await, 0..IN_STORE).await;
@@ -208,6 +269,9 @@ async fn recover_joins_three_members_whose_stores_and_logs_are_all_damaged() {
     members[0].begin();
     wait_until("the advice", || members[0].log().contains("cairnctl recover")).await;
     members[0].kill();
+
+    // Its WAL still has an entry that each of the others lacks.
+    fs::remove_file(dirs[2].join("member/engine.db")).expect("the test owns it");
 
     let mut new = Server::idle(Program::cairn());
     let mut words = Vec::from_iter(["recover"].into_iter().chain(dirs.iter().map(|dir| text(dir))));
@@ -241,6 +305,9 @@ async fn a_lone_member_stops_at_a_gap_and_its_salvage_lets_only_a_new_administra
     let words = ["surgery", "salvage", text(&dir), text(&new), "--i-accept-data-loss"];
     let (code, report, errors) = attempt(&tools::engine(), &words);
     assert!(code == 1 && report.contains("with losses"), "{report}{errors}");
+    let later_key = format!("/pods/{:06}", OBJECTS - 1);
+    assert!(report.contains(&later_key), "{report}");
+    assert!(attempt(&tools::engine(), &["wal", "dump", "--requests", text(&dir)]).1.contains(&later_key));
     member.give([format!("--data-dir={}", new.display())]);
     member.begin();
     let ctl =

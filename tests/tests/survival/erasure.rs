@@ -2,15 +2,20 @@
 //! `cairnctl defrag --erase`, and the renewal of dictionaries without it.
 
 use std::fs::{self, File};
+use std::io::Read as _;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use cairn_tests::request::put;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::{attempt, compact, delete_folder, files_below, offsets_of, put_all, three};
-use crate::compression::{assert_equal_hashes, assert_objects, checkpoint, object, run, text, wait_until};
+use crate::compression::{
+    assert_equal_hashes, assert_objects, cairnctl, checkpoint, object, run, text, wait_until,
+};
 
 /// All secrets have it, so the dictionary has it too.
 const PASSWORD: &str = "correct-horse-battery-staple-7f3a91";
@@ -82,4 +87,36 @@ async fn a_dictionary_is_replaced_after_thirty_days() {
     wait_until("the renewal", || member.log().contains("replaced the dictionaries")).await;
     assert!(!backup_has_password(&member));
     assert_objects(&member, OBJECTS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_is_refused_if_its_new_dictionaries_could_exceed_the_quota() {
+    let mut member = Server::start(Program::cairn()).await;
+    write_and_delete_secrets(std::slice::from_ref(&member)).await;
+    compact(&member.client().await).await;
+    member.stop().await;
+    member.give(["--quota-backend-bytes=300000".to_owned()]);
+    member.restart().await;
+    let (code, _, errors) = attempt(&tools::cairnctl(), &["--endpoints", &member.url(), "defrag", "--erase"]);
+    assert!(code == 1 && errors.contains("quota"), "{code}: {errors}");
+    assert_objects(&member, OBJECTS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_dump_of_a_snapshot_leaves_no_copy_of_its_values() {
+    let member = Server::start(Program::cairn()).await;
+    write_and_delete_secrets(std::slice::from_ref(&member)).await;
+    let [saved, scratch] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let snapshot = saved.path().join("saved.db");
+    cairnctl(&member, &["snapshot", "save", text(&snapshot)]);
+    let mut dump = Command::new(tools::engine());
+    dump.args(["dump", "--values", "--json", text(&snapshot)]).env("TMPDIR", scratch.path());
+    let mut dump = dump.stdout(Stdio::piped()).spawn().expect("it starts");
+    // The rest of its output does not fit the pipe, so it waits there.
+    let mut output = dump.stdout.take().expect("it is piped");
+    output.read_exact(&mut [0]).expect("it has unpacked the snapshot");
+    assert!(!files_below(scratch.path()).is_empty());
+    kill_process(Pid::from_child(&dump), Signal::TERM).expect("it runs");
+    assert_eq!(dump.wait().expect("it ends").code(), Some(143));
+    assert_eq!(fs::read_dir(scratch.path()).expect("it is there").count(), 0);
 }

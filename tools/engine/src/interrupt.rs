@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The last line of a command that makes a directory or a file, if a signal or a failure ends it.
 //!
-//! Owns      the stage that the command has reached, and what SIGINT and SIGTERM do at each stage.
+//! Owns      the stage that the command has reached, its temporary directories, and what SIGINT and SIGTERM do at each stage.
 //! Holds     1. the last line says what state the files are in, and which command continues;
 //!           2. the line is true, because a command holds the stage's lock while it names its result;
 //!           3. after a signal the exit status is 128 plus its number.
@@ -36,6 +36,14 @@ pub enum OutputStage {
 
 static STAGE: Mutex<OutputStage> = Mutex::new(OutputStage::Nothing);
 
+static SCRATCH_DIRS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+/// Locks the list of the directories that a signal removes. From now on SIGINT and SIGTERM do that.
+pub fn scratch_dirs() -> Outcome<MutexGuard<'static, Vec<PathBuf>>> {
+    catch_signals()?;
+    Ok(SCRATCH_DIRS.lock())
+}
+
 /// Locks the stage. A signal takes effect only after the guard is dropped.
 pub fn stage() -> MutexGuard<'static, OutputStage> {
     STAGE.lock()
@@ -43,8 +51,12 @@ pub fn stage() -> MutexGuard<'static, OutputStage> {
 
 /// Begins a command. From now on SIGINT and SIGTERM end the process with a last line.
 pub fn handle_signals() -> Outcome<()> {
-    static STARTED: OnceLock<std::io::Result<()>> = OnceLock::new();
     *stage() = OutputStage::Nothing;
+    catch_signals()
+}
+
+fn catch_signals() -> Outcome<()> {
+    static STARTED: OnceLock<std::io::Result<()>> = OnceLock::new();
     let started = STARTED.get_or_init(|| signals::spawn_handler(exit_on));
     started.as_ref().map_err(|error| Failure::Unable(format!("cannot handle signals: {error}"))).copied()
 }
@@ -56,13 +68,21 @@ pub fn line_after_failure() -> String {
 
 fn exit_on(signal: StopSignal) {
     let stage = stage();
+    let scratch_dirs = SCRATCH_DIRS.lock();
     let mut stderr = std::io::stderr().lock();
     // The process ends next, and has no other place to report a failure of these steps.
-    if let OutputStage::UnfinishedFile { temp, .. } = &*stage
-        && let Err(error) = std::fs::remove_file(temp)
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
-        writeln!(stderr, "cannot remove {}: {error}", temp.display()).ok();
+    let mut report = |path: &Path, removed: std::io::Result<()>| {
+        if let Err(error) = removed
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            writeln!(stderr, "cannot remove {}: {error}", path.display()).ok();
+        }
+    };
+    if let OutputStage::UnfinishedFile { temp, .. } = &*stage {
+        report(temp, std::fs::remove_file(temp));
+    }
+    for dir in scratch_dirs.iter() {
+        report(dir, std::fs::remove_dir_all(dir));
     }
     signal.exit_with(&format!("interrupted; {}", stage.describe("run the same command again")))
 }

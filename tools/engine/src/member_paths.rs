@@ -34,6 +34,9 @@ pub struct MemberPaths {
 }
 
 pub const STORE_FILE: &str = "engine.db";
+/// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the log does,
+/// because log files have names like etcd's.
+pub const MARK: &str = "CAIRN";
 
 impl MemberPaths {
     /// Finds a member's directories, for a command that copies or repairs them.
@@ -41,19 +44,28 @@ impl MemberPaths {
         MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref())?.of_member()
     }
 
-    /// Does the same, and also accepts a member that has set its damaged store aside.
+    /// Does the same, and also accepts a member that has set its damaged store aside, or has lost it.
     pub fn find_damaged(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
         MemberPaths::find(args).or_else(|missing| {
             let mut candidates = [args.dir.clone(), args.dir.join("member")].into_iter();
-            let store = candidates.find(|dir| quarantine_file(dir).is_file()).ok_or(missing)?;
-            let log = args.wal_dir.clone().unwrap_or_else(|| store.join("wal"));
+            let log_of = |store: &Path| args.wal_dir.clone().unwrap_or_else(|| store.join("wal"));
+            // etcd's directories have segments too, but no mark.
+            let has_only_log = |dir: &Path| {
+                dir.join(MARK).exists() && !dir.join(STORE_FILE).exists() && has_segments(&log_of(dir))
+            };
+            let is_member = |dir: &PathBuf| {
+                !dir.ends_with(UNFINISHED_DIR) && (quarantine_file(dir).is_file() || has_only_log(dir))
+            };
+            let store = candidates.find(is_member).ok_or(missing)?;
+            let log = log_of(&store);
             Ok(MemberPaths::in_dirs(&store, log.is_dir().then_some(log)))
         })
     }
 
     /// Returns the store's file, or the damaged one if the member has set that aside and has got no other.
     pub fn store_or_quarantined(&self) -> PathBuf {
-        if self.store_file().exists() { self.store_file() } else { quarantine_file(&self.store) }
+        let aside = quarantine_file(&self.store);
+        if !self.store_file().exists() && aside.exists() { aside } else { self.store_file() }
     }
 
     /// Refuses the store of a program that embeds the engine. It has no keys, and would look damaged.
@@ -152,7 +164,10 @@ impl MemberPaths {
                 None => Err(paths.without_log()),
             },
             Err(_) if has_segments(alone) => Ok((alone.clone(), None)),
-            Err(missing) => Err(missing),
+            Err(missing) => match MemberPaths::find_damaged(args) {
+                Ok(MemberPaths { log: Some(log), .. }) => Ok((log, None)),
+                _ => Err(missing),
+            },
         }
     }
 

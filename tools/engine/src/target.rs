@@ -27,14 +27,11 @@ use cairn_mvcc::SCHEMA;
 use tempfile::TempDir;
 
 use crate::interrupt::{self, OutputStage};
+use crate::member_paths::MARK;
 use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome};
 use crate::owner::{Owner, missing_dirs};
 use crate::shell;
-
-/// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the log does,
-/// because log files have names like etcd's.
-const MARK: &str = "CAIRN";
 
 /// Only the owner may read a member's files.
 const DIR_MODE: u32 = 0o700;
@@ -273,11 +270,14 @@ pub fn wal_options(member_id: u64) -> Outcome<WalOptions> {
     Ok(options)
 }
 
-/// Makes a directory that only this user can read, and that goes when the result is dropped.
+/// Makes a directory that only this user can read, and that goes when the result is dropped or a signal ends the command.
 pub fn private_dir(prefix: &str, parent: &Path) -> Outcome<TempDir> {
+    let mut scratch_dirs = interrupt::scratch_dirs()?;
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let made = tempfile::Builder::new().prefix(prefix).permissions(mode).tempdir_in(parent);
-    made.map_err(|error| Failure::io("make a directory in", parent, &error))
+    let made = made.map_err(|error| Failure::io("make a directory in", parent, &error))?;
+    scratch_dirs.push(made.path().to_path_buf());
+    Ok(made)
 }
 
 /// Changes a new store in one transaction, outside its log.

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::without_advice;
 use cairn_engine::snapshot::{BackupSummary, CopyPhase, CopyProgress, Snapshot, backup, is_backup};
 use cairn_engine::wal::LogPart;
 use cairn_mvcc::{InspectedStore, SCHEMA};
@@ -19,7 +20,7 @@ use serde::Serialize;
 
 use super::follow::log_behind;
 use super::private_copy::PrivateCopy;
-use super::{CheckpointReport, PAGE};
+use super::{CheckpointReport, PAGE, check};
 use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::interrupt::{self, OutputStage};
@@ -77,9 +78,20 @@ pub fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
                 return done(&report, output);
             }
             Err(Error::Overtaken { .. }) if copies < COPIES_MAX => copies += 1,
-            Err(other) => return Err(other.into()),
+            Err(other) => return Err(explain(other, &paths)),
         }
     }
+}
+
+/// A backup is a copy of pages, so it fails also at damage that costs no data. The error then says how to go on.
+fn explain(error: Error, paths: &MemberPaths) -> Failure {
+    if error.is_corrupt() && check::examine(paths, false).is_ok_and(|report| report.is_harmless()) {
+        return Failure::Damage(format!(
+            "{}; no data is lost: let the member's scrub repair it, or back up the copy that `engine defrag` makes",
+            without_advice(&error)
+        ));
+    }
+    error.into()
 }
 
 /// Opens the newest checkpoint, and reads the log after it.

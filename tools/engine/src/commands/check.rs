@@ -41,7 +41,18 @@ pub struct CheckReport {
     /// The first 1000 findings; `damages` counts all.
     pub damage: Vec<DamageReport>,
     pub damages: u64,
+    /// How many of them are in the log.
+    #[serde(skip)]
+    log_damages: u64,
     pub verdict: &'static str,
+}
+
+impl CheckReport {
+    /// Returns true if there is damage, and a member starts with all its data in spite of it.
+    pub fn is_harmless(&self) -> bool {
+        let harmless = self.damage.iter().filter(|found| found.harmless).count() as u64;
+        harmless > 0 && harmless == self.damages && self.log.is_some()
+    }
 }
 
 #[derive(Serialize)]
@@ -95,7 +106,8 @@ pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
         let (log, damage) = log::check(dir, Some(paths))?;
         report.log = log;
         report.log_state = if damage.is_empty() { "sound" } else { "damaged" };
-        report.damages += damage.len() as u64;
+        report.log_damages = damage.len() as u64;
+        report.damages += report.log_damages;
         report.damage.extend(damage);
     }
     report.verdict = Soundness::from_damages(report.damages).word();
@@ -160,6 +172,7 @@ fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
         log: None,
         damage,
         damages: findings.count,
+        log_damages: 0,
         verdict: "",
     })
 }
@@ -275,14 +288,18 @@ fn print(report: &CheckReport, args: &cli::CheckArgs, output: &mut Output) -> Ou
     facts.print(output)?;
     output.line("")?;
     damage::print(output, &report.damage, report.damages)?;
-    let harmless = report.damage.iter().filter(|found| found.harmless).count() as u64;
-    if harmless > 0 && harmless == report.damages && report.log.is_some() {
+    if report.is_harmless() {
         output.line("no data is lost, and a member starts on these files: check the disk")?;
     }
     let about = format!("checkpoint {} of {}, {}", report.checkpoint, report.file, size(report.pages * PAGE));
+    let places = match report.log_damages {
+        0 => about.clone(),
+        in_log if in_log == report.damages => format!("the WAL of {}", report.file),
+        _ => format!("the WAL and in {about}"),
+    };
     let (paint, verdict) = match report.damages {
         0 => (TextStyle::Good, format!("sound: {about}")),
-        n => (TextStyle::Bad, format!("damaged: {} in {about}", counted(n, "damage"))),
+        n => (TextStyle::Bad, format!("damaged: {} in {places}", counted(n, "damage"))),
     };
     output.line(&output.paint(paint, &verdict))
 }

@@ -7,14 +7,15 @@
 //! Never     changes those directories, or accepts a loss: `surgery salvage` does that.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use cairn_backup::load;
 use cairn_core::internal::CLUSTER_ID;
 use cairn_engine::inspect::{Findings, Store};
-use cairn_engine::internal::{EntryPool, LogSurvey, StoreExt as _};
+use cairn_engine::internal::{EntryPool, JoinError, LogSurvey, StoreExt as _};
 use cairn_engine::wal::{LogBase, LogPart};
-use cairn_engine::{Db, Error, InstallId};
+use cairn_engine::{Db, InstallId};
 use cairn_mvcc::internal::{SalvagePlan, StoreLoss};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
@@ -41,8 +42,10 @@ pub struct JoinedMembers {
 pub fn join(members: &[MemberPaths], scratch: &Path) -> Outcome<JoinedMembers> {
     let mut own_stores = Vec::new();
     for member in members {
-        own_stores.push(match Store::open_damaged(&vfs(), member.store_or_quarantined(), SCHEMA) {
-            Err(Error::Corrupt(_)) => None,
+        let file = member.store_or_quarantined();
+        let is_missing = !file.exists();
+        own_stores.push(match Store::open_damaged(&vfs(), file, SCHEMA) {
+            Err(error) if is_missing || error.is_corrupt() => None,
             opened => Some(opened?),
         });
     }
@@ -74,7 +77,7 @@ pub fn join(members: &[MemberPaths], scratch: &Path) -> Outcome<JoinedMembers> {
         Vec::from_iter(stores.iter().copied().filter(|store| ends_reached(store) == ends_reached(stores[0])));
     let (store_file, base, rebuilt) = choose_store(&bases, &stores, scratch)?;
     let complete = |(survey, own): (Outcome<LogSurvey>, &Option<Store>)| {
-        let part = pool.complete(&survey?, base).map_err(|error| Failure::Damage(error.to_string()))?;
+        let part = pool.complete(&survey?, base).map_err(|error| unjoinable(error, &pool, base))?;
         match own.as_ref().map(|own| base_of(own).index) {
             Some(applied) if applied > part.last_index() => {
                 Err(Failure::Damage(format!("only its damaged store has entry {applied}")))
@@ -87,6 +90,17 @@ pub fn join(members: &[MemberPaths], scratch: &Path) -> Outcome<JoinedMembers> {
         rebuilt,
         logs: surveys.into_iter().zip(&own_stores).map(complete).collect(),
     })
+}
+
+/// Names the newest entry that a log lacks, and the earlier ones that no log has either.
+fn unjoinable(error: JoinError, pool: &EntryPool, base: LogBase) -> Failure {
+    let JoinError::Missing { index, .. } = error else { return Failure::Damage(error.to_string()) };
+    let describe = |run: RangeInclusive<u64>| match run.into_inner() {
+        (first, last) if first == last => format!(", nor of entry {first}"),
+        (first, last) => format!(", nor of the entries {first} to {last}"),
+    };
+    let earlier = String::from_iter(pool.missing_runs(base.index, index).into_iter().map(describe));
+    Failure::Damage(format!("{error}{earlier}"))
 }
 
 /// Returns the first of `bases` that is sound, or else the first that all `stores` together can rebuild.

@@ -19,6 +19,7 @@ use cairn_core::replay::replay;
 use cairn_core::state::stored_auth;
 use cairn_engine::Options;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::LogSurvey;
 use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
 use cairn_engine::wal::LogPart;
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
@@ -63,6 +64,9 @@ struct Survivor {
     term: u64,
     index: u64,
     revision: i64,
+    /// The index that its log had reached, if it has lost its end. It then counts as a missing voter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost_to_index: Option<u64>,
     /// The ids of the voters at the commit index, and at the end of the log.
     #[serde(skip)]
     voters: [Vec<u64>; 2],
@@ -135,6 +139,9 @@ pub fn run(
         }
         members.push(paths);
     }
+    if members.iter().all(|member| !member.store_or_quarantined().exists()) {
+        return Err(Failure::Unable("no directory has a store: bring one back, or restore a backup".into()));
+    }
     let mut report = RecoveryReport::from_survivors(survivors, damaged.clone());
     let may_gain = match &report {
         Ok(report) => report.may_have_lost_writes && !damaged.is_empty(),
@@ -173,15 +180,20 @@ impl Survivor {
                 "there is no log in {dir}: say where it is with --from-wal-dir"
             )));
         }
+        if !paths.store_or_quarantined().exists() {
+            return Err(Failure::Damage("its store is missing".into()));
+        }
         if !paths.store_file().exists() {
             return Err(Failure::Damage("the member has set its damaged store aside".into()));
         }
         let (store, log) = read_newest(paths)?;
         join::verify(&store)?;
-        Survivor::new(&store, log, dir)
+        Survivor::new(&store, log, paths, dir)
     }
 
-    fn new(store: &Store, log: LogPart, dir: String) -> Outcome<Survivor> {
+    fn new(store: &Store, log: LogPart, paths: &MemberPaths, dir: String) -> Outcome<Survivor> {
+        let survey = paths.log.as_ref().and_then(|log| LogSurvey::read(&*paths.vfs, log).ok());
+        let lost_end = survey.and_then(|survey| survey.lost_end);
         let mut part = log.clone();
         let mut progress =
             Progress::new("reading the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
@@ -208,12 +220,19 @@ impl Survivor {
             term: last.term.0,
             index: last.index.0,
             revision: stored.revision(),
+            lost_to_index: lost_end.map(|lost| lost.last_index),
             voters: [voters, cluster.members.voters_and_learners().0],
             members: cluster.members.iter().cloned().collect(),
             auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
             store_file: store.path().to_path_buf(),
             log,
         })
+    }
+
+    /// Returns true if it has every write that this member has acknowledged.
+    fn is_whole(&self) -> bool {
+        // A directory without any entry may be an empty disk in place of the one that acknowledged writes.
+        self.index > 0 && self.lost_to_index.is_none()
     }
 
     /// Makes a member of a new cluster. The copy checks every page.
@@ -299,15 +318,17 @@ impl RecoveryReport {
         let store = Store::open_file(&vfs(), joined.store_file, SCHEMA)?;
         let mut survivors = Vec::new();
         let mut damaged = Vec::new();
-        for (member, log) in dirs.iter().zip(joined.logs) {
+        for ((member, paths), log) in dirs.iter().zip(members).zip(joined.logs) {
             let dir = member.dir.display().to_string();
             match log {
-                Ok(log) => survivors.push(Survivor::new(&store, log, dir)?),
+                Ok(log) => survivors.push(Survivor::new(&store, log, paths, dir)?),
                 Err(Failure::Damage(damage)) => damaged.push(DamagedDir { dir, damage }),
                 Err(other) => return Err(other),
             }
         }
-        repaired.retain(|before| damaged.iter().all(|still| still.dir != before.dir));
+        let is_whole =
+            |dir: &str| survivors.iter().any(|whole| whole.dir == dir && whole.lost_to_index.is_none());
+        repaired.retain(|before| is_whole(&before.dir));
         let report = RecoveryReport::from_survivors(survivors, damaged)?;
         Ok(RecoveryReport {
             repaired,
@@ -333,9 +354,10 @@ impl RecoveryReport {
         }
         let missing = |voters: &Vec<u64>| -> Vec<String> {
             let ids = voters.iter().map(|id| format!("{id:x}"));
-            // A directory without any entry may be an empty disk in place of the one that acknowledged writes.
-            ids.filter(|id| survivors.iter().all(|survivor| survivor.member_id != *id || survivor.index == 0))
-                .collect()
+            ids.filter(|id| {
+                !survivors.iter().any(|survivor| survivor.member_id == *id && survivor.is_whole())
+            })
+            .collect()
         };
         // An acknowledged write is on a majority. So it can be lost only if a majority is missing.
         let may_have_lost_writes =
@@ -389,6 +411,14 @@ impl RecoveryReport {
         for DamagedDir { dir, damage } in &self.repaired {
             facts.add("repaired", format!("{dir}: {}", damage.split(';').next().unwrap_or_default()));
         }
+        for Survivor { dir, lost_to_index, .. } in &self.survivors {
+            if let Some(index) = lost_to_index {
+                facts.add(
+                    "incomplete",
+                    format!("{dir}: its WAL had reached entry {index}, and has lost its end"),
+                );
+            }
+        }
         if self.history_lost {
             facts.add("history", "compacted: the store was rebuilt from its live keys");
         }
@@ -405,11 +435,18 @@ impl RecoveryReport {
             format!("writes after revision {revision}: the missing voters were a quorum"),
         );
         facts.add("", "so may later changes of leases, users and roles");
-        let missing =
-            newest.members.iter().filter(|member| self.missing_voters.contains(&format!("{:x}", member.id)));
+        let is_incomplete =
+            |id: &str| self.survivors.iter().any(|read| read.member_id == id && read.lost_to_index.is_some());
+        let unread = Vec::from_iter(self.missing_voters.iter().filter(|id| !is_incomplete(id)));
+        let missing = newest.members.iter().filter(|member| unread.contains(&&format!("{:x}", member.id)));
         let names: Vec<&str> = missing.map(name_of).filter(|name| !name.is_empty()).collect();
         let owners = if names.is_empty() { "a missing voter".to_owned() } else { names.join(" or ") };
-        facts.add("  advice", format!("if the directory of {owners} is left, name it too"));
+        if unread.len() > self.damaged.len() {
+            facts.add("  advice", format!("if the directory of {owners} is left, name it too"));
+        }
+        if !self.damaged.is_empty() {
+            facts.add("  advice", "a damaged directory may have later writes: see engine surgery salvage");
+        }
         if lacks_bump {
             facts.add("  advice", "so that no revision is given out twice, make all members with");
             facts.add("", BUMP_FLAGS);

@@ -23,6 +23,8 @@ use crate::output::{Column, left, right};
 pub const COLUMNS: &[Column] =
     &[right("INDEX"), right("TERM"), left("USER"), left("REQUEST"), left("DETAILS")];
 
+const COMPARE: &str = "Compare";
+const RANGE: &str = "Range";
 const MEMBER_CHANGE: &str = "MemberChange";
 /// The first entry of a term, or one that only Cairn has, such as a setting.
 const INTERNAL: &str = "Internal";
@@ -154,7 +156,7 @@ impl RequestRow {
             let details = format!("{} {}", compare.target().as_str_name(), compare.result().as_str_name());
             let row = self.in_branch("if");
             rows.push(RequestRow {
-                request: "Compare",
+                request: COMPARE,
                 key: compare.key,
                 range_end: compare.range_end,
                 details,
@@ -170,7 +172,7 @@ impl RequestRow {
                     Request::RequestTxn(nested) => rows.extend(row.rows_of_txn(nested)),
                     Request::RequestRange(range) => {
                         rows.push(RequestRow {
-                            request: "Range",
+                            request: RANGE,
                             key: range.key,
                             range_end: range.range_end,
                             ..row
@@ -180,6 +182,11 @@ impl RequestRow {
             }
         }
         rows
+    }
+
+    /// Returns false for a row that only reads, and for an entry without a request.
+    pub fn is_change(&self) -> bool {
+        ![COMPARE, RANGE, INTERNAL].contains(&self.request)
     }
 
     /// Returns true if the row is of one of `kinds`, or these are empty.

@@ -8,6 +8,7 @@
 
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::{LogSurvey, without_advice};
 use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage, salvage};
 use cairn_engine::{Error, Options, surgery};
 use cairn_mvcc::SCHEMA;
@@ -64,6 +65,12 @@ pub(super) struct LostEntries {
 }
 
 impl LostEntries {
+    /// Returns the loss of all entries after `part`. The log is known to have reached `last_known`.
+    pub fn after(part: &LogPart, last_known: u64) -> LostEntries {
+        let from_index = part.last_index() + 1;
+        LostEntries { from_index, to_index: (last_known >= from_index).then_some(last_known) }
+    }
+
     pub fn describe(self) -> String {
         let LostEntries { from_index, to_index } = self;
         match to_index {
@@ -105,6 +112,13 @@ impl SurgeryJob<'_> {
 
     fn copy_log(&self) -> Outcome<()> {
         let Some(log) = &self.paths.log else { return Ok(()) };
+        // The check of the copy could not tell such a loss from a copy of a running member.
+        if let Some(refusal) = LogSurvey::read(&*vfs(), log).ok().and_then(|log| log.lost_end?.refusal()) {
+            return Err(Failure::Damage(format!(
+                "{}; run surgery cut-wal or salvage",
+                without_advice(&refusal)
+            )));
+        }
         let to = self.target.log();
         vfs().create_dir(&to).map_err(|e| Failure::io("make", &to, &e))?;
         let files = vfs().list(log).map_err(|e| Failure::io("list", log, &e))?;
@@ -163,6 +177,9 @@ fn what_is_lost(done: &SurgeryResult, entry_count: u64, now: &CheckpointReport, 
                 return "nothing: both checkpoints are of the same state".to_owned();
             }
             format!("nothing: the log has the {} between the two checkpoints", entries(between))
+        }
+        Some(left) if left.revision == now.revision => {
+            "no revision, but changes of leases, users or members that the log does not bring back".to_owned()
         }
         Some(left) => format!(
             "revisions {} to {}, as the log does not bring them back",
@@ -246,9 +263,7 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     }
     case.copy_store()?;
     part.make_log(&case.target.log(), target::wal_options(part.member_id)?, install)?;
-    let from_index = part.last_index() + 1;
-    let to_index = known.filter(|known| *known >= from_index);
-    let lost = (!complete).then_some(LostEntries { from_index, to_index });
+    let lost = (!complete).then(|| LostEntries::after(&part, known.unwrap_or(0)));
     case.finish("cut-wal", SurgeryResult { lost, repaired, ..SurgeryResult::default() }, output)
 }
 

@@ -2,7 +2,7 @@
 //! Lets the commands that read keys take the file of `snapshot save`.
 //!
 //! Owns      the temporary store that is made from it.
-//! Holds     only this user can read that store, and it goes when the command ends, unless a signal ends it.
+//! Holds     only this user can read that store, and it goes when the command ends, also by SIGINT or SIGTERM.
 //! Never     changes the file.
 
 use std::path::Path;

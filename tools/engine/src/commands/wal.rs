@@ -2,10 +2,11 @@
 //! `engine wal`: the records of a log, and whether it is whole.
 //!
 //! Owns      how a record is printed.
-//! Holds     if a log is damaged, everything before the damage is printed, and then the damage.
+//! Holds     if a log is damaged, the records that can still be placed are printed, and then the damage.
 //! Never     interprets the data of an entry.
 
 use cairn_engine::Error;
+use cairn_engine::internal::inspect_across_gaps;
 use cairn_engine::wal::{BatchInfo, Entry, HardState, LogBase, LogInspector, LogRecord, SegmentCarry};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -53,11 +54,13 @@ pub fn dump(args: &WalDumpArgs, output: &mut Output) -> Outcome {
             None
         }
         Err(Error::Corrupt(damage)) => {
-            LogInspector::whole_batches(
-                &*paths.map_or_else(vfs, |paths| paths.vfs),
-                &dir,
-                |segment, batch| printer.batch(segment, batch),
-            )?;
+            let vfs = paths.map_or_else(vfs, |paths| paths.vfs);
+            match inspect_across_gaps(&*vfs, &dir) {
+                Ok(view) => view.batches(|segment, batch| printer.batch(segment.seq, batch))?,
+                Err(_) => {
+                    LogInspector::whole_batches(&*vfs, &dir, |segment, batch| printer.batch(segment, batch))?;
+                }
+            }
             Some(damage)
         }
         Err(other) => return Err(other.into()),

@@ -81,3 +81,14 @@ fn the_wal_of_another_store_is_refused() {
     assert!(ran.err.contains("was not written for"), "{}", ran.err);
     assert!(!temp.path().join("mixed").exists());
 }
+
+#[test]
+fn a_data_directory_in_place_of_the_wal_directory_is_refused() {
+    let temp = settled();
+    let ran = engine(
+        temp.path(),
+        &["surgery", "salvage", "--i-accept-data-loss", "store", "new", "--wal-dir=store"],
+    );
+    assert!(ran.code == 2 && ran.err.contains("is no WAL directory"), "{}", ran.err);
+    assert!(!temp.path().join("new").exists());
+}

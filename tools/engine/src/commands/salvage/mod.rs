@@ -20,7 +20,7 @@ use cairn_core::lessor::StoredLease;
 use cairn_core::state::lease_entry;
 use cairn_engine::inspect::Store;
 use cairn_engine::internal::{EntryPool, ReplaceOptions, StoreExt as _, replace_file};
-use cairn_engine::wal::{self, LogPart};
+use cairn_engine::wal::{self, LogPart, Salvage};
 use cairn_mvcc::internal::SalvagePlan;
 use cairn_mvcc::{Batch, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
@@ -28,7 +28,7 @@ use prost::Message as _;
 
 use self::report::SalvageReport;
 use super::join::{base_of, load_plan, refuse_foreign_log, verify};
-use super::requests::earlier_leases;
+use super::requests::{RequestRow, earlier_leases, rows_of};
 use super::restore::{ClusterPlan, REQUEST, found};
 use super::start_flags::start_flags;
 use super::surgery::LostEntries;
@@ -65,7 +65,7 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     let target = NewDataDir::begin(&args.surgery.to)?;
     let checkpoints = checkpoints(&paths)?;
     let (base, mut plan) = choose_checkpoint(&checkpoints, &log_dir)?;
-    let (mut part, lost_entries) = read_log(base, &log_dir)?;
+    let ReadableLog { mut part, lost: lost_entries, skipped } = read_log(base, &log_dir)?;
     if plan.loss.small_trees.contains(&SmallTree::Meta) {
         // These records depend on each other.
         plan.small_records.retain(|(tree, ..)| *tree != SmallTree::Meta);
@@ -97,6 +97,7 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     let report = SalvageReport {
         applied_entries,
         lost: lost_entries,
+        skipped_requests: skipped,
         regranted_leases: regranted,
         lockout,
         start_flags: start_flags(&new, &old_members)?,
@@ -130,7 +131,7 @@ fn choose_checkpoint<'s>(all: &'s [Store], log_dir: &Path) -> Outcome<(&'s Store
     let newest = plan_of(0)?;
     if !newest.loss.is_nothing() {
         for (at, older) in all.iter().enumerate().skip(1) {
-            let (part, lost) = read_log(older, log_dir)?;
+            let ReadableLog { part, lost, .. } = read_log(older, log_dir)?;
             let plan = plan_of(at)?;
             if lost.is_none() && part.last_index() >= base_of(&all[0]).index && plan.loss.is_nothing() {
                 return Ok((older, plan));
@@ -140,8 +141,16 @@ fn choose_checkpoint<'s>(all: &'s [Store], log_dir: &Path) -> Outcome<(&'s Store
     Ok((&all[0], newest))
 }
 
-/// Returns the entries after a checkpoint, up to the first one that is lost.
-fn read_log(checkpoint: &Store, dir: &Path) -> Outcome<(LogPart, Option<LostEntries>)> {
+/// What a log still has after a checkpoint.
+struct ReadableLog {
+    /// The entries up to the first one that is lost.
+    part: LogPart,
+    lost: Option<LostEntries>,
+    /// The changes that the readable entries after that one ask for. They may depend on it, so none is applied.
+    skipped: Vec<RequestRow>,
+}
+
+fn read_log(checkpoint: &Store, dir: &Path) -> Outcome<ReadableLog> {
     let base = base_of(checkpoint);
     let mut pool = EntryPool::after(base.index);
     let survey = match pool.add(&*vfs(), dir) {
@@ -153,13 +162,18 @@ fn read_log(checkpoint: &Store, dir: &Path) -> Outcome<(LogPart, Option<LostEntr
     }
     // A log that ends before its own checkpoint has lost its end.
     let survey = survey.filter(|log| log.end.last_index >= base.index);
-    if let Some(Ok(part)) = survey.as_ref().map(|log| pool.complete(log, base)) {
-        return Ok((part, None));
+    if let Some(log) = &survey
+        && let Ok(part) = pool.complete(log, base)
+    {
+        let lost = log.lost_end.as_ref().map(|end| LostEntries::after(&part, end.last_index));
+        return Ok(ReadableLog { part, lost, skipped: Vec::new() });
     }
-    let part = wal::salvage(&*vfs(), dir, base)?.part;
-    let lost =
-        LostEntries { from_index: part.last_index() + 1, to_index: survey.map(|log| log.end.last_index) };
-    Ok((part, Some(lost)))
+    let Salvage { part, known_index, .. } = wal::salvage(&*vfs(), dir, base)?;
+    let last_known = survey.map_or(known_index, |log| log.end.last_index.max(known_index));
+    let lost = LostEntries::after(&part, last_known);
+    let later = pool.entries_after(part.last_index()).flat_map(|entry| rows_of(entry, false));
+    let skipped = later.filter(RequestRow::is_change).collect();
+    Ok(ReadableLog { part, lost: Some(lost), skipped })
 }
 
 fn members_in(plan: &SalvagePlan<'_>) -> Vec<Member> {

@@ -15,6 +15,7 @@ use crate::bytes::{escaped, grouped, put};
 use crate::commands::CheckpointReport;
 use crate::commands::damage::{KeyRange, TreeKey};
 use crate::commands::join::records_of;
+use crate::commands::requests::{self, RequestRow};
 use crate::commands::restore::NewCluster;
 use crate::commands::surgery::LostEntries;
 use crate::outcome::{Outcome, Soundness};
@@ -36,6 +37,7 @@ pub(super) struct SalvageReport {
     pub lost_records: Vec<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostEntries>,
+    pub skipped_requests: Vec<RequestRow>,
     pub regranted_leases: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lockout: Option<Lockout>,
@@ -92,6 +94,7 @@ impl SalvageReport {
             key_ranges: loss.key_ranges.into_iter().map(range).collect(),
             lost_records: loss.small_trees.into_iter().map(records_of).collect(),
             lost: None,
+            skipped_requests: Vec::new(),
             regranted_leases: Vec::new(),
             lockout: None,
             new_cluster,
@@ -118,6 +121,13 @@ impl SalvageReport {
                     vec![(*state).into(), number(*lost_revision), number(*kept_revision), escaped(key)],
                 )?;
             }
+            table.end(output)?;
+            output.line("")?;
+        }
+        if !self.skipped_requests.is_empty() {
+            output.line("These requests follow a lost entry, and were not applied:")?;
+            let mut table = StreamingTable::new(requests::COLUMNS);
+            self.skipped_requests.iter().try_for_each(|request| table.row(output, request.cells()))?;
             table.end(output)?;
             output.line("")?;
         }
@@ -161,7 +171,10 @@ impl SalvageReport {
         }
         if let Some(lost) = self.lost {
             facts.add("lost", lost.describe());
-            facts.add("", "the keys that those entries changed are not listed");
+            facts.add("", "any key may be stale, because an unreadable entry does not name its keys");
+            if !self.skipped_requests.is_empty() {
+                facts.add("", "`engine wal dump --requests --data` has the values of the others");
+            }
         }
         for user in self.lockout.iter().flat_map(|lockout| &lockout.suspended) {
             facts.add(
