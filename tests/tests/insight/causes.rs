@@ -256,7 +256,27 @@ async fn an_authority_near_its_end_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flooding_client_is_named_with_its_prefix() {
     let drill = Drill::start(1, |_, _| ()).await;
-    let _flood = drill.write_without_pause(2000, "/flood/k", 100).await;
+    let client = drill.servers[0].client().await;
+    fill(&client, (0..1000).map(|number| put(format!("/flood/k{number}"), 10))).await;
+    // A sort costs the server far more than the client. So the requests pile up there, however busy the cores are.
+    let sort = pb::RangeRequest {
+        key: "/flood/k".into(),
+        range_end: "/flood/l".into(),
+        sort_order: pb::range_request::SortOrder::Descend.into(),
+        sort_target: pb::range_request::SortTarget::Value.into(),
+        limit: 1,
+        ..Default::default()
+    };
+    let sort_without_pause = |_| {
+        let mut kv = client.kv.clone();
+        let sort = sort.clone();
+        async move {
+            loop {
+                kv.range(sort.clone()).await.expect("a flood is served");
+            }
+        }
+    };
+    let _flood: JoinSet<()> = (0..500).map(sort_without_pause).collect();
     let finding = drill.expect("flooding-client", WARNING, "a client at 127.0.0.1 floods").await;
     assert!(finding["measurements"].to_string().contains("the prefix /flood/k"));
 }
