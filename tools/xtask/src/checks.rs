@@ -2,7 +2,7 @@
 //! The parts of `cargo xtask test` that are commands of their own, such as rustfmt and clippy.
 //!
 //! Owns      those commands.
-//! Holds     `lint` and `api` check each crate once for both.
+//! Holds     `lint` and `api` check each crate once for both, and use the dependencies that the tests have compiled.
 //! Never     decides when a check runs: `parts` does.
 
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::process::Command;
 
 use crate::runner::{self, CheckResult, TestCounts, cargo};
 use crate::timings::Timings;
-use crate::{Outcome, TaskError, is_ci, setup, sources, target_dir};
+use crate::{Outcome, TaskError, is_ci, programs, setup, sources, target_dir};
 
 /// The Cargo features that exist only for tests. The last one is tokio's.
 const TEST_FEATURES: [&str; 6] = ["sim", "mutants", "next", "failpoints", "test-support", "test-util"];
@@ -79,42 +79,47 @@ pub fn python(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     Ok(result)
 }
 
-/// Runs clippy on all code. That also type-checks the guard of the released API.
+/// Runs clippy on all code, and lets rustdoc look for dead links. That also type-checks the guard of the released API.
 pub fn lint(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
-    let mut result = CheckResult::default();
-    // `--all-targets` would leave out the targets that have `test = false`. The profile `test` adds the unit tests.
-    let passes = [
-        ("lint: the product", &["--lib", "--bins", "--examples"][..]),
-        ("lint: the tests", &["--profile=test", "--lib", "--test=*", "--bench=*"]),
-    ];
-    for (name, targets) in passes {
-        let (checked, timing) = runner::timed_check(with_clippy(root, &[&["check"], targets].concat()))?;
-        timings.record(name, timing);
-        result += checked;
-    }
+    let mut result = lint_product(root, timings)?;
+    // `--all-targets` would leave out the targets that have `test = false`.
+    let tests = ["test", "--no-run", "--lib", "--test=*", "--bench=*"];
+    result += run_clippy(root, &tests, "lint: the tests", timings)?;
     Ok(result)
 }
 
-/// Lets rustdoc describe the libraries. Fails at a dead link, and at a public path that is not in the committed list.
+/// Fails at a public path that is not in the committed list.
 pub fn api(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
-    // With examples among the targets, the dependencies have the same features as for `lint`.
-    let mut rustdoc = with_clippy(root, &["doc", "--no-deps", "--lib", "--examples"]);
-    rustdoc.env("RUSTDOC", root.join(".ci/rustdoc")).env("RUSTDOCFLAGS", "--deny=warnings");
-    let (mut result, timing) = runner::timed_check(rustdoc)?;
-    timings.record("api", timing);
+    // It leaves rustdoc's description of each library. After `lint`, Cargo has nothing to do for it.
+    let mut result = lint_product(root, timings)?;
     if result.counts.failed == 0 {
         let mut paths = Command::new("python3");
-        paths.args(["-B", "tools/public_paths.py", "check"]).arg(target_dir().join("doc")).current_dir(root);
+        let descriptions = target_dir().join("debug/api");
+        paths.args(["-B", "tools/public_paths.py", "check"]).arg(descriptions).current_dir(root);
         result += runner::check(paths)?;
     }
     Ok(result)
 }
 
-fn with_clippy(root: &Path, args: &[&str]) -> Command {
+fn lint_product(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
+    // With examples among the targets, the dependencies have the same features as for the tests.
+    run_clippy(
+        root,
+        &["build", "--keep-going", "--lib", "--bins", "--examples"],
+        "lint: the product",
+        timings,
+    )
+}
+
+/// Runs a command of Cargo that compiles, with `.ci/clippy` as the compiler of Cairn's own crates.
+fn run_clippy(root: &Path, args: &[&str], step: &str, timings: &Timings) -> Outcome<CheckResult> {
     let mut command = cargo(root, args);
-    command.args(["--quiet", "--keep-going"]);
-    command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/clippy"));
-    command
+    command.arg("--quiet").env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/clippy"));
+    // Its binaries are empty files, and must not replace real ones.
+    programs::set_output(&mut command, "lint");
+    let (result, timing) = runner::timed_check(command)?;
+    timings.record(step, timing);
+    Ok(result)
 }
 
 /// Tests the lock-free parts of the engine, and the daemon's two schedulers, in many orders of events. This needs a
