@@ -16,6 +16,7 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 use bytes::Bytes;
+use cairn_host::internal::IS_TEST_BUILD;
 use cairn_proto::{etcdserverpb::LeaseKeepAliveResponse, serve::WatchResponse};
 use futures_util::{
     FutureExt as _, StreamExt as _,
@@ -173,7 +174,9 @@ impl<M: StreamMessage> MessageWriter<M> {
                 .take_tail()
                 .map(|tail| account.charge(MemoryPool::Responses, tail.len()).attach(tail));
             let copied_bytes = len - self.tail.as_ref().map_or(0, Bytes::len);
-            debug_assert_eq!(message.encoded_len(), copied_bytes, "a message and its tail fill their frame");
+            if IS_TEST_BUILD {
+                assert_eq!(message.encoded_len(), copied_bytes, "a message and its tail fill their frame");
+            }
             batch.reserve(HEAD_BYTES + copied_bytes);
             batch.extend_from_slice(&head);
             message.encode_raw(batch);

@@ -55,7 +55,7 @@ impl OutboxQueue {
             bytes_left = bytes_left.saturating_sub(bytes);
             batch.push(message);
         }
-        debug_assert!(self.bytes == 0 || !self.messages.is_empty(), "an empty queue counts no bytes");
+        assert!(self.bytes == 0 || !self.messages.is_empty(), "an empty queue counts no bytes");
         batch
     }
 }
