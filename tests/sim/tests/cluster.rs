@@ -13,7 +13,11 @@ use cairn_sim::{
     swarm::InitialSize,
     world::{Violation, World},
 };
-use std::thread;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, OnceLock},
+    thread,
+};
 
 const SEEDS: u64 = 4_000;
 const SEEDS_FULL: u64 = 20_000;
@@ -30,15 +34,28 @@ fn seeds() -> u64 {
     if std::env::var("CAIRN_FULL").is_ok_and(|v| v == "1") { SEEDS_FULL } else { SEEDS }
 }
 
+/// Returns the counts of one seed. Several tests need the same seeds, and each seed runs once for all of them.
+fn stats_of(seed: u64) -> Arc<Stats> {
+    type SeedRun = Arc<OnceLock<Arc<Stats>>>;
+    static RUNS: Mutex<BTreeMap<u64, SeedRun>> = Mutex::new(BTreeMap::new());
+    let seed_run = Arc::clone(RUNS.lock().expect("no seed runs under the lock").entry(seed).or_default());
+    let run = || run_seeds(seed, 1, InitialSize::Drawn).unwrap_or_else(|violation| failed(&violation));
+    Arc::clone(seed_run.get_or_init(|| Arc::new(run())))
+}
+
+fn sum_of(seeds: impl Iterator<Item = u64>) -> Stats {
+    let mut all = Stats::default();
+    seeds.for_each(|seed| all.add(&stats_of(seed)));
+    all
+}
+
 fn run_all(seeds: u64) -> Stats {
     let each = seeds / THREADS;
-    let parts: Vec<_> = (0..THREADS)
-        .map(|part| thread::spawn(move || run_seeds(1 + part * each, each, InitialSize::Drawn)))
-        .collect();
+    let parts: Vec<_> =
+        (0..THREADS).map(|part| thread::spawn(move || sum_of(1 + part * each..=(part + 1) * each))).collect();
     let mut all = Stats::default();
     for part in parts {
-        let stats = part.join().expect("a seed panicked; its number is above");
-        all.add(&stats.unwrap_or_else(|violation| failed(&violation)));
+        all.add(&part.join().expect("a seed has failed; its number is above"));
     }
     println!("seeds 1 to {seeds}: {all:?}");
     all
@@ -169,12 +186,8 @@ const REPLACEMENTS: u64 = 200;
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn users_rights_and_the_auth_revision_are_the_same_on_all_members() {
-    let mut all = Stats::default();
     let seeds = (1..).filter(|seed| World::new(*seed, InitialSize::Drawn, false).has_users());
-    for seed in seeds.take(SEEDS_OF_USERS as usize) {
-        let (stats, _) = run(World::new(seed, InitialSize::Drawn, false)).unwrap_or_else(|v| failed(&v));
-        all.add(&stats);
-    }
+    let all = sum_of(seeds.take(SEEDS_OF_USERS as usize));
     println!("{SEEDS_OF_USERS} seeds with users: {all:?}");
     // The minimum for all these seeds.
     let floors = [
@@ -194,12 +207,8 @@ fn users_rights_and_the_auth_revision_are_the_same_on_all_members() {
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_minority_whose_stores_rot_is_whole_again_without_an_operator() {
-    let mut all = Stats::default();
     let seeds = (1..).filter(|seed| World::new(*seed, InitialSize::Drawn, false).has_rot());
-    for seed in seeds.take(SEEDS_OF_ROT as usize) {
-        let (stats, _) = run(World::new(seed, InitialSize::Drawn, false)).unwrap_or_else(|v| failed(&v));
-        all.add(&stats);
-    }
+    let all = sum_of(seeds.take(SEEDS_OF_ROT as usize));
     println!("{SEEDS_OF_ROT} seeds with rot: {all:?}");
     let Stats { rotted, rot_unmet, rot_found, repaired, .. } = all;
     println!("{rotted} stores rotted: {rot_found} were found, {rot_unmet} where nothing is");
@@ -212,12 +221,8 @@ fn a_minority_whose_stores_rot_is_whole_again_without_an_operator() {
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_minority_whose_logs_rot_forgets_nothing_or_is_replaced() {
-    let mut all = Stats::default();
     let seeds = (1..).filter(|seed| World::new(*seed, InitialSize::Drawn, false).has_log_rot());
-    for seed in seeds.take(SEEDS_OF_LOG_ROT as usize) {
-        let (stats, _) = run(World::new(seed, InitialSize::Drawn, false)).unwrap_or_else(|v| failed(&v));
-        all.add(&stats);
-    }
+    let all = sum_of(seeds.take(SEEDS_OF_LOG_ROT as usize));
     println!("{SEEDS_OF_LOG_ROT} seeds with logs that rot: {all:?}");
     let floors = [
         ("sealed segments", all.logs_rotted_sealed, 50),
