@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use cairn_tests::process::bounded_command;
 use cairn_tests::volume::{FileSystem, Volume};
@@ -92,6 +93,15 @@ fn debian() -> Option<PathBuf> {
     tools::fixture("debian")
 }
 
+/// The package of the programs under test. Making it takes ten seconds, so the tests share it.
+static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("package");
+    if dir.exists() {
+        std::fs::remove_dir_all(&dir).expect("an earlier run made it");
+    }
+    tools::release(&dir).debian(1).expect("the package is made")
+});
+
 /// Returns a fixture that the calling test's row in `tests/full.tsv` asks for.
 fn fixture_of_row(name: &str) -> PathBuf {
     xtask::setup::fixture_path(name).unwrap_or_else(|error| panic!("{error}"))
@@ -104,10 +114,8 @@ fn kubernetes() -> PathBuf {
 #[test]
 fn three_debians_become_a_secure_cluster_with_one_command_each() {
     let Some((debian, etcd)) = debian().zip(tools::etcd()) else { return };
-    let dir = tempdir().expect("a directory");
-    let package = tools::release(dir.path()).debian(1).expect("the package is made");
     let apiserver = scale::is_full().then(|| kubernetes().join("kube-apiserver"));
-    let arguments = [&debian, &package, &etcd.etcdctl].into_iter().chain(&apiserver);
+    let arguments = [&debian, &*PACKAGE, &etcd.etcdctl].into_iter().chain(&apiserver);
     check("three_debians.py", &Vec::from_iter(arguments.map(PathBuf::as_path)));
 }
 
@@ -203,7 +211,6 @@ fn a_cluster_lives_through_a_sequence_of_procedures() {
         return;
     }
     let dir = tempdir().expect("a directory");
-    let package = tools::release(dir.path()).debian(1).expect("the package is made");
     let key = dir.path().join("age.key");
     let recipient = tools::new_age_key(&key);
     let lives =
@@ -214,7 +221,7 @@ fn a_cluster_lives_through_a_sequence_of_procedures() {
         let length = if scale::is_full() { "20" } else { "each" };
         output_of(
             "life.py",
-            &[&debian, &package, &etcd.etcd, recipient.as_ref(), &key, seed.as_ref(), length.as_ref()],
+            &[&debian, &PACKAGE, &etcd.etcd, recipient.as_ref(), &key, seed.as_ref(), length.as_ref()],
         )
     };
     let transcripts = scale::in_lanes(3, lives, live);
@@ -254,18 +261,15 @@ fn a_cluster_to_try_things_on_leaves_nothing_behind() {
 fn a_fresh_debian_installs_runs_upgrades_and_removes_the_package() {
     let Some(debian) = debian() else { return };
     let dir = tempdir().expect("a directory");
-    let release = tools::release(dir.path());
-    let [older, newer] = [1, 2].map(|revision| release.debian(revision).expect("the package is made"));
-    check("debian.py", &[&debian, &older, &newer]);
+    let newer = tools::release(dir.path()).debian(2).expect("the package is made");
+    check("debian.py", &[&debian, &PACKAGE, &newer]);
 }
 
 #[test]
 fn the_tutorial_a_cold_list_and_a_full_btrfs_work_under_the_unit() {
     let Some(debian) = debian() else { return };
     let Some(volume) = Volume::format(FileSystem::Btrfs, 256) else { return };
-    let dir = tempdir().expect("a directory");
-    let package = tools::release(dir.path()).debian(1).expect("the package is made");
-    check("service.py", &[&debian, &package, volume.path()]);
+    check("service.py", &[&debian, &PACKAGE, volume.path()]);
 }
 
 #[test]
