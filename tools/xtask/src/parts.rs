@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::programs::{self, Suite, Variables};
 use crate::runner::{self, CheckResult, RUN_SEED, TestFailure, cargo};
-use crate::setup::{self, Consent, PendingFixtures};
+use crate::setup::{self, Consent, PendingTools};
 use crate::summary::{PartResult, summarize};
 use crate::tiers::Tier;
 use crate::timings::Timings;
@@ -107,13 +107,14 @@ fn part_of(suite: &Suite) -> &'static str {
 pub fn run(only: Option<&str>, filter: Option<&str>, consent: Consent) -> Outcome<bool> {
     let chosen = choose(only, filter)?;
     let begin = Instant::now();
-    let fixtures = setup::install_packages(&Vec::from_iter(chosen.iter().map(|part| part.name)), consent)?;
+    let pending_tools =
+        setup::install_packages(&Vec::from_iter(chosen.iter().map(|part| part.name)), consent)?;
     let mut run = TestRun {
         root: root(),
         chosen,
         filter: filter.unwrap_or_default(),
         seed: seed()?,
-        fixtures,
+        pending_tools,
         suites: Vec::new(),
         tools: Variables::new(),
         release_daemon: OnceLock::new(),
@@ -166,7 +167,7 @@ struct TestRun<'a> {
     chosen: Vec<&'static Part>,
     filter: &'a str,
     seed: u64,
-    fixtures: PendingFixtures,
+    pending_tools: PendingTools,
     suites: Vec<Suite>,
     tools: Variables,
     release_daemon: OnceLock<Outcome<Variables>>,
@@ -204,13 +205,16 @@ impl TestRun<'_> {
         self.release_daemon.get_or_init(|| build().into_iter().collect()).clone()
     }
 
-    /// Builds the fixtures, and the daemon with failpoints for the process tests. Later calls wait for the first.
+    /// Installs the other tools, and builds the daemon with failpoints for the process tests. Later calls wait for the first.
     fn other_programs(&self) -> Outcome<Variables> {
         let build = || {
-            self.fixtures.build(&self.timings);
-            self.has("process").then(|| programs::next_daemon(&self.root, &self.timings))
+            self.pending_tools.install(&self.timings)?;
+            self.has("process")
+                .then(|| programs::next_daemon(&self.root, &self.timings))
+                .into_iter()
+                .collect()
         };
-        self.other_programs.get_or_init(|| build().into_iter().collect()).clone()
+        self.other_programs.get_or_init(build).clone()
     }
 
     /// Runs the chosen parts of one lane, one after the other.

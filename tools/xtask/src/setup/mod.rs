@@ -34,7 +34,7 @@ pub enum Consent {
 
 /// Installs the packages, fixtures and groups with these names. Returns true if all of them are there afterwards.
 pub fn run(names: &[&str], consent: Consent) -> Outcome<bool> {
-    install_packages(names, consent)?.build(&Timings::default());
+    install_packages(names, consent)?.install(&Timings::default())?;
     let missing = MissingTools::find(names)?;
     if !missing.is_empty() {
         println!("Still missing:\n{}", missing.table());
@@ -47,43 +47,56 @@ pub fn names() -> BTreeSet<&'static str> {
     PACKAGES.iter().map(|package| package.name).chain(FIXTURES.iter().map(|fixture| fixture.name)).collect()
 }
 
-/// Installs the missing packages. Returns the missing fixtures, which the caller may build beside other work.
-pub(crate) fn install_packages(names: &[&str], consent: Consent) -> Outcome<PendingFixtures> {
-    let mut missing = MissingTools::find(names)?;
+/// Installs the missing packages. Returns the missing fixtures, and the packages that only they and the process tests
+/// need. The caller may install those beside other work.
+pub(crate) fn install_packages(names: &[&str], consent: Consent) -> Outcome<PendingTools> {
+    let missing = MissingTools::find(names)?;
     if missing.is_empty() {
-        return Ok(PendingFixtures::default());
+        return Ok(PendingTools::default());
     }
     println!("==== setup\nThese are missing:");
     println!("{}", missing.table());
     println!("apt-get and rustup change the system. The rest goes into target/tools.");
     let may_install = consent == Consent::Given || is_ci() || ask()?;
     if !may_install {
-        missing.fixtures.clear();
+        return missing.packages.into_iter().try_for_each(do_without).map(|()| PendingTools::default());
     }
-    for package in missing.packages {
-        if may_install && package.install() {
-            continue;
-        }
-        if is_ci() || package.is_indispensable() {
-            return Err(TaskError::Missing(package.remedy()));
-        }
-        println!("{}. Its tests are skipped.", package.remedy());
-    }
-    Ok(PendingFixtures(missing.fixtures))
+    let can_wait = |package: &&Package| package.groups.iter().all(|group| *group == "process");
+    let (later, now): (Vec<_>, Vec<_>) = missing.packages.into_iter().partition(can_wait);
+    install_all(&now)?;
+    Ok(PendingTools { packages: later, fixtures: missing.fixtures })
 }
 
-/// The fixtures that the user has agreed to build.
-#[derive(Default)]
-pub(crate) struct PendingFixtures(Vec<&'static Fixture>);
+fn install_all(packages: &[&Package]) -> Outcome<()> {
+    packages.iter().try_for_each(|package| if package.install() { Ok(()) } else { do_without(package) })
+}
 
-impl PendingFixtures {
-    /// A failed build ends nothing. Each test that needs the fixture reports it, unless it could not run here anyway.
-    pub fn build(&self, timings: &Timings) {
-        for fixture in &self.0 {
+/// Fails unless the run can continue without this package.
+fn do_without(package: &Package) -> Outcome<()> {
+    if is_ci() || package.is_indispensable() {
+        return Err(TaskError::Missing(package.remedy()));
+    }
+    println!("{}. Its tests are skipped.", package.remedy());
+    Ok(())
+}
+
+/// The packages and fixtures that the user has agreed to install.
+#[derive(Default)]
+pub(crate) struct PendingTools {
+    packages: Vec<&'static Package>,
+    fixtures: Vec<&'static Fixture>,
+}
+
+impl PendingTools {
+    /// A failed build of a fixture ends nothing. Each test that needs it reports that, unless it could not run here anyway.
+    pub fn install(&self, timings: &Timings) -> Outcome<()> {
+        install_all(&self.packages)?;
+        for fixture in &self.fixtures {
             if let Err(error) = fixture.build(timings) {
                 println!("{error}");
             }
         }
+        Ok(())
     }
 }
 

@@ -7,6 +7,8 @@ OUT=$PWD
 export PIP_DISABLE_PIP_VERSION_CHECK=1
 # A fixture is built once, and nobody debugs it.
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 CARGO_PROFILE_DEV_DEBUG{,_ASSERTIONS}=false
+# Go then compiles without debug information, and spends memory in place of garbage collections.
+export CGO_ENABLED=0 GOFLAGS="${GOFLAGS-} -gcflags=all=-dwarf=false -ldflags=-w" GOGC=400
 
 # go_build MODULE NAME [PACKAGE]: Go checks every dependency against the module's go.sum.
 go_build() {
