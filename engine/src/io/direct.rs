@@ -48,7 +48,11 @@ impl DirectWriter {
         let Some(direct) = self.file.get_or_init(|| reopen(file, OpenOptions::new().write(true))) else {
             return Ok(false);
         };
-        let written = if len <= SMALL_BYTES_MAX {
+        let written = if let [whole] = bytes
+            && whole.as_ptr().addr().is_multiple_of(BLOCK_BYTES)
+        {
+            direct.write_all_at(whole, offset)
+        } else if len <= SMALL_BYTES_MAX {
             SMALL_BUFFER.with_borrow_mut(|buffer| write_in_pieces(direct, bytes, offset, buffer))
         } else {
             write_in_pieces(direct, bytes, offset, &mut buffer_for(len.min(PIECE_BYTES_MAX)))

@@ -25,7 +25,11 @@ use crate::mutants::planted;
 /// Zeros are written in pieces of this size. If they pass through the page cache, Linux keeps each piece as a unit,
 /// and a later sync visits all its blocks.
 const FILL_BYTES: usize = 256 << 10;
-static ZEROS: [u8; FILL_BYTES] = [0; FILL_BYTES];
+static ZEROS: AlignedZeros = AlignedZeros([0; FILL_BYTES]);
+
+/// A write past the page cache takes these bytes without a copy.
+#[repr(align(4096))]
+struct AlignedZeros([u8; FILL_BYTES]);
 
 /// A file with the name of a segment.
 #[derive(Debug)]
@@ -285,7 +289,7 @@ fn fill(spare: &SpareFile, from: u64, end: u64) -> Result<()> {
     let mut at = from;
     while at < end {
         let n = (end - at).min(FILL_BYTES as u64);
-        let zeros = [IoSlice::new(&ZEROS[..n as usize])];
+        let zeros = [IoSlice::new(&ZEROS.0[..n as usize])];
         spare.file.write_direct(&zeros, at).map_err(|e| Error::io("write", &spare.path, Some(at), e))?;
         at += n;
     }
