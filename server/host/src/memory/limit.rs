@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The size of the budget.
 //!
-//! Owns      the reading of the machine's memory, and of the limits of the process's control groups.
+//! Owns      the reading of the machine's memory, and of the limits of the process and of its control groups.
 //! Holds     the lowest limit counts, also that of a parent group.
 //! Never     fails over a file: one that cannot be read sets no limit, and is reported.
 
@@ -78,6 +78,12 @@ fn memory_limit(root: &Path) -> MemoryLimit {
         kib.checked_mul(1 << 10)
     });
     let mut limits = Vec::from_iter(machine);
+    // An allocation beyond `ulimit -d` fails. The first number is the soft limit.
+    limits.extend(
+        read(Path::new("proc/self/limits")).lines().find_map(|line| {
+            line.strip_prefix("Max data size")?.split_whitespace().next()?.parse::<u64>().ok()
+        }),
+    );
     let groups = read(Path::new("proc/self/cgroup"));
     let mut is_mounted = false;
     for line in groups.lines() {
@@ -108,6 +114,14 @@ fn memory_limit(root: &Path) -> MemoryLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_soft_limit_of_the_data_segment_counts_unless_it_is_unlimited() {
+        for (soft, limit) in [("536870912", Some(512 << 20)), ("unlimited", Some(8 << 30))] {
+            let limits = format!("Max file size  1  1  bytes\nMax data size  {soft}  unlimited  bytes\n");
+            assert_eq!(limit_with(&[("proc/self/limits", &limits)]), limit);
+        }
+    }
 
     fn limit_with(files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().expect("a directory");
