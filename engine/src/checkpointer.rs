@@ -92,6 +92,8 @@ pub(crate) struct Checkpointer {
     pub(crate) space: SpaceMap,
     /// The data from which `space` can be read. `None` once it is read.
     unread: Option<UnreadMap>,
+    /// The map that was read late was damaged, and the owner has not asked for its repair yet.
+    pub(crate) was_map_damaged: bool,
     building: Option<CheckpointBuild>,
     /// Checkpoints that were published and replaced. This list is the table of readers.
     retained: Vec<RetainedCheckpoint>,
@@ -133,6 +135,7 @@ impl Checkpointer {
             file,
             space,
             unread,
+            was_map_damaged: false,
             building: None,
             retained: Vec::new(),
             written,
@@ -152,13 +155,14 @@ impl Checkpointer {
         let Some(unread) = &self.unread else { return Ok(false) };
         self.file.healthy()?;
         let chosen = Arc::clone(&shared.published().checkpoint);
-        let LoadedMap { space, newer, rebuilt: _ } = unread.read(&self.file, &chosen)?;
+        let LoadedMap { space, newer, rebuilt } = unread.read(&self.file, &chosen)?;
         // The next sync makes this durable. No slot that a later open could choose is written before that.
         for page in newer {
             self.file.write(page, &[IoSlice::new(&ZEROS)])?;
         }
         self.space = space;
         self.unread = None;
+        self.was_map_damaged = rebuilt;
         self.publish_stats(shared);
         shared.size.raise(shared.needs().bytes);
         Ok(true)

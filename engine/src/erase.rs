@@ -41,6 +41,13 @@ pub enum ErasureStep {
 
 /// What only Cairn's own member asks of a [`Db`]. The thread that makes checkpoints calls it between two of them.
 pub trait DbExt {
+    /// Reads the space map if the open has left that for later. If the map is damaged, makes a checkpoint with a new
+    /// one and returns `true`. An idle store would otherwise keep the damage.
+    ///
+    /// # Errors
+    /// As [`Db::checkpoint_step`].
+    fn repair_space_map(&self) -> Result<bool>;
+
     /// Begins to encode all values again, in place of an earlier such attempt. Returns `false` if the goal
     /// does not need that.
     ///
@@ -62,6 +69,18 @@ pub trait DbExt {
 }
 
 impl DbExt for Db {
+    fn repair_space_map(&self) -> Result<bool> {
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        checkpointer.read_space_map(shared)?;
+        let was_damaged = std::mem::take(&mut checkpointer.was_map_damaged);
+        if was_damaged {
+            checkpointer.repeat_anyway(shared)?;
+            checkpointer.confirm(shared)?;
+        }
+        Ok(was_damaged)
+    }
+
     fn begin_recoding(&self, goal: RecodingGoal) -> Result<bool> {
         let shared = self.shared();
         if shared.trees().dictionary_tree().is_none() {

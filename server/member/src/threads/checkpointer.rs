@@ -26,6 +26,7 @@ use crate::{
     shared::SharedState,
     state::CheckpointMessage,
 };
+use cairn_engine::internal::DbExt as _;
 use cairn_engine::{Error, LogSize, ShrinkStep, ShrinkUrgency, io::Progress};
 use std::{
     sync::Arc,
@@ -57,7 +58,7 @@ pub(crate) fn run(shared: &Arc<SharedState>) {
     let mut erasure = Erasure::new();
     let mut renewal = DictionaryRenewal::new();
     // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.
-    fail_on_error(shared, shared.disk.db.read_space_map().map(drop));
+    fail_on_error(shared, read_space_map(shared));
     shared.disk.db.raise_size();
     let mut timeout = Duration::ZERO;
     loop {
@@ -107,6 +108,13 @@ pub(crate) fn run(shared: &Arc<SharedState>) {
         fail_on_error(shared, keep_reserves(shared, SurplusPolicy::Free));
     }
     shared.queues.checkpointer.abandon();
+}
+
+fn read_space_map(shared: &SharedState) -> Result<(), Error> {
+    if shared.disk.db.repair_space_map()? {
+        warn!(advice = "check the disk", "repaired the space map of the store");
+    }
+    Ok(())
 }
 
 /// Ends the member if a write or a sync failed.
