@@ -44,7 +44,7 @@ pub(super) struct DurableEnd {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EndMarker {
     end: DurableEnd,
-    is_copy: bool,
+    pub(super) is_copy: bool,
 }
 
 /// The end that a log had according to its marker, and no longer has.

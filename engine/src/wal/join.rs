@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use super::batch::{Entry, LogBase, SegmentCarry};
-use super::end::LostEnd;
+use super::end::{EndMarker, LostEnd};
 use super::inspect::SegmentReader;
 use super::part::LogPart;
 use super::recover::EntryVisitor;
@@ -51,6 +51,16 @@ impl LogSurvey {
     pub fn read_own(vfs: &dyn Vfs, dir: &Path) -> Result<LogSurvey> {
         let survey = LogSurvey::read(vfs, dir)?;
         survey.lost_end.as_ref().and_then(LostEnd::refusal).map_or(Ok(survey), Err)
+    }
+
+    /// Returns what the log in `dir` lacks, if it is a copy that ends before an entry of its original. Reads only the
+    /// end marker of a log that is no copy.
+    pub fn lost_end_of_copy(vfs: &dyn Vfs, dir: &Path) -> Option<LostEnd> {
+        if !EndMarker::read(vfs, &vfs.list(dir).ok()?)?.is_copy {
+            return None;
+        }
+        let survey = LogSurvey::read(vfs, dir).ok()?;
+        survey.lost_end.filter(|lost| lost.last_index > survey.end.last_index)
     }
 
     fn read_with(vfs: &dyn Vfs, dir: &Path, visitor: Option<EntryVisitor<'_>>) -> Result<LogSurvey> {

@@ -81,7 +81,7 @@ pub struct KnownLog {
     pub member_id: u64,
     /// The id of the store that the entries belong to.
     install: InstallId,
-    /// The index of the first entry, or `last + 1` for an empty log.
+    /// The index of the first entry, or `last + 1` for an empty log. It is higher if the log has lost its end.
     first: u64,
     last: u64,
     commit: u64,
@@ -107,11 +107,14 @@ impl KnownLog {
     /// # Errors
     /// If damage hides the end of the log: this member then cannot know what it promised.
     pub fn read(vfs: &dyn Vfs, wal_dir: &Path) -> Result<KnownLog> {
-        let LogSurvey { member_id, end, first_index, terms, .. } = LogSurvey::read_own(vfs, wal_dir)?;
+        let LogSurvey { member_id, end, first_index, terms, lost_end, .. } =
+            LogSurvey::read_own(vfs, wal_dir)?;
+        // A copy that ends before its original needs a store with the entries in between.
+        let lost_to = lost_end.map(|lost| lost.last_index).filter(|index| *index > end.last_index);
         Ok(KnownLog {
             member_id,
             install: end.base.install,
-            first: first_index,
+            first: lost_to.map_or(first_index, |index| index + 1),
             last: end.last_index,
             commit: end.hard_state.commit,
             terms: terms.into_iter().map(|(index, term)| (LogIndex(index), Term(term))).collect(),

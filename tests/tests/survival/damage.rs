@@ -23,6 +23,8 @@ const BLOCK: u64 = 4096;
 /// The objects below the first number are in the checkpoint. The others are only in the WAL, each in its own batch.
 const IN_STORE: u64 = 50;
 const OBJECTS: u64 = 56;
+/// The first version of the space map. CI damages all four too.
+const SPACE_MAP_PAGE: u64 = 6;
 /// CI damages one block in this many.
 const BLOCK_STRIDE: usize = 23;
 
@@ -103,7 +105,17 @@ fn written_blocks(member: &Server) -> Vec<(PathBuf, u64)> {
             }
         }
     }
-    places.into_iter().step_by(if is_full_run() { 1 } else { BLOCK_STRIDE }).collect()
+    let is_space_map = |(file, offset): &(PathBuf, u64)| {
+        file.ends_with("engine.db") && (SPACE_MAP_PAGE..SPACE_MAP_PAGE + 4).contains(&(offset / BLOCK))
+    };
+    let is_chosen =
+        |at: usize, place| is_full_run() || at.is_multiple_of(BLOCK_STRIDE) || is_space_map(place);
+    places
+        .iter()
+        .enumerate()
+        .filter(|(at, place)| is_chosen(*at, place))
+        .map(|(_, place)| place.clone())
+        .collect()
 }
 
 /// The files of stopped members, to which each round returns.
@@ -235,6 +247,30 @@ async fn recover_prefers_members_that_have_lost_their_last_write_to_one_that_is_
     );
     new.restart().await;
     assert_objects(&new, OBJECTS - 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_lacks_acknowledged_writes_waits_for_a_peer_that_has_them() {
+    let mut members = three().await;
+    write_objects(&members[0].client().await, 0..IN_STORE).await;
+    members[2].stop().await;
+    write_singly(&members[..2]).await;
+    wait_for_marker(&members[0]).await;
+    members[..2].iter_mut().for_each(Server::kill);
+    wipe_wal_from(&members[0], OBJECTS - 2);
+    let marker = wal_of(&members[0]).join("end");
+    let copy = marker.with_file_name("copy");
+    fs::copy(&marker, &copy).and_then(|_| fs::rename(&copy, &marker)).expect("the test owns it");
+    let (code, _, warning) = attempt(&tools::engine(), &["check", text(&members[0].data_dir())]);
+    assert!(code == 0 && warning.contains("is a copy, and lacks writes"), "{warning}");
+
+    members[2].begin();
+    members[0].begin();
+    wait_until("the wait", || members[0].log().contains("this member takes no part")).await;
+    members[1].begin();
+    join_all(members.iter_mut().map(Server::begun)).await;
+    assert_objects(&members[0], OBJECTS).await;
+    assert_equal_hashes(&members).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

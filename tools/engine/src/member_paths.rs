@@ -2,7 +2,7 @@
 //! Where the files of a member or backup are.
 //!
 //! Owns      the way from the typed path to the directories of store and log, and to the `Vfs` that reads them.
-//! Never     reads a page or a record.
+//! Never     changes a file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use cairn_backup::files::FileFormat;
 use cairn_core::data_dir_owner::UNFINISHED_DIR;
 use cairn_core::repair::quarantine_file;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::LogSurvey;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::snapshot::BackupFiles;
 use cairn_mvcc::{InspectedStore, SCHEMA};
@@ -147,7 +148,16 @@ impl MemberPaths {
             return Err(Failure::Unable(missing(dir)));
         };
         let beside = Some(store.join("wal")).filter(|log| log.is_dir());
-        Ok(MemberPaths::in_dirs(&store, wal_dir.map(Path::to_path_buf).or(beside)))
+        let log = wal_dir.map(Path::to_path_buf).or(beside);
+        // No command refuses such a copy, and a backup or a new store made from it no longer shows the loss.
+        if let Some(lost) = log.as_ref().and_then(|log| LogSurvey::lost_end_of_copy(&StdVfs, log)) {
+            eprintln!(
+                "engine: warning: {} is a copy, and lacks writes: its original had entries up to {}",
+                dir.display(),
+                lost.last_index
+            );
+        }
+        Ok(MemberPaths::in_dirs(&store, log))
     }
 
     /// Finds the directory of the store, for a command that needs no log.

@@ -22,13 +22,13 @@ use crate::{
     replica::{
         Replica, ReplicaConfig, bootstrap_entries,
         conf::{ChangeKind, ConfChange},
-        log::{Promise, RaftLog, append_whole},
+        log::{EntryKind, Promise, RaftLog, append_whole},
     },
     state::State,
 };
 use cairn_engine::{
     Db, Error as EngineError, InstallId,
-    internal::LogSurvey,
+    internal::{EntryPool, LogSurvey},
     wal::{Evidence, HardState, LogBase, Wal, WalOptions},
 };
 use cairn_mvcc::{SCHEMA, Store};
@@ -169,11 +169,31 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
     let (db, recovered) = Db::open(&config.dir, SCHEMA, config.options.clone())?;
     let applied_index = recovered.meta.applied_index;
     let applied_term = recovered.meta.applied_term;
+    // A copy must not vote without the entries that its original has acknowledged. A lone member has no other source.
+    if let Some(lost) = LogSurvey::lost_end_of_copy(&*config.options.vfs, &config.wal_dir)
+        && lost.last_index > applied_index
+        && !config.force_new_cluster
+        && has_peers(config, wal_options.member_id, applied_index)?
+    {
+        let first = lost.last_index + 1;
+        return Err(BootError::LogGap { damage: lost.damage.into(), applied: applied_index, first });
+    }
     let evidence = Evidence { applied_index, applied_term, install: recovered.install_id };
     let (wal, _) = Wal::open(&config.wal_dir, wal_options, evidence).map_err(|error| {
         if error.is_corrupt() { classify_damage(config, applied_index, error) } else { error.into() }
     })?;
     Ok(MemberFiles { db, wal, applied: EntryId::from(&recovered.meta) })
+}
+
+/// Returns true if the store, or the log after it, names another member.
+fn has_peers(config: &BootConfig, member_id: u64, applied: u64) -> Result<bool, EngineError> {
+    let stored = repair::recorded_members(&config.options.vfs, &config.dir);
+    let mut pool = EntryPool::after(applied);
+    pool.add(&*config.options.vfs, &config.wal_dir)?;
+    let changes = pool.entries_after(applied).filter(|entry| entry.kind != EntryKind::Normal as u8);
+    let logged =
+        changes.filter_map(|entry| ConfChange::decode(&entry.data).ok()).map(|change| change.member_id);
+    Ok(stored.iter().map(|member| member.id).chain(logged).any(|id| id != member_id))
 }
 
 /// Decides what is wrong when log and store do not fit. If the log is whole, no entry is lost, and the fault is in

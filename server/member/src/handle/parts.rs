@@ -114,7 +114,6 @@ impl MemberParts {
         if let Some(lost) = shared.disk.wal.lost_end_of_copy() {
             warn!(
                 "original-last-index" = lost.last_index,
-                advice = "do not let this copy return to a cluster of several members",
                 "this WAL is a copy, and lacks the last writes of its original"
             );
         }
