@@ -6,8 +6,9 @@
 //! Never     changes a limit of the diagnosis.
 
 use super::{HOSTILE, Operator, fill, put};
-use cairn_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use cairn_proto::etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion};
 use cairn_tests::{
+    request::txn,
     server::{Program, Server},
     tools,
     volume::Volume,
@@ -258,7 +259,7 @@ async fn a_flooding_client_is_named_with_its_prefix() {
     let drill = Drill::start(1, |_, _| ()).await;
     let client = drill.servers[0].client().await;
     fill(&client, (0..1000).map(|number| put(format!("/flood/k{number}"), 10))).await;
-    // A sort costs the server far more than the client. So the requests pile up there, however busy the cores are.
+    // A sort costs the server far more than the client. So the writes pile up there, however busy the cores are.
     let sort = pb::RangeRequest {
         key: "/flood/k".into(),
         range_end: "/flood/l".into(),
@@ -267,16 +268,17 @@ async fn a_flooding_client_is_named_with_its_prefix() {
         limit: 1,
         ..Default::default()
     };
-    let sort_without_pause = |_| {
+    let write = txn([Request::RequestPut(put("/flood/k", 100)), Request::RequestRange(sort)]);
+    let write_without_pause = |_| {
         let mut kv = client.kv.clone();
-        let sort = sort.clone();
+        let write = write.clone();
         async move {
             loop {
-                kv.range(sort.clone()).await.expect("a flood is served");
+                kv.txn(write.clone()).await.expect("a flood is served");
             }
         }
     };
-    let _flood: JoinSet<()> = (0..500).map(sort_without_pause).collect();
+    let _flood: JoinSet<()> = (0..500).map(write_without_pause).collect();
     let finding = drill.expect("flooding-client", WARNING, "a client at 127.0.0.1 floods").await;
     assert!(finding["measurements"].to_string().contains("the prefix /flood/k"));
 }
