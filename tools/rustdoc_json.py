@@ -76,7 +76,7 @@ class Workspace:
         crates = map(read_crate, sorted(folder.glob("*.json")))
         self.crates = {crate.name: crate for crate in crates if not crate.is_tooling()}
         if not self.crates:
-            sys.exit(f"{folder} has no JSON of a library: `cargo xtask test api` writes it to target/debug/api")
+            sys.exit(f"{folder} has no JSON of a library: run `cargo clean`, and then `cargo xtask test api`")
         self.definitions: dict[Key, tuple[Crate, Json]] = {}
         for crate in self.crates.values():
             self.definitions |= {crate.key(item["id"]): (crate, item) for item in crate.json["index"].values()}
