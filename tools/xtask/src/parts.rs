@@ -83,8 +83,11 @@ const SECOND_LANE: [&str; 12] = [
 ];
 /// The lowest priority of a thread.
 const NICEST: i32 = 19;
-/// The builds for the process tests come before the other background work, which can fill the waits of those tests.
-const BUILD_NICENESS: i32 = 10;
+/// The release daemon gets a quarter of the CPU time while the tests are built. Its last crates use only one core, and
+/// are then compiled beside tests that mostly wait.
+const RELEASE_NICENESS: i32 = 5;
+/// The other programs of the process tests come before the remaining work, which can fill the waits of those tests.
+const PROGRAMS_NICENESS: i32 = 10;
 
 /// Returns the names of all parts.
 pub fn names() -> Vec<&'static str> {
@@ -109,24 +112,22 @@ pub fn run(only: Option<&str>, filter: Option<&str>, consent: Consent) -> Outcom
     let begin = Instant::now();
     let pending_tools =
         setup::install_packages(&Vec::from_iter(chosen.iter().map(|part| part.name)), consent)?;
-    let mut run = TestRun {
+    let run = TestRun {
         root: root(),
         chosen,
         filter: filter.unwrap_or_default(),
         seed: seed()?,
         pending_tools,
-        suites: Vec::new(),
-        tools: Variables::new(),
+        built: OnceLock::new(),
         release_daemon: OnceLock::new(),
         other_programs: OnceLock::new(),
         timings: Timings::default(),
     };
     println!("==== {RUN_SEED}={}", run.seed);
     let mut done = run.lane(Lane::First)?;
-    done.extend(run.build()?);
     let (foreground, background) = std::thread::scope(|scope| {
         let background = scope.spawn(|| run.background());
-        (run.lane(Lane::Foreground), background.join().expect("a part does not panic"))
+        (run.foreground(), background.join().expect("a part does not panic"))
     });
     done.extend(foreground?.into_iter().chain(background?));
     println!("==== the slowest steps\n{}", run.timings.table(begin.elapsed()));
@@ -162,14 +163,20 @@ fn seed() -> Outcome<u64> {
     seed.ok_or_else(|| TaskError::Malformed(format!("git names the commit {commit:?}")))
 }
 
+/// The suites, and the environment variables that name the tools.
+#[derive(Default)]
+struct BuiltTests {
+    suites: Vec<Suite>,
+    tools: Variables,
+}
+
 struct TestRun<'a> {
     root: PathBuf,
     chosen: Vec<&'static Part>,
     filter: &'a str,
     seed: u64,
     pending_tools: PendingTools,
-    suites: Vec<Suite>,
-    tools: Variables,
+    built: OnceLock<Outcome<BuiltTests>>,
     release_daemon: OnceLock<Outcome<Variables>>,
     other_programs: OnceLock<Outcome<Variables>>,
     timings: Timings,
@@ -184,19 +191,32 @@ impl TestRun<'_> {
         self.chosen.iter().any(|part| matches!(part.work, PartWork::Suites))
     }
 
+    /// Builds the suites, and then runs the chosen parts of the foreground.
+    fn foreground(&self) -> Outcome<Vec<PartResult>> {
+        let begin = Instant::now();
+        self.built.get_or_init(|| self.build());
+        self.built()?;
+        let build = self.has_suites().then(|| ("build", begin.elapsed(), CheckResult::default()));
+        Ok(build.into_iter().chain(self.lane(Lane::Foreground)?).collect())
+    }
+
     /// Builds the suites, if a chosen part has any.
-    fn build(&mut self) -> Outcome<Option<PartResult>> {
+    fn build(&self) -> Outcome<BuiltTests> {
         if !self.has_suites() {
-            return Ok(None);
+            return Ok(BuiltTests::default());
         }
         println!("==== build");
-        let begin = Instant::now();
         if self.has("cargo") {
             // A step of its own, so that the table of times shows what the README's command costs.
             programs::first_tier(&self.root, &self.timings)?;
         }
-        (self.suites, self.tools) = programs::suites(&self.root, &self.timings)?;
-        Ok(Some(("build", begin.elapsed(), CheckResult::default())))
+        let (suites, tools) = programs::suites(&self.root, &self.timings)?;
+        Ok(BuiltTests { suites, tools })
+    }
+
+    /// Waits until the foreground has built the suites.
+    fn built(&self) -> Outcome<&BuiltTests> {
+        self.built.wait().as_ref().map_err(TaskError::clone)
     }
 
     /// Builds the release daemon, if the process tests are chosen. Later calls wait for the first.
@@ -209,6 +229,7 @@ impl TestRun<'_> {
     fn other_programs(&self) -> Outcome<Variables> {
         let build = || {
             self.pending_tools.install(&self.timings)?;
+            self.built()?;
             self.has("process")
                 .then(|| programs::next_daemon(&self.root, &self.timings))
                 .into_iter()
@@ -224,7 +245,7 @@ impl TestRun<'_> {
 
     /// Builds what the process tests need, and runs the chosen parts of the background, all with a low priority.
     fn background(&self) -> Outcome<Vec<PartResult>> {
-        lower_priority(BUILD_NICENESS)?;
+        lower_priority(RELEASE_NICENESS)?;
         let queue = Mutex::new(self.chosen.iter().filter(|part| part.lane == Lane::Background));
         let next = || queue.lock().next();
         let work = || {
@@ -233,7 +254,11 @@ impl TestRun<'_> {
         };
         // The foreground waits for the builds, so each worker begins with one.
         let (first, second) = std::thread::scope(|scope| {
-            let second = scope.spawn(|| self.other_programs().and_then(|_| work()));
+            let second = scope.spawn(|| {
+                lower_priority(PROGRAMS_NICENESS)?;
+                self.other_programs()?;
+                work()
+            });
             let first = self.release_daemon().and_then(|_| self.other_programs()).and_then(|_| work());
             (first, second.join().expect("a part does not panic"))
         });
@@ -279,7 +304,7 @@ impl TestRun<'_> {
     fn suites(&self, part: &Part, daemons: &Variables) -> Outcome<CheckResult> {
         let has_match = |suite: &Suite| suite.tests.keys().any(|test| test.contains(self.filter));
         let suites = Vec::from_iter(
-            self.suites.iter().filter(|suite| part_of(suite) == part.name && has_match(suite)),
+            self.built()?.suites.iter().filter(|suite| part_of(suite) == part.name && has_match(suite)),
         );
         if suites.is_empty() {
             return Err(TaskError::Usage(format!(
@@ -330,7 +355,7 @@ impl TestRun<'_> {
         let name = format!("{}: {} in {}", part.name, suite.name, suite.folder);
         println!("==== {name}");
         let mut command = self.seeded(suite.command(&self.root, tests));
-        command.envs(self.tools.clone()).envs(daemons.clone()).env("PATH", setup::search_path());
+        command.envs(self.built()?.tools.clone()).envs(daemons.clone()).env("PATH", setup::search_path());
         if is_in_second_lane(suite) {
             // The tests then take their ports from another range.
             command.env("CAIRN_SECOND_LANE", "1");
