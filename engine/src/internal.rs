@@ -20,5 +20,5 @@ pub use crate::wal::inspect::{harmless_log_damage, inspect_across_gaps};
 pub use crate::wal::join::{EntryPool, JoinError, LogSurvey};
 pub use crate::wal::upkeep::{WalExt, WalScrubStep};
 
-/// Whether the engine was built with its debug assertions. A crate that uses it may be built without its own.
+/// Whether the engine was built with debug assertions. The crates that are built without any put theirs behind this.
 pub const HAS_DEBUG_ASSERTIONS: bool = cfg!(debug_assertions);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
+use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
 use cairn_engine::{CommitMeta, Error, WriteTxn};
 
 use crate::attach::{attachment, keys_of_lease, next_key_of_lease};
@@ -144,7 +145,9 @@ impl<'s> Batch<'s> {
 
     /// Deletes those `keys` that exist, in one revision. The keys must be sorted.
     pub fn delete_keys(&mut self, keys: &[Bytes]) -> Result<DeleteDone, OpError> {
-        debug_assert!(keys.is_sorted(), "keys to delete come in order");
+        if HAS_DEBUG_ASSERTIONS {
+            assert!(keys.is_sorted(), "keys to delete come in order");
+        }
         let done = self.keeping_failure(|batch| {
             let mut deleted = 0;
             for key in keys {
@@ -259,7 +262,9 @@ impl<'s> Batch<'s> {
             self.failed.get_or_insert_with(|| error.clone());
         }
         let is_refused = done.is_err() && self.failed.is_none();
-        debug_assert!(!is_refused || self.events.is_empty(), "a refused request has written nothing");
+        if HAS_DEBUG_ASSERTIONS {
+            assert!(!is_refused || self.events.is_empty(), "a refused request has written nothing");
+        }
         done
     }
 
@@ -292,7 +297,9 @@ impl<'s> Batch<'s> {
     /// Fixes what a range of the current transaction sees: everything written before it.
     pub(crate) fn defer(&mut self, op: &RangeOp) -> Result<DeferredRange, OpError> {
         self.tally.ranges(1);
-        debug_assert!(op.revision <= self.meta.revision, "a range was checked before the transaction ran");
+        if HAS_DEBUG_ASSERTIONS {
+            assert!(op.revision <= self.meta.revision, "a range was checked before the transaction ran");
+        }
         let at = if op.revision > 0 {
             Revision::end_of(op.revision)
         } else if self.events.is_empty() {

@@ -29,6 +29,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_engine::failpoints::failpoint;
+use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
 use cairn_mvcc::{Batch, OpError, SmallTree};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use prost::Message;
@@ -234,7 +235,9 @@ impl BatchApplier<'_, '_> {
             keys.pop();
         }
         let done = self.batch.delete_keys(&keys)?;
-        debug_assert_eq!(done.deleted, attached, "no key outlives its lease");
+        if HAS_DEBUG_ASSERTIONS {
+            assert_eq!(done.deleted, attached, "no key outlives its lease");
+        }
         self.batch.small_delete(SmallTree::Lease, &id.to_be_bytes())?;
         self.outcome_flags.leases.revoked += 1;
         if !keys.is_empty() {
@@ -285,7 +288,9 @@ impl BatchApplier<'_, '_> {
         if !planted("alarm-not-stored") {
             self.batch.small_put(SmallTree::Alarm, &key, Bytes::new())?;
         }
-        debug_assert!(!self.store_lacks(SmallTree::Alarm, &key), "a raised alarm survives a restart");
+        if HAS_DEBUG_ASSERTIONS {
+            assert!(!self.store_lacks(SmallTree::Alarm, &key), "a raised alarm survives a restart");
+        }
         self.outcome_flags.cluster_changed = true;
         Ok(vec![pb::AlarmMember { member_id: r.member_id, alarm: r.alarm }])
     }
@@ -401,10 +406,9 @@ impl BatchApplier<'_, '_> {
             self.batch.small_put(SmallTree::Member, &id, value)?;
         }
         // A removed member keeps a record, so that its id never returns (ID-6).
-        debug_assert!(
-            !self.store_lacks(SmallTree::Member, &id),
-            "the store knows every id that a member had"
-        );
+        if HAS_DEBUG_ASSERTIONS {
+            assert!(!self.store_lacks(SmallTree::Member, &id), "the store knows every id that a member had");
+        }
         self.outcome_flags.cluster_changed = true;
         Ok(Ok(change))
     }

@@ -16,7 +16,7 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 use bytes::Bytes;
-use cairn_host::internal::IS_TEST_BUILD;
+use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
 use cairn_proto::{etcdserverpb::LeaseKeepAliveResponse, serve::WatchResponse};
 use futures_util::{
     FutureExt as _, StreamExt as _,
@@ -174,7 +174,7 @@ impl<M: StreamMessage> MessageWriter<M> {
                 .take_tail()
                 .map(|tail| account.charge(MemoryPool::Responses, tail.len()).attach(tail));
             let copied_bytes = len - self.tail.as_ref().map_or(0, Bytes::len);
-            if IS_TEST_BUILD {
+            if HAS_DEBUG_ASSERTIONS {
                 assert_eq!(message.encoded_len(), copied_bytes, "a message and its tail fill their frame");
             }
             batch.reserve(HEAD_BYTES + copied_bytes);

@@ -19,6 +19,7 @@ use crate::{
     mutants::planted,
 };
 use cairn_core::{limits::Limit, mirror::UsersStep, registry::Registry};
+use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
 use cairn_insight::{AccessRules, ChangeRecord};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
@@ -88,7 +89,9 @@ pub async fn rebuild(
     let limits: Result<_, _> = point.access.limits.iter().cloned().map(Limit::decode).collect();
     loader.load_registry(&Registry::decode(point.access.registry.clone()).map_err(unreadable)?)?;
     let leases = point.leases(&named_leases);
-    debug_assert!(named_leases.iter().all(|id| leases.contains_key(id)), "the lease of each key exists");
+    if HAS_DEBUG_ASSERTIONS {
+        assert!(named_leases.iter().all(|id| leases.contains_key(id)), "the lease of each key exists");
+    }
     let live_bytes = loader.finish(point.revision, &leases, &users, limits.map_err(unreadable)?)?;
     if let Some(reported) = point.live_bytes().filter(|reported| *reported != live_bytes) {
         let text = format!(
