@@ -58,6 +58,13 @@ fn wipe_wal_from(member: &Server, number: u64) {
     fs::write(&segment, bytes).expect("the test owns it");
 }
 
+/// Gives the end marker another inode, as a copy of the directory has.
+fn make_a_copy(member: &Server) {
+    let marker = wal_of(member).join("end");
+    let copy = marker.with_file_name("copy");
+    fs::copy(&marker, &copy).and_then(|_| fs::rename(&copy, &marker)).expect("the test owns it");
+}
+
 /// Waits until the end marker names the last write.
 async fn wait_for_marker(member: &Server) {
     let dir = member.data_dir();
@@ -258,9 +265,7 @@ async fn a_copy_that_lacks_acknowledged_writes_waits_for_a_peer_that_has_them() 
     wait_for_marker(&members[0]).await;
     members[..2].iter_mut().for_each(Server::kill);
     wipe_wal_from(&members[0], OBJECTS - 2);
-    let marker = wal_of(&members[0]).join("end");
-    let copy = marker.with_file_name("copy");
-    fs::copy(&marker, &copy).and_then(|_| fs::rename(&copy, &marker)).expect("the test owns it");
+    make_a_copy(&members[0]);
     let (code, _, warning) = attempt(&tools::engine(), &["check", text(&members[0].data_dir())]);
     assert!(code == 0 && warning.contains("is a copy, and lacks writes"), "{warning}");
 
@@ -271,6 +276,25 @@ async fn a_copy_that_lacks_acknowledged_writes_waits_for_a_peer_that_has_them() 
     join_all(members.iter_mut().map(Server::begun)).await;
     assert_objects(&members[0], OBJECTS).await;
     assert_equal_hashes(&members).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_member_that_was_forced_to_be_alone_waits_for_no_removed_member() {
+    let mut members = three().await;
+    write_objects(&members[0].client().await, 0..IN_STORE).await;
+    members.iter_mut().for_each(Server::kill);
+    members[0].give(["--force-new-cluster=true".to_owned()]);
+    members[0].restart().await;
+    write_singly(&members[..1]).await;
+    let member = &mut members[0];
+    wait_for_marker(member).await;
+    member.kill();
+    wipe_wal_from(member, OBJECTS - 2);
+    make_a_copy(member);
+    member.give(["--force-new-cluster=false".to_owned()]);
+    member.restart().await;
+    assert!(member.log().contains("lacks the last writes of its original"));
+    assert_objects(member, OBJECTS - 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,6 +34,7 @@ use cairn_engine::{
 use cairn_mvcc::{SCHEMA, Store};
 use cairn_proto::membershippb::{Attributes, Member as MemberRecord, RaftAttributes};
 use std::{
+    collections::BTreeSet,
     path::Path,
     sync::{Arc, Mutex},
 };
@@ -173,7 +174,7 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
     if let Some(lost) = LogSurvey::lost_end_of_copy(&*config.options.vfs, &config.wal_dir)
         && lost.last_index > applied_index
         && !config.force_new_cluster
-        && has_peers(config, wal_options.member_id, applied_index)?
+        && has_other_voter(config, wal_options.member_id, applied_index)?
     {
         let first = lost.last_index + 1;
         return Err(BootError::LogGap { damage: lost.damage.into(), applied: applied_index, first });
@@ -185,15 +186,23 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
     Ok(MemberFiles { db, wal, applied: EntryId::from(&recovered.meta) })
 }
 
-/// Returns true if the store, or the log after it, names another member.
-fn has_peers(config: &BootConfig, member_id: u64, applied: u64) -> Result<bool, EngineError> {
+/// Returns true if the cluster has another voter, by the store and by the changes in the log after it.
+fn has_other_voter(config: &BootConfig, member_id: u64, applied: u64) -> Result<bool, EngineError> {
+    let is_voter =
+        |member: &&MemberRecord| member.raft_attributes.as_ref().is_none_or(|raft| !raft.is_learner);
     let stored = repair::recorded_members(&config.options.vfs, &config.dir);
+    let mut voters = BTreeSet::from_iter(stored.iter().filter(is_voter).map(|member| member.id));
     let mut pool = EntryPool::after(applied);
     pool.add(&*config.options.vfs, &config.wal_dir)?;
     let changes = pool.entries_after(applied).filter(|entry| entry.kind != EntryKind::Normal as u8);
-    let logged =
-        changes.filter_map(|entry| ConfChange::decode(&entry.data).ok()).map(|change| change.member_id);
-    Ok(stored.iter().map(|member| member.id).chain(logged).any(|id| id != member_id))
+    for change in changes.filter_map(|entry| ConfChange::decode(&entry.data).ok()) {
+        match change.kind {
+            ChangeKind::AddVoter | ChangeKind::Promote => voters.insert(change.member_id),
+            ChangeKind::Remove => voters.remove(&change.member_id),
+            _ => continue,
+        };
+    }
+    Ok(voters.iter().any(|id| *id != member_id))
 }
 
 /// Decides what is wrong when log and store do not fit. If the log is whole, no entry is lost, and the fault is in
