@@ -59,7 +59,7 @@ class Finding:
 def check(workspace: Workspace, lists: Path) -> list[Finding]:
     released = read_released(lists / RELEASED)
     if missing := {path.partition("::")[0] for path in released} - workspace.crates.keys():
-        remedy = "run `cargo doc` on the whole workspace, as tests/released-api/README.md shows."
+        remedy = "run `cargo clean`, and then `cargo xtask test api`."
         return [Finding("these released crates have no JSON", list(missing), remedy)]
 
     added = set(read_entries(lists / ADDED))

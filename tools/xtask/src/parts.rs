@@ -3,11 +3,12 @@
 //!
 //! Owns      the list of parts, and when each runs. Tests of servers mostly wait, so the parts that only compute
 //!           run at the same time with a low priority, and so do the builds of the release daemon and the fixtures.
-//! Holds     1. all parts run, even after one has failed, unless a tool is missing or the code does not compile;
+//! Holds     1. all parts run, even after one has failed, unless the tests do not compile, or need a tool that is missing;
 //!           2. a whole run executes each test of the first two tiers once, and never retries one;
 //!           3. a test of the third tier counts as skipped, and as failed if no row of `tests/full.tsv` selects it.
 //! Never     runs the large numbers: `full` does.
 
+use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -194,7 +195,10 @@ impl TestRun<'_> {
     /// Builds the suites, and then runs the chosen parts of the foreground.
     fn foreground(&self) -> Outcome<Vec<PartResult>> {
         let begin = Instant::now();
-        self.built.get_or_init(|| self.build());
+        // The background waits for this result, so a panic must leave one too.
+        let built = panic::catch_unwind(AssertUnwindSafe(|| self.build()));
+        self.built
+            .get_or_init(|| built.unwrap_or_else(|_| Err(TaskError::failed("the build", "it has panicked"))));
         self.built()?;
         let build = self.has_suites().then(|| ("build", begin.elapsed(), CheckResult::default()));
         Ok(build.into_iter().chain(self.lane(Lane::Foreground)?).collect())
@@ -238,6 +242,11 @@ impl TestRun<'_> {
         self.other_programs.get_or_init(build).clone()
     }
 
+    /// Waits for all programs of the process tests.
+    fn daemons(&self) -> Outcome<Variables> {
+        Ok([self.release_daemon()?, self.other_programs()?].concat())
+    }
+
     /// Runs the chosen parts of one lane, one after the other.
     fn lane(&self, lane: Lane) -> Outcome<Vec<PartResult>> {
         self.chosen.iter().filter(|part| part.lane == lane).map(|part| self.part(part)).collect()
@@ -249,18 +258,20 @@ impl TestRun<'_> {
         let queue = Mutex::new(self.chosen.iter().filter(|part| part.lane == Lane::Background));
         let next = || queue.lock().next();
         let work = || {
+            self.built()?;
             lower_priority(NICEST)?;
             std::iter::from_fn(next).map(|part| self.part(part)).collect::<Outcome<Vec<_>>>()
         };
-        // The foreground waits for the builds, so each worker begins with one.
+        // The foreground waits for the builds, so each worker begins with one. The part `process` reports their errors.
         let (first, second) = std::thread::scope(|scope| {
             let second = scope.spawn(|| {
                 lower_priority(PROGRAMS_NICENESS)?;
-                self.other_programs()?;
+                self.other_programs().ok();
                 work()
             });
-            let first = self.release_daemon().and_then(|_| self.other_programs()).and_then(|_| work());
-            (first, second.join().expect("a part does not panic"))
+            self.release_daemon().ok();
+            self.other_programs().ok();
+            (work(), second.join().expect("a part does not panic"))
         });
         let mut done: Vec<PartResult> = first?.into_iter().chain(second?).collect();
         done.sort_by_key(|(name, ..)| PARTS.iter().position(|part| part.name == *name));
@@ -268,11 +279,12 @@ impl TestRun<'_> {
     }
 
     fn part(&self, part: &Part) -> Outcome<PartResult> {
-        let daemons = match part.name {
-            "process" => [self.release_daemon()?, self.other_programs()?].concat(),
-            _ => Variables::new(),
-        };
+        let daemons = if part.name == "process" { self.daemons() } else { Ok(Variables::new()) };
         let begin = Instant::now();
+        let daemons = match daemons {
+            Ok(daemons) => daemons,
+            Err(error) => return Ok((part.name, begin.elapsed(), CheckResult::failed(error.to_string()))),
+        };
         println!(
             "==== {}{}",
             part.name,
