@@ -146,7 +146,7 @@ struct ReadableLog {
     /// The entries up to the first one that is lost.
     part: LogPart,
     lost: Option<LostEntries>,
-    /// The changes that the readable entries after that one ask for. They may depend on it, so none is applied.
+    /// The readable requests after the lost entry. They may depend on that entry, so the salvage applies none.
     skipped: Vec<RequestRow>,
 }
 
