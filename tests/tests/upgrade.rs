@@ -132,7 +132,7 @@ async fn a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_only
         let log = server.log();
         let raised = log.find(r#""to":"3.8""#);
         let used = log.find(LATER);
-        assert!(raised.expect("it says so") < used.expect("it says so"), "{log}");
+        assert!(raised.expect("it says so") < used.expect("it says so"), "it is used too early\n{log}");
         // Members of the two versions used the older protocol with each other, and now use the newer one.
         assert!(log.contains(r#""protocol":1"#) && log.contains(r#""protocol":2"#), "{log}");
     }

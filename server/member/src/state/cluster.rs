@@ -141,13 +141,17 @@ impl ClusterState {
 
     /// Follows the cluster's version as it is applied. For a higher version the store needs no change.
     pub(crate) fn update_version(&self, before: &ClusterView, now: &ClusterView) {
+        if (before.version, before.downgrade) != (now.version, now.downgrade) {
+            self.follow_version(before, now);
+        }
+        // One batch may hold the new version and its first request. The log names them in that order.
         #[cfg(feature = "next")]
         if before.next_number != now.next_number {
             info!(number = now.next_number, "applied a request of the next version");
         }
-        if (before.version, before.downgrade) == (now.version, now.downgrade) {
-            return;
-        }
+    }
+
+    fn follow_version(&self, before: &ClusterView, now: &ClusterView) {
         if let Some(version) = now.version.filter(|version| before.version != Some(*version)) {
             let cluster = self.cluster_id;
             let own = self.member_id;
