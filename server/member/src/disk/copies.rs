@@ -137,7 +137,7 @@ impl DirWatcher {
             self.list_files();
         }
         let open_bytes: u64 = self.open.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
-        let copy_time = Duration::from_secs(open_bytes / COPY_BYTES_PER_S_MIN);
+        let copy_time = Duration::from_millis(open_bytes / (COPY_BYTES_PER_S_MIN / 1000));
         let is_quiet = self.advanced_at.elapsed() > QUIET + copy_time;
         if is_quiet || self.listed_at.elapsed() > HOLD_MAX {
             self.unread.clear();

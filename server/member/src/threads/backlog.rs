@@ -41,13 +41,18 @@ impl OverlayBacklog {
         self.is_well_below(self.limit * OVERLAY_TIMES_MAX)
     }
 
+    /// Returns true while no write is paced.
+    pub fn is_unnoticed(self) -> bool {
+        self.is_well_below(self.bytes_max)
+    }
+
     fn is_well_below(self, bound: u64) -> bool {
         self.bytes <= bound - bound / HURRY_PART
     }
 
     /// Returns what admission may let in before apply slows down, or `None` while checkpoints keep up.
     fn headroom(self) -> Option<u64> {
-        if self.is_well_below(self.bytes_max) {
+        if self.is_unnoticed() {
             return None;
         }
         Some(self.free_bytes().saturating_sub(self.bytes_max / SLOW_PART))

@@ -191,7 +191,7 @@ impl CheckpointRun<'_> {
 
 /// Waits while another program copies the data directory, as long as no client notices. Returns whether none does.
 fn wait_for_copy(shared: &SharedState) -> bool {
-    let may_wait = || OverlayBacklog::measure(shared).allows_rest() && !shared.life.is_ended();
+    let may_wait = || OverlayBacklog::measure(shared).is_unnoticed() && !shared.life.is_ended();
     shared.disk.dir.copies.get().is_none_or(|copies| copies.wait(may_wait))
 }
 
