@@ -51,8 +51,10 @@ fn whole_output(failure: &TestFailure) -> impl Iterator<Item = String> {
 fn failure_list(failures: &[TestFailure]) -> Vec<String> {
     let lines_each = (FAILURE_LINES_MAX / failures.len().max(1)).max(1);
     let is_of_message = |line: &String| line.trim() != "stack backtrace:";
-    let lines =
-        failures.iter().flat_map(|failure| whole_output(failure).take_while(is_of_message).take(lines_each));
+    // A panic often quotes the whole log of a server, whose first lines say nothing about the failure.
+    let is_telling = |line: &String| !line.trim_start().starts_with(r#"{"level":"info""#);
+    let message = |failure| whole_output(failure).take_while(is_of_message).filter(is_telling);
+    let lines = failures.iter().flat_map(|failure| message(failure).take(lines_each));
     lines.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect()
 }
 
@@ -102,6 +104,13 @@ mod tests {
         let (text, _) = summarize(vec![("unit", Duration::ZERO, tests)]);
         let last: Vec<&str> = text.lines().rev().take(25).collect();
         assert_eq!([last[24], last[23], last[1]], ["==== failed", "test a", "    line 21"]);
+    }
+
+    #[test]
+    fn the_list_of_failures_leaves_out_the_routine_lines_of_a_server() {
+        let panic = ["it ended", r#"{"level":"info"}"#, r#"{"level":"fatal"}"#].map(str::to_owned).into();
+        let lines = failure_list(&[TestFailure { panic, ..TestFailure::new("test a".to_owned()) }]);
+        assert_eq!(lines, ["test a", "    it ended", r#"    {"level":"fatal"}"#]);
     }
 
     #[test]
