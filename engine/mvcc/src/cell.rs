@@ -59,6 +59,17 @@ struct OlderRevision {
     tombstone: bool,
 }
 
+impl OlderRevision {
+    /// Appends its difference from the main revision `newer`.
+    fn encode_into(self, out: &mut Vec<u8>, newer: i64) {
+        let Revision { main, sub } = self.revision;
+        varint::put(out, newer.abs_diff(main) << 2 | u64::from(sub != 0) << 1 | u64::from(self.tombstone));
+        if sub != 0 {
+            varint::put(out, sub as u64);
+        }
+    }
+}
+
 /// Returns the weight of an index entry: 1 for a live key, otherwise 0.
 pub(crate) fn weight(_: &[u8], cell: &[u8]) -> u64 {
     u64::from(cell.first().is_some_and(|flags| flags & LIVE != 0))
@@ -143,6 +154,7 @@ struct OlderRevisions<'a> {
 
 impl OlderRevisions<'_> {
     /// Returns the next revision, or `None` at the end or if the cell is damaged.
+    #[inline(always)]
     fn next(&mut self) -> Option<OlderRevision> {
         self.left = self.left.checked_sub(1)?;
         let word = varint::take(&mut self.rest)?;
@@ -176,9 +188,12 @@ pub(crate) fn after(
     let Some(cell) = before else { return Some(out) };
 
     let mut pasts = cell.pasts()?;
-    let mut past = OlderRevision { revision: cell.newest, tombstone: cell.life.is_none() };
-    let mut newer = newest.main;
+    let encoded = pasts.rest;
+    let replaced = OlderRevision { revision: cell.newest, tombstone: cell.life.is_none() };
+    let mut past = replaced;
     let mut count = 0;
+    // The revisions before `replaced` keep their differences, so their bytes are copied.
+    let mut kept_bytes = 0;
     let more = loop {
         // A read at the floor sees this revision, so no read needs an older one.
         let is_oldest_needed = past.revision.main <= floor;
@@ -189,15 +204,7 @@ pub(crate) fn after(
         if count == OLDER_MAX {
             break true;
         }
-        let sub = past.revision.sub;
-        varint::put(
-            &mut out,
-            newer.abs_diff(past.revision.main) << 2 | u64::from(sub != 0) << 1 | u64::from(past.tombstone),
-        );
-        if sub != 0 {
-            varint::put(&mut out, sub as u64);
-        }
-        newer = past.revision.main;
+        kept_bytes = encoded.len() - pasts.rest.len();
         count += 1;
         if is_oldest_needed {
             break false;
@@ -207,6 +214,10 @@ pub(crate) fn after(
         }
         past = pasts.next()?;
     };
+    if count > 0 {
+        replaced.encode_into(&mut out, newest.main);
+        out.extend_from_slice(&encoded[..kept_bytes]);
+    }
     out[count_at] = count as u8;
     out[0] |= if more { MORE } else { 0 };
     Some(out)

@@ -31,6 +31,7 @@ use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
+use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) struct Insight {
     pub load: LoadTracker,
@@ -133,5 +134,6 @@ impl Insight {
 }
 
 fn unix_ms() -> i64 {
-    jiff::Timestamp::now().as_millisecond()
+    // Every request calls this, and a `Timestamp` would cost three times as much.
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
 }

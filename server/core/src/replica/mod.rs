@@ -442,8 +442,7 @@ impl<W, R> Replica<W, R> {
 
     fn alone(&self) -> bool {
         let voters = self.node.raft.prs().conf().voters().ids();
-        let mut voters = voters.iter();
-        voters.next() == Some(self.node.raft.id) && voters.next().is_none()
+        voters.len() == 1 && voters.contains(self.node.raft.id)
     }
 
     fn handle_readies(&mut self, effects: &mut Effects<W, R>) {

@@ -18,7 +18,7 @@ use crate::{
         ClusterState, Lifecycle, LocalProposal, RaftStatus, ReadWaiter, ReplicaInput, ReplicaMessage,
         ReplyTo, StateMessage, ThreadQueues, peers::Peers,
     },
-    types::MemberClock,
+    types::{MemberClock, wall_s},
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
@@ -131,7 +131,7 @@ impl Stage for ReplicaStage {
         }
         self.gather(now, &mut batch);
         time_batch(&self.parts, &self.replica, &batch, now, self.next_tick + self.tick);
-        self.replica.set_time(jiff::Timestamp::now().as_second());
+        self.replica.set_time(wall_s().cast_signed());
         self.take_in(now, now_ms, &mut batch);
         self.answer_queries(now_ms, batch);
         // The commit index is published before the state gets the entries up to it.
