@@ -342,6 +342,7 @@ impl Checkpointer {
                 base: &base,
                 compressor: &mut self.compressor,
                 compresses: shared.compresses.load(Ordering::Relaxed),
+                selection: &shared.value_selection(),
                 budget_bytes: left,
             })?;
             // A purge may read much and write nothing, and so may values that shrink well.

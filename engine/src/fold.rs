@@ -17,6 +17,7 @@ use bytes::Bytes;
 use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::compression::recode::Recoding;
+use crate::compression::selection::ValueSelection;
 use crate::compression::{CompressionBuild, Compressor};
 use crate::dictionaries::DICTIONARIES_MAX;
 use crate::error::Result;
@@ -162,6 +163,7 @@ pub(crate) struct FoldContext<'b> {
     pub(crate) base: &'b Arc<Checkpoint>,
     pub(crate) compressor: &'b mut Compressor,
     pub(crate) compresses: bool,
+    pub(crate) selection: &'b ValueSelection,
     /// What is left of the budget of the step.
     pub(crate) budget_bytes: u64,
 }
@@ -192,7 +194,7 @@ impl CheckpointBuild {
             let log = self.frozen.overlay.append_log(COMPRESSED_TREE);
             let base = Arc::clone(tools.base);
             let build =
-                CompressionBuild::begin(tools.compressor, base, log, tools.options, tools.compresses)?;
+                CompressionBuild::begin(tools.compressor, base, log, tools.selection, tools.compresses)?;
             self.compression = Some(build);
         }
         self.at = if self.recoding.is_some() { FoldAt::Recoding } else { FoldAt::tree(tools.trees, 0) };
@@ -214,7 +216,7 @@ impl CheckpointBuild {
             next.set(i + 1);
             let entry = log.entry(i);
             let frame = match &mut compression {
-                Some(build) => build.encode(tools.compressor, tools.options, &entry.key, &entry.value),
+                Some(build) => build.encode(tools.compressor, tools.selection, &entry.key, &entry.value),
                 None => None,
             };
             let Some(frame) = frame else { return Some((&entry.key, Cow::Borrowed(&entry.value[..]))) };
@@ -351,7 +353,7 @@ impl CheckpointBuild {
         let slice_bytes =
             if *bytes_left == 0 { SLICE_PLAIN_BYTES } else { SLICE_PLAIN_BYTES.min(*bytes_left) };
         *bytes_left = bytes_left.saturating_sub(slice_bytes);
-        let changes = build.recode(recoding, tools.options, slice_bytes)?;
+        let changes = build.recode(recoding, tools.selection, slice_bytes)?;
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let output = Cell::new(0);
         let mut sink = sink(tools.space, &self.source, &self.queue, tools.options.growth, &output);

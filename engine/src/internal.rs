@@ -5,8 +5,10 @@
 //! Never     has a function.
 
 pub use crate::compression::recode::RecodingGoal;
+pub use crate::compression::selection::IsRepeated;
+pub use crate::db_ext::DbExt;
 pub use crate::dictionaries::DICTIONARIES_MAX;
-pub use crate::erase::{DbExt, ErasureStep, PageErasure};
+pub use crate::erase::{ErasureStep, PageErasure};
 pub use crate::error::without_advice;
 pub use crate::inspect::salvage::{StoreExt, TreePart};
 pub use crate::io::new_file::{

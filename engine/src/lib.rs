@@ -30,6 +30,7 @@ mod compat;
 mod compression;
 mod cursor;
 mod db;
+mod db_ext;
 mod dictionaries;
 pub mod embedded;
 mod erase;

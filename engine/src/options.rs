@@ -67,7 +67,7 @@ pub struct Options {
     /// becomes format 2 once it has trained a dictionary. [`Db::set_compression`](crate::Db::set_compression) changes
     /// this later. Compressed values can always be read.
     pub compress_values: bool,
-    /// Shorter values stay plain.
+    /// Shorter values stay plain. In a store of `cairn-mvcc`, a third of this counts for a pair that is mostly key.
     pub compress_bytes_min: usize,
     /// The store first tries to train a dictionary after it has written this many bytes of longer values.
     pub dictionary_sample_bytes: u64,

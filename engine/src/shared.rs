@@ -5,13 +5,14 @@
 //! Holds     the published state changes as a whole, under a lock that is held for at most one clone.
 //! Never     writes to the file, or waits for the checkpointer.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
+use crate::compression::selection::{IsRepeated, ValueSelection};
 use crate::fold::PendingPurge;
 use crate::locktimes::{LockKind, LockTimes};
 use crate::options::Options;
@@ -45,6 +46,8 @@ pub(crate) struct DbShared {
     pub(crate) tight: AtomicBool,
     /// True while checkpoints compress new values.
     pub(crate) compresses: AtomicBool,
+    /// Tells which short values are worth compression, once the owner has set it.
+    pub(crate) is_repeated: OnceLock<IsRepeated>,
     /// The log is large and takes few writes.
     pub(crate) log_rests: AtomicBool,
     pub(crate) holds: Arc<LockTimes>,
@@ -115,6 +118,7 @@ impl DbShared {
             log_floor: AtomicU64::new(0),
             size: SizeMark::new(size_mark),
             tight: AtomicBool::new(false),
+            is_repeated: OnceLock::new(),
             log_rests: AtomicBool::new(false),
             holds,
         }
@@ -122,6 +126,10 @@ impl DbShared {
 
     pub(crate) fn options(&self) -> &Options {
         &self.options
+    }
+
+    pub(crate) fn value_selection(&self) -> ValueSelection {
+        ValueSelection::new(&self.options, self.is_repeated.get().copied())
     }
 
     pub(crate) fn trees(&self) -> Arc<ResolvedSchema> {

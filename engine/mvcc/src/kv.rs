@@ -128,6 +128,12 @@ fn take_bytes<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
     }
 }
 
+/// Returns true for the record of a pair that is at least half key. The index has that key a second time.
+pub fn is_mostly_key(record: &[u8]) -> bool {
+    let Some(mut message) = record.strip_prefix(&[PAIR]) else { return false };
+    take_bytes(&mut message, KEY).is_some_and(|key| 2 * key.len() >= record.len())
+}
+
 /// A value for the tree `rev`, with slices of it that share its memory.
 pub(crate) struct StoredPair {
     pub(crate) record: Bytes,

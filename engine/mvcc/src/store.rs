@@ -7,10 +7,12 @@
 
 use std::sync::Arc;
 
+use cairn_engine::internal::DbExt as _;
 use cairn_engine::{Db, Result};
 
 use crate::batch::Batch;
 use crate::holds::RevisionHolds;
+use crate::kv::is_mostly_key;
 use crate::meta::StoreMeta;
 use crate::purge::{PurgeBudget, PurgeProgress, Purger};
 use crate::read::Reader;
@@ -28,6 +30,7 @@ impl Store {
     /// # Errors
     /// An engine error if the facts in the newest commit cannot be read.
     pub fn open(db: Db) -> Result<Store> {
+        db.set_repeated_values(is_mostly_key);
         let view = db.view();
         let meta = StoreMeta::read(&view)?;
         // An earlier process may have purged data below the compact revision, so no reader may ask for it.

@@ -14,6 +14,7 @@
 
 mod parts;
 pub(crate) mod recode;
+pub(crate) mod selection;
 mod train;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use self::parts::{PartDictionary, train_parts};
+use self::selection::ValueSelection;
 use self::train::{Sample, TrialSchedule};
 use crate::checkpoint::Checkpoint;
 use crate::dictionaries::codec::{self, Encoder};
@@ -30,7 +32,6 @@ use crate::dictionaries::{
 use crate::error::Result;
 use crate::marks::hit;
 use crate::mutants::planted;
-use crate::options::Options;
 use crate::overlay::AppendLog;
 use crate::schema::{AppendKey, COMPRESSED_TREE};
 
@@ -97,7 +98,7 @@ impl CompressionBuild {
         compressor: &mut Compressor,
         base: Arc<Checkpoint>,
         log: &AppendLog,
-        options: &Options,
+        selection: &ValueSelection,
         is_enabled: bool,
     ) -> Result<CompressionBuild> {
         let dictionaries = base.dictionaries()?.clone();
@@ -121,7 +122,7 @@ impl CompressionBuild {
         if build.dictionaries.newest().is_some_and(|newest| newest.first_key >= first_key) {
             return Ok(build);
         }
-        build.train_if_due(compressor, log, options)?;
+        build.train_if_due(compressor, log, selection)?;
         build.serving = older.checked_sub(1);
         if let Some(serving) = build.serving {
             compressor.encoder_of(&build.dictionaries.list[serving].0, &build.base)?;
@@ -133,7 +134,7 @@ impl CompressionBuild {
         &mut self,
         compressor: &mut Compressor,
         log: &AppendLog,
-        options: &Options,
+        selection: &ValueSelection,
     ) -> Result<()> {
         let newest = self.dictionaries.newest();
         if self.dictionaries.len() == DICTIONARIES_MAX {
@@ -142,11 +143,11 @@ impl CompressionBuild {
         let mut schedule = std::mem::take(&mut compressor.schedule);
         let mut present = newest.map(|newest| compressor.encoder_of(newest, &self.base)).transpose()?;
         let mut trained = Vec::new();
-        if schedule.advance(log, options, present.as_deref_mut()) {
-            trained = self.train(log, options, present);
+        if schedule.advance(log, selection, present.as_deref_mut()) {
+            trained = self.train(log, selection, present);
         }
         if let Some(newest) = trained.last() {
-            schedule.adopt(newest, log, options);
+            schedule.adopt(newest, log, selection);
         }
         compressor.schedule = schedule;
         for PartDictionary { first_entry, bytes } in trained {
@@ -163,13 +164,13 @@ impl CompressionBuild {
     fn train(
         &self,
         log: &AppendLog,
-        options: &Options,
+        selection: &ValueSelection,
         mut present: Option<&mut Encoder>,
     ) -> Vec<PartDictionary> {
-        let single = Sample::take(log, &self.base, options).train(present.as_deref_mut());
+        let single = Sample::take(log, &self.base, selection).train(present.as_deref_mut());
         let mut encoder = single.as_deref().and_then(Encoder::new);
         let free = DICTIONARIES_MAX - self.dictionaries.len();
-        let parts = train_parts(log, options, encoder.as_mut().or(present), free - free / SPARED_PART);
+        let parts = train_parts(log, selection, encoder.as_mut().or(present), free - free / SPARED_PART);
         parts.unwrap_or_else(|| Vec::from_iter(single.map(|bytes| PartDictionary { first_entry: 0, bytes })))
     }
 
@@ -177,7 +178,7 @@ impl CompressionBuild {
     pub(crate) fn encode(
         &mut self,
         compressor: &mut Compressor,
-        options: &Options,
+        selection: &ValueSelection,
         key: &AppendKey,
         value: &[u8],
     ) -> Option<Vec<u8>> {
@@ -189,7 +190,7 @@ impl CompressionBuild {
             self.serving = Some(self.upcoming);
             self.upcoming += 1;
         }
-        let is_wanted = value.len() >= options.compress_bytes_min && self.may_save_more(0);
+        let is_wanted = selection.takes(value) && self.may_save_more(0);
         let frame = match self.serving {
             Some(serving) if is_wanted => self.try_encode(compressor, serving, value),
             _ => None,

@@ -13,10 +13,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::selection::ValueSelection;
 use super::train::{DICTIONARY_BYTES_MAX, Sample, VALUE_BYTES_MAX};
 use crate::dictionaries::codec::Encoder;
 use crate::dictionaries::stored_dictionary_bytes;
-use crate::options::Options;
 use crate::overlay::AppendLog;
 
 /// A checkpoint is searched if it has this many times `Options::dictionary_sample_bytes`.
@@ -41,17 +41,17 @@ pub(super) struct PartDictionary {
 /// which all values would otherwise get.
 pub(super) fn train_parts(
     log: &AppendLog,
-    options: &Options,
+    selection: &ValueSelection,
     mut single: Option<&mut Encoder>,
     parts_max: usize,
 ) -> Option<Vec<PartDictionary>> {
-    let is_candidate = |at: &usize| log.entry(*at).value.len() >= options.compress_bytes_min;
+    let is_candidate = |at: &usize| selection.takes(&log.entry(*at).value);
     let entries = Vec::from_iter((0..log.len()).filter(is_candidate));
     let values = Vec::from_iter(entries.iter().map(|at| &log.entry(*at).value));
-    if parts_max < 2 || sampled_bytes(&values) < SAMPLES_MIN * options.dictionary_sample_bytes {
+    if parts_max < 2 || sampled_bytes(&values) < SAMPLES_MIN * selection.sample_bytes {
         return None;
     }
-    let kinds = first_of_each_kind(&values, options.dictionary_sample_bytes / CHUNK_PART);
+    let kinds = first_of_each_kind(&values, selection.sample_bytes / CHUNK_PART);
     if kinds.len() < 2 {
         return None;
     }
@@ -65,7 +65,7 @@ pub(super) fn train_parts(
     let mut parted_bytes = 0;
     for (part, start) in starts.iter().enumerate() {
         let values = &values[*start..starts.get(part + 1).copied().unwrap_or(values.len())];
-        let sample = Sample::spread_evenly(values.iter().copied(), options);
+        let sample = Sample::spread_evenly(values.iter().copied(), selection);
         let plain_bytes = values.iter().map(|value| value.len() as u64).sum();
         single_bytes += sample.estimate(plain_bytes, single.as_deref_mut());
         let mut part_bytes = sample.estimate(plain_bytes, newest.as_mut());

@@ -11,6 +11,7 @@
 
 use std::ops::Range;
 
+use super::selection::ValueSelection;
 use super::train::{Sample, spread_values};
 use super::{CompressionBuild, SAVED_TIMES_MAX, TreeChanges};
 use crate::checkpoint::Checkpoint;
@@ -19,7 +20,6 @@ use crate::dictionaries::{
     DICTIONARIES_MAX, Dictionary, DictionaryContent, DictionaryUsage, stored_dictionary_bytes,
 };
 use crate::error::Result;
-use crate::options::Options;
 use crate::schema::{AppendKey, COMPRESSED_TREE};
 use crate::tree;
 
@@ -56,7 +56,7 @@ impl Recoding {
     /// Trains a dictionary on the whole store. Returns `None` if the goal needs no recoding.
     pub(crate) fn plan(
         base: &Checkpoint,
-        options: &Options,
+        selection: &ValueSelection,
         goal: RecodingGoal,
         is_enabled: bool,
     ) -> Result<Option<Recoding>> {
@@ -67,19 +67,18 @@ impl Recoding {
         let is_worthwhile = |bytes: u64| bytes * 100 < (stored_bytes + dictionary_bytes) * KEPT_PERCENT_MAX;
         // No dictionary may shrink the values below this size.
         let floor_bytes = stored_bytes.saturating_add(dictionaries.saved_bytes()) / (SAVED_TIMES_MAX + 1);
-        let may_shrink =
-            is_enabled && is_worthwhile(floor_bytes) && stored_bytes >= options.dictionary_sample_bytes;
+        let may_shrink = is_enabled && is_worthwhile(floor_bytes) && stored_bytes >= selection.sample_bytes;
         if !is_required && !may_shrink {
             return Ok(None);
         }
         let ranks = 0..base.roots[COMPRESSED_TREE].entries;
         let saves_space = |dictionary: &[u8]| -> Result<bool> {
-            let sizes = estimate(base, ranks.clone(), options, dictionary)?;
+            let sizes = estimate(base, ranks.clone(), selection, dictionary)?;
             let recoded_bytes =
                 u128::from(stored_bytes) * u128::from(sizes.recoded) / u128::from(sizes.stored.max(1));
             Ok(is_worthwhile(floor_bytes.max(recoded_bytes as u64) + stored_dictionary_bytes(dictionary)))
         };
-        let sample = Sample::spread_over(base, ranks.clone(), options)?;
+        let sample = Sample::spread_over(base, ranks.clone(), selection)?;
         // Values that are compressed must stay so, even if they are too few to earn a first dictionary.
         let trained = if is_required { Some(sample.train_anyway()) } else { sample.train(None) };
         let dictionary = match trained {
@@ -103,7 +102,7 @@ struct SizeEstimate {
 fn estimate(
     base: &Checkpoint,
     ranks: Range<u64>,
-    options: &Options,
+    selection: &ValueSelection,
     dictionary: &[u8],
 ) -> Result<SizeEstimate> {
     let entries = ranks.end - ranks.start;
@@ -113,7 +112,7 @@ fn estimate(
     // The sample began at the other end, so a dictionary is not judged by the values that it consists of.
     for value in spread_values(base, ranks).rev().take(ESTIMATE_VALUES as usize) {
         let (stored_len, plain) = value?;
-        let frame = if plain.len() >= options.compress_bytes_min { encoder.encode(&plain) } else { None };
+        let frame = if selection.takes(&plain) { encoder.encode(&plain) } else { None };
         stored += stored_len as u64;
         recoded += frame.map_or(plain.len(), <[u8]>::len) as u64;
     }
@@ -135,7 +134,7 @@ fn rank_of(base: &Checkpoint, key: &AppendKey) -> Result<u64> {
 
 impl CompressionBuild {
     /// Goes on to the next older part. Returns whether it gets a dictionary of its own.
-    fn begin_part(&self, recoding: &mut Recoding, options: &Options) -> Result<bool> {
+    fn begin_part(&self, recoding: &mut Recoding, selection: &ValueSelection) -> Result<bool> {
         let base = &*self.base;
         let starts = self.dictionaries.iter().map(|dictionary| dictionary.first_key);
         recoding.part_start = starts.filter(|start| *start < recoding.from).max().unwrap_or(OLDEST);
@@ -144,9 +143,9 @@ impl CompressionBuild {
         if ranks.is_empty() || is_whole_store || self.dictionaries.len() >= DICTIONARIES_MAX {
             return Ok(false);
         }
-        let own = Sample::spread_over(base, ranks.clone(), options)?.train_anyway();
-        let with_present = estimate(base, ranks.clone(), options, &recoding.dictionary)?.recoded;
-        let with_own = estimate(base, ranks, options, &own)?.recoded + stored_dictionary_bytes(&own);
+        let own = Sample::spread_over(base, ranks.clone(), selection)?.train_anyway();
+        let with_present = estimate(base, ranks.clone(), selection, &recoding.dictionary)?.recoded;
+        let with_own = estimate(base, ranks, selection, &own)?.recoded + stored_dictionary_bytes(&own);
         if with_own < with_present {
             recoding.dictionary = own;
         }
@@ -158,11 +157,11 @@ impl CompressionBuild {
     pub(crate) fn recode(
         &mut self,
         recoding: &mut Recoding,
-        options: &Options,
+        selection: &ValueSelection,
         plain_bytes: u64,
     ) -> Result<TreeChanges> {
         let base = std::sync::Arc::clone(&self.base);
-        let is_new = recoding.from == recoding.part_start && self.begin_part(recoding, options)?;
+        let is_new = recoding.from == recoding.part_start && self.begin_part(recoding, selection)?;
         let mut encoder = Encoder::new(&recoding.dictionary).expect("the trial has used it");
         let mut changes = TreeChanges::new();
         let mut usage = DictionaryUsage::default();
@@ -183,7 +182,7 @@ impl CompressionBuild {
             read_bytes += plain.len() as u64 + ENTRY_BYTES;
             self.note_purged(&from, &stored, stored.len() as u64);
             // A compressed value stays so even if compression is off. Otherwise the store could outgrow its quota.
-            let is_wanted = was_compressed || (self.is_enabled && plain.len() >= options.compress_bytes_min);
+            let is_wanted = was_compressed || (self.is_enabled && selection.takes(plain));
             let frame =
                 if is_wanted && self.may_save_more(usage.saved_bytes) { encoder.encode(plain) } else { None };
             if let Some(frame) = frame {

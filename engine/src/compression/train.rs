@@ -12,10 +12,10 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 
 use super::parts::PartDictionary;
+use super::selection::ValueSelection;
 use crate::checkpoint::Checkpoint;
 use crate::dictionaries::codec::{Encoder, LEVEL};
 use crate::error::Result;
-use crate::options::Options;
 use crate::overlay::AppendLog;
 use crate::schema::COMPRESSED_TREE;
 use crate::tree;
@@ -70,15 +70,15 @@ impl TrialSchedule {
     pub(super) fn advance(
         &mut self,
         log: &AppendLog,
-        options: &Options,
+        selection: &ValueSelection,
         present: Option<&mut Encoder>,
     ) -> bool {
-        let sample_bytes = options.dictionary_sample_bytes;
-        self.written_bytes += candidates(log, 0, options).map(|value| value.len() as u64).sum::<u64>();
+        let sample_bytes = selection.sample_bytes;
+        self.written_bytes += candidates(log, 0, selection).map(|value| value.len() as u64).sum::<u64>();
         if self.written_bytes < sample_bytes {
             return false;
         }
-        let Some(percent) = stored_percent(candidates(log, 0, options), present) else { return false };
+        let Some(percent) = stored_percent(candidates(log, 0, selection), present) else { return false };
         let margin = percent / RATIO_CHANGE_PART + 1;
         let mut low = percent.saturating_sub(margin);
         let mut high = percent + margin;
@@ -99,8 +99,8 @@ impl TrialSchedule {
     }
 
     /// Expects later values to shrink as those of `log` do with the newest of their dictionaries.
-    pub(super) fn adopt(&mut self, newest: &PartDictionary, log: &AppendLog, options: &Options) {
-        let values = candidates(log, newest.first_entry, options);
+    pub(super) fn adopt(&mut self, newest: &PartDictionary, log: &AppendLog, selection: &ValueSelection) {
+        let values = candidates(log, newest.first_entry, selection);
         let percent = stored_percent(values, Encoder::new(&newest.bytes).as_mut());
         self.known_percent = percent.map(|percent| 0..=percent + percent / RATIO_CHANGE_PART + 1);
     }
@@ -153,10 +153,9 @@ fn spread_stride(entries: u64) -> u64 {
 fn candidates<'l>(
     log: &'l AppendLog,
     first: usize,
-    options: &Options,
+    selection: &ValueSelection,
 ) -> impl Iterator<Item = &'l Bytes> + Clone {
-    let bytes_min = options.compress_bytes_min;
-    (first..log.len()).map(|at| &log.entry(at).value).filter(move |value| value.len() >= bytes_min)
+    (first..log.len()).map(|at| &log.entry(at).value).filter(|value| selection.takes(value))
 }
 
 /// Values for a trial.
@@ -168,19 +167,19 @@ pub(super) struct Sample {
 
 impl Sample {
     /// Takes values evenly from all of `log`. If these are too few, adds the newest ones of `checkpoint`.
-    pub(super) fn take(log: &AppendLog, checkpoint: &Checkpoint, options: &Options) -> Sample {
-        let mut sample = Sample::spread_evenly(candidates(log, 0, options), options);
+    pub(super) fn take(log: &AppendLog, checkpoint: &Checkpoint, selection: &ValueSelection) -> Sample {
+        let mut sample = Sample::spread_evenly(candidates(log, 0, selection), selection);
         // Damage to an old value must not stop the checkpoints. The sample ends there, and the scrub reports it.
-        sample.add_older(checkpoint, options, SAMPLE_MAX * options.dictionary_sample_bytes).ok();
+        sample.add_older(checkpoint, selection, SAMPLE_MAX * selection.sample_bytes).ok();
         sample
     }
 
     /// Takes values evenly from all of `values`.
     pub(super) fn spread_evenly<'v>(
         values: impl Iterator<Item = &'v Bytes> + Clone,
-        options: &Options,
+        selection: &ValueSelection,
     ) -> Sample {
-        let wanted = SAMPLE_MAX * options.dictionary_sample_bytes;
+        let wanted = SAMPLE_MAX * selection.sample_bytes;
         let offered: u64 = values.clone().map(|value| value.len().min(VALUE_BYTES_MAX) as u64).sum();
         let mut sample = Sample::default();
         let mut passed = 0;
@@ -200,26 +199,26 @@ impl Sample {
     pub(super) fn spread_over(
         checkpoint: &Checkpoint,
         ranks: Range<u64>,
-        options: &Options,
+        selection: &ValueSelection,
     ) -> Result<Sample> {
         let mut sample = Sample::default();
         for value in spread_values(checkpoint, ranks).take(SPREAD_VALUES_MAX) {
             let (_, plain) = value?;
-            sample.add_copy(&plain, options);
-            if sample.bytes >= SAMPLE_MAX * options.dictionary_sample_bytes {
+            sample.add_copy(&plain, selection);
+            if sample.bytes >= SAMPLE_MAX * selection.sample_bytes {
                 break;
             }
         }
         Ok(sample)
     }
 
-    fn add_copy(&mut self, value: &[u8], options: &Options) {
-        if value.len() >= options.compress_bytes_min {
+    fn add_copy(&mut self, value: &[u8], selection: &ValueSelection) {
+        if selection.takes(value) {
             self.add(Bytes::copy_from_slice(&value[..value.len().min(VALUE_BYTES_MAX)]));
         }
     }
 
-    fn add_older(&mut self, checkpoint: &Checkpoint, options: &Options, wanted: u64) -> Result<()> {
+    fn add_older(&mut self, checkpoint: &Checkpoint, selection: &ValueSelection, wanted: u64) -> Result<()> {
         let mut cursor = checkpoint.cursor(COMPRESSED_TREE);
         cursor.seek_last()?;
         let mut plain = Vec::new();
@@ -230,7 +229,7 @@ impl Sample {
             let Some(entry) = cursor.prev()? else { break };
             let stored = entry.value()?;
             let value = checkpoint.plain(COMPRESSED_TREE, entry.key(), &stored, &mut plain)?;
-            self.add_copy(value, options);
+            self.add_copy(value, selection);
         }
         Ok(())
     }

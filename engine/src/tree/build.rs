@@ -18,6 +18,9 @@ use crate::format::header::seal;
 use crate::format::node::{KEY_HEAD_BYTES, VALUE_INLINE_MAX};
 use crate::page::{NodePtr, PAGE_BYTES, PageId, PageSink, PageSource};
 
+/// How full a leaf gets that consists mostly of keys, in percent.
+const LONG_KEYS_FILL: u8 = 95;
+
 /// The lower bound of a node, as its parent stores it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Separator {
@@ -165,11 +168,15 @@ impl NodePacker {
     {
         let shape = &writer.ctx.shape;
         let node_max = shape.node_bytes(self.level);
-        let target = node_max * usize::from(shape.fill) / 100;
         // With a fill of 100 percent the rest goes into the next node, however small it is.
         let keep = if shape.fill == 100 { 0 } else { node_max };
+        let target = node_max * usize::from(shape.fill) / 100;
         while self.bytes() > target + keep {
-            let count = self.items.fitting(target, self.least());
+            let mut count = self.items.fitting(target, self.least());
+            // The spare room is for values that grow, too. Beside long keys they need a smaller share.
+            if self.level == 0 && shape.fill < LONG_KEYS_FILL && self.items.is_mostly_keys(count) {
+                count = self.items.fitting(node_max * usize::from(LONG_KEYS_FILL) / 100, self.least());
+            }
             if count == self.items.len() {
                 break;
             }

@@ -10,6 +10,10 @@ use crate::format::blob::{BLOB_REF_BYTES, BlobRef};
 use crate::format::node::{KEY_HEAD_BYTES, KEY_INLINE_MAX, NodeCell, NodeSums, encode, node_bytes};
 use crate::page::NodePtr;
 
+/// A leaf is mostly keys if they have this many times the bytes of its values, and this many bytes each after its prefix.
+const MOSTLY_KEYS_TIMES: usize = 8;
+const MOSTLY_KEYS_BYTES_MIN: usize = 64;
+
 /// The part of an item that is not its key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ItemPayload<'a> {
@@ -154,6 +158,15 @@ impl ItemQueue {
             sums.long_keys -= usize::from(self.is_long(0));
         }
         node_bytes(self.is_leaf(), &sums, self.prefix_len(count))
+    }
+
+    /// Returns true if a leaf with the first `count` items has many times more bytes of keys than of values.
+    pub fn is_mostly_keys(&self, count: usize) -> bool {
+        let Some(last) = count.checked_sub(1) else { return false };
+        let sums = &self.items[last].sums;
+        let key_bytes = (sums.keys - self.base.keys).saturating_sub(count * self.prefix_len(count));
+        let value_bytes = sums.values - self.base.values;
+        key_bytes >= (MOSTLY_KEYS_TIMES * value_bytes).max(count * MOSTLY_KEYS_BYTES_MIN)
     }
 
     /// Returns the largest number of items whose node has at most `bytes`, but at least `least`.

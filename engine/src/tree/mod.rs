@@ -62,7 +62,7 @@ pub enum Weight {
 pub struct Shape {
     pub leaf_bytes: usize,
     pub branch_bytes: usize,
-    /// How full a bulk build makes a node, in percent.
+    /// How full a bulk build makes a node, in percent. A leaf that consists mostly of long keys gets at least 95.
     pub fill: u8,
     /// A changed node that is less full than this, in percent, is joined with a neighbour.
     pub join: u8,

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use cairn_proto::etcdserverpb::PutRequest;
+use cairn_proto::etcdserverpb::{DefragmentRequest, PutRequest, StatusRequest};
 use cairn_tests::request::put;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
@@ -13,8 +13,15 @@ use super::{is_full_run, put_all};
 use crate::compression::{cairnctl, checkpoint, engine_json, object, run, text};
 
 const SPREAD_PERCENT_MAX: u64 = 15;
-const KINDS: [&str; 6] =
-    ["objects", "encrypted", "encrypted first", "changing objects", "long keys", "random keys"];
+const KINDS: [&str; 7] = [
+    "objects",
+    "encrypted",
+    "encrypted first",
+    "changing objects",
+    "long keys",
+    "random keys",
+    "padded keys",
+];
 
 fn pair(kind: &str, number: u64, count: u64) -> PutRequest {
     let key = format!("/registry/{number:07}");
@@ -26,6 +33,7 @@ fn pair(kind: &str, number: u64, count: u64) -> PutRequest {
         }
         "changing objects" if number > count / 2 => put(key, object(number).to_uppercase()),
         "long keys" => put(key + &object(number)[..700], "small"),
+        "padded keys" => put(format!("{key:-<200}"), "small"),
         "random keys" => {
             StdRng::seed_from_u64(number).fill_bytes(&mut random);
             put(&random[..700], "small")
@@ -96,5 +104,27 @@ async fn all_ways_to_build_a_store_end_within_fifteen_percent() {
             sizes[sizes.len() - 1].1 * 100 <= sizes[0].1 * (100 + SPREAD_PERCENT_MAX),
             "{kind}: {sizes:?}"
         );
+    }
+}
+
+/// Returns the bytes in use after a defragmentation.
+async fn bytes_of_keys(program: Program, key: impl Fn(u64) -> String) -> i64 {
+    let member = Server::start(program).await;
+    let mut client = member.client().await;
+    put_all(&client, (0..20_000).map(|number| put(key(number), "a small value"))).await;
+    client.maintenance.defragment(DefragmentRequest {}).await.expect("it defragments");
+    client.maintenance.status(StatusRequest {}).await.expect("a status").into_inner().db_size_in_use
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_keys_with_small_values_take_no_more_space_than_in_etcd() {
+    let Some(etcd) = tools::etcd() else { return };
+    for key_bytes in [200, 400] {
+        // Neighbours share no long prefix, which the index would store only once.
+        let key = |number| format!("{:-<key_bytes$}", format!("/registry/{number:07}"));
+        let in_cairn = bytes_of_keys(Program::cairn(), key).await;
+        let in_etcd = bytes_of_keys(Program::etcd(&etcd), key).await;
+        println!("keys of {key_bytes} bytes: {in_cairn} bytes, and {in_etcd} in etcd");
+        assert!(in_cairn <= in_etcd);
     }
 }

@@ -9,8 +9,10 @@
 
 use cairn_backup::load;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::DbExt as _;
 use cairn_engine::{DICTIONARIES, Db, Error, Options, TreeKind};
 use cairn_mvcc::SCHEMA;
+use cairn_mvcc::internal::is_mostly_key;
 use serde::Serialize;
 
 use super::follow::log_behind;
@@ -70,6 +72,7 @@ pub fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     let mut options = Options::default();
     options.compress_values = args.format.unwrap_or(store.format()) == 2;
     let db = Db::create(target.store(), SCHEMA, install, options)?;
+    db.set_repeated_values(is_mostly_key);
     let entries = load_all(&store, &db)?;
     load::finish(&db)?;
     drop(db);

@@ -15,6 +15,7 @@ use cairn_engine::inspect::Store;
 use cairn_engine::internal::{DbExt as _, RecodingGoal};
 use cairn_engine::io::{Budget, Progress};
 use cairn_engine::{Db, Options};
+use cairn_mvcc::internal::is_mostly_key;
 use cairn_mvcc::{HashDone, OpError, SCHEMA};
 
 use super::follow::log_behind;
@@ -27,6 +28,7 @@ pub fn shrink(store: &Path) -> Outcome<()> {
     let (db, _) = Db::open(store, SCHEMA, Options::default())?;
     // The other members may run an older build, so a store of format 1 stays so.
     db.set_compression(db.stats().dictionaries > 0);
+    db.set_repeated_values(is_mostly_key);
     db.begin_recoding(RecodingGoal::Smaller)?;
     while db.recode(Budget::bytes(load::FOLD_BYTES))? == Progress::More {}
     Ok(load::finish(&db)?)
