@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::{attempt, files_below, is_full_run, offsets_of, revision, three};
 use crate::compression::{
-    assert_equal_hashes, assert_objects, checkpoint, engine_json, object, run, text, wait_until,
+    assert_equal_hashes, assert_objects, cairnctl, checkpoint, engine_json, object, run, text, wait_until,
     write_objects,
 };
 
@@ -232,6 +232,44 @@ async fn a_member_whose_wal_has_lost_its_end_stops_and_names_the_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_role_that_a_destroyed_entry_has_revoked_stays_revoked_after_recover() {
+    let wipe_end = |member: &Server| wipe_wal_from(member, OBJECTS - 1);
+    let wipe_gap = |member: &Server| lose_object(&wal_of(member), OBJECTS - 2);
+    for damage in [wipe_end, wipe_gap] {
+        let mut members = three().await;
+        for line in ["user add ann:a", "user add root:r", "role add all", "user grant-role ann all"] {
+            cairnctl(&members[0], &Vec::from_iter(line.split(' ')));
+        }
+        cairnctl(&members[0], &["user", "grant-role", "root", "root"]);
+        write_objects(&members[0].client().await, 0..IN_STORE).await;
+        revision(&members[2].client().await).await;
+        members[2].stop().await;
+        write_singly(&members[..2]).await;
+        cairnctl(&members[0], &["user", "revoke-role", "ann", "all"]);
+        revision(&members[1].client().await).await;
+        join_all(members[..2].iter().map(wait_for_marker)).await;
+        members[..2].iter_mut().for_each(Server::kill);
+        members[..2].iter().for_each(damage);
+
+        let mut new = Server::idle(Program::cairn());
+        let (report, warning) = recover_into(&new, members.iter().rev());
+        assert!(report.contains("from ann: all") && warning.contains("a damaged entry"), "{report}{warning}");
+        new.restart().await;
+        let roles = |user| run(&tools::cairnctl(), &["--endpoints", &new.url(), "user", "get", user]).0;
+        assert!(!roles("ann").contains("all") && roles("root").contains("Roles: root"));
+    }
+}
+
+/// Returns the output and the warnings.
+fn recover_into<'m>(new: &Server, members: impl Iterator<Item = &'m Server>) -> (String, String) {
+    let mut words = vec!["recover".to_owned()];
+    words.extend(members.map(|member| member.data_dir().display().to_string()));
+    words.push(format!("--data-dir={}", new.data_dir().display()));
+    words.push(format!("--initial-advertise-peer-urls={}", new.peer_url()));
+    run(&tools::cairnctl(), &Vec::from_iter(words.iter().map(String::as_str)))
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn recover_prefers_members_that_have_lost_their_last_write_to_one_that_is_far_behind() {
     let mut members = three().await;
     write_objects(&members[0].client().await, 0..IN_STORE).await;
@@ -240,14 +278,8 @@ async fn recover_prefers_members_that_have_lost_their_last_write_to_one_that_is_
     join_all(members[..2].iter().map(wait_for_marker)).await;
     members[..2].iter_mut().for_each(Server::kill);
     members[..2].iter().for_each(|member| wipe_wal_from(member, OBJECTS - 1));
-    let dirs = Vec::from_iter(members.iter().map(Server::data_dir));
     let mut new = Server::idle(Program::cairn());
-    let flags = [
-        format!("--data-dir={}", new.data_dir().display()),
-        format!("--initial-advertise-peer-urls={}", new.peer_url()),
-    ];
-    let words = ["recover", text(&dirs[2]), text(&dirs[0]), text(&dirs[1]), &flags[0], &flags[1]];
-    let (report, _) = run(&tools::cairnctl(), &words);
+    let (report, _) = recover_into(&new, members.iter().rev());
     assert!(
         report.contains("has lost its end") && report.contains("the missing voters were a quorum"),
         "{report}"

@@ -46,7 +46,7 @@ pub enum BootError {
     #[error(
         "{0}; this member may have lost its vote too, so it cannot continue under its id: remove the member and \
          add it again with an empty data directory; if it is the only member, restore it from a backup, or run \
-         `engine surgery cut-wal`"
+         `engine surgery salvage`"
     )]
     LogDamaged(EngineError),
     #[error(

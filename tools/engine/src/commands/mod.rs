@@ -37,6 +37,7 @@ mod start_flags;
 pub mod stats;
 pub mod stopped;
 pub mod surgery;
+mod suspension;
 mod unpack;
 mod users;
 pub mod wal;

@@ -6,14 +6,15 @@
 //!           2. it says that nothing is lost only if every quorum contains a member that it has read;
 //!           3. the new cluster has another id, so a lost member that returns cannot join it;
 //!           4. members that begin with different states get different cluster ids, and so refuse each other;
-//!           5. what may be lost is printed before anything is written.
+//!           5. what may be lost is printed before anything is written;
+//!           6. if damage may have taken an acknowledged revocation, only root keeps its roles.
 //! Never     changes the directories that it compares.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use cairn_core::Command;
-use cairn_core::auth::Auth;
+use cairn_core::auth::{Auth, ROOT};
 use cairn_core::founders::name_of;
 use cairn_core::replay::replay;
 use cairn_core::state::stored_auth;
@@ -31,6 +32,7 @@ use super::backup::{CopyReporter, read_newest};
 use super::restore::{ClusterPlan, NewCluster, REQUEST, found};
 use super::root_password::PasswordReset;
 use super::start_flags::start_flags;
+use super::suspension::{SuspendedUser, Suspension};
 use super::{join, vfs};
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
@@ -67,6 +69,9 @@ struct Survivor {
     /// The index that its log had reached, if it has lost its end. It then counts as a missing voter.
     #[serde(skip_serializing_if = "Option::is_none")]
     lost_to_index: Option<u64>,
+    /// Damage has taken that end. A copy may instead have been made while its member ran.
+    #[serde(skip)]
+    is_end_destroyed: bool,
     /// The ids of the voters at the commit index, and at the end of the log.
     #[serde(skip)]
     voters: [Vec<u64>; 2],
@@ -105,6 +110,12 @@ struct RecoveryReport {
     missing_voters: BTreeSet<String>,
     /// Whether the missing voters are a quorum.
     may_have_lost_writes: bool,
+    /// Damage is among the reasons, and may have taken a revocation.
+    #[serde(skip)]
+    may_lack_revocations: bool,
+    /// The users that lose their roles for that reason.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    suspended: Vec<SuspendedUser>,
     #[serde(skip_serializing_if = "Option::is_none")]
     new_cluster: Option<NewCluster>,
     /// The flags of `cairn` for the new member.
@@ -166,7 +177,7 @@ pub fn run(
             "the new cluster begins with the log that Raft would elect"
         );
         report.start_flags = start_flags(args, &newest.members)?;
-        report.new_cluster = Some(newest.refound(args, root_password, report.history_lost)?);
+        report.new_cluster = Some(newest.refound(args, root_password, &report)?);
         report.root_password_reset = root_password.is_some();
     }
     report.print_result(new, output)?;
@@ -220,6 +231,7 @@ impl Survivor {
             term: last.term.0,
             index: last.index.0,
             revision: stored.revision(),
+            is_end_destroyed: lost_end.as_ref().is_some_and(|lost| !lost.is_in_copy),
             lost_to_index: lost_end.map(|lost| lost.last_index),
             voters: [voters, cluster.members.voters_and_learners().0],
             members: cluster.members.iter().cloned().collect(),
@@ -240,10 +252,13 @@ impl Survivor {
         &self,
         args: &cli::RestoreArgs,
         root_password: Option<&str>,
-        history_lost: bool,
+        report: &RecoveryReport,
     ) -> Outcome<NewCluster> {
+        let history_lost = report.history_lost;
+        let suspends = !report.suspended.is_empty();
         let how = if history_lost { "rebuilt" } else { "recovered" };
-        let state_id = format!("{how}-{}-{}-{}", self.cluster_id, self.term, self.index);
+        let access = if suspends { "-suspended" } else { "" };
+        let state_id = format!("{how}{access}-{}-{}-{}", self.cluster_id, self.term, self.index);
         let reset =
             root_password.map(|password| PasswordReset::new(&self.auth, &state_id, password)).transpose()?;
         let founding = founding(args, state_id, reset.as_ref())?;
@@ -268,9 +283,23 @@ impl Survivor {
         if let Some(reset) = reset {
             reset.apply(target.store())?;
         }
+        if suspends {
+            target::edit_store(target.store(), |batch| {
+                let auth = stored_auth(batch.small_scan(SmallTree::Auth)?)?;
+                suspension_of(&auth).apply(batch, auth.enabled())
+            })?;
+        }
         target.finish()?;
         Ok(new)
     }
+}
+
+/// Root keeps its roles, because somebody must grant the others again, and `cairn init` continues as root.
+fn suspension_of(auth: &Auth) -> Suspension<'_> {
+    // After a salvage, another user may be the only administrator.
+    let administrators = auth.users().filter(|user| user.roles.iter().any(|role| role == ROOT));
+    let spared = administrators.min_by_key(|user| &user.name[..] != ROOT.as_bytes());
+    Suspension { auth, spared: spared.map(|user| &user.name[..]) }
 }
 
 /// Derives the ids of the new cluster from everything that decides its first state, and from the operator's token.
@@ -295,6 +324,14 @@ fn founding(
         initial_advertise_peer_urls: args.initial_advertise_peer_urls.clone(),
         ..*args
     })
+}
+
+fn warn_of_lost_access_rules(auth: &Auth) {
+    if !auth.enabled() {
+        return eprintln!("warning: authentication is off here, and a damaged entry may have turned it on");
+    }
+    eprintln!("warning: a damaged entry may have revoked access, so only root keeps its roles");
+    eprintln!("warning: repeat any recent change of root's password or certificates");
 }
 
 fn every_directory_is_damaged(what: &str) -> Failure {
@@ -363,8 +400,15 @@ impl RecoveryReport {
         let may_have_lost_writes =
             newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
         let missing_voters = newest.voters.iter().flat_map(missing).collect();
+        let has_destroyed_entries =
+            |survivor: &Survivor| survivor.is_end_destroyed && survivor.lost_to_index > Some(newest.index);
+        let is_damage_a_reason = !damaged.is_empty() || survivors.iter().any(has_destroyed_entries);
+        let may_lack_revocations = may_have_lost_writes && is_damage_a_reason;
+        let suspended = if may_lack_revocations { suspension_of(&newest.auth).list() } else { Vec::new() };
         Ok(RecoveryReport {
             survivors,
+            may_lack_revocations,
+            suspended,
             damaged,
             repaired: Vec::new(),
             history_lost: false,
@@ -381,6 +425,9 @@ impl RecoveryReport {
     fn print_comparison(&self, new: Option<&cli::RestoreArgs>, output: &mut Output) -> Outcome<()> {
         let newest = &self.survivors[0];
         let lacks_bump = self.may_have_lost_writes && new.is_none_or(|args| args.bump_revision.is_none());
+        if self.may_lack_revocations {
+            warn_of_lost_access_rules(&newest.auth);
+        }
         if output.json {
             if lacks_bump && new.is_some() {
                 eprintln!("warning: writes after revision {} may be lost", newest.revision);
@@ -435,6 +482,9 @@ impl RecoveryReport {
             format!("writes after revision {revision}: the missing voters were a quorum"),
         );
         facts.add("", "so may later changes of leases, users and roles");
+        for user in &self.suspended {
+            user.add_to(&mut facts);
+        }
         let is_incomplete =
             |id: &str| self.survivors.iter().any(|read| read.member_id == id && read.lost_to_index.is_some());
         let unread = Vec::from_iter(self.missing_voters.iter().filter(|id| !is_incomplete(id)));
@@ -466,7 +516,14 @@ impl RecoveryReport {
         let mut facts = FactList::default();
         cluster.facts(&mut facts);
         if self.root_password_reset {
-            facts.add("root", "has the new password; all other users and roles are unchanged");
+            facts.add(
+                "root",
+                if self.suspended.is_empty() {
+                    "has the new password; all other users and roles are unchanged"
+                } else {
+                    "has the new password"
+                },
+            );
         }
         facts.print(output)?;
         output.line("")?;

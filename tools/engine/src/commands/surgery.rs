@@ -264,6 +264,10 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     case.copy_store()?;
     part.make_log(&case.target.log(), target::wal_options(part.member_id)?, install)?;
     let lost = (!complete).then(|| LostEntries::after(&part, known.unwrap_or(0)));
+    if lost.is_some() {
+        eprintln!("warning: a lost entry may have revoked access, or turned authentication on");
+        eprintln!("warning: repeat such changes, or use surgery salvage, which closes all access");
+    }
     case.finish("cut-wal", SurgeryResult { lost, repaired, ..SurgeryResult::default() }, output)
 }
 

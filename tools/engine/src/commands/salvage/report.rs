@@ -177,10 +177,7 @@ impl SalvageReport {
             }
         }
         for user in self.lockout.iter().flat_map(|lockout| &lockout.suspended) {
-            facts.add(
-                "roles taken",
-                format!("from {}: {}", user.name, escaped(user.roles.join(", ").as_bytes())),
-            );
+            user.add_to(&mut facts);
         }
         self.new_cluster.facts(&mut facts);
         facts.add("this report", format!("{}/member/{REPORT_FILE}", self.to));
