@@ -9,6 +9,7 @@ use crate::{
     config::{DaemonOptions, raw::RawConfig},
     log::Log,
 };
+use cairn_host::internal::flush_log;
 
 /// Validates the flags, opens the log, and runs a member until it ends.
 pub fn launch(raw: &RawConfig) -> DaemonExit {
@@ -21,7 +22,11 @@ pub fn launch(raw: &RawConfig) -> DaemonExit {
         Err(error) => return report_bad_config(&Log::fallback(), &error.to_string()),
     };
     match Log::new(&options.log) {
-        Ok(log) => run_with_options(options, &warnings, log),
+        Ok(log) => {
+            let exit = run_with_options(options, &warnings, log.clone());
+            flush_log(&log);
+            exit
+        }
         Err(error) => report_bad_config(&Log::fallback(), &error.to_string()),
     }
 }

@@ -5,13 +5,14 @@
 //!
 //! Owns      levels, the two formats (LG-1, LG-2), sampling (LG-4), and the outputs (LG-3).
 //! Holds     1. a line is written whole, in one write, or not at all;
-//!           2. if a line cannot be written, it is lost, and the member continues;
+//!           2. if a line cannot be written, it is lost, and the member continues. So it does if an output hangs;
 //!           3. the length of a line is bounded, and it has no character that controls a terminal.
 //! Never     formats a key's value or a password: callers only pass fields that may be seen.
 
 mod config;
 mod file;
 mod line;
+mod queue;
 mod sampler;
 mod sink;
 mod subscriber;
@@ -29,6 +30,7 @@ pub use throttle::LogThrottle;
 
 use cairn_syntax::UnknownName;
 use parking_lot::Mutex;
+use queue::LineQueue;
 use sampler::LogSampler;
 use sink::LogSink;
 use std::{
@@ -102,12 +104,26 @@ struct LogState {
     /// A [`LogLevel`].
     level: AtomicU8,
     console: bool,
-    outputs: Mutex<LogSinks>,
+    outputs: Vec<OpenOutput>,
+    /// Its lock also gives all outputs the same order of lines.
+    sampler: Mutex<LogSampler>,
 }
 
-struct LogSinks {
-    sinks: Vec<LogSink>,
-    sampler: LogSampler,
+struct OpenOutput {
+    sink: Arc<Mutex<LogSink>>,
+    is_file: bool,
+    /// `None` if the system has refused a thread. Each caller then writes its own line.
+    queue: Option<LineQueue>,
+}
+
+impl OpenOutput {
+    fn new(sink: LogSink) -> OpenOutput {
+        let is_file = matches!(sink, LogSink::File(_));
+        let sink = Arc::new(Mutex::new(sink));
+        let written = Arc::clone(&sink);
+        let queue = LineQueue::start(move |level, line| written.lock().write(level, line)).ok();
+        OpenOutput { sink, is_file, queue }
+    }
 }
 
 impl Log {
@@ -123,8 +139,9 @@ impl Log {
     }
 
     fn with(level: LogLevel, console: bool, sinks: Vec<LogSink>) -> Log {
-        let outputs = Mutex::new(LogSinks { sinks, sampler: LogSampler::default() });
-        Log { shared: Arc::new(LogState { level: AtomicU8::new(level as u8), console, outputs }) }
+        let level = AtomicU8::new(level as u8);
+        let outputs = sinks.into_iter().map(OpenOutput::new).collect();
+        Log { shared: Arc::new(LogState { level, console, outputs, sampler: Mutex::default() }) }
     }
 
     /// Returns true if lines of this level are written. Ask before you build fields that cost much.
@@ -156,8 +173,9 @@ impl Log {
     /// Changes every file, also after an error, and returns the first error.
     fn each_file(&self, change: impl Fn(&mut LogFile) -> io::Result<()>) -> io::Result<()> {
         let mut result = Ok(());
-        for sink in &mut self.shared.outputs.lock().sinks {
-            if let LogSink::File(file) = sink {
+        // Another output may hang with its lock.
+        for output in self.shared.outputs.iter().filter(|output| output.is_file) {
+            if let LogSink::File(file) = &mut *output.sink.lock() {
                 result = result.and(change(file));
             }
         }
@@ -179,18 +197,41 @@ impl Log {
         if !self.enabled(level) {
             return;
         }
-        let caller = &line::caller(file, number);
         let now = SystemTime::now();
-        let text = if self.shared.console {
-            line::console(now, level, caller, message, fields)
-        } else {
-            line::json(now, level, caller, message, fields)
+        let format = if self.shared.console { line::console } else { line::json };
+        let text = format(now, level, &line::caller(file, number), message, fields);
+        let report_gap = |lines: u64| {
+            let message = "dropped log lines, because the output did not take them";
+            format(now, LogLevel::Warn, &line::caller(file!(), line!()), message, &[("lines", lines.into())])
         };
-        let mut outputs = self.shared.outputs.lock();
-        if outputs.sampler.admits(level, message, now) {
-            for sink in &mut outputs.sinks {
-                sink.write(level, &text);
+        let mut sampler = self.shared.sampler.lock();
+        if !sampler.admits(level, message, now) {
+            return;
+        }
+        for output in &self.shared.outputs {
+            match &output.queue {
+                Some(queue) => queue.push(level, &text, report_gap),
+                None => output.sink.lock().write(level, &text),
             }
         }
+        drop(sampler);
+        self.queues().for_each(if level == LogLevel::Fatal {
+            LineQueue::flush
+        } else {
+            LineQueue::wait_if_quick
+        });
+    }
+
+    fn queues(&self) -> impl Iterator<Item = &LineQueue> {
+        self.shared.outputs.iter().filter_map(|output| output.queue.as_ref())
+    }
+}
+
+pub(crate) mod ending {
+    use super::{LineQueue, Log};
+
+    /// Gives each slow output a second for its last lines, before the process ends.
+    pub fn flush_log(log: &Log) {
+        log.queues().for_each(LineQueue::flush);
     }
 }

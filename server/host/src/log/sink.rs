@@ -21,6 +21,10 @@ pub fn first_write_error() -> Option<&'static str> {
     FIRST_WRITE_ERROR.get().map(String::as_str)
 }
 
+pub(super) fn note_lost_line(cause: impl FnOnce() -> String) {
+    FIRST_WRITE_ERROR.get_or_init(cause);
+}
+
 pub enum LogSink {
     Stderr,
     Stdout,
@@ -51,7 +55,7 @@ impl LogSink {
         };
         // The log drops a line that it cannot write; see the log module's rule 2.
         if let Err(error) = written {
-            FIRST_WRITE_ERROR.get_or_init(|| error.to_string());
+            note_lost_line(|| error.to_string());
         }
     }
 }
