@@ -8,6 +8,8 @@
 //! Holds     a write reaches at most one member that may execute it, unless the caller says that it may be repeated.
 //! Never     reads a flag or a certificate, or logs. Its [`Dialer`] does.
 
+#[doc(hidden)]
+pub mod internal;
 pub mod queue;
 pub mod race;
 

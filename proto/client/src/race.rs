@@ -27,6 +27,18 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
     connect_first(resolve(authority).await?, TcpStream::connect).await
 }
 
+pub(crate) mod resolved {
+    use super::{SocketAddr, TcpStream, connect_first, interleave_families, io};
+
+    /// Like [`connect`](super::connect), for a caller that has resolved the name.
+    ///
+    /// # Errors
+    /// If no address answers: the error of the address that failed last.
+    pub async fn connect_resolved(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+        connect_first(interleave_families(addresses.into_iter()), TcpStream::connect).await
+    }
+}
+
 /// Returns the addresses of a host and a port, in the order in which they are tried.
 pub(crate) async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(interleave_families(lookup_host(authority).await?))

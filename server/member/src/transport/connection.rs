@@ -98,7 +98,8 @@ impl PeerConnection {
         url: &str,
         timeouts: PeerTimeouts,
     ) -> Result<PeerConnection, ConnectError> {
-        let PeerSocket { mut stream, authority, said: tls_failure } = dialer.connect(url, "h2").await?;
+        let PeerSocket { mut stream, authority, said: tls_failure } =
+            dialer.connect_to_member(url, "h2").await?;
         stream.limit_silence(timeouts.silence());
         let (send, driven) = Builder::new(InlineExecutor)
             .timer(TokioTimer::new())

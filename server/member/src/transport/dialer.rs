@@ -6,8 +6,8 @@
 //! Holds     a member that announces https is reached over TLS or not at all.
 //! Never     looks at the data, or tries again.
 
-use super::silence::SilenceTimer;
-use cairn_client::{Dialer, Endpoint, Io, race};
+use super::{resolver, silence::SilenceTimer};
+use cairn_client::{Dialer, Endpoint, Io, internal::connect_resolved, race};
 use cairn_host::{
     net::stream::{MaybeTlsStream, RawSocket},
     net::urls::PeerUrl,
@@ -65,6 +65,15 @@ impl fmt::Debug for PeerDialer {
     }
 }
 
+/// How a connection finds its address.
+#[derive(Clone, Copy)]
+enum Route {
+    Address(SocketAddr),
+    Lookup,
+    /// A lookup, or else the result of an earlier one.
+    LastGood,
+}
+
 /// Why a member cannot be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
@@ -98,14 +107,28 @@ impl PeerDialer {
         address: Option<SocketAddr>,
         protocol: &str,
     ) -> Result<PeerSocket, ConnectError> {
+        self.open(url, address.map_or(Route::Lookup, Route::Address), protocol).await
+    }
+
+    /// Like [`PeerDialer::connect`], but takes the last good address if DNS fails. The caller must check who answers.
+    pub(super) async fn connect_to_member(
+        &self,
+        url: &str,
+        protocol: &str,
+    ) -> Result<PeerSocket, ConnectError> {
+        self.open(url, Route::LastGood, protocol).await
+    }
+
+    async fn open(&self, url: &str, route: Route, protocol: &str) -> Result<PeerSocket, ConnectError> {
         let PeerUrl { authority, host, file, secure } =
             PeerUrl::try_from(url).map_err(|error| ConnectError::Url(error.to_string()))?;
         let socket = match file {
             Some(file) => RawSocket::Unix(UnixStream::connect(file).await?),
             None => {
-                let stream = match address {
-                    Some(address) => TcpStream::connect(address).await?,
-                    None => race::connect(authority).await?,
+                let stream = match route {
+                    Route::Address(address) => TcpStream::connect(address).await?,
+                    Route::Lookup => race::connect(authority).await?,
+                    Route::LastGood => connect_resolved(resolver::PEERS.resolve(authority).await?).await?,
                 };
                 stream.set_nodelay(true)?;
                 RawSocket::Tcp(stream)

@@ -76,7 +76,8 @@ async fn send(
     url: &str,
     mut request: Request<Full<Bytes>>,
 ) -> Result<PeerResponse, ConnectError> {
-    let PeerSocket { stream, authority, said: tls_failure } = dialer.connect(url, "http/1.1").await?;
+    let PeerSocket { stream, authority, said: tls_failure } =
+        dialer.connect_to_member(url, "http/1.1").await?;
     let host = HeaderValue::try_from(authority).map_err(io::Error::other)?;
     request.headers_mut().insert(header::HOST, host);
     let exchange = async {

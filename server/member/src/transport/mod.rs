@@ -10,6 +10,7 @@ pub(crate) mod dialer;
 pub(crate) mod handshake;
 pub(crate) mod headers;
 pub(crate) mod http;
+mod resolver;
 mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod timeouts;

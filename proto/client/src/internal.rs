@@ -1,0 +1,7 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Items that are shared between Cairn's crates. They are not offered to other programs, and may change in any release.
+//!
+//! Owns      the list of those items.
+//! Never     has code.
+
+pub use crate::race::resolved::connect_resolved;

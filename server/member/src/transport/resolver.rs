@@ -1,0 +1,185 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The addresses of other members, also while DNS is slow or down.
+//!
+//! Owns      the lookups, and the last good addresses of each name.
+//! Holds     1. a lookup runs on a thread of its own, so its result outlives a caller that has given up;
+//!           2. a name has one lookup at a time, and a name that was resolved before delays no caller for long.
+//! Never     trusts an address: the handshake with a peer checks who answers there.
+
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{SocketAddr, ToSocketAddrs as _},
+    sync::{Arc, LazyLock},
+    thread,
+    time::{Duration, Instant},
+};
+use tokio::{sync::watch, time::timeout};
+use tracing::{info, warn};
+
+/// Callers wait this long after the start of a lookup. Then they take the last good addresses, if there are any.
+const LOOKUP_WAIT: Duration = Duration::from_millis(250);
+/// A lookup that takes longer is logged.
+const SLOW_LOOKUP: Duration = Duration::from_secs(2);
+/// The most names that are remembered.
+const NAMES_MAX: usize = 256;
+
+/// All dialers of the process share it, because a released dialer has no room for a field.
+pub(super) static PEERS: LazyLock<Resolver> =
+    LazyLock::new(|| Resolver::new(|authority| Ok(authority.to_socket_addrs()?.collect())));
+
+type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+type LookupResult = Result<Vec<SocketAddr>, String>;
+
+pub(super) struct Resolver {
+    look_up: Arc<LookUp>,
+    names: Mutex<BTreeMap<String, Arc<Mutex<NameState>>>>,
+}
+
+#[derive(Default)]
+struct NameState {
+    last_good: Option<Vec<SocketAddr>>,
+    running: Option<RunningLookup>,
+    /// The last lookup failed or was slow, and the log says so.
+    is_troubled: bool,
+}
+
+#[derive(Clone)]
+struct RunningLookup {
+    began: Instant,
+    result: watch::Receiver<Option<LookupResult>>,
+}
+
+impl Resolver {
+    fn new(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Resolver {
+        Resolver { look_up: Arc::new(look_up), names: Mutex::default() }
+    }
+
+    /// Returns the addresses of a host and a port.
+    ///
+    /// # Errors
+    /// If the lookup fails, and no earlier one has succeeded.
+    pub(super) async fn resolve(&self, authority: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(address) = authority.parse() {
+            return Ok(vec![address]);
+        }
+        let name = self.state_of(authority);
+        let last_good = name.lock().last_good.clone();
+        let lookup = self.begin_or_join(authority, &name);
+        let Some(last_good) = last_good else { return lookup?.finish().await.map_err(io::Error::other) };
+        let Ok(lookup) = lookup else { return Ok(last_good) };
+        let fresh = timeout(LOOKUP_WAIT.saturating_sub(lookup.began.elapsed()), lookup.finish()).await;
+        Ok(fresh.ok().and_then(Result::ok).unwrap_or(last_good))
+    }
+
+    fn state_of(&self, authority: &str) -> Arc<Mutex<NameState>> {
+        let mut names = self.names.lock();
+        if names.len() == NAMES_MAX && !names.contains_key(authority) {
+            names.pop_first();
+        }
+        Arc::clone(names.entry(authority.to_owned()).or_default())
+    }
+
+    fn begin_or_join(&self, authority: &str, name: &Arc<Mutex<NameState>>) -> io::Result<RunningLookup> {
+        let mut state = name.lock();
+        if let Some(running) = &state.running {
+            return Ok(running.clone());
+        }
+        let began = Instant::now();
+        let (sender, result) = watch::channel(None);
+        let look_up = Arc::clone(&self.look_up);
+        let authority = authority.to_owned();
+        let name = Arc::clone(name);
+        thread::Builder::new().name("dns".into()).spawn(move || {
+            let found = look_up(&authority).map_err(|error| error.to_string());
+            record(&name, &authority, &found, began.elapsed());
+            sender.send_replace(Some(found));
+        })?;
+        Ok(state.running.insert(RunningLookup { began, result }).clone())
+    }
+}
+
+impl RunningLookup {
+    async fn finish(mut self) -> LookupResult {
+        let result = self.result.wait_for(Option::is_some).await;
+        result.ok().and_then(|result| result.clone()).unwrap_or_else(|| Err("the lookup has ended".into()))
+    }
+}
+
+/// Keeps the result of a lookup, and logs the start and the end of trouble.
+fn record(name: &Mutex<NameState>, authority: &str, found: &LookupResult, took: Duration) {
+    let mut state = name.lock();
+    state.running = None;
+    if let Ok(addresses) = found {
+        state.last_good = Some(addresses.clone());
+    }
+    // The caller reports a name that was never resolved.
+    if state.last_good.is_none() {
+        return;
+    }
+    let is_troubled = found.is_err() || took > SLOW_LOOKUP;
+    let was_troubled = std::mem::replace(&mut state.is_troubled, is_troubled);
+    drop(state);
+    match found {
+        _ if is_troubled == was_troubled => {}
+        Err(error) => warn!(name = authority, error, "a DNS lookup failed; using the last good address"),
+        Ok(_) if is_troubled => {
+            warn!(name = authority, ?took, "a DNS lookup was slow; check the name servers")
+        }
+        Ok(_) => info!(name = authority, "DNS lookups work again"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt as _;
+    use std::sync::mpsc;
+
+    const NAME: &str = "m1:2380";
+
+    fn address(last: u8) -> Vec<SocketAddr> {
+        vec![SocketAddr::from(([10, 0, 0, last], 2380))]
+    }
+
+    /// Each lookup takes the next answer that the test sends.
+    fn scripted() -> (Resolver, mpsc::Sender<io::Result<Vec<SocketAddr>>>) {
+        let (answers, answered) = mpsc::channel();
+        let answered = Mutex::new(answered);
+        let look_up =
+            move |_: &str| answered.lock().recv().unwrap_or_else(|error| Err(io::Error::other(error)));
+        (Resolver::new(look_up), answers)
+    }
+
+    /// Sends an answer to the lookup that runs, and waits until that has ended.
+    async fn answer(resolver: &Resolver, send: impl FnOnce()) {
+        let running = resolver.state_of(NAME).lock().running.clone().expect("a lookup runs");
+        send();
+        running.finish().await.ok();
+    }
+
+    #[tokio::test]
+    async fn a_lookup_serves_the_next_caller_if_the_first_has_given_up() {
+        let (resolver, answers) = scripted();
+        assert!(resolver.resolve(NAME).now_or_never().is_none());
+        answer(&resolver, || answers.send(Ok(address(1))).expect("it waits")).await;
+        assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(1)), "the next lookup never ends");
+    }
+
+    #[tokio::test]
+    async fn the_last_good_address_stands_while_lookups_fail_and_until_one_finds_another() {
+        let (resolver, answers) = scripted();
+        let failure = || Err(io::Error::other("no server"));
+        answers.send(failure()).expect("it waits");
+        assert!(resolver.resolve(NAME).await.is_err());
+        answers.send(Ok(address(1))).expect("it waits");
+        assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(1)));
+
+        for (found, expected) in [(failure(), address(1)), (Ok(address(2)), address(2))] {
+            assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(1)));
+            answer(&resolver, || answers.send(found).expect("it waits")).await;
+            assert_eq!(resolver.resolve(NAME).await.ok(), Some(expected));
+        }
+    }
+}
