@@ -6,9 +6,13 @@
 //!              (LEASE-13);
 //!           2. a change of leader never makes a lease expire earlier (LEASE-8);
 //!           3. `grant`, `revoke` and `checkpoint` change the same things on every member, no matter what the clock
-//!              says. The clock only moves deadlines.
+//!              says. The clock only moves deadlines;
+//!           4. in the daemon, leases do not run down during a pause of the leader, and no such pause revives one.
 //! Never     proposes a revoke: it lists the expired leases, and the member proposes to revoke them.
 
+mod clock;
+
+use self::clock::LeaseClock;
 use crate::{mutants::planted, scanned};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -88,6 +92,8 @@ pub struct Lessor {
     min_ttl_s: i64,
     checkpoints: bool,
     primary: bool,
+    /// All deadlines are times of this clock.
+    clock: LeaseClock,
     /// No lease expires, because their holders renew them at another cluster.
     paused: bool,
     /// The last scan stopped at its limit.
@@ -118,6 +124,7 @@ impl Lessor {
             min_ttl_s,
             checkpoints,
             primary: false,
+            clock: LeaseClock::default(),
             paused: false,
             scan_was_full: false,
             orders: 0,
@@ -166,6 +173,7 @@ impl Lessor {
         self.insert(lease);
         self.note_change(id, Some(ttl_s));
         if self.primary {
+            let now_ms = self.clock.advance(now_ms);
             self.set_deadline(id, now_ms.saturating_add(ms(ttl_s)));
             self.schedule_checkpoint(now_ms, id);
         }
@@ -220,6 +228,7 @@ impl Lessor {
         if !self.primary {
             return KeepAlive::NotPrimary;
         }
+        let now_ms = self.clock.advance(now_ms);
         let Some(lease) = self.leases.get(&id) else {
             if planted("ended-lease-kept-alive") {
                 return KeepAlive::Renewed { ttl_s: self.min_ttl_s };
@@ -242,6 +251,7 @@ impl Lessor {
     /// Returns the remaining time of a lease in whole seconds, rounded down, or `None` if the lease does not exist
     /// (LEASE-20).
     pub fn time_left(&self, now_ms: u64, id: i64) -> Option<TimeLeft> {
+        let now_ms = self.clock.read(now_ms);
         let lease = self.leases.get(&id)?;
         let left_ms = lease.deadline_ms.map_or(0, |d| d.saturating_sub(now_ms));
         let ttl_s = i64::try_from(left_ms / 1000).unwrap_or(i64::MAX);
@@ -272,6 +282,7 @@ impl Lessor {
     /// (LEASE-8). At most a few hundred leases expire within one second (LEASE-9).
     pub fn promote(&mut self, now_ms: u64, extend_ms: u64) {
         self.primary = true;
+        let now_ms = self.clock.advance(now_ms);
         let start_ms = now_ms.saturating_add(extend_ms);
         let mut ends = Vec::with_capacity(self.leases.len());
         for (&id, lease) in &self.leases {
@@ -324,6 +335,7 @@ impl Lessor {
     /// Returns expired leases that have no revoke on its way, with the entries that granted them: at most
     /// [`REVOKES_PER_SCAN`]. Returns a lease again if it still exists after `retry_ms` (LEASE-6).
     pub fn expired(&mut self, now_ms: u64, retry_ms: u64) -> Vec<(i64, u64)> {
+        let now_ms = self.clock.advance(now_ms);
         let mut ids = Vec::new();
         for &(deadline_ms, _, id) in &self.by_deadline {
             if self.paused || deadline_ms > now_ms || ids.len() == REVOKES_PER_SCAN {
@@ -342,6 +354,7 @@ impl Lessor {
     /// Returns true if the next scan should not wait for its time: the last one left expired leases behind, and the
     /// revokes before them are applied. So leases end as fast as the cluster deletes, one group at a time.
     pub fn has_backlog(&self, now_ms: u64) -> bool {
+        let now_ms = self.clock.read(now_ms);
         let waits = |&(deadline_ms, _, id): &(u64, u64, i64)| {
             deadline_ms <= now_ms && self.leases[&id].revoking_until_ms == 0
         };
@@ -358,6 +371,7 @@ impl Lessor {
 
     /// Returns leases that are due for a checkpoint, with their remaining time, rounded up: at most `max` (LEASE-26).
     pub fn checkpoints_due(&mut self, now_ms: u64, max: usize) -> Vec<(i64, i64)> {
+        let now_ms = self.clock.advance(now_ms);
         let mut due = Vec::new();
         while !self.paused && due.len() < max {
             let Some(&(when_ms, id)) = self.by_checkpoint.first() else { break };
@@ -425,6 +439,22 @@ impl Lessor {
         }
         if let Some(when_ms) = lease.checkpoint_ms {
             self.by_checkpoint.remove(&(when_ms, id));
+        }
+    }
+}
+
+/// What only Cairn's own member asks of a [`Lessor`].
+pub(crate) mod ext {
+    use super::Lessor;
+
+    pub trait LessorExt {
+        /// Stops the time of all leases during each later pause. The caller scans at least every `SCAN_INTERVAL_MS`.
+        fn credit_pauses(&mut self, now_ms: u64);
+    }
+
+    impl LessorExt for Lessor {
+        fn credit_pauses(&mut self, now_ms: u64) {
+            self.clock.notice_pauses(now_ms);
         }
     }
 }
@@ -500,6 +530,27 @@ mod tests {
         assert_eq!(lessor.keep_alive(20_000, 1), KeepAlive::Expiring);
         assert!(lessor.revoke(1));
         assert_eq!(lessor.keep_alive(20_001, 1), KeepAlive::NotFound);
+    }
+
+    #[test]
+    fn a_pause_of_the_leader_costs_a_lease_one_scan_interval_and_revives_none() {
+        let mut lessor = leading();
+        ext::LessorExt::credit_pauses(&mut lessor, 0);
+        for (id, ttl_s) in [(1, 2), (2, 5), (3, 5)] {
+            assert!(grant(&mut lessor, 0, id, ttl_s));
+        }
+        let scan = |lessor: &mut Lessor, from_ms: u64, to_ms: u64| -> Vec<i64> {
+            (from_ms..=to_ms).step_by(500).flat_map(|now_ms| expired(lessor, now_ms, 60_000)).collect()
+        };
+        assert_eq!(scan(&mut lessor, 0, 2_000), [1]);
+
+        assert_eq!(lessor.time_left(20_000, 3), Some(TimeLeft { ttl_s: 2, granted_ttl_s: 5 }));
+        assert_eq!(lessor.keep_alive(20_000, 1), KeepAlive::Expiring, "its end is proposed");
+        // This thread read the time before the pause.
+        assert_eq!(lessor.keep_alive(2_001, 2), KeepAlive::Renewed { ttl_s: 5 });
+        assert_eq!(scan(&mut lessor, 20_000, 22_000), [0; 0]);
+        assert_eq!(scan(&mut lessor, 22_500, 24_500), [3], "its holder is dead");
+        assert_eq!(scan(&mut lessor, 25_000, 25_000), [2]);
     }
 
     // rule: LEASE-19, LEASE-20

@@ -26,7 +26,7 @@ use cairn_core::{
     admission::{PACE_INTERVAL_MS, Permit},
     buffers::{append_moving, clear_for_reuse},
     compactor::Compactor,
-    internal::Input,
+    internal::{Input, LessorExt as _},
     leaders::LeaderTracker,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
     replica::{CommittedEntry, Leadership, conf::ChangeKind},
@@ -561,7 +561,11 @@ impl StateStage {
         if !self.leadership.leads || !has_applied_own_term || *self.shared.life.ready.borrow() {
             return;
         }
-        self.shared.leases.lessor().promote(self.shared.now_ms(), self.shared.options.election_ms);
+        let now_ms = self.shared.now_ms();
+        let mut lessor = self.shared.leases.lessor();
+        lessor.credit_pauses(now_ms);
+        lessor.promote(now_ms, self.shared.options.election_ms);
+        drop(lessor);
         self.shared.raft.reads_alone.store(self.leadership.alone, Ordering::Release);
         self.shared.life.ready.send_replace(true);
     }
