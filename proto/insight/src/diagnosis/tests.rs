@@ -76,6 +76,16 @@ fn the_alarm_nospace_is_blamed_on_what_has_raised_it() {
 }
 
 #[test]
+fn a_disk_that_refuses_writes_beside_free_bytes_points_to_its_inodes() {
+    let advice = |wanted_bytes| {
+        let disk = DiskFacts { free_bytes: 100, total_bytes: 200, wanted_bytes, ..DiskFacts::default() };
+        let finding = super::storage::disk_space(&MemberFacts { disk: Some(disk), ..MemberFacts::default() });
+        format!("{finding:?}").contains("df -i")
+    };
+    assert_eq!([100, 101].map(advice), [true, false]);
+}
+
+#[test]
 fn the_fence_of_a_migration_is_no_damage() {
     let alarmed =
         |id: &str| ids(|facts| facts.alarms.push(Alarm { kind: "CORRUPT".into(), member_id: id.into() }));

@@ -162,11 +162,16 @@ impl MemberDisk {
             return;
         }
         *logged = Some(ShortageLog { at: now, over: None });
+        let advice = if free_bytes >= wanted_bytes {
+            "the file system refuses writes although it has free bytes: check its inodes with df -i, and its quotas"
+        } else {
+            "free some space there, or delete keys and compact: both go through"
+        };
         error!(
             "file-system" = %file_system.display(),
             "free-bytes" = free_bytes,
             "wanted-bytes" = wanted_bytes,
-            advice = "free some space there, or delete keys and compact: both go through",
+            advice,
             "no space left on the disk: writes are refused"
         );
     }
