@@ -166,7 +166,9 @@ fn for_each_field<'a>(
         let key = varint(&mut bytes)?;
         let len = match key & 7 {
             0 => {
-                varint(&mut bytes)?;
+                // The decoder checks the number.
+                let last = bytes.iter().position(|byte| *byte < 0x80).ok_or(FrameError::Broken)?;
+                bytes = &bytes[last + 1..];
                 continue;
             }
             1 => 8,
@@ -182,7 +184,13 @@ fn for_each_field<'a>(
     Ok(())
 }
 
+#[inline(always)]
 fn varint(bytes: &mut &[u8]) -> Result<u64, FrameError> {
+    // Each key has one byte.
+    if let [byte @ ..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Ok((*byte).into());
+    }
     prost::encoding::decode_varint(bytes).map_err(FrameError::Decode)
 }
 
