@@ -6,6 +6,7 @@
 //! Never     tries again.
 
 use super::dialer::{ConnectError, PeerDialer, PeerSocket};
+use super::headers::TO;
 use bytes::Bytes;
 use cairn_host::net::transport::body::ResponseBody;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -76,8 +77,13 @@ async fn send(
     url: &str,
     mut request: Request<Full<Bytes>>,
 ) -> Result<PeerResponse, ConnectError> {
-    let PeerSocket { stream, authority, said: tls_failure } =
-        dialer.connect_to_member(url, "http/1.1").await?;
+    // An old address may belong to another member by now, which refuses only a request that names its receiver.
+    let socket = if request.headers().contains_key(TO) {
+        dialer.connect_to_member(url, "http/1.1").await?
+    } else {
+        dialer.connect(url, "http/1.1").await?
+    };
+    let PeerSocket { stream, authority, said: tls_failure } = socket;
     let host = HeaderValue::try_from(authority).map_err(io::Error::other)?;
     request.headers_mut().insert(header::HOST, host);
     let exchange = async {

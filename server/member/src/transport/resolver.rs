@@ -4,7 +4,7 @@
 //! Owns      the lookups, and the last good addresses of each name.
 //! Holds     1. a lookup runs on a thread of its own, so its result outlives a caller that has given up;
 //!           2. a name has one lookup at a time, and a name that was resolved before delays no caller for long.
-//! Never     trusts an address: the handshake with a peer checks who answers there.
+//! Never     trusts an address: a handshake or a request names the member that it wants.
 
 use parking_lot::Mutex;
 use std::{
