@@ -96,10 +96,11 @@ impl StoreRebuild<'_> {
         ]);
         eprintln!("Reading the source.");
         let output = command.stderr(io::stderr()).output().map_err(SetupError::io("run cairnctl"))?;
-        // Its last paragraph tells how to start the member by hand.
+        // Its last one or two paragraphs tell how to start the member by hand.
         let report = String::from_utf8_lossy(&output.stdout);
         let report = report.trim_end();
         let facts = report.rsplit_once("\n\n").map_or(report, |(facts, _)| facts);
+        let facts = facts.split("\n\nMake all new members").next().unwrap_or(facts);
         eprintln!("{}\n", if output.status.success() { facts } else { report });
         if output.status.success() { Ok(()) } else { Err(SetupError::UnreadSource) }
     }
