@@ -235,7 +235,11 @@ async fn a_member_whose_wal_has_lost_its_end_stops_and_names_the_loss() {
 async fn a_role_that_a_destroyed_entry_has_revoked_stays_revoked_after_recover() {
     let wipe_end = |member: &Server| wipe_wal_from(member, OBJECTS - 1);
     let wipe_gap = |member: &Server| lose_object(&wal_of(member), OBJECTS - 2);
-    for damage in [wipe_end, wipe_gap] {
+    let wipe_end_and_copy = |member: &Server| {
+        wipe_wal_from(member, OBJECTS - 1);
+        make_a_copy(member);
+    };
+    for damage in [wipe_end, wipe_gap, wipe_end_and_copy] {
         let mut members = three().await;
         for line in ["user add ann:a", "user add root:r", "role add all", "user grant-role ann all"] {
             cairnctl(&members[0], &Vec::from_iter(line.split(' ')));

@@ -30,7 +30,7 @@ use tempfile::TempDir;
 
 use super::backup::{CopyReporter, read_newest};
 use super::restore::{ClusterPlan, NewCluster, REQUEST, found};
-use super::root_password::PasswordReset;
+use super::root_password::{PasswordReset, is_root_administrator};
 use super::start_flags::start_flags;
 use super::suspension::{SuspendedUser, Suspension};
 use super::{join, vfs};
@@ -69,9 +69,6 @@ struct Survivor {
     /// The index that its log had reached, if it has lost its end. It then counts as a missing voter.
     #[serde(skip_serializing_if = "Option::is_none")]
     lost_to_index: Option<u64>,
-    /// Damage has taken that end. A copy may instead have been made while its member ran.
-    #[serde(skip)]
-    is_end_destroyed: bool,
     /// The ids of the voters at the commit index, and at the end of the log.
     #[serde(skip)]
     voters: [Vec<u64>; 2],
@@ -176,6 +173,12 @@ pub fn run(
             report.survivors.iter().all(|other| position(other) <= position(newest)),
             "the new cluster begins with the log that Raft would elect"
         );
+        let has_administrator = root_password.is_some() || is_root_administrator(&newest.auth);
+        if !report.suspended.is_empty() && newest.auth.enabled() && !has_administrator {
+            return Err(Failure::Unable(
+                "root has no role since a salvage, so nobody could grant roles again: add --reset-root-password".into(),
+            ));
+        }
         report.start_flags = start_flags(args, &newest.members)?;
         report.new_cluster = Some(newest.refound(args, root_password, &report)?);
         report.root_password_reset = root_password.is_some();
@@ -231,7 +234,6 @@ impl Survivor {
             term: last.term.0,
             index: last.index.0,
             revision: stored.revision(),
-            is_end_destroyed: lost_end.as_ref().is_some_and(|lost| !lost.is_in_copy),
             lost_to_index: lost_end.map(|lost| lost.last_index),
             voters: [voters, cluster.members.voters_and_learners().0],
             members: cluster.members.iter().cloned().collect(),
@@ -296,10 +298,7 @@ impl Survivor {
 
 /// Root keeps its roles, because somebody must grant the others again, and `cairn init` continues as root.
 fn suspension_of(auth: &Auth) -> Suspension<'_> {
-    // After a salvage, another user may be the only administrator.
-    let administrators = auth.users().filter(|user| user.roles.iter().any(|role| role == ROOT));
-    let spared = administrators.min_by_key(|user| &user.name[..] != ROOT.as_bytes());
-    Suspension { auth, spared: spared.map(|user| &user.name[..]) }
+    Suspension { auth, spared: Some(ROOT.as_bytes()) }
 }
 
 /// Derives the ids of the new cluster from everything that decides its first state, and from the operator's token.
@@ -400,9 +399,9 @@ impl RecoveryReport {
         let may_have_lost_writes =
             newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
         let missing_voters = newest.voters.iter().flat_map(missing).collect();
-        let has_destroyed_entries =
-            |survivor: &Survivor| survivor.is_end_destroyed && survivor.lost_to_index > Some(newest.index);
-        let is_damage_a_reason = !damaged.is_empty() || survivors.iter().any(has_destroyed_entries);
+        // No index shows that a lost end is harmless: it may have had a later term, and its marker may lag.
+        let is_damage_a_reason =
+            !damaged.is_empty() || survivors.iter().any(|survivor| survivor.lost_to_index.is_some());
         let may_lack_revocations = may_have_lost_writes && is_damage_a_reason;
         let suspended = if may_lack_revocations { suspension_of(&newest.auth).list() } else { Vec::new() };
         Ok(RecoveryReport {
