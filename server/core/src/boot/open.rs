@@ -24,7 +24,7 @@ use crate::{
         conf::{ChangeKind, ConfChange},
         log::{EntryKind, Promise, RaftLog, append_whole},
     },
-    state::State,
+    state::{State, bounded::StateExt as _},
 };
 use cairn_engine::{
     Db, Error as EngineError, InstallId,
@@ -57,6 +57,7 @@ pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
     let lessor = Arc::new(Mutex::new(lessor));
     let mut state = State::open(Store::open(db.clone())?, lessor.clone(), applied)?;
     state.issue_tokens_after(wal.last_index());
+    state.issue_tokens_after_term(wal.term(wal.last_index()).unwrap_or(u64::MAX));
     let cluster_id = match (state.cluster().cluster_id, &config.start) {
         (Some(id), _) => id,
         (None, _) if config.force_new_cluster && wal.last_index() == 0 => {

@@ -57,6 +57,7 @@ pub(super) struct BatchApplier<'a, 'b> {
     pub(super) limits: &'a mut AppliedLimits,
     pub(super) registry: &'a mut Arc<Registry>,
     pub(super) token_index_min: u64,
+    pub(super) earlier_run_term: u64,
     /// The sender of the current request.
     pub(super) by: Option<Identity>,
     pub(super) now_ms: u64,
@@ -371,7 +372,7 @@ impl BatchApplier<'_, '_> {
             return None;
         }
         let token = tokens::name(&r.simple_token, self.index);
-        if self.index >= self.token_index_min {
+        if self.index >= self.token_index_min || self.term > self.earlier_run_term {
             self.auth_cell.change_tokens(|tokens| tokens.add(&token, &r.name, self.now_ms));
         }
         Some(token)

@@ -326,6 +326,8 @@ pub struct State {
     history: Arc<Mutex<History>>,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
+    /// Entries of a later term belong to this run at any index: they have replaced the end of the old log.
+    earlier_run_term: u64,
     applied: EntryId,
     ended_leases: Vec<EndedLease>,
 }
@@ -414,6 +416,7 @@ impl State {
             timeline: Arc::new(Mutex::new(timeline)),
             history: Arc::new(Mutex::new(history)),
             token_index_min: 0,
+            earlier_run_term: u64::MAX,
             applied,
             ended_leases: Vec::new(),
         })
@@ -516,6 +519,7 @@ impl State {
             limits: &mut self.limits,
             registry: &mut self.registry,
             token_index_min: self.token_index_min,
+            earlier_run_term: self.earlier_run_term,
             by: None,
             now_ms,
             index: 0,

@@ -707,3 +707,15 @@ fn an_entry_of_an_earlier_run_gives_no_token_again() {
     assert_eq!(world.run("login root a"), "token Some(\"a.5\")");
     assert_eq!(world.run("token a.5"), "root");
 }
+
+#[test]
+fn an_entry_that_replaces_the_end_of_an_earlier_run_gives_its_token() {
+    let mut world = World::new();
+    for line in ["user-add root", "grant root root", "enable"] {
+        world.run(line);
+    }
+    world.state.issue_tokens_after(100);
+    cairn_core::internal::StateExt::issue_tokens_after_term(&mut world.state, 0);
+    assert_eq!(world.run("login root a"), "token Some(\"a.4\")");
+    assert_eq!(world.run("token a.4"), "root");
+}
