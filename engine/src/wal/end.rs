@@ -12,13 +12,15 @@
 //! Never     stands in for a lost term or vote: later batches may be lost too.
 //!
 //! ```text
-//!  0  magic "CAIRNWE1"     16  batch number u64     32  identity of this file u64
-//!  8  member id u64        24  last index u64       40  CRC-32 of the bytes before
+//!  0  magic "CAIRNWE1"     24  last index u64                40  term of the last entry u64    64  CRC-32 of the
+//!  8  member id u64        32  identity of this file u64     48  term u64                          bytes before
+//! 16  batch number u64                                       56  vote u64
 //! ```
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::batch::SegmentCarry;
 use super::files::LogFiles;
 use super::recover::RecoveredLog;
 use super::segment::{u32_at, u64_at};
@@ -29,7 +31,7 @@ use crate::io::{OpenHow, VFile, Vfs};
 pub const END_MARKER_FILE: &str = "end";
 
 const MAGIC: &[u8; 8] = b"CAIRNWE1";
-const CRC_AT: usize = 40;
+const CRC_AT: usize = 64;
 const MARKER_BYTES: usize = CRC_AT + 4;
 
 /// A durable batch with records, and the last index of the log after it.
@@ -38,6 +40,21 @@ pub(super) struct DurableEnd {
     pub(super) member_id: u64,
     pub(super) batch_no: u64,
     pub(super) last_index: u64,
+    pub(super) election: ElectionState,
+}
+
+/// What changes in a log only through an election.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct ElectionState {
+    last_term: u64,
+    term: u64,
+    vote: u64,
+}
+
+impl ElectionState {
+    pub(super) fn of(end: &SegmentCarry) -> ElectionState {
+        ElectionState { last_term: end.last_term, term: end.hard_state.term, vote: end.hard_state.vote }
+    }
 }
 
 /// A marker that was read.
@@ -55,6 +72,8 @@ pub struct LostEnd {
     pub last_index: u64,
     /// The marker is a copy, so the segments may only have been copied before it.
     pub is_in_copy: bool,
+    /// The lost batches had a vote, or a new term. They may have replaced entries, so no index shows what is left.
+    pub spans_election: bool,
 }
 
 impl LostEnd {
@@ -74,12 +93,15 @@ impl EndMarker {
         if !bytes.starts_with(MAGIC) || u32_at(&bytes, CRC_AT) != crc32fast::hash(&bytes[..CRC_AT]) {
             return None;
         }
-        let [member_id, batch_no, last_index, identity] = [8, 16, 24, 32].map(|at| u64_at(&bytes, at));
+        let [member_id, batch_no, last_index, identity, last_term, term, vote] =
+            std::array::from_fn(|field| u64_at(&bytes, MAGIC.len() + 8 * field));
+        let election = ElectionState { last_term, term, vote };
         let is_copy = file.identity().ok()? != Some(identity);
-        Some(EndMarker { end: DurableEnd { member_id, batch_no, last_index }, is_copy })
+        Some(EndMarker { end: DurableEnd { member_id, batch_no, last_index, election }, is_copy })
     }
 
     /// Describes the loss if the log of `member_id` ends too early, with batch `last_no` in the file `newest`.
+    /// Without the rest of that log, it assumes an election.
     pub(super) fn loss(self, member_id: u64, last_no: u64, newest: &Path) -> Option<LostEnd> {
         let DurableEnd { batch_no, last_index, .. } = self.end;
         if member_id != self.end.member_id || last_no >= batch_no {
@@ -90,7 +112,12 @@ impl EndMarker {
              file `{END_MARKER_FILE}` beside it proves",
             last_no + 1,
         );
-        Some(LostEnd { damage: Corruption::new(newest, what), last_index, is_in_copy: self.is_copy })
+        Some(LostEnd {
+            damage: Corruption::new(newest, what),
+            last_index,
+            is_in_copy: self.is_copy,
+            spans_election: true,
+        })
     }
 }
 
@@ -102,8 +129,10 @@ pub(super) fn lost_end(
     names: &[PathBuf],
 ) -> Option<LostEnd> {
     let newest = log.run.last().expect("a recovered log has a segment");
-    let lost = marker?.loss(member_id, log.last_no, &names[newest.file])?;
-    Some(LostEnd { damage: lost.damage.at(newest.end), ..lost })
+    let marker = marker?;
+    let lost = marker.loss(member_id, log.last_no, &names[newest.file])?;
+    let spans_election = marker.end.election != ElectionState::of(&log.carry);
+    Some(LostEnd { damage: lost.damage.at(newest.end), spans_election, ..lost })
 }
 
 /// Keeps the marker of an open log current.
@@ -137,7 +166,8 @@ impl EndMarkerWriter {
 }
 
 fn encode(end: DurableEnd, identity: u64) -> [u8; MARKER_BYTES] {
-    let fields = [end.member_id, end.batch_no, end.last_index, identity];
+    let ElectionState { last_term, term, vote } = end.election;
+    let fields = [end.member_id, end.batch_no, end.last_index, identity, last_term, term, vote];
     let mut bytes = [0; MARKER_BYTES];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
     bytes[MAGIC.len()..CRC_AT].copy_from_slice(fields.map(u64::to_le_bytes).as_flattened());

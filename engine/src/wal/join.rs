@@ -50,17 +50,20 @@ impl LogSurvey {
     /// Also if the log has lost its end.
     pub fn read_own(vfs: &dyn Vfs, dir: &Path) -> Result<LogSurvey> {
         let survey = LogSurvey::read(vfs, dir)?;
-        survey.lost_end.as_ref().and_then(LostEnd::refusal).map_or(Ok(survey), Err)
+        match &survey.lost_end {
+            Some(lost) if lost.spans_election || !lost.is_in_copy => Err(lost.damage.clone().into()),
+            _ => Ok(survey),
+        }
     }
 
-    /// Returns what the log in `dir` lacks, if it is a copy that ends before an entry of its original. Reads only the
-    /// end marker of a log that is no copy.
+    /// Returns what the log in `dir` lacks, if it is a copy that lacks an entry or a vote of its original. Reads only
+    /// the end marker of a log that is no copy.
     pub fn lost_end_of_copy(vfs: &dyn Vfs, dir: &Path) -> Option<LostEnd> {
         if !EndMarker::read(vfs, &vfs.list(dir).ok()?)?.is_copy {
             return None;
         }
         let survey = LogSurvey::read(vfs, dir).ok()?;
-        survey.lost_end.filter(|lost| lost.last_index > survey.end.last_index)
+        survey.lost_end.filter(|lost| lost.spans_election || lost.last_index > survey.end.last_index)
     }
 
     fn read_with(vfs: &dyn Vfs, dir: &Path, visitor: Option<EntryVisitor<'_>>) -> Result<LogSurvey> {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::batch::{self, BATCH_HEADER_BYTES, LogBase, Record, SegmentCarry};
-use super::end::{DurableEnd, EndMarkerWriter};
+use super::end::{DurableEnd, ElectionState, EndMarkerWriter};
 use super::files::{LogFiles, SegmentFile, SpareFile};
 use super::index::{BatchLocation, BatchRange};
 use super::parity::{self, BatchStates};
@@ -74,9 +74,10 @@ pub(super) struct SegmentWriter {
     end: SegmentCarry,
     /// The newest batch with records that this process has written; 0 = none.
     records_no: u64,
-    /// That batch at the last sync, and the last index after it.
+    /// That batch at the last sync, and the state of the log after it.
     synced_records_no: u64,
     synced_index: u64,
+    synced_election: ElectionState,
     marker: EndMarkerWriter,
     /// True while written records, or the name of a new segment, may or may not survive a crash.
     dirty: bool,
@@ -343,6 +344,7 @@ impl SegmentWriter {
             records_no: 0,
             synced_records_no: 0,
             synced_index: 0,
+            synced_election: ElectionState::default(),
             marker: EndMarkerWriter::default(),
             dirty: false,
             unsynced: false,
@@ -463,12 +465,18 @@ impl SegmentWriter {
         self.durable_no = self.last_no;
         self.synced_records_no = self.records_no;
         self.synced_index = self.end.last_index;
+        self.synced_election = ElectionState::of(&self.end);
         Ok(())
     }
 
     /// Makes the end marker name the newest durable batch with records.
     pub(super) fn mark_end(&mut self, files: &LogFiles, member_id: u64) -> Result<()> {
-        let end = DurableEnd { member_id, batch_no: self.synced_records_no, last_index: self.synced_index };
+        let end = DurableEnd {
+            member_id,
+            batch_no: self.synced_records_no,
+            last_index: self.synced_index,
+            election: self.synced_election,
+        };
         self.marker.write(files, end)
     }
 

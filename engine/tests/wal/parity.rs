@@ -147,14 +147,33 @@ fn a_copy_whose_marker_was_read_after_its_segments_opens_and_knows_what_it_lacks
     let copy = original.restarted();
     wal.append(vec![entry(9, 9, 10)]).and_then(|_| wal.sync()).expect("syncs");
     wal.mark_end().expect("the disk works");
+    plant_copied_marker(&original, &copy);
+    assert_eq!(inspect(&copy).last_index, 8);
+    let opened = open(&copy, 0).expect("a copy opens");
+    assert_eq!(opened.lost_end_of_copy().map(|lost| lost.last_index), Some(9));
+}
+
+#[test]
+fn a_copy_that_has_missed_an_election_is_no_log_to_go_on_with_however_long_it_is() {
+    let commit = Record::HardState(HardState { commit: LAST_VOTE.commit + 1, ..LAST_VOTE });
+    let vote = Record::HardState(HardState { term: LAST_VOTE.term + 1, ..LAST_VOTE });
+    for (record, is_election) in [(commit, false), (vote, true), (entry(8, 2, 10), true)] {
+        let (original, wal) = sample();
+        let copy = original.restarted();
+        wal.append(vec![record]).and_then(|_| wal.sync()).expect("syncs");
+        wal.mark_end().expect("the disk works");
+        plant_copied_marker(&original, &copy);
+        assert_eq!(LogSurvey::lost_end_of_copy(&copy, Path::new(DIR)).is_some(), is_election);
+        assert_eq!(LogSurvey::read_own(&copy, Path::new(DIR)).is_err(), is_election);
+    }
+}
+
+fn plant_copied_marker(original: &SimVfs, copy: &SimVfs) {
     let marker = Path::new(DIR).join(END_MARKER_FILE);
     // These take the inode numbers that the original has used meanwhile.
     copy.plant(Path::new("/other"), &[]);
     copy.plant(Path::new("/another"), &[]);
     copy.plant(&marker, &original.contents(&marker).expect("reads"));
-    assert_eq!(inspect(&copy).last_index, 8);
-    let opened = open(&copy, 0).expect("a copy opens");
-    assert_eq!(opened.lost_end_of_copy().map(|lost| lost.last_index), Some(9));
 }
 
 #[test]

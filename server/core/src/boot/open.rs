@@ -173,10 +173,13 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
     let applied_term = recovered.meta.applied_term;
     // A copy must not vote without the entries that its original has acknowledged. A lone member has no other source.
     if let Some(lost) = LogSurvey::lost_end_of_copy(&*config.options.vfs, &config.wal_dir)
-        && lost.last_index > applied_index
+        && (lost.spans_election || lost.last_index > applied_index)
         && !config.force_new_cluster
         && has_other_voter(config, wal_options.member_id, applied_index)?
     {
+        if lost.spans_election {
+            return Err(BootError::LogDamaged(lost.damage.into()));
+        }
         let first = lost.last_index + 1;
         return Err(BootError::LogGap { damage: lost.damage.into(), applied: applied_index, first });
     }

@@ -114,6 +114,7 @@ impl MemberParts {
         if let Some(lost) = shared.disk.wal.lost_end_of_copy() {
             warn!(
                 "original-last-index" = lost.last_index,
+                advice = "repeat recent writes, and above all any revocation of a role or a certificate",
                 "this WAL is a copy, and lacks the last writes of its original"
             );
         }
