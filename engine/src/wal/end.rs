@@ -70,6 +70,8 @@ pub struct LostEnd {
     pub damage: Corruption,
     /// The log had entries up to this index, and perhaps more.
     pub last_index: u64,
+    /// The term of that entry.
+    pub last_term: u64,
     /// The marker is a copy, so the segments may only have been copied before it.
     pub is_in_copy: bool,
     /// The lost batches had a vote, or a new term. They may have replaced entries, so no index shows what is left.
@@ -103,7 +105,7 @@ impl EndMarker {
     /// Describes the loss if the log of `member_id` ends too early, with batch `last_no` in the file `newest`.
     /// Without the rest of that log, it assumes an election.
     pub(super) fn loss(self, member_id: u64, last_no: u64, newest: &Path) -> Option<LostEnd> {
-        let DurableEnd { batch_no, last_index, .. } = self.end;
+        let DurableEnd { batch_no, last_index, election: ElectionState { last_term, .. }, .. } = self.end;
         if member_id != self.end.member_id || last_no >= batch_no {
             return None;
         }
@@ -115,6 +117,7 @@ impl EndMarker {
         Some(LostEnd {
             damage: Corruption::new(newest, what),
             last_index,
+            last_term,
             is_in_copy: self.is_copy,
             spans_election: true,
         })

@@ -145,7 +145,8 @@ impl KnownLog {
     pub fn fit_store(&self, LogIndex(applied): LogIndex, term: Term, other: InstallId) -> StoreFit {
         // A gap may end in entries that only this member had, and no store ever reaches those. Once an earlier index is
         // committed in a later term, neither they nor the entries after them can be committed.
-        let is_superseded = self.term(self.wanted()).is_some_and(|ours| ours < term);
+        // The entries that a copy lacks have the term of its last one, or else it would have missed an election.
+        let is_superseded = self.term(self.wanted().min(self.last)).is_some_and(|ours| ours < term);
         if (self.commit + 1..self.wanted()).contains(&applied) && is_superseded {
             return StoreFit::Install(other);
         }
@@ -214,6 +215,13 @@ mod tests {
         let log = KnownLog { commit: 5, ..log() };
         assert_eq!(log.fit_store(LogIndex(7), Term(2), OTHER), StoreFit::TooOld { wanted: 10 });
         assert_eq!(log.fit_store(LogIndex(7), Term(3), OTHER), StoreFit::Install(OTHER));
+    }
+
+    #[test]
+    fn a_copy_waits_for_its_lost_entries_only_until_a_later_term_has_replaced_them() {
+        let copy = KnownLog { first: 101, ..log() };
+        assert_eq!(copy.fit_store(LogIndex(30), Term(4), OTHER), StoreFit::TooOld { wanted: 100 });
+        assert_eq!(copy.fit_store(LogIndex(30), Term(5), OTHER), StoreFit::Install(OTHER));
     }
 
     #[test]

@@ -173,7 +173,8 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
     let applied_term = recovered.meta.applied_term;
     // A copy must not vote without the entries that its original has acknowledged. A lone member has no other source.
     if let Some(lost) = LogSurvey::lost_end_of_copy(&*config.options.vfs, &config.wal_dir)
-        && (lost.spans_election || lost.last_index > applied_index)
+        // A store of a later term has all of the lost entries that can ever be committed.
+        && (lost.spans_election || (lost.last_index > applied_index && lost.last_term >= applied_term))
         && !config.force_new_cluster
         && has_other_voter(config, wal_options.member_id, applied_index)?
     {
