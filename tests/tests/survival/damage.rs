@@ -304,6 +304,19 @@ async fn a_copy_that_lacks_acknowledged_writes_waits_for_a_peer_that_has_them() 
     make_a_copy(&members[0]);
     let (code, _, warning) = attempt(&tools::engine(), &["check", text(&members[0].data_dir())]);
     assert!(code == 0 && warning.contains("is a copy, and lacks writes"), "{warning}");
+    let (copy, new) = (members[0].data_dir(), tempfile::tempdir().expect("a directory"));
+    let to = new.path().join("new");
+    for command in [&["defrag"][..], &["surgery", "rebuild-space-map", "--i-accept-data-loss"]] {
+        let (code, _, refusal) = attempt(&tools::engine(), &[command, &[text(&copy), text(&to)]].concat());
+        assert!(code != 0 && refusal.contains("the result would hide that"), "{refusal}");
+    }
+    let behind = members[2].data_dir();
+    let (code, report, _) =
+        attempt(&tools::engine(), &["surgery", "salvage", text(&behind), text(&to), "--i-accept-data-loss"]);
+    assert!(
+        code == 1 && report.contains("other members have acknowledged") && report.contains("salvage.login"),
+        "{report}"
+    );
 
     members[2].begin();
     members[0].begin();

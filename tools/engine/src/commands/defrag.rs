@@ -16,6 +16,7 @@ use cairn_mvcc::internal::is_mostly_key;
 use serde::Serialize;
 
 use super::follow::log_behind;
+use super::peers::refuse_incomplete_copy;
 use super::{CheckpointReport, PAGE, vfs};
 use crate::bytes::{percent, size};
 use crate::command_line::DefragArgs;
@@ -66,6 +67,7 @@ pub fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     let _at_rest = StoppedMemberLock::acquire(&paths.store)?;
     let target = NewDataDir::begin(&args.to)?;
     let store = Store::open(&vfs(), &paths.store, SCHEMA)?;
+    refuse_incomplete_copy(&paths)?;
     let part = log_behind(&paths, &store)?;
     let install = target::install()?;
     // The other members may run an older build, so only the operator makes a store format 2 here.

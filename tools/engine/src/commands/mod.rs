@@ -24,6 +24,7 @@ pub mod map;
 pub mod page;
 pub mod pages;
 mod pair;
+mod peers;
 mod picture;
 mod private_copy;
 pub mod rebuild;

@@ -15,6 +15,7 @@ use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::damage::{self, DamageReport};
+use super::peers::refuse_incomplete_copy;
 use super::{CheckpointReport, PAGE, check, log, members_of, refuse_one_of_several, vfs};
 use crate::bytes::{counted, grouped, size};
 use crate::cli;
@@ -119,6 +120,7 @@ impl SurgeryJob<'_> {
                 without_advice(&refusal)
             )));
         }
+        refuse_incomplete_copy(&self.paths)?;
         let to = self.target.log();
         vfs().create_dir(&to).map_err(|e| Failure::io("make", &to, &e))?;
         let files = vfs().list(log).map_err(|e| Failure::io("list", log, &e))?;

@@ -28,6 +28,7 @@ use prost::Message as _;
 
 use self::report::SalvageReport;
 use super::join::{base_of, load_plan, refuse_foreign_log, verify};
+use super::peers::has_other_members;
 use super::requests::{RequestRow, earlier_leases, rows_of};
 use super::restore::{ClusterPlan, REQUEST, found};
 use super::start_flags::start_flags;
@@ -71,6 +72,9 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
         plan.small_records.retain(|(tree, ..)| *tree != SmallTree::Meta);
     }
     let old_members = members_in(&plan);
+    let old_ids = Vec::from_iter(old_members.iter().map(|member| member.id));
+    let may_be_behind =
+        plan.loss.small_trees.contains(&SmallTree::Member) || has_other_members(&old_ids, &log_dir, base)?;
     let new = new_member(args, old_members.iter().find(|member| member.id == part.member_id))?;
     let founding = ClusterPlan::from_args(&new)?;
 
@@ -85,6 +89,7 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     let cluster = found(&target, part, &founding, install)?;
     // A lost entry may have been a revocation too.
     let may_lack_rules = lost_entries.is_some()
+        || may_be_behind
         || [SmallTree::Auth, SmallTree::Meta].iter().any(|tree| plan.loss.small_trees.contains(tree));
     let lockout = edit_store(target.store(), |batch| {
         for (alarm, _) in batch.small_scan(SmallTree::Alarm)? {
@@ -97,6 +102,7 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     let report = SalvageReport {
         applied_entries,
         lost: lost_entries,
+        may_be_behind,
         skipped_requests: skipped,
         regranted_leases: regranted,
         lockout,

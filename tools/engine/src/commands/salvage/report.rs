@@ -41,6 +41,9 @@ pub(super) struct SalvageReport {
     pub regranted_leases: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lockout: Option<Lockout>,
+    /// Other members may have acknowledged later writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_behind: bool,
     pub new_cluster: NewCluster,
     pub start_flags: Vec<String>,
 }
@@ -97,6 +100,7 @@ impl SalvageReport {
             skipped_requests: Vec::new(),
             regranted_leases: Vec::new(),
             lockout: None,
+            may_be_behind: false,
             new_cluster,
             start_flags: Vec::new(),
         })
@@ -107,7 +111,9 @@ impl SalvageReport {
     }
 
     pub fn print(&self, output: &mut Output) -> Outcome {
-        let verdict = Soundness::from_damages(self.losses_in_store() as u64 + u64::from(self.lost.is_some()));
+        let verdict = Soundness::from_damages(
+            self.losses_in_store() as u64 + u64::from(self.lost.is_some() || self.may_be_behind),
+        );
         if output.json {
             return output.json(self).map(|()| verdict);
         }
@@ -175,6 +181,10 @@ impl SalvageReport {
             if !self.skipped_requests.is_empty() {
                 facts.add("", "`engine wal dump --requests --data` has the values of the others");
             }
+        }
+        if self.may_be_behind {
+            facts.add("may be lost", "later writes that other members have acknowledged");
+            facts.add("  advice", "if their directories are left, run cairnctl recover with all");
         }
         for user in self.lockout.iter().flat_map(|lockout| &lockout.suspended) {
             user.add_to(&mut facts);
