@@ -28,7 +28,7 @@ use crate::{
 };
 use cairn_engine::{
     Db, Error as EngineError, InstallId,
-    internal::{EntryPool, LogSurvey},
+    internal::{END_MARKER_FILE, EntryPool, LogSurvey, LostEnd},
     wal::{Evidence, HardState, LogBase, Wal, WalOptions},
 };
 use cairn_mvcc::{SCHEMA, Store};
@@ -171,24 +171,41 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
     let (db, recovered) = Db::open(&config.dir, SCHEMA, config.options.clone())?;
     let applied_index = recovered.meta.applied_index;
     let applied_term = recovered.meta.applied_term;
-    // A copy must not vote without the entries that its original has acknowledged. A lone member has no other source.
-    if let Some(lost) = LogSurvey::lost_end_of_copy(&*config.options.vfs, &config.wal_dir)
-        // A store of a later term has all of the lost entries that can ever be committed.
-        && (lost.spans_election || (lost.last_index > applied_index && lost.last_term >= applied_term))
-        && !config.force_new_cluster
-        && has_other_voter(config, wal_options.member_id, applied_index)?
-    {
-        if lost.spans_election {
-            return Err(BootError::LogDamaged(lost.damage.into()));
-        }
-        let first = lost.last_index + 1;
-        return Err(BootError::LogGap { damage: lost.damage.into(), applied: applied_index, first });
+    if let Some(lost) = LogSurvey::lost_end_of_copy(&*config.options.vfs, &config.wal_dir) {
+        judge_copy(config, wal_options.member_id, lost, applied_index, applied_term)?;
     }
     let evidence = Evidence { applied_index, applied_term, install: recovered.install_id };
     let (wal, _) = Wal::open(&config.wal_dir, wal_options, evidence).map_err(|error| {
         if error.is_corrupt() { classify_damage(config, applied_index, error) } else { error.into() }
     })?;
     Ok(MemberFiles { db, wal, applied: EntryId::from(&recovered.meta) })
+}
+
+/// Refuses a copy that would vote without what its original has acknowledged. A lone member has no other source.
+fn judge_copy(
+    config: &BootConfig,
+    member_id: u64,
+    lost: LostEnd,
+    applied: u64,
+    applied_term: u64,
+) -> Result<(), BootError> {
+    // A store of a later term has all of the lost entries that can ever be committed.
+    let has_entries = lost.last_index <= applied || lost.last_term < applied_term;
+    if has_entries && !lost.spans_election {
+        // The log is about to continue from that store, and the marker would then no longer fit it.
+        let marker = config.wal_dir.join(END_MARKER_FILE);
+        let vfs = &config.options.vfs;
+        let removed = vfs.remove(&marker).and_then(|()| vfs.sync_dir(&config.wal_dir));
+        return removed.map_err(|error| EngineError::io("remove", &marker, None, error).into());
+    }
+    if config.force_new_cluster || !has_other_voter(config, member_id, applied)? {
+        return Ok(());
+    }
+    let damage = lost.damage.into();
+    if lost.spans_election {
+        return Err(BootError::LogDamaged(damage));
+    }
+    Err(BootError::LogGap { damage, applied, first: lost.last_index + 1 })
 }
 
 /// Returns true if the cluster has another voter, by the store and by the changes in the log after it.

@@ -114,7 +114,7 @@ impl MemberParts {
         if let Some(lost) = shared.disk.wal.lost_end_of_copy() {
             warn!(
                 "original-last-index" = lost.last_index,
-                advice = "unless a peer has supplied them, repeat them, above all any revocation of access",
+                advice = "repeat recent writes, above all any revocation of access",
                 "this WAL is a copy, and lacks the last writes of its original"
             );
         }
