@@ -325,6 +325,34 @@ async fn a_copy_that_lacks_acknowledged_writes_waits_for_a_peer_that_has_them() 
     join_all(members.iter_mut().map(Server::begun)).await;
     assert_objects(&members[0], OBJECTS).await;
     assert_equal_hashes(&members).await;
+    assert!(!members[0].log().contains("lacks the last writes"), "the repair has removed the copied marker");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cut_wal_refuses_a_member_that_got_a_peer_after_the_gap_or_whose_founders_are_lost() {
+    let mut grown = [Server::start(Program::cairn()).await];
+    fill(&grown).await;
+    let [grown] = &mut grown;
+    cairnctl(
+        grown,
+        &["member", "add", "m1", "--learner", "--peer-urls", &Server::idle(Program::cairn()).peer_url()],
+    );
+    grown.kill();
+    lose_object(&wal_of(grown), IN_STORE + 1);
+
+    let mut founded = three().await;
+    write_singly(&founded).await;
+    founded.iter_mut().for_each(Server::kill);
+    let segment = files_below(&wal_of(&founded[0])).remove(0);
+    let file = File::options().write(true).open(segment).expect("the test owns it");
+    file.write_all_at(&[0; 3 * BLOCK as usize], BLOCK).expect("it overwrites the first entries");
+
+    for dir in [grown.data_dir(), founded[0].data_dir()] {
+        let new = dir.join("new");
+        let words = ["surgery", "cut-wal", text(&dir), text(&new), "--i-accept-data-loss"];
+        let (code, _, refusal) = attempt(&tools::engine(), &words);
+        assert!(code == 2 && refusal.contains("it may be one of several members"), "{refusal}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,7 +15,7 @@ use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::damage::{self, DamageReport};
-use super::peers::refuse_incomplete_copy;
+use super::peers::{has_other_members, refuse_incomplete_copy};
 use super::{CheckpointReport, PAGE, check, log, members_of, refuse_one_of_several, vfs};
 use crate::bytes::{counted, grouped, size};
 use crate::cli;
@@ -256,7 +256,20 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     };
     // Before its first checkpoint, only the log of a member names the others.
     let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
-    refuse_one_of_several(state.cluster().members.iter().count(), "cut its log")?;
+    let member_count = state.cluster().members.iter().count();
+    refuse_one_of_several(member_count, "cut its log")?;
+    // The entries and votes after the cut may name members too.
+    let has_voted_for_another = ![0, part.member_id].contains(&part.hard_state.vote);
+    let has_later_members =
+        case.paths.log.as_ref().map(|log| has_other_members(&members, log, &store)).transpose()?;
+    let are_founders_lost = member_count == 0 && base.index == 0;
+    if are_founders_lost || has_voted_for_another || has_later_members == Some(true) {
+        return Err(Failure::Unable(
+            "it may be one of several members, and could forget its votes and the entries that it acknowledged: do not \
+             cut its log, but replace the member, or run cairnctl recover or surgery salvage"
+                .into(),
+        ));
+    }
     if part.member_id == 0 {
         part.member_id = members.first().copied().ok_or_else(|| {
             let reason = "the log does not name its member, and the store has no member: restore a backup";
@@ -269,6 +282,7 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     if lost.is_some() {
         eprintln!("warning: a lost entry may have revoked access, or turned authentication on");
         eprintln!("warning: repeat such changes, or use surgery salvage, which closes all access");
+        eprintln!("warning: if a lost entry has added a member, never start this one: use cairnctl recover");
     }
     case.finish("cut-wal", SurgeryResult { lost, repaired, ..SurgeryResult::default() }, output)
 }

@@ -22,8 +22,9 @@ fn settled() -> tempfile::TempDir {
         world.put(&format!("key/{:03}/{}", n % 600, "k".repeat(30)), format!("{n:0100}").as_bytes(), 0);
     }
     world.delete(&format!("key/007/{}", "k".repeat(30)));
-    for id in 1..=4 {
-        world.member(id);
+    // Each of the four commit slots gets a checkpoint with all keys.
+    for _ in 0..4 {
+        world.member(1);
         world.checkpoint();
     }
     world.stop()
