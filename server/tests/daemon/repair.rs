@@ -187,6 +187,21 @@ fn damage_that_the_scrub_finds_before_the_peers_connect_is_repaired_without_an_a
     });
 }
 
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn a_damaged_member_that_has_raised_the_alarm_repairs_itself_when_the_missing_peer_returns() {
+    run(async {
+        let (mut trio, leader, odd, dir) = trio_with_a_damaged_leaf().await;
+        tokio::task::block_in_place(|| {
+            let missing = trio.kill(leader);
+            let mut daemon = trio.spawn(odd, dir);
+            daemon.wait_for("alarm raised");
+            let _returned = trio.spawn(leader, missing);
+            daemon.wait_for("the member starts anew from the store of a peer");
+        });
+    });
+}
+
 // R30 of cases.tsv.
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]

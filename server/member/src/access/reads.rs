@@ -19,7 +19,7 @@ use crate::{
     state::{ClusterState, Lifecycle},
     types::MemberClock,
 };
-use cairn_core::{RpcError, admission::ClientId, convert};
+use cairn_core::{RpcError, admission::ClientId, convert, repair};
 use cairn_engine::{Error as EngineError, io};
 use cairn_mvcc::{
     HashDone, Op, OpDone, OpError, Pairs, RangeEnd, RangeOp, RangeParts, Reader, SortTarget, TxnDone, TxnOp,
@@ -27,6 +27,7 @@ use cairn_mvcc::{
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::{sync::Arc, time::Instant};
 use tokio::sync::watch;
+use tracing::warn;
 
 /// A range of at most this many pairs is read on the spot.
 pub(crate) const PAIRS_ON_THE_SPOT: i64 = 64;
@@ -230,9 +231,17 @@ impl StoreReader {
             let scan = move |reader: &Reader| {
                 let done = if anew { reader.hash_kv_anew(revision) } else { reader.hash_kv(revision) };
                 drop(permit);
-                done
+                Ok(done)
             };
-            reads.read(client, true, scan).await
+            reads.read(client, true, scan).await?.map_err(|error| match error {
+                // Only the comparison of members asks anew. A peer that starts may be the one that a repair waits for.
+                OpError::Engine(damage) if anew && repair::is_of_store(&damage) => {
+                    warn!(error = %damage, "failed to hash the store");
+                    reads.life.repair_if_dispensable(damage);
+                    errors::STOPPED
+                }
+                other => reads.rpc_error(other),
+            })
         };
         self.hashing.request(HashRequest { revision, anew }, make).await
     }

@@ -8,7 +8,7 @@
 
 use crate::{
     access::StoreReader,
-    config::{EndReason, Observer},
+    config::Observer,
     state::{ClusterState, Lifecycle},
     types::{ComparisonProgress, ComparisonStatus, RevisionSlice, SliceError},
 };
@@ -95,8 +95,8 @@ impl SliceHasher {
             }
             Ok(Err(OpError::Engine(error))) => {
                 warn!(%error, "failed to hash a slice of the store");
-                if repair::is_of_store(&error) && self.cluster.has_quorum_without_self() {
-                    self.life.end(EndReason::Damaged(error.into()));
+                if repair::is_of_store(&error) {
+                    self.life.repair_if_dispensable(error);
                 }
                 Err(SliceError::Unreadable)
             }

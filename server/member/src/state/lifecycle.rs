@@ -89,6 +89,13 @@ impl Lifecycle {
         self.end(if replaced { EndReason::Damaged(reason) } else { EndReason::Failed(reason) });
     }
 
+    /// Ends the member to replace its damaged store, if the others have a quorum without it. Otherwise it continues.
+    pub fn repair_if_dispensable(&self, damage: impl Into<MemberFailure>) {
+        if self.cluster.has_quorum_without_self() {
+            self.end(EndReason::Damaged(damage.into()));
+        }
+    }
+
     /// Runs `work`, and ends the member if it panics.
     pub fn catch_panic<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
         let panic = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {

@@ -5,7 +5,7 @@
 //! Holds     1. in any second the scrub reads no more than its rate and the steps that it owes;
 //!           2. damage is logged and counted. If the other members can do without this one, it ends and gets a new
 //!              store from a peer. If they cannot, it raises CORRUPT for itself, again after each pass that finds
-//!              damage;
+//!              damage, and ends as soon as they can;
 //!           3. damage that it finds at the start waits for the connections to the peers, because the alarm would stop
 //!              the writes of the whole cluster;
 //!           4. a page that the disk refuses to read waits for the peers without a limit. It gives no client a wrong
@@ -62,6 +62,8 @@ pub(super) struct Scrubber {
     repairable: Option<Error>,
     /// Until this time, wrong bytes may wait for the peers.
     peers_due_ms: u64,
+    /// The alarm was asked for since the scrub last found damage.
+    has_alarmed: bool,
     alarm_wanted: bool,
     alarm_proposed_ms: Option<u64>,
 }
@@ -90,6 +92,7 @@ impl Scrubber {
             began_ms: now_ms,
             repairable: None,
             peers_due_ms: now_ms + shared.options.peer_timeouts().silence().as_millis() as u64,
+            has_alarmed: false,
             alarm_wanted: false,
             alarm_proposed_ms: None,
         })
@@ -161,8 +164,10 @@ impl Scrubber {
         if error.is_corrupt() {
             // Wrong bytes replace an unreadable page, because they may need the alarm.
             self.repairable = Some(error.clone());
+            self.has_alarmed = false;
         } else if matches!(error, Error::Io(_)) {
             self.repairable.get_or_insert_with(|| error.clone());
+            self.has_alarmed = false;
         }
         // Any other error reports a write that has failed. The next checkpoint ends the member for it.
     }
@@ -175,11 +180,12 @@ impl Scrubber {
             return;
         }
         let may_wait = !error.is_corrupt() || now_ms < self.peers_due_ms;
-        if may_wait && are_others_a_majority(shared) {
-            self.repairable = Some(error);
-        } else {
+        let waits = may_wait && are_others_a_majority(shared);
+        if !waits && !self.has_alarmed {
+            self.has_alarmed = true;
             self.alarm_wanted = true;
         }
+        self.repairable = Some(error);
     }
 
     /// Asks for the alarm until it is on, because a proposal may get lost.
