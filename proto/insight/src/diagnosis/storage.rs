@@ -37,6 +37,10 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
                 "corrupt",
                 format!("{} holds wrong data, so writes are refused.", member.name),
                 match facts.is_from_init() {
+                    _ if is_majority_corrupt(facts) => {
+                        "Keep all data directories. Start each member that is down, wait for the repairs, and run \
+                         `cairnctl alarm disarm`. If none begins, stop all members and run `cairnctl recover`."
+                    }
                     true => "Remove that member, let it join again, and then run `cairnctl alarm disarm`.",
                     false => "Replace that member with `cairnctl member replace`, and then run `cairnctl alarm disarm`.",
                 },
@@ -57,6 +61,14 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
             .measured(format!("the alarm CORRUPT is on, with the member id {}", alarm.member_id))
             .then(next_step)
     })
+}
+
+/// Returns true if several members have the alarm CORRUPT, and they alone may hold acknowledged writes.
+fn is_majority_corrupt(facts: &ClusterFacts) -> bool {
+    let has_alarm = |member: &&MemberFacts| {
+        facts.alarms.iter().any(|alarm| alarm.kind == "CORRUPT" && alarm.member_id == member.id)
+    };
+    facts.members.iter().filter(has_alarm).count() > (facts.members.len() / 2).max(1)
 }
 
 pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {

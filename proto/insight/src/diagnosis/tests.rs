@@ -86,6 +86,18 @@ fn a_disk_that_refuses_writes_beside_free_bytes_points_to_its_inodes() {
 }
 
 #[test]
+fn a_majority_with_the_alarm_corrupt_is_not_told_to_replace_its_members() {
+    let names_recover = |alarmed: &[&str]| {
+        let members = ["a", "b", "c"].map(|id| MemberFacts { id: id.into(), ..MemberFacts::default() });
+        let alarms = alarmed.iter().map(|id| Alarm { kind: "CORRUPT".into(), member_id: (*id).into() });
+        let facts =
+            ClusterFacts { members: members.into(), alarms: alarms.collect(), ..ClusterFacts::default() };
+        format!("{:?}", Vec::from_iter(super::storage::corruption(&facts))).contains("cairnctl recover")
+    };
+    assert_eq!([&["a"][..], &["a", "b"]].map(names_recover), [false, true]);
+}
+
+#[test]
 fn the_fence_of_a_migration_is_no_damage() {
     let alarmed =
         |id: &str| ids(|facts| facts.alarms.push(Alarm { kind: "CORRUPT".into(), member_id: id.into() }));

@@ -89,9 +89,9 @@ impl Lifecycle {
         self.end(if replaced { EndReason::Damaged(reason) } else { EndReason::Failed(reason) });
     }
 
-    /// Ends the member to replace its damaged store, if the others have a quorum without it. Otherwise it continues.
+    /// Ends the member to replace its damaged store, if the others can do without it. Otherwise it continues.
     pub fn repair_if_dispensable(&self, damage: impl Into<MemberFailure>) {
-        if self.cluster.has_quorum_without_self() {
+        if self.cluster.is_dispensable() {
             self.end(EndReason::Damaged(damage.into()));
         }
     }

@@ -175,7 +175,7 @@ impl Scrubber {
     /// Ends the member for a repair if the others can do without it, and otherwise wants the alarm.
     fn repair(&mut self, shared: &SharedState, now_ms: u64) {
         let Some(error) = self.repairable.take() else { return };
-        if shared.cluster.has_quorum_without_self() {
+        if shared.cluster.is_dispensable() {
             shared.life.end(EndReason::Damaged(error.into()));
             return;
         }
