@@ -30,7 +30,7 @@ pub(super) static PEERS: LazyLock<Resolver> =
     LazyLock::new(|| Resolver::new(|authority| Ok(authority.to_socket_addrs()?.collect())));
 
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
-type LookupResult = Result<Vec<SocketAddr>, String>;
+type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
 pub(super) struct Resolver {
     look_up: Arc<LookUp>,
@@ -92,7 +92,7 @@ impl Resolver {
         let authority = authority.to_owned();
         let name = Arc::clone(name);
         thread::Builder::new().name("dns".into()).spawn(move || {
-            let found = look_up(&authority).map_err(|error| error.to_string());
+            let found = look_up(&authority).map_err(Arc::new);
             record(&name, &authority, &found, began.elapsed());
             sender.send_replace(Some(found));
         })?;
@@ -103,7 +103,10 @@ impl Resolver {
 impl RunningLookup {
     async fn finish(mut self) -> LookupResult {
         let result = self.result.wait_for(Option::is_some).await;
-        result.ok().and_then(|result| result.clone()).unwrap_or_else(|| Err("the lookup has ended".into()))
+        result
+            .ok()
+            .and_then(|result| result.clone())
+            .unwrap_or_else(|| Err(io::Error::other("the lookup has panicked").into()))
     }
 }
 
@@ -123,7 +126,7 @@ fn record(name: &Mutex<NameState>, authority: &str, found: &LookupResult, took: 
     drop(state);
     match found {
         _ if is_troubled == was_troubled => {}
-        Err(error) => warn!(name = authority, error, "a DNS lookup failed; using the last good address"),
+        Err(error) => warn!(name = authority, %error, "a DNS lookup failed; using the last good address"),
         Ok(_) if is_troubled => {
             warn!(name = authority, ?took, "a DNS lookup was slow; check the name servers")
         }
