@@ -80,14 +80,16 @@ pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
     let is_low = disk.free_bytes < (disk.total_bytes / 100 * DISK_FREE_PERCENT_MIN).min(growth_bytes);
     let free = format_size(disk.free_bytes);
     let total = format_size(disk.total_bytes);
-    let room = format!("{} has {free} free of {total}", disk.path);
+    let free_space = format!("{} has {free} free of {total}", disk.path);
     let finding = match disk.wanted_bytes {
         0 if !is_low => return None,
         0 => Finding::new("disk-low", Severity::Warning, format!("the disk of {name} is nearly full.")),
         wanted_bytes if wanted_bytes <= disk.free_bytes => {
             let cause = format!("the disk of {name} refuses writes, although it has free space.");
             let step = format!("Check its inodes with `df -i {}` on {name}, and its quotas.", disk.path);
-            return Some(Finding::new("disk-full", Severity::Critical, cause).measured(room).then(step));
+            return Some(
+                Finding::new("disk-full", Severity::Critical, cause).measured(free_space).then(step),
+            );
         }
         wanted_bytes => Finding::new(
             "disk-full",
@@ -96,7 +98,7 @@ pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
         )
         .measured(format!("writes go on by themselves once {} are free", format_size(wanted_bytes))),
     };
-    let finding = finding.measured(room);
+    let finding = finding.measured(free_space);
     let finding = finding.measured(format!("the store takes {}", format_size(store.used_bytes)));
     Some(finding.then(format!("Free space in {} on {name}, or enlarge that disk.", disk.path)))
 }

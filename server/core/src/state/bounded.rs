@@ -2,6 +2,7 @@
 //! Applies entries in transactions of a bounded size.
 //!
 //! Owns      that bound. Entry sizes cannot give it: a short entry may delete many keys, or copy a large value.
+//!           Also owns the trait `StateExt`, whose methods only Cairn's own crates call.
 //! Never     splits or refuses an entry.
 
 use super::{BatchOutcome, FatalError, ProposalContext, State};

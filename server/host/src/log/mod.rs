@@ -5,7 +5,7 @@
 //!
 //! Owns      levels, the two formats (LG-1, LG-2), sampling (LG-4), and the outputs (LG-3).
 //! Holds     1. a line is written whole, in one write, or not at all;
-//!           2. if a line cannot be written, it is lost, and the member continues. So it does if an output hangs;
+//!           2. if an output fails or hangs, lines are lost, and the member continues;
 //!           3. the length of a line is bounded, and it has no character that controls a terminal.
 //! Never     formats a key's value or a password: callers only pass fields that may be seen.
 

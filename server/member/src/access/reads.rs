@@ -234,7 +234,8 @@ impl StoreReader {
                 Ok(done)
             };
             reads.read(client, true, scan).await?.map_err(|error| match error {
-                // Only the comparison of members asks anew. A peer that starts may be the one that a repair waits for.
+                // Only members set `anew`, to compare their data. The caller may be a peer that is starting, and the
+                // repair needs that peer, so this request must not stop the member.
                 OpError::Engine(damage) if anew && repair::is_of_store(&damage) => {
                     warn!(error = %damage, "failed to hash the store");
                     reads.life.repair_if_dispensable(damage);

@@ -111,9 +111,9 @@ impl SalvageReport {
     }
 
     pub fn print(&self, output: &mut Output) -> Outcome {
-        let verdict = Soundness::from_damages(
-            self.losses_in_store() as u64 + u64::from(self.lost.is_some() || self.may_be_behind),
-        );
+        let may_lack_entries = self.lost.is_some() || self.may_be_behind;
+        let loss_count = self.losses_in_store() as u64 + u64::from(may_lack_entries);
+        let verdict = Soundness::from_damages(loss_count);
         if output.json {
             return output.json(self).map(|()| verdict);
         }
