@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_core::replica::{
     Effects, Input, Proposal, Replica, ReplicaConfig, ReplicaStartError, bootstrap_entries,
     conf::{ChangeKind, ConfChange},
-    log::{EntryKind, RaftLog},
+    log::{EntryKind, LogEntry, Promise, RaftLog},
 };
 use std::sync::Arc;
 
@@ -41,6 +41,18 @@ fn config(log: &MemLog, applied: u64, voters: Vec<u64>) -> ReplicaConfig {
     }
 }
 
+/// Returns the change that makes this member the first voter.
+fn founding() -> ConfChange {
+    ConfChange {
+        request_id: 0,
+        kind: ChangeKind::AddVoter,
+        member_id: ID,
+        cluster_id: 5,
+        member: None,
+        learners_max: 0,
+    }
+}
+
 impl Host {
     fn open(log: Arc<MemLog>, applied: u64) -> Host {
         let voters = if applied == 0 { Vec::new() } else { vec![ID] };
@@ -53,15 +65,7 @@ impl Host {
     /// Makes a new cluster of one member, which does not lead yet.
     fn founded() -> Host {
         let log = Arc::new(MemLog::default());
-        let change = ConfChange {
-            request_id: 0,
-            kind: ChangeKind::AddVoter,
-            member_id: ID,
-            cluster_id: 5,
-            member: None,
-            learners_max: 0,
-        };
-        let (entries, promise) = bootstrap_entries(&[change]);
+        let (entries, promise) = bootstrap_entries(&[founding()]);
         log.append(&entries, Some(promise)).expect("memory");
         Host::open(log, 0)
     }
@@ -157,6 +161,29 @@ fn a_sole_voter_leads_again_after_a_restart_and_replays_from_what_was_applied() 
     assert!(again.replica.leadership().term > term, "a new term for each start");
     let texts: Vec<&str> = again.applied.iter().map(|(_, _, text, _)| &text[..]).collect();
     assert_eq!(texts, ["c", ""], "what was not applied, and the entry of the new term");
+}
+
+#[test]
+fn a_former_sole_voter_does_not_elect_itself_while_it_replays_the_addition_of_a_peer() {
+    let founder = Host::fresh();
+    let checkpoint = founder.log.last_index();
+    let index = checkpoint + 1;
+    let promise = Promise { commit: index, ..founder.log.promise() };
+    let addition = ConfChange { member_id: ID + 1, ..founding() };
+    let entry =
+        LogEntry { index, term: promise.term, kind: EntryKind::ConfChangeV2, data: addition.encode() };
+    founder.log.append(&[entry], Some(promise)).expect("memory");
+
+    let mut again = Host::open(founder.log.clone(), checkpoint);
+    // The state publishes its applied index before it reports the change.
+    again.step(Input::Applied { index });
+    (0..100).for_each(|_| again.step(Input::Tick));
+    assert_eq!(again.replica.applied(), checkpoint);
+    assert!(!again.replica.leadership().leads, "the peer may lead in this term");
+
+    again.step(Input::ConfApplied { index, change: Some(addition) });
+    assert_eq!(again.replica.applied(), index);
+    assert!(!again.replica.leadership().leads, "it needs the peer's vote");
 }
 
 // rule: LIMIT-7

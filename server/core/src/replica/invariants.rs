@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The five invariants at the head of `mod.rs` as assertions, and the planted mistakes that send messages too early.
+//! The six invariants at the head of `mod.rs` as assertions, and the planted mistakes that send messages too early.
 //!
 //! Owns      the check that the simulator's builds make after every step.
 //! Holds     the check changes nothing.
@@ -30,6 +30,11 @@ impl<W, R> Replica<W, R> {
         assert!(
             !self.campaigns() || self.is_persisted(),
             "invariant 4: the member campaigns while its log is being written"
+        );
+        assert!(
+            self.unreported_changes.front().is_none_or(|change| log.applied < *change),
+            "invariant 6: applied {} passes a change of the membership that is not reported",
+            log.applied
         );
         for message in &effects.messages {
             self.assert_may_leave(message);

@@ -54,6 +54,7 @@ impl<W, R> Replica<W, R> {
 
     pub(super) fn on_conf_applied(&mut self, index: u64, change: Option<ConfChange>) {
         self.change_committed = self.change_committed.max(index);
+        self.unreported_changes.retain(|unreported| *unreported > index);
         if let Some(change) = change {
             if change.kind == ChangeKind::Remove && change.member_id == self.node.raft.id {
                 // For Raft this member stays in the cluster until the others continue without it.

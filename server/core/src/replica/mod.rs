@@ -6,7 +6,8 @@
 //!           2. a message leaves before our own sync only if its term is durable here;
 //!           3. raft-rs never sees a message from a peer that could end the process;
 //!           4. a member does not campaign while its own log is being written;
-//!           5. other members learn that a change of the membership is committed only after this is recorded here.
+//!           5. other members learn that a change of the membership is committed only after this is recorded here;
+//!           6. Raft's applied index never passes a change of the membership that the host has not reported.
 //! Never     applies entries, reads a clock, uses unseeded random numbers, or waits for a disk.
 
 pub mod conf;
@@ -152,6 +153,10 @@ pub struct Replica<W, R> {
     /// A message could not reach the leader, and the leader has sent nothing since.
     leader_unreachable: bool,
     applied: u64,
+    /// The highest index that the host has reported as applied. It may be ahead of `applied` (invariant 6).
+    reported_applied: u64,
+    /// The indexes of the released changes of the membership whose results the host has not reported yet.
+    unreported_changes: VecDeque<u64>,
     /// A sole voter campaigns as soon as this index is applied.
     campaign_at: Option<u64>,
     /// The leader may not know how far our log reaches, for example after a snapshot. This member then reports it
@@ -237,6 +242,8 @@ impl<W, R> Replica<W, R> {
             led_by: None,
             leader_unreachable: false,
             applied: config.applied,
+            reported_applied: config.applied,
+            unreported_changes: VecDeque::new(),
             campaign_at: Some(promise.commit),
             announcing: true,
             acknowledged: None,
@@ -421,7 +428,12 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    fn on_applied(&mut self, index: u64) {
+    /// The host may report an index before the changes of the membership up to it. Raft would then campaign among the
+    /// old voters, and a former sole voter would elect itself beside the leader of the others.
+    fn on_applied(&mut self, reported: u64) {
+        self.reported_applied = self.reported_applied.max(reported);
+        let limit = self.unreported_changes.front().map_or(u64::MAX, |change| change - 1);
+        let index = self.reported_applied.min(limit);
         if index > self.applied {
             self.applied = index;
             self.node.advance_apply_to(index);
@@ -558,6 +570,9 @@ impl<W, R> Replica<W, R> {
         effects.committed.reserve(committed.len());
         for entry in committed {
             let entry = from_raft(entry);
+            if entry.kind != EntryKind::Normal {
+                self.unreported_changes.push_back(entry.index);
+            }
             let carried = self.proposals.committed(&entry, &mut effects.refused);
             effects.committed.push(CommittedEntry { entry, carried });
         }

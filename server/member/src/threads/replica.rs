@@ -196,7 +196,7 @@ impl ReplicaStage {
             step(Input::Durable { batch });
         }
         let index = self.parts.raft.applied_index.load(Ordering::Acquire);
-        if index > self.applied && batch.conf.is_empty() {
+        if index > self.applied {
             self.applied = index;
             step(Input::Applied { index });
         }
