@@ -25,7 +25,9 @@ pub(crate) async fn advance_ticks(shared: &SharedState, wanted: bool, fresh: boo
         _ = tokio::time::timeout(peer_timeout, known) => {}
         _ = shared.life.wait_ended() => return,
     }
-    if !shared.cluster.has_peers() {
+    // A new view is published before its members are in the table of peers.
+    let has_others = shared.cluster.view().members.iter().any(|member| member.id != shared.member_id.0);
+    if !has_others && !shared.cluster.has_peers() {
         // A member that is alone starts an election at once.
         return log_ticks(
             shared,
