@@ -112,8 +112,8 @@ impl MaintenanceHandler {
         self.queues.checkpointer.push(CheckpointMessage::Erase(to)).map_err(|_| stopped())?;
         let compact_revision = done.await.map_err(|_| stopped())??;
         let disk = self.disk.clone();
-        let copies =
-            tokio::task::spawn_blocking(move || find_copies(&disk.dir)).await.map_err(|_| stopped())?;
+        let search = move || find_copies(&disk.dir.member, &disk.dir.wal);
+        let copies = tokio::task::spawn_blocking(search).await.map_err(|_| stopped())?;
         let unlisted =
             |error| ErasureError::Engine(cairn_engine::Error::io("list", &self.disk.dir.member, None, error));
         let copies = copies.map_err(unlisted)?.iter().map(|path| path.display().to_string()).collect();
