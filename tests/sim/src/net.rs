@@ -18,7 +18,8 @@ const FLIGHTS_MAX: usize = 4_000;
 pub struct InFlight {
     pub from: usize,
     pub to: usize,
-    pub message: PeerMessage,
+    /// The box keeps a removal from the middle of the queue cheap.
+    pub message: Box<PeerMessage>,
 }
 
 /// The messages on their way between members.
@@ -34,7 +35,7 @@ impl Network {
     }
 
     /// Sends a message, which may be lost. Returns the message if it cannot leave and the sender learns of that.
-    pub fn send(&mut self, rng: &mut SplitMix, flight: InFlight) -> Option<PeerMessage> {
+    pub fn send(&mut self, rng: &mut SplitMix, flight: InFlight) -> Option<Box<PeerMessage>> {
         if self.is_cut(flight.from, flight.to) {
             return if self.options.tells { Some(flight.message) } else { None };
         }

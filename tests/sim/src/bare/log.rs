@@ -8,7 +8,10 @@
 use cairn_core::replica::log::{LogEntry, LogError, Promise, RaftLog};
 use cairn_engine::sim::SplitMix;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::VecDeque;
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 #[derive(Clone, Default)]
 struct LogContent {
@@ -27,8 +30,19 @@ struct MemLogState {
 }
 
 /// A log in memory that can lose unsynced entries.
-#[derive(Default)]
-pub(super) struct MemLog(Mutex<MemLogState>);
+pub(super) struct MemLog {
+    state: Mutex<MemLogState>,
+    /// The index before the first entry that the replica sees, and that of the last. Raft asks for them so often that
+    /// the lock would take a fifteenth of a run.
+    base_index: AtomicU64,
+    last_index: AtomicU64,
+}
+
+impl Default for MemLog {
+    fn default() -> MemLog {
+        MemLog::with_content(LogContent::default())
+    }
+}
 
 impl LogContent {
     fn append(&mut self, entries: &[LogEntry], promise: Option<Promise>) {
@@ -66,11 +80,19 @@ impl MemLog {
     }
 
     fn with_content(content: LogContent) -> MemLog {
-        MemLog(Mutex::new(MemLogState { seen: content.clone(), durable: content, ..MemLogState::default() }))
+        MemLog {
+            base_index: AtomicU64::new(content.base.0),
+            last_index: AtomicU64::new(content.last()),
+            state: Mutex::new(MemLogState {
+                seen: content.clone(),
+                durable: content,
+                ..MemLogState::default()
+            }),
+        }
     }
 
     fn inner(&self) -> MutexGuard<'_, MemLogState> {
-        self.0.lock()
+        self.state.lock()
     }
 
     /// Makes everything durable, and returns the number of the newest batch.
@@ -122,6 +144,7 @@ impl MemLog {
                 content.base = (entry.index, entry.term);
             }
         }
+        self.base_index.store(inner.seen.base.0, Ordering::Relaxed);
     }
 }
 
@@ -129,6 +152,7 @@ impl RaftLog for MemLog {
     fn append(&self, entries: &[LogEntry], promise: Option<Promise>) -> Result<u64, LogError> {
         let mut inner = self.inner();
         inner.seen.append(entries, promise);
+        self.last_index.store(inner.seen.last(), Ordering::Relaxed);
         inner.pending.push_back((entries.to_vec(), promise));
         inner.batches += 1;
         Ok(inner.batches)
@@ -151,10 +175,10 @@ impl RaftLog for MemLog {
     }
 
     fn first_index(&self) -> u64 {
-        self.inner().seen.base.0 + 1
+        self.base_index.load(Ordering::Relaxed) + 1
     }
 
     fn last_index(&self) -> u64 {
-        self.inner().seen.last()
+        self.last_index.load(Ordering::Relaxed)
     }
 }

@@ -414,7 +414,7 @@ impl BareCluster {
         let now_ms = self.now_ms;
         let peer = &mut self.peers[at];
         let last = peer.log.last_index();
-        let term = peer.log.term(peer.log.last_index());
+        let term = peer.log.term(last);
         peer.replica.as_mut().expect("it runs").handle_and_settle(now_ms, input, &mut peer.effects);
         self.stats.truncations += u64::from(peer.log.term(last) != term);
         self.perform(at)
@@ -453,7 +453,8 @@ impl BareCluster {
         for message in messages {
             let Some(to) = self.index_of(message.to) else { continue };
             self.mark(message.to << 32 ^ message.term << 8 ^ message.kind as u64);
-            let back = self.network.send(&mut self.rng, InFlight { from: at, to, message });
+            let flight = InFlight { from: at, to, message: Box::new(message) };
+            let back = self.network.send(&mut self.rng, flight);
             if let Some(message) = back
                 && self.peers[at].replica.is_some()
             {
@@ -472,7 +473,7 @@ impl BareCluster {
     /// Stops a removed member once a peer tells it of the removal. Returns whether it stopped.
     fn end_removed(&mut self, at: usize) -> bool {
         let id = self.peers[at].id;
-        let removal = self.removed.get(&id).copied().unwrap_or(u64::MAX);
+        let Some(&removal) = self.removed.get(&id) else { return false };
         let announced = |(other, peer): (usize, &BarePeer)| {
             let hears = other != at && !self.network.is_cut(at, other);
             let votes = peer.applied.members.voters_and_learners().0.contains(&peer.id);
@@ -496,7 +497,7 @@ impl BareCluster {
         if peer.replica.is_none() || peer.applied.members.is_removed(message.from) {
             return Ok(());
         }
-        self.take_in(to, Input::Received(Box::new(message)))
+        self.take_in(to, Input::Received(message))
     }
 
     fn sync(&mut self, at: usize) {

@@ -70,9 +70,9 @@ pub(super) struct Host {
 }
 
 /// Returns the input with which a host reports an unsent message to its replica.
-pub(crate) fn not_sent<W, R>(message: PeerMessage) -> Input<W, R> {
+pub(crate) fn not_sent<W, R>(message: Box<PeerMessage>) -> Input<W, R> {
     match message.kind() {
-        Some(MessageKind::Propose) => Input::NotSent(Box::new(message)),
+        Some(MessageKind::Propose) => Input::NotSent(message),
         _ => Input::Unreachable { peer: message.to },
     }
 }
@@ -330,7 +330,8 @@ impl World {
     fn send(&mut self, from: usize) {
         for message in std::mem::take(&mut self.node(from).outbox) {
             let Some(to) = self.index_of(message.to) else { continue };
-            if let Some(message) = self.network.send(&mut self.rng, InFlight { from, to, message }) {
+            let flight = InFlight { from, to, message: Box::new(message) };
+            if let Some(message) = self.network.send(&mut self.rng, flight) {
                 self.node(from).push_input(not_sent(message));
             }
         }
@@ -347,7 +348,7 @@ impl World {
             let Some(InFlight { to, message, .. }) = self.network.next(&mut self.rng) else { return };
             let takes = |node: &&mut Node| !node.state.cluster().members.is_removed(message.from);
             if let Some(node) = self.hosts[to].node.as_mut().filter(takes) {
-                node.push_input(Input::Received(Box::new(message)));
+                node.push_input(Input::Received(message));
                 self.stats.delivered += 1;
             }
         }
