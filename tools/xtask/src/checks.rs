@@ -2,11 +2,14 @@
 //! The parts of `cargo xtask test` that are commands of their own, such as rustfmt and clippy.
 //!
 //! Owns      those commands.
-//! Holds     `lint` and `api` check each crate once for both, and use the dependencies that the tests have compiled.
+//! Holds     `lint` and `api` compile nothing that the tests have compiled: Cargo repeats the warnings of those builds.
 //! Never     decides when a check runs: `parts` does.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
+
+use serde_json::Value;
 
 use crate::runner::{self, CheckResult, TestCounts, cargo};
 use crate::timings::Timings;
@@ -79,18 +82,19 @@ pub fn python(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     Ok(result)
 }
 
-/// Runs clippy on all code, and lets rustdoc look for dead links. That also type-checks the guard of the released API.
+/// Fails at a warning of clippy in any code, or at a dead link in rustdoc. That also compiles the guard of the
+/// released API.
 pub fn lint(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
     let mut result = lint_product(root, timings)?;
     // `--all-targets` would leave out the targets that have `test = false`.
     let tests = ["test", "--no-run", "--lib", "--test=*", "--bench=*"];
-    result += run_clippy(root, &tests, "lint: the tests", timings)?;
+    result += check_warnings(root, &tests, "lint: the tests", timings)?;
     Ok(result)
 }
 
 /// Fails at a public path that is not in the committed list.
 pub fn api(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
-    // It leaves rustdoc's description of each library. After `lint`, Cargo has nothing to do for it.
+    // It leaves rustdoc's description of each library. After a build of the tests, Cargo has nothing to do for it.
     let mut result = lint_product(root, timings)?;
     if result.counts.failed == 0 {
         let mut paths = Command::new("python3");
@@ -103,23 +107,25 @@ pub fn api(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
 
 fn lint_product(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
     // With examples among the targets, the dependencies have the same features as for the tests.
-    run_clippy(
-        root,
-        &["build", "--keep-going", "--lib", "--bins", "--examples"],
-        "lint: the product",
-        timings,
-    )
+    check_warnings(root, &["build", "--lib", "--bins", "--examples"], "lint: the product", timings)
 }
 
-/// Runs a command of Cargo that compiles, with `.ci/clippy` as the compiler of Cairn's own crates.
-fn run_clippy(root: &Path, args: &[&str], step: &str, timings: &Timings) -> Outcome<CheckResult> {
-    let mut command = cargo(root, args);
-    command.arg("--quiet").env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/clippy"));
-    // Its binaries are empty files, and must not replace real ones.
+/// Runs a build, and fails if it has a warning or an error. Cargo also reports those of the crates that are up to date.
+fn check_warnings(root: &Path, args: &[&str], step: &str, timings: &Timings) -> Outcome<CheckResult> {
+    let mut command = programs::cargo_with_lints(root, args);
+    command.args(["--quiet", "--message-format=json"]);
+    // Running tests may be starting the binaries, so this build must not link them again.
     programs::set_output(&mut command, "lint");
-    let (result, timing) = runner::timed_check(command)?;
-    timings.record(step, timing);
-    Ok(result)
+    let (status, messages) = programs::run_cargo(step, command, timings)?;
+    let diagnostics = diagnostics(&messages);
+    diagnostics.iter().for_each(|text| print!("{text}"));
+    Ok(CheckResult::one(status.success() && diagnostics.is_empty()))
+}
+
+/// Returns the texts of the compiler's warnings and errors, each once.
+fn diagnostics(messages: &[Value]) -> BTreeSet<&str> {
+    let of_compiler = messages.iter().filter(|message| message["reason"] == "compiler-message");
+    of_compiler.filter_map(|message| message["message"]["rendered"].as_str()).collect()
 }
 
 /// Tests the lock-free parts of the engine, and the daemon's two schedulers, in many orders of events. This needs a

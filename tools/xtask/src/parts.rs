@@ -12,12 +12,12 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::programs::{self, Suite, Variables};
-use crate::runner::{self, CheckResult, RUN_SEED, TestFailure, cargo};
+use crate::runner::{self, CheckResult, RUN_SEED, TestFailure};
 use crate::setup::{self, Consent, PendingTools};
 use crate::summary::{PartResult, summarize};
 use crate::tiers::Tier;
@@ -82,6 +82,10 @@ const SECOND_LANE: [&str; 12] = [
     "tour",
     "watches",
 ];
+/// A suite that takes longer hangs. Ending it shows its name and its running tests, and lets the others run.
+const SUITE_TIME_MAX: Duration = Duration::from_mins(25);
+/// The same in the background, where a suite gets only the CPU time that all others leave.
+const BACKGROUND_SUITE_TIME_MAX: Duration = Duration::from_mins(60);
 /// The lowest priority of a thread.
 const NICEST: i32 = 19;
 /// The release daemon gets a quarter of the CPU time while the tests are built. Its last crates use only one core, and
@@ -299,8 +303,8 @@ impl TestRun<'_> {
     }
 
     fn cargo_test(&self) -> Outcome<CheckResult> {
-        let (mut result, timing) =
-            runner::timed_tests(&self.root, self.seeded(cargo(&self.root, &["test", "--no-fail-fast"])))?;
+        let command = programs::cargo_with_lints(&self.root, &["test", "--no-fail-fast"]);
+        let (mut result, timing) = runner::timed_tests(&self.root, self.seeded(command))?;
         self.timings.record("cargo test", timing);
         if self.has_suites() {
             // The other parts account for each test that this one has ignored.
@@ -366,7 +370,9 @@ impl TestRun<'_> {
     fn tests(&self, part: &Part, suite: &Suite, tests: &[&str], daemons: &Variables) -> Outcome<CheckResult> {
         let name = format!("{}: {} in {}", part.name, suite.name, suite.folder);
         println!("==== {name}");
-        let mut command = self.seeded(suite.command(&self.root, tests));
+        let time_limit =
+            if part.lane == Lane::Background { BACKGROUND_SUITE_TIME_MAX } else { SUITE_TIME_MAX };
+        let mut command = self.seeded(suite.command(&self.root, tests, time_limit));
         command.envs(self.built()?.tools.clone()).envs(daemons.clone()).env("PATH", setup::search_path());
         if is_in_second_lane(suite) {
             // The tests then take their ports from another range.
@@ -378,8 +384,9 @@ impl TestRun<'_> {
         self.timings.record(&name, timing);
         let counts = result.counts;
         if counts.failed > 0 && result.failures.is_empty() {
-            // The binary crashed before it could name a test.
-            result.failures.push(TestFailure::new(name));
+            let minutes = time_limit.as_secs() / 60;
+            let failure = format!("{name} has crashed, or has not ended within {minutes} minutes");
+            result.failures.push(TestFailure::new(failure));
         } else if counts.passed + counts.failed + counts.skipped < tests.len() as u64 {
             result += CheckResult::failed(format!("{name} has {} tests, but {counts}", tests.len()));
         }

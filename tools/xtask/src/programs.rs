@@ -4,15 +4,16 @@
 //! Owns      the commands that build them, and the environment variables through which tests find them.
 //! Holds     1. no build selects a package. Cargo chooses the features of a dependency by the selected packages, so
 //!              that would compile most dependencies again;
-//!           2. the tests are built as `cargo test` builds them, and the release daemon as the README does;
+//!           2. the tests are built as `cargo test` builds them, and Cairn's own crates are linted on the way. The
+//!              release daemon is built as the README does;
 //!           3. a build of a daemon replaces no binary of the tests, so it may run while they do;
 //!           4. each top module of the process tests counts as a suite, and so gets its own process.
 //! Never     runs a test.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 use std::{env, io};
 
 use serde_json::Value;
@@ -60,30 +61,39 @@ struct Artifact {
 
 impl Suite {
     /// Returns the command that runs these of its tests. It names each in full, because the filter `auth::` would also
-    /// match an inner module of that name.
-    pub fn command(&self, root: &Path, tests: &[&str]) -> Command {
+    /// match an inner module of that name. It ends them after `time_limit`.
+    pub fn command(&self, root: &Path, tests: &[&str], time_limit: Duration) -> Command {
         assert!(!tests.is_empty(), "libtest takes no filter for all tests");
         let dir = root.join(&self.folder);
-        let mut command = Command::new(&self.file);
+        let mut command = Command::new("timeout");
+        // With `--foreground`, Ctrl-C still reaches the tests.
+        command.arg("--foreground").arg(time_limit.as_secs().to_string()).arg(&self.file);
         command.args(["--show-output", "--include-ignored", "--exact"]).args(tests);
         command.current_dir(&dir).env("CARGO_MANIFEST_DIR", &dir);
         command
     }
 }
 
+/// Makes a `cargo` command that compiles Cairn's own crates with `.ci/compile`. All builds for the tests use it, because
+/// Cargo shares no crate between builds with and without it.
+pub fn cargo_with_lints(root: &Path, args: &[&str]) -> Command {
+    let mut command = cargo(root, args);
+    command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/compile"));
+    command
+}
+
 /// Builds what `cargo test` builds.
 pub fn first_tier(root: &Path, timings: &Timings) -> Outcome<Vec<Suite>> {
-    suites_in(root, &build("`cargo test`", cargo(root, &["test", "--no-run"]), timings)?)
+    suites_in(root, &build("`cargo test`", cargo_with_lints(root, &["test", "--no-run"]), timings)?)
 }
 
 /// Builds all tests, and the tools in the same profile.
 pub fn suites(root: &Path, timings: &Timings) -> Outcome<(Vec<Suite>, Variables)> {
     // Unlike `--tests`, these flags also select the targets that have `test = false`.
-    let mut command = cargo(root, &["test", "--no-run", "--lib", "--test=*"]);
-    // Cargo compiles nothing again for another wrapper. The user's own, such as a cache, has precedence.
-    command.env("CARGO_BUILD_RUSTC_WRAPPER", root.join(".ci/rustc"));
+    let command = cargo_with_lints(root, &["test", "--no-run", "--lib", "--test=*"]);
     let tests = build("the other tests", command, timings)?;
-    let binaries = build("the tools", cargo(root, &["build", "--bins", WITH_FEATURES_OF_TESTS]), timings)?;
+    let command = cargo_with_lints(root, &["build", "--bins", WITH_FEATURES_OF_TESTS]);
+    let binaries = build("the tools", command, timings)?;
     let mut tools = Variables::new();
     for (variable, name) in TOOLS {
         tools.push(unless_set(variable, || file_of(&binaries, name))?);
@@ -132,8 +142,10 @@ pub fn release_tools(root: &Path, timings: &Timings) -> Outcome<Variables> {
 
 /// Builds the daemon with failpoints and a model of the next version.
 pub fn next_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
-    let mut command = cargo(root, &["build", "--bin=cairn", WITH_FEATURES_OF_TESTS]);
+    let mut command = cargo_with_lints(root, &["build", "--bin=cairn", WITH_FEATURES_OF_TESTS]);
     command.arg("--features=cairn/next,cairn/failpoints");
+    // rustdoc must not describe these features as a part of the API.
+    command.env("CAIRN_SKIP_LINTS", "1");
     // The features make Cargo compile these crates again, and the tests of this daemon mostly wait.
     for name in ["cairn-engine", "cairn-mvcc", "cairn-core"] {
         command.arg(format!("--config=profile.dev.package.{name}.opt-level=0"));
@@ -172,26 +184,27 @@ fn release_binary(root: &Path, name: &str, timings: &Timings) -> Outcome<PathBuf
     file_of(&build(&format!("the release of {name}"), command, timings)?, name)
 }
 
-fn build(what: &str, mut command: Command, timings: &Timings) -> Outcome<Vec<Artifact>> {
+/// Runs a command of Cargo that prints JSON, and returns its exit status and its messages.
+pub fn run_cargo(step: &str, mut command: Command, timings: &Timings) -> Outcome<(ExitStatus, Vec<Value>)> {
     let begin = Instant::now();
-    command.arg("--message-format=json-render-diagnostics").stdout(Stdio::piped());
-    let mut child = command.spawn().map_err(|e| TaskError::failed("cargo", e))?;
-    let messages = io::read_to_string(child.stdout.take().expect("stdout is piped"));
+    let mut child = command.stdout(Stdio::piped()).spawn().map_err(|e| TaskError::failed("cargo", e))?;
+    let output = io::read_to_string(child.stdout.take().expect("stdout is piped"));
     let (status, timing) = timings::wait(child, begin).map_err(|e| TaskError::failed("cargo", e))?;
-    timings.record(&format!("build: {what}"), timing);
+    timings.record(step, timing);
+    let output = output.map_err(|e| TaskError::failed("the output of cargo", e))?;
+    let messages = serde_json::Deserializer::from_str(&output).into_iter().collect::<Result<_, _>>();
+    Ok((status, messages.map_err(|e| TaskError::failed("a message of cargo", e))?))
+}
+
+fn build(what: &str, mut command: Command, timings: &Timings) -> Outcome<Vec<Artifact>> {
+    command.arg("--message-format=json-render-diagnostics");
+    let (status, messages) = run_cargo(&format!("build: {what}"), command, timings)?;
     if !status.success() {
         return Err(TaskError::failed("cargo", format!("it could not build {what}")));
     }
-    let messages = messages.map_err(|e| TaskError::failed("the output of cargo", e))?;
-    let mut artifacts = Vec::new();
-    for message in serde_json::Deserializer::from_str(&messages).into_iter::<Value>() {
-        let message = message.map_err(|e| TaskError::failed("a message of cargo", e))?;
-        if !message["executable"].is_null() {
-            let unreadable = || TaskError::Malformed(format!("cannot read {message}"));
-            artifacts.push(artifact(&message).ok_or_else(unreadable)?);
-        }
-    }
-    Ok(artifacts)
+    let of_binaries = messages.iter().filter(|message| !message["executable"].is_null());
+    let unreadable = |message| TaskError::Malformed(format!("cannot read {message}"));
+    of_binaries.map(|message| artifact(message).ok_or_else(|| unreadable(message))).collect()
 }
 
 fn artifact(message: &Value) -> Option<Artifact> {

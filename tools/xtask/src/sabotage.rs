@@ -14,7 +14,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
-use crate::runner::{self, at, cargo};
+use crate::programs::cargo_with_lints;
+use crate::runner::{self, at};
 use crate::{Outcome, TaskError, root};
 
 /// The files that list mistakes, and the least number in each.
@@ -48,8 +49,10 @@ const NOT_CAUGHT: &str = "NOT CAUGHT";
 pub fn run(only: Option<&str>) -> Outcome<bool> {
     let root = root();
     let listed = names(&root)?;
-    let mut command =
-        cargo(&root, &["test", "--no-fail-fast", "--test=storage", "--test=mutants", "--test=model"]);
+    let mut command = cargo_with_lints(
+        &root,
+        &["test", "--no-fail-fast", "--test=storage", "--test=mutants", "--test=model"],
+    );
     command.args(["--", "--include-ignored", "--nocapture", "--test-threads=1", "mistake"]);
     command.env(ALL.0, ALL.1);
     if let Some(name) = only {

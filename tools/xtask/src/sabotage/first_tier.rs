@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use super::{LISTS, names_of};
 use crate::programs::{self, Suite};
@@ -16,6 +17,8 @@ use crate::timings::Timings;
 use crate::{Outcome, TaskError, root};
 
 const CAUGHT_PERCENT_MIN: usize = 80;
+/// A mistake that makes a test hang for this long is caught too.
+const TEST_TIME_MAX: Duration = Duration::from_mins(10);
 
 /// Plants each mistake in turn. Returns true if enough of them are caught.
 pub fn run() -> Outcome<bool> {
@@ -76,7 +79,7 @@ fn candidates(list: &str, mistake: &str) -> &'static [(&'static str, &'static st
 }
 
 fn passes(root: &Path, suite: &Suite, test: &str, mistake: &str) -> Outcome<bool> {
-    let mut command = suite.command(root, &[test]);
+    let mut command = suite.command(root, &[test], TEST_TIME_MAX);
     command.env("CAIRN_PLANTED", mistake).env("RUST_BACKTRACE", "0");
     let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
     Ok(status.map_err(|e| TaskError::failed(test, e))?.success())

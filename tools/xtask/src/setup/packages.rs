@@ -43,10 +43,12 @@ use Installer::{Apt, Cargo, Conda, Rustup, Unpack};
 const INDISPENSABLE: [&str; 4] = ["rustfmt", "clippy", "python3", "curl"];
 
 const PROCESS: &[&str] = &["process"];
+/// The builds of these parts run clippy.
+const COMPILING_PARTS: &[&str] = &["cargo", "unit", "daemon", "process", "fuzz", "sim", "lint", "api"];
 
 pub(super) const PACKAGES: &[Package] = &[
     package("rustfmt", &["fmt"], "cargo fmt --version", &[Rustup("component add rustfmt")]),
-    package("clippy", &["lint", "api"], "cargo clippy --version", &[Rustup("component add clippy")]),
+    package("clippy", COMPILING_PARTS, "cargo clippy --version", &[Rustup("component add clippy")]),
     package(
         "cargo-deny",
         &["supply"],
