@@ -7,10 +7,12 @@
 //! Never     opens or removes one.
 
 use super::files::SNAPSHOT_FILE;
+use cairn_core::repair::store_file;
 use cairn_engine::internal::parent_of;
 use std::{
     collections::BTreeSet,
     fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -20,61 +22,107 @@ const COPY_EXTENSIONS: [&str; 12] =
 /// The search goes this far into other directories.
 const DEPTH_MAX: u32 = 4;
 
+/// The device and the inode of a file. Unlike a path, they are the same behind each link and each bind mount.
+type FileId = (u64, u64);
+
+/// What the member uses.
+struct LiveFiles {
+    wal: FileId,
+    /// The store, its directory, and that of the WAL.
+    own: BTreeSet<FileId>,
+    /// The directories on the way to those.
+    ancestors: BTreeSet<FileId>,
+}
+
+/// What lies at or below a path.
+#[derive(Default)]
+struct SearchResult {
+    copies: Vec<PathBuf>,
+    has_live_files: bool,
+}
+
 /// Returns their absolute paths, sorted. `member` and `wal` are the member's own directories.
 pub(crate) fn find_copies(member: &Path, wal: &Path) -> io::Result<Vec<PathBuf>> {
     let member = std::path::absolute(member)?;
     let wal = std::path::absolute(wal)?;
-    let mut copies = entries_of(&member, &["engine.db.", SNAPSHOT_FILE, "snap", "wal."])?;
-    copies.extend(entries_of(&wal, &["wal."])?);
-    let real_wal = fs::canonicalize(&wal)?;
-    let live = [fs::canonicalize(&member)?, real_wal.clone(), fs::canonicalize(member.join("engine.db"))?];
-    let is_around_live_files = |real: &Path| live.iter().any(|path| path.starts_with(real));
-    let is_in_wal = |path: &Path| fs::canonicalize(parent_of(path)).is_ok_and(|real| real == real_wal);
+    let live = LiveFiles::new(&member, &wal)?;
+    let beside = entries_of(parent_of(&member), &[""])?;
+    let is_old_member =
+        |path: &&PathBuf| path.is_dir() && path.extension().is_some() && path.with_extension("") == member;
 
-    // Each directory is entered once, because a link may lead back to it.
-    let mut entered = BTreeSet::new();
-    let mut candidates = Vec::new();
-    for dir in [parent_of(&member), &member] {
-        entered.insert(fs::canonicalize(dir)?);
-        candidates.extend(entries_of(dir, &[""])?);
-    }
-    while let Some(path) = candidates.pop() {
-        if let Ok(real) = fs::canonicalize(&path)
-            && is_around_live_files(&real)
-        {
-            if real.is_dir() && entered.insert(real) {
-                candidates.extend(entries_of(&path, &[""])?);
-            }
-            continue;
-        }
-        let is_segment = path.extension().is_some_and(|extension| extension == "wal") && is_in_wal(&path);
-        let is_old_member = path.is_dir() && path.extension().is_some() && path.with_extension("") == member;
-        if is_old_member || (!is_segment && has_copy(&path, &live, DEPTH_MAX)?) {
-            copies.push(path);
+    // These are copies by their names, whatever they contain.
+    let mut named = BTreeSet::from_iter(beside.iter().filter(is_old_member).cloned());
+    named.extend(entries_of(&member, &["engine.db.", SNAPSHOT_FILE, "snap", "wal."])?);
+    named.extend(entries_of(&wal, &["wal."])?);
+    let mut candidates = named.clone();
+    candidates.extend(beside);
+    candidates.extend(entries_of(&member, &[""])?);
+
+    let mut copies = BTreeSet::new();
+    for path in candidates {
+        let result = live.search(&path, DEPTH_MAX)?;
+        if named.contains(&path) && !result.has_live_files {
+            copies.insert(path);
+        } else {
+            copies.extend(result.copies);
         }
     }
-    copies.retain(|path| !fs::canonicalize(path).is_ok_and(|real| is_around_live_files(&real)));
-    copies.sort();
-    copies.dedup();
-    Ok(copies)
+    Ok(Vec::from_iter(copies))
 }
 
-/// Returns whether there is a copy at or below `path`, outside the member's `own` directories.
-fn has_copy(path: &Path, own: &[PathBuf], depth: u32) -> io::Result<bool> {
-    if !path.is_dir() {
-        let kind = path.extension().or(path.file_name()).unwrap_or_default();
-        return Ok(COPY_EXTENSIONS.iter().any(|extension| kind == *extension));
-    }
-    // Only root may read `lost+found`.
-    if depth == 0 || path.ends_with("lost+found") || own.contains(&fs::canonicalize(path)?) {
-        return Ok(false);
-    }
-    for entry in fs::read_dir(path)? {
-        if has_copy(&entry?.path(), own, depth - 1)? {
-            return Ok(true);
+impl LiveFiles {
+    fn new(member: &Path, wal: &Path) -> io::Result<LiveFiles> {
+        let mut live = LiveFiles { wal: file_id(wal)?, own: BTreeSet::new(), ancestors: BTreeSet::new() };
+        for path in [&store_file(member), member, wal] {
+            live.own.insert(file_id(path)?);
+            let real = fs::canonicalize(path)?;
+            for ancestor in path.ancestors().chain(real.ancestors()) {
+                live.ancestors.insert(file_id(ancestor)?);
+            }
         }
+        Ok(live)
     }
-    Ok(false)
+
+    /// Names a directory with a copy as a whole, unless it has live files too.
+    fn search(&self, path: &Path, depth: u32) -> io::Result<SearchResult> {
+        // A link may lead nowhere, and the WAL may have removed a file since it was listed.
+        let id = file_id(path).ok();
+        let is_segment = path.extension().is_some_and(|extension| extension == "wal")
+            && file_id(parent_of(path))? == self.wal;
+        if is_segment || id.is_some_and(|id| self.own.contains(&id)) {
+            return Ok(SearchResult { copies: Vec::new(), has_live_files: true });
+        }
+        let mut result = SearchResult::default();
+        if !path.is_dir() {
+            let kind = path.extension().or(path.file_name()).unwrap_or_default();
+            if COPY_EXTENSIONS.iter().any(|extension| kind == *extension) {
+                result.copies.push(path.to_owned());
+            }
+            return Ok(result);
+        }
+        result.has_live_files = id.is_some_and(|id| self.ancestors.contains(&id));
+        // Only root may read `lost+found`.
+        let is_searched = depth > 0 && !path.ends_with("lost+found");
+        // A link towards the live files may lead out of the data directory, to those of other members.
+        let is_way_out = |result: &SearchResult| result.has_live_files && path.is_symlink();
+        if is_searched && !is_way_out(&result) {
+            for entry in entries_of(path, &[""])? {
+                let below = self.search(&entry, depth - 1)?;
+                result.copies.extend(below.copies);
+                result.has_live_files |= below.has_live_files;
+            }
+        }
+        if is_way_out(&result) {
+            result.copies.clear();
+        } else if !result.has_live_files && !result.copies.is_empty() {
+            result.copies = vec![path.to_owned()];
+        }
+        Ok(result)
+    }
+}
+
+fn file_id(path: &Path) -> io::Result<FileId> {
+    fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 fn entries_of(dir: &Path, prefixes: &[&str]) -> io::Result<Vec<PathBuf>> {
@@ -136,5 +184,29 @@ mod tests {
         assert_eq!(copies_in(&data, "member/wal"), ["volume/old.db"]);
         let data = data_dir(&["store.db", "member/wal/1.wal"], &[("member/engine.db", "store.db")]);
         assert_eq!(copies_in(&data, "member/wal"), [""; 0]);
+    }
+
+    #[test]
+    fn a_directory_with_the_link_to_the_wal_is_no_copy() {
+        let files = ["member/engine.db", "disk/1.wal", "links/old.db"];
+        let data = data_dir(&files, &[("links/wal", "disk")]);
+        assert_eq!(copies_in(&data, "links/wal"), ["links/old.db"]);
+        assert_eq!(copies_in(&data, "disk"), ["links/old.db"]);
+    }
+
+    #[test]
+    fn a_link_towards_the_wal_does_not_lead_to_the_files_of_another_member() {
+        let files = ["m1/member/engine.db", "disk/m1/1.wal", "disk/m2/1.wal", "m2/member/engine.db"];
+        let machine = data_dir(&files, &[("m1/disk", "disk"), ("m1/up", ".")]);
+        let data = machine.path().join("m1");
+        let copies = find_copies(&data.join("member"), &data.join("disk/m1")).expect("a list");
+        assert!(copies.is_empty(), "{copies:?}");
+    }
+
+    #[test]
+    fn what_a_repair_or_a_join_has_left_is_a_copy_by_its_name() {
+        let files = ["member/engine.db", "member/wal/1.wal", "member/engine.db.damaged", "member.old/x", "x"];
+        let data = data_dir(&files, &[]);
+        assert_eq!(copies_in(&data, "member/wal"), ["member/engine.db.damaged", "member.old"]);
     }
 }
