@@ -30,6 +30,9 @@ const TOOLS: [(&str, &str); 3] =
 /// With an example among the targets, Cargo gives the dependencies the same features as for the tests.
 const WITH_FEATURES_OF_TESTS: &str = "--example=store";
 
+/// With this environment variable, `.ci/compile` only compiles.
+const SKIP_LINTS: &str = "CAIRN_SKIP_LINTS";
+
 /// The tests that share a process.
 #[derive(Clone)]
 pub struct Suite {
@@ -74,11 +77,11 @@ impl Suite {
     }
 }
 
-/// Makes a `cargo` command that compiles Cairn's own crates with `.ci/compile`. All builds for the tests use it, because
-/// Cargo shares no crate between builds with and without it.
+/// Makes a `cargo` command that compiles Cairn's own crates with `.ci/compile`. Cargo shares none of those crates
+/// between builds with and without it.
 pub fn cargo_with_lints(root: &Path, args: &[&str]) -> Command {
     let mut command = cargo(root, args);
-    command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/compile"));
+    command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/compile")).env_remove(SKIP_LINTS);
     command
 }
 
@@ -145,7 +148,7 @@ pub fn next_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, Pat
     let mut command = cargo_with_lints(root, &["build", "--bin=cairn", WITH_FEATURES_OF_TESTS]);
     command.arg("--features=cairn/next,cairn/failpoints");
     // rustdoc must not describe these features as a part of the API.
-    command.env("CAIRN_SKIP_LINTS", "1");
+    command.env(SKIP_LINTS, "1");
     // The features make Cargo compile these crates again, and the tests of this daemon mostly wait.
     for name in ["cairn-engine", "cairn-mvcc", "cairn-core"] {
         command.arg(format!("--config=profile.dev.package.{name}.opt-level=0"));

@@ -82,5 +82,10 @@ fn passes(root: &Path, suite: &Suite, test: &str, mistake: &str) -> Outcome<bool
     let mut command = suite.command(root, &[test], TEST_TIME_MAX);
     command.env("CAIRN_PLANTED", mistake).env("RUST_BACKTRACE", "0");
     let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
-    Ok(status.map_err(|e| TaskError::failed(test, e))?.success())
+    let status = status.map_err(|e| TaskError::failed(test, e))?;
+    // These are the exit codes of `timeout` if it could not start the test.
+    if let Some(125..=127) = status.code() {
+        return Err(TaskError::failed(test, format!("it could not be started ({status})")));
+    }
+    Ok(status.success())
 }
