@@ -8,7 +8,7 @@
 
 use super::files::SNAPSHOT_FILE;
 use cairn_core::repair::store_file;
-use cairn_engine::internal::parent_of;
+use cairn_engine::{Error, internal::parent_of};
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -27,8 +27,9 @@ type FileId = (u64, u64);
 
 /// What the member uses.
 struct LiveFiles {
+    member: FileId,
     wal: FileId,
-    /// The store, its directory, and that of the WAL.
+    /// Those two directories, and the store.
     own: BTreeSet<FileId>,
     /// The directories on the way to those.
     ancestors: BTreeSet<FileId>,
@@ -42,87 +43,106 @@ struct SearchResult {
 }
 
 /// Returns their absolute paths, sorted. `member` and `wal` are the member's own directories.
-pub(crate) fn find_copies(member: &Path, wal: &Path) -> io::Result<Vec<PathBuf>> {
-    let member = std::path::absolute(member)?;
-    let wal = std::path::absolute(wal)?;
+pub(crate) fn find_copies(member: &Path, wal: &Path) -> Result<Vec<PathBuf>, Error> {
+    let member = std::path::absolute(member).map_err(unreadable(member))?;
+    let wal = std::path::absolute(wal).map_err(unreadable(wal))?;
     let live = LiveFiles::new(&member, &wal)?;
-    let beside = entries_of(parent_of(&member), &[""])?;
+    let list = |dir: &Path, prefixes: &[&str]| entries_of(dir, prefixes).map_err(unreadable(dir));
+    let beside = list(parent_of(&member), &[""])?;
     let is_old_member =
         |path: &&PathBuf| path.is_dir() && path.extension().is_some() && path.with_extension("") == member;
 
-    // These are copies by their names, whatever they contain.
-    let mut named = BTreeSet::from_iter(beside.iter().filter(is_old_member).cloned());
-    named.extend(entries_of(&member, &["engine.db.", SNAPSHOT_FILE, "snap", "wal."])?);
-    named.extend(entries_of(&wal, &["wal."])?);
-    let mut candidates = named.clone();
+    let mut set_aside = BTreeSet::from_iter(beside.iter().filter(is_old_member).cloned());
+    set_aside.extend(list(&member, &["engine.db.", SNAPSHOT_FILE, "snap", "wal."])?);
+    set_aside.extend(list(&wal, &["wal."])?);
+    let mut candidates = set_aside.clone();
     candidates.extend(beside);
-    candidates.extend(entries_of(&member, &[""])?);
+    candidates.extend(list(&member, &[""])?);
 
     let mut copies = BTreeSet::new();
     for path in candidates {
-        let result = live.search(&path, DEPTH_MAX)?;
-        if named.contains(&path) && !result.has_live_files {
-            copies.insert(path);
-        } else {
-            copies.extend(result.copies);
-        }
+        copies.extend(live.search(&path, set_aside.contains(&path), DEPTH_MAX)?.copies);
     }
     Ok(Vec::from_iter(copies))
 }
 
 impl LiveFiles {
-    fn new(member: &Path, wal: &Path) -> io::Result<LiveFiles> {
-        let mut live = LiveFiles { wal: file_id(wal)?, own: BTreeSet::new(), ancestors: BTreeSet::new() };
+    fn new(member: &Path, wal: &Path) -> Result<LiveFiles, Error> {
+        let mut own = BTreeSet::new();
+        let mut ancestors = BTreeSet::new();
         for path in [&store_file(member), member, wal] {
-            live.own.insert(file_id(path)?);
-            let real = fs::canonicalize(path)?;
+            own.insert(file_id(path)?);
+            let real = fs::canonicalize(path).map_err(unreadable(path))?;
             for ancestor in path.ancestors().chain(real.ancestors()) {
-                live.ancestors.insert(file_id(ancestor)?);
+                ancestors.insert(file_id(ancestor)?);
             }
         }
-        Ok(live)
+        Ok(LiveFiles { member: file_id(member)?, wal: file_id(wal)?, own, ancestors })
     }
 
-    /// Names a directory with a copy as a whole, unless it has live files too.
-    fn search(&self, path: &Path, depth: u32) -> io::Result<SearchResult> {
-        // A link may lead nowhere, and the WAL may have removed a file since it was listed.
-        let id = file_id(path).ok();
-        let is_segment = path.extension().is_some_and(|extension| extension == "wal")
-            && file_id(parent_of(path))? == self.wal;
-        if is_segment || id.is_some_and(|id| self.own.contains(&id)) {
+    /// Returns whether `path` is the store or a segment by its name. Their inodes may change during the search.
+    fn has_name(&self, path: &Path) -> Result<bool, Error> {
+        let dir = parent_of(path);
+        if path == store_file(dir) {
+            return Ok(file_id(dir)? == self.member);
+        }
+        Ok(path.extension().is_some_and(|extension| extension == "wal") && file_id(dir)? == self.wal)
+    }
+
+    /// Names a directory with a copy as a whole, unless it has live files too. Below a path that `is_set_aside`,
+    /// everything that is not live is a copy.
+    fn search(&self, path: &Path, is_set_aside: bool, depth: u32) -> Result<SearchResult, Error> {
+        let id = match file_id(path) {
+            Ok(id) => Some(id),
+            // A link may lead nowhere, and the WAL may have removed a file since it was listed.
+            Err(_) if path.is_symlink() || matches!(path.try_exists(), Ok(false)) => None,
+            Err(error) => return Err(error),
+        };
+        if self.has_name(path)? || id.is_some_and(|id| self.own.contains(&id)) {
             return Ok(SearchResult { copies: Vec::new(), has_live_files: true });
         }
-        let mut result = SearchResult::default();
-        if !path.is_dir() {
-            let kind = path.extension().or(path.file_name()).unwrap_or_default();
-            if COPY_EXTENSIONS.iter().any(|extension| kind == *extension) {
-                result.copies.push(path.to_owned());
-            }
+        let has_live_files = id.is_some_and(|id| self.ancestors.contains(&id));
+        let mut result = SearchResult { copies: Vec::new(), has_live_files };
+        // A link towards the live files may lead out of the data directory, to those of other members.
+        if has_live_files && path.is_symlink() {
             return Ok(result);
         }
-        result.has_live_files = id.is_some_and(|id| self.ancestors.contains(&id));
         // Only root may read `lost+found`.
-        let is_searched = depth > 0 && !path.ends_with("lost+found");
-        // A link towards the live files may lead out of the data directory, to those of other members.
-        let is_way_out = |result: &SearchResult| result.has_live_files && path.is_symlink();
-        if is_searched && !is_way_out(&result) {
-            for entry in entries_of(path, &[""])? {
-                let below = self.search(&entry, depth - 1)?;
+        if path.is_dir() && depth > 0 && !path.ends_with("lost+found") {
+            let entries = match entries_of(path, &[""]) {
+                // Another user may own what etcd or an operator has left.
+                Err(_) if is_set_aside && !has_live_files => Vec::new(),
+                entries => entries.map_err(unreadable(path))?,
+            };
+            for entry in entries {
+                let below = self.search(&entry, is_set_aside, depth - 1)?;
                 result.copies.extend(below.copies);
                 result.has_live_files |= below.has_live_files;
             }
         }
-        if is_way_out(&result) {
-            result.copies.clear();
-        } else if !result.has_live_files && !result.copies.is_empty() {
+        if result.has_live_files {
+            if path.is_symlink() {
+                result.copies.clear();
+            }
+        } else if is_set_aside || !result.copies.is_empty() || is_copy_by_extension(path) {
             result.copies = vec![path.to_owned()];
         }
         Ok(result)
     }
 }
 
-fn file_id(path: &Path) -> io::Result<FileId> {
-    fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
+fn is_copy_by_extension(path: &Path) -> bool {
+    let kind = path.extension().or(path.file_name()).unwrap_or_default();
+    !path.is_dir() && COPY_EXTENSIONS.iter().any(|extension| kind == *extension)
+}
+
+fn file_id(path: &Path) -> Result<FileId, Error> {
+    let metadata = fs::metadata(path).map_err(unreadable(path))?;
+    Ok((metadata.dev(), metadata.ino()))
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> Error {
+    move |error| Error::io("list", path, None, error)
 }
 
 fn entries_of(dir: &Path, prefixes: &[&str]) -> io::Result<Vec<PathBuf>> {
@@ -201,6 +221,23 @@ mod tests {
         let data = machine.path().join("m1");
         let copies = find_copies(&data.join("member"), &data.join("disk/m1")).expect("a list");
         assert!(copies.is_empty(), "{copies:?}");
+    }
+
+    #[test]
+    fn a_store_that_is_replaced_during_the_search_is_no_copy() {
+        let data = data_dir(&["member/engine.db", "member/wal/1.wal", "new"], &[]);
+        let member = data.path().join("member");
+        let live = LiveFiles::new(&member, &member.join("wal")).expect("they exist");
+        fs::rename(data.path().join("new"), store_file(&member)).expect("the directory is ours");
+        let result = live.search(&store_file(&member), false, DEPTH_MAX).expect("a result");
+        assert!(result.has_live_files && result.copies.is_empty(), "{:?}", result.copies);
+    }
+
+    #[test]
+    fn all_files_of_an_old_member_are_named_if_it_has_a_link_to_the_live_wal() {
+        let files = ["member/engine.db", "disk/1.wal", "member.bak/engine.db.damaged"];
+        let data = data_dir(&files, &[("member/wal", "disk"), ("member.bak/wal", "disk")]);
+        assert_eq!(copies_in(&data, "member/wal"), ["member.bak/engine.db.damaged"]);
     }
 
     #[test]

@@ -114,9 +114,8 @@ impl MaintenanceHandler {
         let disk = self.disk.clone();
         let search = move || find_copies(&disk.dir.member, &disk.dir.wal);
         let copies = tokio::task::spawn_blocking(search).await.map_err(|_| stopped())?;
-        let unlisted =
-            |error| ErasureError::Engine(cairn_engine::Error::io("list", &self.disk.dir.member, None, error));
-        let copies = copies.map_err(unlisted)?.iter().map(|path| path.display().to_string()).collect();
+        let copies =
+            copies.map_err(ErasureError::Engine)?.iter().map(|path| path.display().to_string()).collect();
         Ok(message!(EraseResponse {
             member_id: header.member_id,
             compact_revision,
