@@ -215,7 +215,7 @@ impl TestRun<'_> {
         }
         println!("==== build");
         if self.has("cargo") {
-            // A step of its own, so that the table of times shows what the README's command costs.
+            // A step of its own, so that the table of times shows what the README's command costs with its lints.
             programs::first_tier(&self.root, &self.timings)?;
         }
         let (suites, tools) = programs::suites(&self.root, &self.timings)?;
