@@ -37,6 +37,9 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
                 "corrupt",
                 format!("{} holds wrong data, so writes are refused.", member.name),
                 match facts.is_from_init() {
+                    _ if facts.members.len() == 1 => {
+                        "Stop it, and keep its data directory. Restore a backup, or run `engine surgery salvage`."
+                    }
                     _ if is_majority_corrupt(facts) => {
                         "Keep all data directories. Start each member that is down, wait for the repairs, and run \
                          `cairnctl alarm disarm`. If none begins, stop all members and run `cairnctl recover`."
@@ -63,12 +66,12 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
     })
 }
 
-/// Returns true if several members have the alarm CORRUPT, and they alone may hold acknowledged writes.
+/// Returns true if several members have the alarm CORRUPT, and the others are no majority.
 fn is_majority_corrupt(facts: &ClusterFacts) -> bool {
     let has_alarm = |member: &&MemberFacts| {
         facts.alarms.iter().any(|alarm| alarm.kind == "CORRUPT" && alarm.member_id == member.id)
     };
-    facts.members.iter().filter(has_alarm).count() > (facts.members.len() / 2).max(1)
+    facts.members.iter().filter(has_alarm).count() >= facts.members.len().div_ceil(2).max(2)
 }
 
 pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
