@@ -191,3 +191,25 @@ fn damage_is_logged_with_its_place_raises_the_alarm_and_ends_nothing() {
         member.stop().await;
     });
 }
+
+#[test]
+fn a_read_of_damage_fails_alone_and_raises_the_alarm_without_a_scrub() {
+    run(async {
+        let dir = filled().await;
+        damage_a_leaf(dir.path());
+        let (member, _, _) = start(dir.path(), 0).await;
+        let mut failures = 0;
+        for n in 0..KEYS {
+            if let Err(error) = member.range(get(n)).await {
+                assert!(error.code == errors::CORRUPT.code && error.text.contains("damaged"), "{error:?}");
+                failures += 1;
+            }
+        }
+        assert!((1..=32).contains(&failures), "{failures} values of 1 kB are in one leaf");
+        while member.status().alarms.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(member.put(put(KEYS)).await.err(), Some(errors::CORRUPT));
+        member.stop().await;
+    });
+}

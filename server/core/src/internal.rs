@@ -9,7 +9,7 @@ pub use crate::boot::open::{boot, derive_founders, first_log};
 pub use crate::lessor::ext::LessorExt;
 pub use crate::replica::input::{Input, ReplicaExt};
 pub use crate::state::bounded::StateExt;
-pub use crate::watch::limit::HubExt;
+pub use crate::watch::ext::HubExt;
 
 /// The key of the cluster's id in the tree of single values.
 pub const CLUSTER_ID: &[u8] = crate::state::CLUSTER_ID;

@@ -13,7 +13,7 @@ use crate::{
     support::{Daemon, until},
     web::metric,
 };
-use cairn_proto::etcdserverpb as pb;
+use cairn_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use cairn_tests::request::put;
 use rustix::process::Signal;
 use std::{
@@ -25,12 +25,14 @@ use std::{
     },
 };
 use tempfile::TempDir;
+use tonic::Code;
 
 const MEMBERS: usize = 3;
 const PAGE: usize = 4096;
 /// Superblocks and slots come before this page.
 const FIRST_DATA: usize = 16;
 const ASIDE: &str = "the store is damaged and set aside";
+const REPLACED: &str = "a peer's store takes the place of the damaged one";
 
 const REPAIR_TIME: &str = "cairn_store_last_repair_timestamp_seconds";
 
@@ -128,7 +130,7 @@ fn a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operator()
         flip(&store(&dir), pages_in_use(&store(&dir)));
         // The member is ready after it has asked its peers, received a store, started again on it, and caught up.
         tokio::task::block_in_place(|| trio.restart(odd, dir));
-        for said in [ASIDE, "a peer's store takes the place of the damaged one", "the member starts anew"] {
+        for said in [ASIDE, REPLACED, "the member starts anew"] {
             assert!(trio.member(odd).has_logged(said), "{said:?}: {:#?}", trio.member(odd).log);
         }
         let before = acknowledged.lock().expect("no panic").len();
@@ -164,13 +166,31 @@ async fn trio_with_a_damaged_leaf() -> (Members, usize, usize, TempDir) {
     fill(&trio, 300).await;
     let leader = trio.leader().await;
     let odd = (leader + 1) % MEMBERS;
-    fold(&trio.urls(odd)).await;
-    let dir = tokio::task::block_in_place(|| trio.kill(odd));
+    let dir = kill_and_damage(&mut trio, odd, 150).await;
+    (trio, leader, odd, dir)
+}
+
+/// Kills a member, and damages the leaf with the value of one key.
+async fn kill_and_damage(members: &mut Members, member: usize, key: usize) -> TempDir {
+    fold(&members.urls(member)).await;
+    let dir = tokio::task::block_in_place(|| members.kill(member));
     let file = store(&dir);
-    let leaves: Vec<usize> = offsets_of(&file, value(150).as_bytes()).iter().map(|at| at / PAGE).collect();
+    let leaves: Vec<usize> = offsets_of(&file, value(key).as_bytes()).iter().map(|at| at / PAGE).collect();
     assert!(!leaves.is_empty(), "the value is in the store");
     flip(&file, leaves);
-    (trio, leader, odd, dir)
+    dir
+}
+
+async fn alarms(urls: &MemberUrls) -> Option<Vec<pb::AlarmMember>> {
+    Some(urls.maintenance().await.alarm(pb::AlarmRequest::default()).await.ok()?.into_inner().alarms)
+}
+
+/// Waits until the member serves from the store of a peer.
+fn wait_for_repair(daemon: &mut Daemon) {
+    tokio::task::block_in_place(|| {
+        daemon.wait_for(REPLACED);
+        daemon.wait_for_new("ready to serve client requests", "level", "info");
+    });
 }
 
 #[test]
@@ -189,16 +209,65 @@ fn damage_that_the_scrub_finds_before_the_peers_connect_is_repaired_without_an_a
 
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
-fn a_damaged_member_that_has_raised_the_alarm_repairs_itself_when_the_missing_peer_returns() {
+fn one_peer_repairs_a_member_without_an_alarm_while_the_other_is_down() {
     run(async {
         let (mut trio, leader, odd, dir) = trio_with_a_damaged_leaf().await;
-        tokio::task::block_in_place(|| {
-            let missing = trio.kill(leader);
-            let mut daemon = trio.spawn(odd, dir);
-            daemon.wait_for("alarm raised");
-            let _returned = trio.spawn(leader, missing);
-            daemon.wait_for("the member starts anew from the store of a peer");
-        });
+        let _missing = tokio::task::block_in_place(|| trio.kill(leader));
+        let mut daemon = trio.spawn(odd, dir);
+        wait_for_repair(&mut daemon);
+        assert!(!daemon.has_logged("alarm raised"), "{:#?}", daemon.log);
+        assert_eq!(read_alone(&trio.urls(odd), "k00150").await, Some(value(150)));
+    });
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn two_damaged_members_keep_serving_and_need_no_operator_when_the_third_returns() {
+    run(async {
+        let mut trio = Members::start(MEMBERS, &[]);
+        fill(&trio, 300).await;
+        assert_eq!(trio.hashes().await.len(), 1);
+        let sound = tokio::task::block_in_place(|| trio.kill(2));
+        let first = kill_and_damage(&mut trio, 0, 100).await;
+        let second = kill_and_damage(&mut trio, 1, 200).await;
+        let damaged = [trio.spawn(0, first), trio.spawn(1, second)];
+        let mut damaged = tokio::task::block_in_place(|| damaged.map(Daemon::ready));
+        let urls = trio.urls(0);
+        let both_alarms = || async { alarms(&urls).await.filter(|alarms| alarms.len() == 2) };
+        for pb::AlarmMember { member_id, alarm } in until(both_alarms).await {
+            let action = pb::alarm_request::AlarmAction::Deactivate as i32;
+            urls.maintenance()
+                .await
+                .alarm(pb::AlarmRequest { action, member_id, alarm })
+                .await
+                .expect("disarmed");
+        }
+
+        let refusal =
+            urls.kv().await.range(get("k00100".to_owned(), false)).await.expect_err("it is damaged");
+        assert!(refusal.code() == Code::Unavailable && refusal.message().contains("damaged"), "{refusal}");
+        let create = pb::WatchCreateRequest { key: "k00100".into(), start_revision: 1, ..Default::default() };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut events = urls
+            .watch()
+            .await
+            .watch(futures_util::stream::iter([request]))
+            .await
+            .expect("a stream")
+            .into_inner();
+        assert!(events.message().await.expect("a response").is_some_and(|response| response.created));
+        assert_eq!(events.message().await.expect_err("its history is damaged").code(), Code::Unavailable);
+
+        until(both_alarms).await;
+        assert_eq!(read_alone(&urls, "k00200").await, Some(value(200)));
+        assert_eq!(read_alone(&trio.urls(1), "k00100").await, Some(value(100)));
+        assert!(damaged.iter().all(|daemon| !aside(daemon.path()).exists()));
+
+        let _returned = trio.spawn(2, sound);
+        damaged.iter_mut().for_each(wait_for_repair);
+        until(|| async { alarms(&urls).await.filter(Vec::is_empty) }).await;
+        assert_eq!(read_alone(&urls, "k00100").await, Some(value(100)));
+        assert_eq!(read_alone(&trio.urls(1), "k00200").await, Some(value(200)));
     });
 }
 
@@ -211,12 +280,8 @@ fn a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on() {
         // The member starts, because the damage is far from the roots. Later its scrub or a read finds it.
         let mut daemon = trio.spawn(odd, dir);
         tokio::task::block_in_place(|| daemon.wait_for(ASIDE));
-        let daemon = tokio::task::block_in_place(|| {
-            daemon.wait_for("the member starts anew from the store of a peer");
-            daemon.wait_for_new("ready to serve client requests", "level", "info");
-            daemon.ready()
-        });
-        trio.put_back(odd, daemon);
+        wait_for_repair(&mut daemon);
+        trio.put_back(odd, tokio::task::block_in_place(|| daemon.ready()));
         until(|| async {
             let value = read_alone(&trio.urls(odd), "k00150").await;
             assert!(value.is_none() || value == Some(self::value(150)), "damage was served");

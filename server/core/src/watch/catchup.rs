@@ -12,9 +12,9 @@
 
 pub use super::history::{History, HistoryChunk, HistoryError};
 use super::{
+    ext::TOO_MANY_OLD_VALUES,
     hub::{Hub, StreamId, WATCHERS_PER_STEP, Watcher, WatcherKey, WatcherState},
     interest::Interest,
-    limit::TOO_MANY_OLD_VALUES,
     outbox::{Events, OutboxItem},
     ranges::WatcherIndex,
     ring::{EncodedRevision, before_among},

@@ -1,24 +1,42 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The limit on the old values of one revision, which a watcher with `prev_kv` gets in one response.
+//! What only Cairn's own member asks of the hub: how watchers end that it cannot serve.
 //!
-//! Owns      that limit, and the reason with which a watcher above it ends.
+//! Owns      the limit on the old values of one revision, and the end of watchers whose history is damaged.
 //! Never     lets a watcher miss an event without telling it.
 
-use super::hub::Hub;
+use super::hub::{Hub, WatcherState};
 
 pub(super) const TOO_MANY_OLD_VALUES: &str = "etcdserver: the old values of one revision need more memory than one \
     response may take: watch fewer keys, leave out prev_kv, or raise --memory-budget-bytes";
 
 /// What only Cairn's own member asks of a [`Hub`].
 pub trait HubExt {
-    /// Sets the limit. A new hub has none.
+    /// Limits the old values of one revision, which a watcher with `prev_kv` gets in one response. A new hub has no limit.
     #[must_use]
     fn with_old_bytes_max(self, bytes: usize) -> Self;
+
+    /// Follows a plan that could not be read. It closes the stream of the watcher that is furthest behind, whose client
+    /// then resumes at another member. The other watchers may not need the damaged part, so they get another plan.
+    fn fail_plan(&mut self);
 }
 
 impl HubExt for Hub {
     fn with_old_bytes_max(mut self, bytes: usize) -> Hub {
         self.old_bytes_max = bytes;
         self
+    }
+
+    fn fail_plan(&mut self) {
+        let watchers = (0..self.watchers.slot_count()).filter_map(|slot| self.watchers.at(slot));
+        let reading = watchers.filter(|(_, watcher)| watcher.state == WatcherState::Reading);
+        let in_open_streams = reading.filter(|(_, watcher)| self.stream(watcher.stream).is_some());
+        let planned =
+            Vec::from_iter(in_open_streams.map(|(key, watcher)| (watcher.next, watcher.stream, key)));
+        for &(next, _, key) in &planned {
+            self.set_state(key, WatcherState::Lagging, next);
+        }
+        if let Some(&(_, stream, _)) = planned.iter().min() {
+            self.close_stream(stream);
+        }
     }
 }

@@ -28,11 +28,11 @@
 
 pub mod catchup;
 mod counter;
+pub(crate) mod ext;
 pub mod history;
 pub mod hub;
 pub mod interest;
 mod lag;
-pub(crate) mod limit;
 mod load;
 mod out;
 pub mod outbox;

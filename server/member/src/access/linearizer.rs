@@ -6,6 +6,7 @@
 //!           2. a member that needs a snapshot proposes no write of a client, because it could never answer it.
 //! Never     refuses a write with [`RETRY_ELSEWHERE`] once it is proposed.
 
+use super::reads::STORE_DAMAGED;
 use crate::{
     options::MemberOptions,
     stages::{self, RequestStage},
@@ -91,7 +92,7 @@ impl Linearizer {
     /// Returns the refusal for a read that failed to catch up. Nothing was executed, so another member may serve it.
     pub fn read_error(&self, error: RpcError) -> RpcError {
         match error {
-            errors::STOPPED => RETRY_ELSEWHERE,
+            errors::STOPPED | STORE_DAMAGED => RETRY_ELSEWHERE,
             errors::TIMEOUT if self.receives_snapshot() => RETRY_ELSEWHERE,
             other => other,
         }

@@ -27,7 +27,19 @@ use cairn_mvcc::{
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::{sync::Arc, time::Instant};
 use tokio::sync::watch;
-use tracing::warn;
+
+/// The response to a read of damaged data. Clients retry a read with this code at another member.
+pub(super) const STORE_DAMAGED: RpcError = RpcError {
+    symbol: "",
+    code: errors::STOPPED.code,
+    text: "etcdserver: the response needs a damaged part of this member's store: use another member, and run `cairnctl doctor`",
+};
+/// The same where no retry can help.
+const ONLY_STORE_DAMAGED: RpcError = RpcError {
+    symbol: "",
+    code: errors::CORRUPT.code,
+    text: "etcdserver: the response needs a damaged part of the store: run `cairnctl doctor`",
+};
 
 /// A range of at most this many pairs is read on the spot.
 pub(crate) const PAIRS_ON_THE_SPOT: i64 = 64;
@@ -233,25 +245,19 @@ impl StoreReader {
                 drop(permit);
                 Ok(done)
             };
-            reads.read(client, true, scan).await?.map_err(|error| match error {
-                // Only members set `anew`, to compare their data. The caller may be a peer that is starting, and the
-                // repair needs that peer, so this request must not stop the member.
-                OpError::Engine(damage) if anew && repair::is_of_store(&damage) => {
-                    warn!(error = %damage, "failed to hash the store");
-                    reads.life.repair_if_dispensable(damage);
-                    errors::STOPPED
-                }
-                other => reads.rpc_error(other),
-            })
+            reads.read(client, true, scan).await?.map_err(|error| reads.rpc_error(error))
         };
         self.hashing.request(HashRequest { revision, anew }, make).await
     }
 
-    /// Returns the refusal for a failed read. Damaged data are never served: the member ends, and its reason names
-    /// the place.
+    /// Returns the refusal for a failed read. Damaged data are never served: the read fails, and a repair begins.
     pub fn rpc_error(&self, error: OpError) -> RpcError {
         match convert::rpc_error(error) {
             Ok(error) => error,
+            Err(damage) if repair::is_of_store(&damage) => {
+                self.life.damage.report(damage);
+                if self.cluster.has_peers() { STORE_DAMAGED } else { ONLY_STORE_DAMAGED }
+            }
             Err(engine) => {
                 self.life.fail(engine);
                 errors::STOPPED

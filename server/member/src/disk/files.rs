@@ -19,9 +19,10 @@ use crate::{
         admission::AdmissionQueue,
         pacing::{BackgroundPacer, LatencySource},
     },
+    transport::snapshot::intake::ReceivedStore,
 };
 use cairn_core::quota::QuotaUsage;
-use cairn_engine::{Db, Error, Options, snapshot::SnapshotReceiver, wal::Wal};
+use cairn_engine::{Db, Error, Options, wal::Wal};
 use parking_lot::Mutex;
 use std::{
     path::PathBuf,
@@ -36,6 +37,14 @@ pub(crate) const SNAPSHOT_FILE: &str = "incoming.tmp";
 /// and more than `OVERLAY_BYTES`, they are folded before a write is refused.
 const OVERLAY_PART: u64 = 16;
 const OVERLAY_BYTES: u64 = 64 << 10;
+
+/// A store that will take the place of the member's own.
+pub(crate) enum StoreReplacement {
+    /// The member is far behind. Its log begins again after this store.
+    Snapshot(ReceivedStore),
+    /// The member's store has this damage. Its log stays.
+    Repair(ReceivedStore, Error),
+}
 
 /// The member's files, and what is known of the disks under them.
 pub(crate) struct MemberDisk {
@@ -55,7 +64,7 @@ pub(crate) struct MemberDisk {
     pub space: SpaceTracker,
     pub quota: QuotaState,
     /// The received store that replaces the current one once every part of the member has ended.
-    pub received_store: Mutex<Option<SnapshotReceiver>>,
+    pub received_store: Mutex<Option<StoreReplacement>>,
     /// Keeps the directory locked while any part of the member is in use.
     pub dir: DataDir,
 }

@@ -16,16 +16,18 @@ pub use registry::current_settings;
 use crate::types::ErasureError;
 use crate::{
     config::{EndReason, MemberFailure, Observer},
-    disk::{slow, unsynced::UnsyncedVfs},
-    monitors::comparison::startup_check::StartupCheck,
+    disk::{files::StoreReplacement, slow, unsynced::UnsyncedVfs},
+    monitors::{comparison::startup_check::StartupCheck, damage},
     open,
     options::MemberOptions,
+    replication::repair::replace_damaged_store,
     shared::SharedState,
     start_error::StartError,
+    transport::snapshot::intake::ReceivedStore,
     types::ClientContext,
 };
 use cairn_core::{RpcError, boot::draw, data_dir_owner, repair};
-use cairn_engine::{InstallId, failpoints::failpoint};
+use cairn_engine::{InstallId, failpoints::failpoint, internal::without_advice};
 use cairn_host::process::failpoints::pass;
 use cairn_insight::EraseResponse;
 use parts::MemberParts;
@@ -71,6 +73,7 @@ pub async fn open_member(
         startup_check.check().await?;
     }
     let parts = Arc::new(MemberParts::start(opened, observer)?);
+    tokio::spawn(damage::monitor(&parts.shared, &parts.membership));
     Ok(Member { parts, client: ClientContext::default() })
 }
 
@@ -132,9 +135,20 @@ impl Member {
         // No thread may write the old store while the new one takes its name.
         self.join().await;
         let received = self.shared().disk.received_store.lock().take();
-        let Some(mut receiver) = received else {
-            return Err(MemberFailure::other("there is no snapshot to install"));
-        };
+        match received {
+            Some(StoreReplacement::Snapshot(store)) => self.install_snapshot(store).await,
+            Some(StoreReplacement::Repair(store, damage)) => {
+                let SharedState { options, disk, .. } = &**self.shared();
+                // If it does not fit, the member starts on its old store again.
+                replace_damaged_store(options, &disk.dir, store, Some(&without_advice(&damage))).await?;
+                Ok(())
+            }
+            None => Err(MemberFailure::other("there is no snapshot to install")),
+        }
+    }
+
+    async fn install_snapshot(&self, received: ReceivedStore) -> Result<(), MemberFailure> {
+        let mut receiver = received.receiver;
         let store = self.shared().disk.dir.member.join("engine.db");
         let id = InstallId(draw(self.shared().options.seed, self.shared().now_ms()));
         let installing = move || {

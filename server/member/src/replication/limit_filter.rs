@@ -82,6 +82,7 @@ async fn send_new_snapshot(shared: Arc<SharedState>, peer: MemberId) {
     let Ok(()) = done.await else { return };
     // A new limit may have been set meanwhile, and the checkpoint may hold it.
     if shared.limits.is_empty() {
-        snapshot::send(shared, peer).await;
+        // A failure is in the log already.
+        snapshot::send(shared, peer, None).await.ok();
     }
 }

@@ -96,7 +96,7 @@ impl SliceHasher {
             Ok(Err(OpError::Engine(error))) => {
                 warn!(%error, "failed to hash a slice of the store");
                 if repair::is_of_store(&error) {
-                    self.life.repair_if_dispensable(error);
+                    self.life.damage.report(error);
                 }
                 Err(SliceError::Unreadable)
             }

@@ -12,7 +12,7 @@ mod events;
 use crate::{
     access::{Authorizer, Proposer, StoreReader},
     config::{EndReason, Observer},
-    disk::files::MemberDisk,
+    disk::files::{MemberDisk, StoreReplacement},
     options::MemberOptions,
     state::{
         ClusterState, CompactionClients, EventJournal, HubLock, LeaseTable, Lifecycle, RaftStatus,
@@ -21,7 +21,6 @@ use crate::{
     types::MemberClock,
 };
 use cairn_core::{ClusterId, MemberId, limits::cell::LimitsCell, watch::Hub};
-use cairn_engine::snapshot::SnapshotReceiver;
 use std::sync::{Arc, MutexGuard, atomic::Ordering};
 
 /// The parts that the threads and the tasks for peers work with.
@@ -70,7 +69,7 @@ impl SharedState {
     }
 
     /// Ends the member, so that a received snapshot can replace its store.
-    pub fn replace_store(&self, received: SnapshotReceiver) {
+    pub fn replace_store(&self, received: StoreReplacement) {
         *self.disk.received_store.lock() = Some(received);
         self.life.end(EndReason::Replaced);
     }

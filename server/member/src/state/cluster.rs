@@ -126,20 +126,9 @@ impl ClusterState {
         others.filter(|id| self.peers.connected_since(**id).is_some()).count() > voters.len() / 2
     }
 
-    /// Returns whether the others have a quorum without this member, and one of them can give it a new store.
-    pub fn is_dispensable(&self) -> bool {
-        let view = self.view();
-        let is_corrupt = |id: u64| view.alarms.is_on(id, pb::AlarmType::Corrupt);
-        let is_another_corrupt =
-            view.members.iter().any(|member| member.id != self.member_id.0 && is_corrupt(member.id));
-        // A damaged peer cannot bring a sound one that is far behind up to date. So a sound one must be current.
-        let has_current_peer = if self.leads() {
-            self.raft.slowest_follower.load(Ordering::Acquire) >= self.raft.committed.load(Ordering::Acquire)
-        } else {
-            let leader = self.raft.leader.load(Ordering::Acquire);
-            leader != 0 && !is_corrupt(leader)
-        };
-        self.has_quorum_without_self() && (!is_another_corrupt || has_current_peer)
+    /// Returns whether the alarm CORRUPT names this member.
+    pub fn has_corrupt_alarm(&self) -> bool {
+        self.view().alarms.is_on(self.member_id.0, pb::AlarmType::Corrupt)
     }
 
     pub fn node_status(&self, member_id: MemberId) -> NodeStatus {

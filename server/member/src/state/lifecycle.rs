@@ -5,7 +5,7 @@
 //! Holds     the first failure is the reason for the end, and no request is answered as done after it.
 //! Never     waits for a thread: `Member::join` does.
 
-use super::{cluster::ClusterState, queues::ThreadQueues};
+use super::{cluster::ClusterState, damage::StoreDamage, queues::ThreadQueues};
 use crate::{
     config::{EndReason, FailureKind, MemberFailure},
     scheduling::admission::AdmissionQueue,
@@ -31,6 +31,7 @@ pub(crate) struct Lifecycle {
     pub stopping: AtomicBool,
     /// The snapshots that are being received or checked. The member restarts if it takes one.
     pub snapshots_arriving: AtomicUsize,
+    pub damage: StoreDamage,
     pub ended: OnceLock<EndReason>,
     ended_notify: Notify,
     // The end stops these three.
@@ -51,6 +52,7 @@ impl Lifecycle {
             stop_by: OnceLock::new(),
             stopping: AtomicBool::new(false),
             snapshots_arriving: AtomicUsize::new(0),
+            damage: StoreDamage::default(),
             ended: OnceLock::new(),
             ended_notify: Notify::new(),
             cluster,
@@ -87,13 +89,6 @@ impl Lifecycle {
         let reason = reason.into();
         let replaced = reason.kind == FailureKind::StoreDamaged && self.cluster.has_quorum_without_self();
         self.end(if replaced { EndReason::Damaged(reason) } else { EndReason::Failed(reason) });
-    }
-
-    /// Ends the member to replace its damaged store, if the others can do without it. Otherwise it continues.
-    pub fn repair_if_dispensable(&self, damage: impl Into<MemberFailure>) {
-        if self.cluster.is_dispensable() {
-            self.end(EndReason::Damaged(damage.into()));
-        }
     }
 
     /// Runs `work`, and ends the member if it panics.

@@ -8,6 +8,7 @@
 
 mod cluster;
 mod compactions;
+mod damage;
 mod hub;
 mod journal;
 mod leases;

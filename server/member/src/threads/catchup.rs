@@ -15,15 +15,20 @@ use cairn_core::watch::{
     CatchUpStep, HistoryError, ReaderHistory,
     catchup::{History, HistoryChunk},
 };
+use cairn_core::{internal::HubExt as _, repair::is_of_store};
 use cairn_engine::io;
-use cairn_mvcc::{Event, KeyRange, Reader, Revision, RevisionEvents};
+use cairn_mvcc::{Event, KeyRange, OpError, Reader, Revision, RevisionEvents};
 use std::{
     cell::{Cell, RefCell},
     sync::Arc,
+    time::Duration,
 };
 
 /// The old values of this many events are loaded from the disk together.
 const OLD_VALUES_AHEAD: usize = 128;
+
+/// etcd's Go client resumes a watch at once, and may know no other member. This bounds the rate of its attempts.
+const PAUSE_AFTER_DAMAGE: Duration = Duration::from_millis(20);
 
 /// The parts of the member that this thread uses.
 pub(crate) struct CatchUpParts {
@@ -62,10 +67,19 @@ fn catch_up(parts: &CatchUpParts, history: &ReaderHistory) -> Result<(), History
             }
             CatchUpStep::Idle => break,
         };
-        let slice = io::waiting(parts.clock.now_ms(), None, || plan.read(&ReadAheadHistory::new(history)))?;
+        let slice = io::waiting(parts.clock.now_ms(), None, || plan.read(&ReadAheadHistory::new(history)));
+        if slice.is_err() {
+            std::thread::sleep(PAUSE_AFTER_DAMAGE);
+        }
         let wakers = {
             let mut hub = parts.hub.lock();
-            hub.deliver(slice, history)?;
+            match slice {
+                Err(HistoryError::Failed(OpError::Engine(damage))) if is_of_store(&damage) => {
+                    parts.life.damage.report(damage);
+                    hub.fail_plan();
+                }
+                slice => hub.deliver(slice?, history)?,
+            }
             hub.take_wakers()
         };
         wake_all(wakers);

@@ -1,33 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The scrub, which reads a member's store and then its WAL in the background to find damage.
 //!
-//! Owns      the position and the pace of the scrub, and the request for the alarm.
+//! Owns      the position and the pace of the scrub.
 //! Holds     1. in any second the scrub reads no more than its rate and the steps that it owes;
-//!           2. damage is logged and counted. If the other members can do without this one, it ends and gets a new
-//!              store from a peer. If they cannot, it raises CORRUPT for itself, again after each pass that finds
-//!              damage, and ends as soon as they can;
-//!           3. damage that it finds at the start waits for the connections to the peers, because the alarm would stop
-//!              the writes of the whole cluster;
-//!           4. a page that the disk refuses to read waits for the peers without a limit. It gives no client a wrong
-//!              value, so the failed disk of one member never stops the writes of a majority;
-//!           5. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
+//!           2. damage is logged, counted and reported. So is a page that the disk refuses to read;
+//!           3. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
 //!              reaches the end of a store of any size, however often it restarts;
-//!           6. damage in the WAL ends no member. Parity repairs it, or a checkpoint makes its entries unnecessary.
-//! Never     ends a member that is alone: its clients may never read the damaged part.
+//!           4. damage in the WAL ends no member. Parity repairs it, or a checkpoint makes its entries unnecessary.
+//! Never     repairs the store, or raises an alarm: `monitors::damage` does.
 
-use crate::{
-    config::EndReason,
-    disk::scrub_position::ScrubPositionFile,
-    shared::SharedState,
-    state::{CheckpointMessage, ReplyTo},
-};
-use cairn_core::Command;
+use crate::{disk::scrub_position::ScrubPositionFile, shared::SharedState, state::CheckpointMessage};
 use cairn_engine::{
     Damage, Error, Scrub, ScrubStep,
     internal::{WalExt as _, without_advice},
     io::{Budget, Pacer},
 };
-use cairn_proto::etcdserverpb as pb;
 use std::ops::RangeInclusive;
 use tracing::{error, warn};
 
@@ -40,8 +27,6 @@ const STEPS_OWED_MAX: u64 = 8;
 const STEP_BYTES_MAX: u64 = 16 << 20;
 /// A pass that lasts this long saves its position, and again after each such time.
 const SAVE_EVERY_MS: u64 = 2_000;
-/// How long the scrub waits for the alarm before it asks for it again.
-const ALARM_EVERY_MS: u64 = 5_000;
 /// Most bytes of a key in a line of the log.
 const LOGGED_KEY_BYTES_MAX: usize = 128;
 
@@ -58,14 +43,6 @@ pub(super) struct Scrubber {
     /// When the next step is due. `began_ms` is when the pass began.
     due_ms: u64,
     began_ms: u64,
-    /// Damage that a peer's store would repair.
-    repairable: Option<Error>,
-    /// Until this time, wrong bytes may wait for the peers.
-    peers_due_ms: u64,
-    /// The alarm was asked for since the scrub last found damage.
-    has_alarmed: bool,
-    alarm_wanted: bool,
-    alarm_proposed_ms: Option<u64>,
 }
 
 impl Scrubber {
@@ -90,11 +67,6 @@ impl Scrubber {
             saved_ms: now_ms,
             due_ms: now_ms,
             began_ms: now_ms,
-            repairable: None,
-            peers_due_ms: now_ms + shared.options.peer_timeouts().silence().as_millis() as u64,
-            has_alarmed: false,
-            alarm_wanted: false,
-            alarm_proposed_ms: None,
         })
     }
 
@@ -104,8 +76,6 @@ impl Scrubber {
         if now_ms >= self.due_ms {
             self.step(shared, now_ms);
         }
-        self.repair(shared, now_ms);
-        self.raise(shared, now_ms);
     }
 
     fn step(&mut self, shared: &SharedState, now_ms: u64) {
@@ -134,7 +104,10 @@ impl Scrubber {
     fn scrub_store(&mut self, shared: &SharedState, budget: Budget) -> ScrubStep {
         let step = shared.disk.db.scrub(&mut self.scrub, budget);
         for damage in &step.damage {
-            self.record_damage(&damage.error);
+            // Any other error reports a write that has failed. The next checkpoint ends the member for it.
+            if matches!(damage.error, Error::Corrupt(_) | Error::Io(_)) {
+                shared.life.damage.report(damage.error.clone());
+            }
         }
         if step.pass_ended {
             self.entries_left = Some(0..=shared.disk.wal.last_index());
@@ -159,60 +132,6 @@ impl Scrubber {
         let damage = step.lost.into_iter().map(|error| Damage { error, keys: None }).collect();
         ScrubStep { bytes: step.bytes, reread: 0, damage, pass_ended: true }
     }
-
-    fn record_damage(&mut self, error: &Error) {
-        if error.is_corrupt() {
-            // Wrong bytes replace an unreadable page, because they may need the alarm.
-            self.repairable = Some(error.clone());
-            self.has_alarmed = false;
-        } else if matches!(error, Error::Io(_)) {
-            self.repairable.get_or_insert_with(|| error.clone());
-            self.has_alarmed = false;
-        }
-        // Any other error reports a write that has failed. The next checkpoint ends the member for it.
-    }
-
-    /// Ends the member for a repair if the others can do without it, and otherwise wants the alarm.
-    fn repair(&mut self, shared: &SharedState, now_ms: u64) {
-        let Some(error) = self.repairable.take() else { return };
-        if shared.cluster.is_dispensable() {
-            shared.life.end(EndReason::Damaged(error.into()));
-            return;
-        }
-        let may_wait = !error.is_corrupt() || now_ms < self.peers_due_ms;
-        let waits = may_wait && are_others_a_majority(shared);
-        if !waits && !self.has_alarmed {
-            self.has_alarmed = true;
-            self.alarm_wanted = true;
-        }
-        self.repairable = Some(error);
-    }
-
-    /// Asks for the alarm until it is on, because a proposal may get lost.
-    fn raise(&mut self, shared: &SharedState, now_ms: u64) {
-        if !self.alarm_wanted {
-            return;
-        }
-        if shared.cluster.view().alarms.is_on(shared.member_id.0, pb::AlarmType::Corrupt) {
-            self.alarm_wanted = false;
-            self.alarm_proposed_ms = None;
-        } else if self.alarm_proposed_ms.is_none_or(|proposed_ms| now_ms >= proposed_ms + ALARM_EVERY_MS) {
-            self.alarm_proposed_ms = Some(now_ms);
-            let alarm = pb::AlarmRequest {
-                action: pb::alarm_request::AlarmAction::Activate as i32,
-                member_id: shared.member_id.0,
-                alarm: pb::AlarmType::Corrupt as i32,
-            };
-            shared.proposer.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
-        }
-    }
-}
-
-/// Returns whether the other voters are a majority of all voters, connected or not.
-fn are_others_a_majority(shared: &SharedState) -> bool {
-    let voters = shared.cluster.view().members.voters_and_learners().0;
-    let others = voters.iter().filter(|id| **id != shared.member_id.0);
-    others.count() > voters.len() / 2
 }
 
 fn log_damage(damage: &Damage) {

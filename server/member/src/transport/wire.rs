@@ -23,7 +23,7 @@ use tokio::{sync::mpsc, time::timeout};
 pub const TALK: &str = "/cairn.peer.v1.Peers/Talk";
 /// The path for snapshots.
 pub const SNAPSHOT: &str = "/cairn.peer.v1.Peers/Snapshot";
-/// The path at which a member without a store asks for one.
+/// The path at which a member with a damaged store asks for another.
 pub const RESEND: &str = "/cairn.peer.v1.Peers/Resend";
 /// The versions of this protocol that this build speaks.
 pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=if cfg!(feature = "next") { 2 } else { 1 };
@@ -46,13 +46,14 @@ pub struct Hello {
     pub protocol_max: u32,
     #[prost(string, tag = "6")]
     pub version: String,
-    /// For a snapshot: the number of the transfer, so that a broken transfer can continue.
+    /// For a snapshot: the number of the transfer, so that a broken transfer can continue. For a request for a store:
+    /// 1 if the member runs.
     #[prost(uint64, tag = "7")]
     pub transfer: u64,
     /// The URLs of the sender, for a receiver that does not know it yet.
     #[prost(string, repeated, tag = "8")]
     pub peer_urls: Vec<String>,
-    /// For a request for a store: the entry that the store must hold at least.
+    /// For a request for a store: the entry that the store must hold at least. For a snapshot: not 0 if it was requested.
     #[prost(uint64, tag = "9")]
     pub wanted: u64,
 }

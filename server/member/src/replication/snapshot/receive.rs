@@ -9,6 +9,7 @@
 
 use crate::{
     config::PeerTime,
+    disk::files::StoreReplacement,
     replication::greeting::make_welcome,
     shared::SharedState,
     state::{ReplicaMessage, peers::InFlightGuard},
@@ -45,7 +46,11 @@ pub(crate) async fn receive(
 ) -> Response<ResponseBody> {
     let file = shared.disk.snapshot_file();
     let options = shared.disk.engine_options();
-    let mut intake = match shared.peers.incoming.open(hello.transfer, file, options).await {
+    let is_for_repair = hello.wanted != 0;
+    if is_for_repair {
+        return shared.peers.incoming.receive(hello, frames, file, options).await.unwrap_or_else(Into::into);
+    }
+    let mut intake = match shared.peers.incoming.slot.open(hello.transfer, file, options).await {
         Ok(intake) => intake,
         Err(rejection) => return rejection.into(),
     };
@@ -73,7 +78,7 @@ pub(crate) async fn receive(
                 responses.send(last_frame).await.ok();
                 tokio::time::sleep(FAREWELL).await;
                 if let Some(receiver) = received {
-                    shared.replace_store(receiver);
+                    shared.replace_store(StoreReplacement::Snapshot(intake.keep(receiver)));
                 }
             }
             Err(error) => {

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use cairn_core::{MemberId, boot::draw, internal::Input};
+use cairn_core::{LogIndex, MemberId, boot::draw, internal::Input};
 use cairn_engine::{
     page::PAGE_BYTES,
     snapshot::{Snapshot, StreamPosition},
@@ -57,22 +57,29 @@ const VERIFY_BYTES_PER_S: u64 = 10 << 20;
 const FRAMES_AHEAD: usize = 2;
 
 /// Sends a peer the newest checkpoint. A task then tells the replica whether the peer has it, and keeps the log until
-/// the peer has caught up.
-pub(crate) async fn send(shared: Arc<SharedState>, peer: MemberId) {
+/// the peer has caught up. `wanted` is set if the peer has requested the checkpoint for a repair.
+pub(crate) async fn send(
+    shared: Arc<SharedState>,
+    peer: MemberId,
+    wanted: Option<LogIndex>,
+) -> Result<(), TransferError> {
     let counters = shared.peers.counters_of(peer);
     let under_way = InFlightGuard::begin(&counters.snapshots_sending);
     let since = Instant::now();
     // The log is held before the checkpoint is pinned. Otherwise the entries right after it could be released.
     let hold = shared.peers.holds.hold();
-    let (sent, may_have_all) = match transfer(&shared, peer, &hold).await {
+    let (sent, may_have_all) = match transfer(&shared, peer, wanted, &hold).await {
         Ok(outcome) => outcome,
         Err(error) => (Err(error), false),
     };
     drop(under_way);
     let installed = sent.is_ok();
-    if let Err(error) = sent {
+    if let Err(error) = &sent {
         counters.snapshot_send_failures.fetch_add(1, Relaxed);
         warn!(to = %peer, %error, "failed to send database snapshot");
+        if let Some(damage) = error.damage() {
+            shared.life.damage.report(damage.clone());
+        }
     } else {
         counters.snapshots_sent.fetch_add(1, Relaxed);
         shared.observer.peer_timed(peer.0, PeerTime::SnapshotSent, since.elapsed().as_secs_f64());
@@ -87,6 +94,7 @@ pub(crate) async fn send(shared: Arc<SharedState>, peer: MemberId) {
             follow_receiver(&hold, &shared, peer).await;
         }
     });
+    sent
 }
 
 /// Pins a checkpoint and sends it. Returns the result of sending, and whether the last byte has left: the peer may
@@ -94,6 +102,7 @@ pub(crate) async fn send(shared: Arc<SharedState>, peer: MemberId) {
 async fn transfer(
     shared: &Arc<SharedState>,
     peer: MemberId,
+    wanted: Option<LogIndex>,
     hold: &LogHold,
 ) -> Result<(Result<(), TransferError>, bool), TransferError> {
     let db = shared.disk.db.clone();
@@ -106,6 +115,7 @@ async fn transfer(
         number: draw(shared.options.seed, shared.now_ms() ^ peer.0),
         shared: shared.clone(),
         peer,
+        wanted,
         snapshot,
         total_bytes,
         read_bytes: AtomicU64::new(0),
@@ -132,6 +142,7 @@ async fn transfer(
 struct OutgoingSnapshot {
     shared: Arc<SharedState>,
     peer: MemberId,
+    wanted: Option<LogIndex>,
     number: u64,
     snapshot: Snapshot,
     total_bytes: u64,
@@ -199,7 +210,10 @@ impl OutgoingSnapshot {
             };
             let has_advanced = self.read_bytes.load(Relaxed) > before;
             retries.count_failure(has_advanced);
-            if retries.is_exhausted(self.is_large()) || self.shared.life.is_ended() {
+            if error.damage().is_some()
+                || retries.is_exhausted(self.is_large())
+                || self.shared.life.is_ended()
+            {
                 return Err(error);
             }
             thread::sleep(RETRY);
@@ -243,8 +257,10 @@ impl OutgoingSnapshot {
     ) -> Result<SnapshotConnection, DialError> {
         let options = &self.shared.options;
         let mut connection = PeerConnection::open(&options.reach, url, options.peer_timeouts()).await?;
+        let mut hello = hello(&self.shared, self.peer, self.number);
+        hello.wanted = self.wanted.map_or(0, |wanted| wanted.0.max(1));
         // The channel has room for the first frame.
-        frames.send(frame(&hello(&self.shared, self.peer, self.number))).await.ok();
+        frames.send(frame(&hello)).await.ok();
         let response = connection.request(SNAPSHOT, body).await?;
         let accepts_zstd = response.headers().contains_key(ACCEPTS_ZSTD);
         let (welcome, responses) = read_welcome(self.shared.cluster_id, self.peer, response).await?;
@@ -310,5 +326,5 @@ impl OutgoingSnapshot {
 
 /// Begins to send a peer the newest checkpoint.
 pub(crate) fn start_transfer(shared: &Arc<SharedState>, peer: MemberId) {
-    shared.peers.runtime.spawn(send(shared.clone(), peer));
+    shared.peers.runtime.spawn(send(shared.clone(), peer, None));
 }

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     state::queues::ReplicaMessage,
-    transport::{snapshot::intake::SnapshotSlot, timeouts::PeerTimeouts, to_leader::LeaderConnection, wire},
+    transport::{snapshot::inbox::StoreInbox, timeouts::PeerTimeouts, to_leader::LeaderConnection, wire},
     types::PeerStats,
 };
 use cairn_core::{
@@ -54,7 +54,7 @@ pub struct Peers {
     pub(crate) features: PeerFeatures,
     pub(crate) removal_claim: Mutex<Option<RemovalClaim>>,
     pub(crate) received: Arc<Semaphore>,
-    pub(crate) incoming: SnapshotSlot,
+    pub(crate) incoming: StoreInbox,
     pub(crate) holds: LogHolds,
     /// Peers that asked for a store and are being sent one.
     pub(crate) repairing: Mutex<BTreeSet<MemberId>>,

@@ -42,6 +42,16 @@ pub(crate) enum TransferError {
     Task(#[from] JoinError),
 }
 
+impl TransferError {
+    /// Returns the cause if it is damage to the store that is sent.
+    pub fn damage(&self) -> Option<&EngineError> {
+        match self {
+            TransferError::Engine(error) if error.is_corrupt() => Some(error),
+            _ => None,
+        }
+    }
+}
+
 impl From<DialError> for TransferError {
     fn from(error: DialError) -> TransferError {
         TransferError::Dial(Box::new(error))

@@ -25,6 +25,7 @@ use tokio::{
     sync::{Mutex, OwnedMutexGuard, mpsc},
     task::spawn_blocking,
 };
+use tracing::warn;
 
 /// Most pieces that have arrived and wait for the thread that writes.
 const PIECES_WAITING_MAX: usize = 2;
@@ -42,6 +43,14 @@ pub(crate) struct SnapshotSlot(Arc<Mutex<Option<IncomingSnapshot>>>);
 impl SnapshotSlot {
     pub fn is_busy(&self) -> bool {
         self.0.try_lock().is_err()
+    }
+
+    /// Removes the file of a transfer that has broken off.
+    pub async fn discard(&self) {
+        let mut slot = self.0.clone().lock_owned().await;
+        if let Some(IncomingSnapshot { receiver, .. }) = slot.take() {
+            ReceivedStore { receiver, _slot: slot }.discard().await;
+        }
     }
 
     /// Continues the transfer in the slot if it has the same number. Otherwise begins a new one in its place.
@@ -75,7 +84,31 @@ pub(crate) struct SnapshotIntake {
     pub position: SnapshotPosition,
 }
 
+/// A store that has arrived. It keeps the slot, because the next transfer would replace its file.
+pub(crate) struct ReceivedStore {
+    pub receiver: SnapshotReceiver,
+    _slot: OwnedMutexGuard<Option<IncomingSnapshot>>,
+}
+
+impl ReceivedStore {
+    /// Removes its file.
+    pub async fn discard(self) {
+        let removing = move || {
+            let ReceivedStore { receiver, _slot } = self;
+            receiver.abandon()
+        };
+        if let Ok(Err(error)) = spawn_blocking(removing).await {
+            warn!(%error, "cannot remove a store that is not needed");
+        }
+    }
+}
+
 impl SnapshotIntake {
+    /// Keeps the slot for the result of [`SnapshotIntake::fill`].
+    pub fn keep(self, receiver: SnapshotReceiver) -> ReceivedStore {
+        ReceivedStore { receiver, _slot: self.slot }
+    }
+
     /// Takes in pieces until the store is complete. If the connection breaks, the transfer stays in the slot for the
     /// next connection.
     pub async fn fill(

@@ -6,4 +6,5 @@
 
 pub(crate) mod compression;
 pub(crate) mod error;
+pub(crate) mod inbox;
 pub(crate) mod intake;
