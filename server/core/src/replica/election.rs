@@ -2,12 +2,36 @@
 //! Election timeouts: they come from the seed, and make voters campaign one after the other.
 //!
 //! Owns      how long a member waits for its leader before it campaigns, or forgets it if it has no vote.
-//! Holds     a timeout stays the same for one term, role and leader, and is below two election timeouts.
+//! Holds     1. a timeout stays the same for one term, role and leader, and is below two election timeouts;
+//!           2. failed elections slow its ticks down, until a leader commits.
 //! Never     uses random numbers that differ between two runs of one seed.
 
 use super::Replica;
+use crate::mutants::planted;
 use cairn_engine::random::draw;
 use raft::StateRole;
+
+/// Failed elections double the timeout at most this many times.
+const DOUBLINGS_MAX: u32 = 2;
+/// One election, and one more after a split vote, are ordinary.
+const ORDINARY_ELECTIONS: u32 = 2;
+
+/// Lengthens the election timeout. An election needs two syncs in a row, which slow disks may not finish in time.
+#[derive(Default)]
+pub(super) struct ElectionBackoff {
+    /// The new terms that this member has seen since a leader last committed.
+    pub elections: u32,
+    ticks: u64,
+}
+
+impl ElectionBackoff {
+    /// Returns whether this tick counts towards the timeout.
+    fn tick(&mut self) -> bool {
+        self.ticks += 1;
+        let doublings = self.elections.saturating_sub(ORDINARY_ELECTIONS).min(DOUBLINGS_MAX);
+        self.ticks.is_multiple_of(1 << doublings)
+    }
+}
 
 impl<W, R> Replica<W, R> {
     /// Sets the election timeout. raft-rs would take it from the thread's random source. This one comes from the
@@ -29,9 +53,28 @@ impl<W, R> Replica<W, R> {
         self.node.raft.set_randomized_election_timeout(self.timeout);
     }
 
+    pub(super) fn tick_raft(&mut self) {
+        if self.leads() {
+            if self.must_hold_messages() {
+                // No follower can respond to heartbeats that wait for a sync here.
+                self.node.raft.election_elapsed = 0;
+            }
+            self.node.tick();
+            return;
+        }
+        // raft-rs asserts that a new leader has persisted its log. So the time until a member campaigns stands still
+        // while its own log is being written. A vote has not even left before its sync.
+        let is_synced = self.is_persisted() && self.node.raft.term <= self.durable_term;
+        let counts = self.backoff.tick();
+        if counts && (is_synced || planted("campaign-during-a-write-of-the-log")) {
+            self.node.tick();
+            self.forget_silent_leader();
+        }
+    }
+
     /// Makes a member without a vote forget a leader that has been silent for its election timeout. A voter does that
     /// by its campaign. Clients that require a leader can then move to another member (LIMIT-12).
-    pub(super) fn forget_silent_leader(&mut self) {
+    fn forget_silent_leader(&mut self) {
         let raft = &mut self.node.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != 0;
         if follows && !raft.promotable() && raft.pass_election_timeout() {
@@ -40,7 +83,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Returns this voter's place among the voters that remain without `leader`.
-    fn election_order(&self, leader: u64) -> Option<ElectionOrder> {
+    pub(super) fn election_order(&self, leader: u64) -> Option<ElectionOrder> {
         let voters = self.node.raft.prs().conf().voters().ids();
         let id = self.node.raft.id;
         let others = || voters.iter().filter(|voter| *voter != leader);
@@ -54,9 +97,9 @@ impl<W, R> Replica<W, R> {
 
 /// The order in which voters campaign after they lose a leader. Each voter has its own part of the second election
 /// timeout, because two that campaign at once may both fail. The first part begins earliest.
-struct ElectionOrder {
-    position: u64,
-    voters: u64,
+pub(super) struct ElectionOrder {
+    pub position: u64,
+    pub voters: u64,
 }
 
 impl ElectionOrder {

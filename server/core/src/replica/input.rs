@@ -5,12 +5,18 @@
 //! Holds     a replica that waits for a snapshot to be installed ignores every input.
 //! Never     sees the released `replica::Input`, which `compat` converts.
 
-use super::{Effects, Proposal, Replica, conf::ConfChange, message::PeerMessage};
+use super::{
+    Effects, Proposal, Replica,
+    conf::ConfChange,
+    health::{HandoverReason, Health, HostStatus},
+    message::PeerMessage,
+};
 use crate::{LogIndex, Term, mutants::planted};
 
 /// An event for the replica.
 pub enum Input<W, R> {
     Tick,
+    HostStatus(HostStatus),
     Propose(Vec<Proposal<W>>),
     /// Reads that must see everything that was committed before now.
     Read(Vec<R>),
@@ -33,6 +39,11 @@ pub enum Input<W, R> {
     Unreachable {
         peer: u64,
     },
+    /// This peer refuses connections, and has none to this member. `round_trip_ms` is the longest to the other peers.
+    PeerGone {
+        peer: u64,
+        round_trip_ms: u64,
+    },
     /// These proposals could not be sent to the leader.
     NotSent(Box<PeerMessage>),
     /// The sending of a snapshot to this peer has ended. `installed` says whether the peer has installed it.
@@ -53,7 +64,8 @@ pub enum Input<W, R> {
     FastForward {
         ticks: usize,
     },
-    /// A write to our own log has taken longer than an election timeout.
+    /// A write to our own log has taken longer than an election timeout. Only hosts on the released API report this: the
+    /// replica compares its disk with the others by itself.
     LogHangs,
 }
 
@@ -65,6 +77,14 @@ pub trait ReplicaExt<W, R> {
 
     /// Processes one input as a turn of its own. The caller performs the effects.
     fn handle_and_settle(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>);
+
+    fn health(&self) -> Health;
+
+    /// Returns whether this member has just forgotten a dead leader, and expects a new one soon.
+    fn is_failing_over(&self) -> bool;
+
+    /// Returns the reason if this member has begun a handover by itself since the last call.
+    fn take_handover(&mut self) -> Option<HandoverReason>;
 }
 
 impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
@@ -74,6 +94,7 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
         }
         match input {
             Input::Tick => self.on_tick(now_ms, effects),
+            Input::HostStatus(status) => self.health.on_host_status(status),
             Input::Propose(proposals) => self.on_propose(now_ms, proposals, effects),
             Input::Read(reads) if planted("read-answered-by-a-new-leader") && self.leads() => {
                 effects.reads.push((self.committed(), reads));
@@ -88,8 +109,10 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
                     self.leader_unreachable = true;
                     self.proposals.doubt_forwarded();
                 }
+                self.health.on_connection_lost(peer);
                 self.node.report_unreachable(peer);
             }
+            Input::PeerGone { peer, round_trip_ms } => self.on_peer_gone(now_ms, peer, round_trip_ms),
             Input::NotSent(message) => self.on_not_sent(now_ms, *message),
             Input::SnapshotEnded { peer, installed } => self.on_snapshot_ended(peer, installed),
             Input::SnapshotReceived { index, term } => self.on_snapshot(LogIndex(index), Term(term), effects),
@@ -105,5 +128,17 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
     fn handle_and_settle(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>) {
         self.handle_input(now_ms, input, effects);
         self.settle(now_ms, effects);
+    }
+
+    fn health(&self) -> Health {
+        self.health.health(self.node.raft.raft_log.persisted)
+    }
+
+    fn is_failing_over(&self) -> bool {
+        self.failover.is_some()
+    }
+
+    fn take_handover(&mut self) -> Option<HandoverReason> {
+        self.handover.take()
     }
 }

@@ -112,14 +112,14 @@ impl<W, R> Replica<W, R> {
     /// could.
     pub(super) fn on_log_hangs(&mut self, effects: &mut Effects<W, R>) {
         if self.leads() && !self.alone() {
-            self.step_down(effects);
+            self.step_down(self.best_other_voter(), effects);
         }
     }
 
-    /// Asks the best other voter to campaign, and stops leading.
-    fn step_down(&mut self, effects: &mut Effects<W, R>) {
-        if let Some(best) = self.best_other_voter() {
-            self.node.raft.send_timeout_now(best);
+    /// Asks another voter to campaign, and stops leading.
+    pub(super) fn step_down(&mut self, successor: Option<u64>, effects: &mut Effects<W, R>) {
+        if let Some(successor) = successor {
+            self.node.raft.send_timeout_now(successor);
         }
         // A leader's messages do not wait for its own disk, but a follower's would. So they leave before this member
         // becomes a follower.

@@ -12,7 +12,9 @@
 
 pub mod conf;
 mod election;
+mod failover;
 mod fetch;
+pub(crate) mod health;
 pub(crate) mod input;
 #[cfg(feature = "mutants")]
 mod invariants;
@@ -31,11 +33,14 @@ use crate::{EntryId, MemberId, Term, buffers::clear_for_reuse, mutants::planted}
 use bytes::Bytes;
 use cairn_proto::errors;
 use conf::ConfChange;
+use election::ElectionBackoff;
+use failover::Failover;
 use fetch::EntryFetcher;
 pub use fetch::LogRead;
+use health::{HandoverReason, HealthMonitor};
 pub use io::{CommittedEntry, Effects, Leadership, Proposal, ReplicaError};
 use log::{EntryKind, LogEntry, LogStorage, Promise, RaftLog, from_raft};
-use message::{PeerEntry, PeerMessage, gather};
+use message::{MessageKind, PeerEntry, PeerMessage, gather};
 use proposal_buffer::ProposalBuffer;
 use proposals::PendingProposals;
 use raft::{
@@ -124,6 +129,11 @@ pub struct Replica<W, R> {
     election_ticks: usize,
     timeout: usize,
     timeout_ms: u64,
+    backoff: ElectionBackoff,
+    failover: Option<Failover>,
+    health: HealthMonitor,
+    /// Why this member has begun a handover, until the host has taken the reason.
+    handover: Option<HandoverReason>,
     proposals: PendingProposals<W>,
     gathered: ProposalBuffer<W>,
     in_sync: VecDeque<InSync>,
@@ -224,6 +234,10 @@ impl<W, R> Replica<W, R> {
             election_ticks: config.election_ticks,
             timeout: config.election_ticks,
             timeout_ms: config.patience_ms,
+            backoff: ElectionBackoff::default(),
+            failover: None,
+            health: HealthMonitor::new(config.election_ticks),
+            handover: None,
             proposals: PendingProposals::new(config.election_ticks),
             gathered: ProposalBuffer::default(),
             in_sync: VecDeque::new(),
@@ -300,7 +314,11 @@ impl<W, R> Replica<W, R> {
     /// Returns the latest time for the next call of [`Replica::settle`], or `None` if nothing is due.
     pub fn due_ms(&self) -> Option<u64> {
         let accepts_proposals = self.leads() && !self.hands_over();
-        if accepts_proposals { self.gathered.due_ms() } else { None }
+        if accepts_proposals {
+            self.gathered.due_ms()
+        } else {
+            self.failover.as_ref().map(|failover| failover.due_ms)
+        }
     }
 
     /// On the leader, returns each voter and learner with the last entry that it is known to have.
@@ -327,6 +345,7 @@ impl<W, R> Replica<W, R> {
         {
             self.node.on_entries_fetched(append);
         }
+        self.campaign_early(now_ms);
         // The last two steps can give Raft new work, which the steps before them must handle in this turn.
         loop {
             self.campaign_if_alone();
@@ -364,12 +383,8 @@ impl<W, R> Replica<W, R> {
         if !self.leads() {
             self.gathered.expire(now_ms, self.timeout_ms);
         }
-        // raft-rs asserts that a new leader has persisted its log. So the time until a member campaigns stands still
-        // while its own log is being written.
-        if self.leads() || self.is_persisted() || planted("campaign-during-a-write-of-the-log") {
-            self.node.tick();
-            self.forget_silent_leader();
-        }
+        self.tick_raft();
+        self.tick_health(effects);
         let mut late = Vec::new();
         let is_slow = self.reads.tick(now_ms, self.timeout_ms, &mut late);
         effects.slow_reads += u64::from(is_slow);
@@ -403,6 +418,7 @@ impl<W, R> Replica<W, R> {
             self.readable_term < raft.term && raft.leader_id != 0 && raft.commit_to_current_term();
         if has_become_readable {
             self.readable_term = raft.term;
+            self.backoff = ElectionBackoff::default();
             self.reads.repeat();
         }
         self.request_read_index(now_ms)
@@ -522,6 +538,13 @@ impl<W, R> Replica<W, R> {
         if self.must_hold_messages() {
             held.append(&mut at_once);
         }
+        if !self.in_sync.is_empty() || ready.must_sync() {
+            // It promises nothing about the log. Behind a slow sync, it would make the leader doubt its quorum.
+            let is_sign_of_life = |message: &mut PeerMessage| {
+                message.kind == MessageKind::HeartbeatResponse as i32 && message.term <= self.durable_term
+            };
+            at_once.extend(held.extract_if(.., is_sign_of_life));
+        }
         #[cfg(feature = "mutants")]
         self.send_early_if_planted(&mut at_once, &mut held);
         effects.messages.append(&mut at_once);
@@ -588,6 +611,8 @@ impl<W, R> Replica<W, R> {
         self.leadership = now;
         effects.leadership = Some(now);
         self.leader_unreachable = false;
+        self.health.on_leadership(now.leads);
+        self.backoff.elections += u32::from(now.term > before.term);
 
         let has_leader = now.leader != 0;
         let follows = has_leader && !now.leads;

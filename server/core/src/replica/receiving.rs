@@ -8,6 +8,7 @@
 
 use super::{
     Effects, Replica, ReplicaError,
+    health::HealthReport,
     log::EntryKind,
     message::{HOPS_MAX, LocalState, MessageDecision, MessageKind, PeerMessage, validate},
 };
@@ -74,13 +75,17 @@ impl<W, R> Replica<W, R> {
         let index = message.index;
         // An error means that the message is outdated. Raft sends another.
         self.node.step(message.into_raft(kind)).ok();
-        if kind == MessageKind::Append {
-            self.drop_repeated_acknowledgement(committed);
+        match kind {
+            MessageKind::Append => self.drop_repeated_acknowledgement(committed),
+            MessageKind::Heartbeat => self.report_health(),
+            MessageKind::PreVote => self.health.on_pre_vote(),
+            _ => {}
         }
         let from_follower = term == self.node.raft.term && self.leads();
         let followed = term == self.node.raft.term && from == self.node.raft.leader_id;
         if followed {
             self.leader_unreachable = false;
+            self.health.on_contact();
         }
         if followed && matches!(kind, MessageKind::Append | MessageKind::Heartbeat) {
             self.announced_commit = self.announced_commit.max(commit);
@@ -91,7 +96,10 @@ impl<W, R> Replica<W, R> {
             MessageKind::AppendResponse if from_follower && is_accepted => {
                 self.on_acknowledgement(from, index);
             }
-            MessageKind::HeartbeatResponse if from_follower => self.on_heartbeat_response(from),
+            MessageKind::HeartbeatResponse if from_follower => {
+                self.health.on_heartbeat_response(from, HealthReport::decode(index));
+                self.on_heartbeat_response(from);
+            }
             _ => {}
         }
     }

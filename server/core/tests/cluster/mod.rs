@@ -6,6 +6,7 @@
 //! Never     needs a disk, a clock or a second thread.
 
 mod distant;
+mod gray;
 mod lost;
 pub(crate) mod memlog;
 mod timing;

@@ -344,7 +344,16 @@ impl BareCluster {
             }
             9 => {
                 let to = self.peers[self.rng.index(self.peers.len())].id;
-                self.step(at, Input::Transfer { to })
+                // On a follower, this is evidence against a leader that may well be alive.
+                let leads = self.peers[at].replica.as_ref().is_some_and(|replica| replica.leadership().leads);
+                self.step(
+                    at,
+                    if leads {
+                        Input::Transfer { to }
+                    } else {
+                        Input::PeerGone { peer: to, round_trip_ms: 0 }
+                    },
+                )
             }
             10 => self.change(at),
             _ => {
@@ -392,6 +401,14 @@ impl BareCluster {
         peer.replica = None;
         peer.log = Arc::new(peer.log.crashed(&mut self.rng));
         self.network.forget(at);
+        // A killed process refuses connections. A machine without power is only silent.
+        if self.stats.crashes.is_multiple_of(2) {
+            let peer = peer.id;
+            for BarePeer { replica, effects, .. } in &mut self.peers {
+                let Some(replica) = replica else { continue };
+                replica.handle_input(self.now_ms, Input::PeerGone { peer, round_trip_ms: 0 }, effects);
+            }
+        }
     }
 
     fn leave(&mut self, at: usize) {

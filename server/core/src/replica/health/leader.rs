@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Decides whether another voter would clearly lead better.
+//!
+//! Owns      what a leader has seen of its followers and of its own commits, since its election.
+//! Holds     each reason is a comparison that has held for a while. So a leader stays if all members are equally slow.
+//! Never     names a voter that does not respond.
+
+use super::{HealthReport, LogPosition};
+use std::collections::BTreeMap;
+
+/// In election timeouts.
+const COMMITS_STALLED_AFTER: u64 = 3;
+
+/// Why a leader hands over.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum HandoverReason {
+    #[error("its disk is much slower than those of the other voters")]
+    SlowDisk,
+    #[error("it has stopped applying entries: check the disk of its store")]
+    ApplyStalled,
+    #[error("it gets too little CPU time")]
+    Starved,
+    #[error("another voter reaches more members")]
+    FewerVoters,
+    #[error("its heartbeats reach the other voters, but its entries do not: check the MTU")]
+    EntriesLost,
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::replica) struct Handover {
+    pub to: u64,
+    pub reason: HandoverReason,
+}
+
+/// What is wrong with the leader itself at one tick.
+#[derive(Clone, Copy)]
+pub(super) struct OwnSymptoms {
+    pub is_disk_behind: bool,
+    pub is_starved: bool,
+    pub is_apply_stalled: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct FollowerEvidence {
+    heard_at: Option<u64>,
+    report: HealthReport,
+    /// The last tick at which it was not fit.
+    unfit_at: u64,
+    /// A connection to it has broken while commits were stalled.
+    has_lost_connection: bool,
+}
+
+#[derive(Default)]
+pub(super) struct LeaderEvidence {
+    election_ticks: u64,
+    /// The ticks since the election.
+    now: u64,
+    followers: BTreeMap<u64, FollowerEvidence>,
+    /// Rises with each tick at which the disk is behind, and falls with each other one.
+    slow_ticks: u64,
+    /// For this many ticks, a follower has reached more voters.
+    outreached_ticks: u64,
+    committed: u64,
+    /// For this many ticks, no entry after `committed` was committed although one was synced here.
+    stalled_ticks: u64,
+}
+
+/// Returns how many of the other voters a leader needs for a quorum.
+fn needed(others: &[u64]) -> usize {
+    others.len().div_ceil(2)
+}
+
+impl LeaderEvidence {
+    pub fn new(election_ticks: u64) -> LeaderEvidence {
+        LeaderEvidence { election_ticks, ..LeaderEvidence::default() }
+    }
+
+    pub fn on_response(&mut self, peer: u64, report: HealthReport) {
+        let follower = self.followers.entry(peer).or_default();
+        follower.heard_at = Some(self.now);
+        follower.report = report;
+        if !report.is_fit {
+            follower.unfit_at = self.now;
+        }
+    }
+
+    pub fn on_connection_lost(&mut self, peer: u64) {
+        self.followers.entry(peer).or_default().has_lost_connection = true;
+    }
+
+    pub fn tick(&mut self, log: LogPosition, symptoms: OwnSymptoms, others: &[u64]) {
+        self.now += 1;
+        self.slow_ticks = if symptoms.is_disk_behind {
+            self.election_ticks.min(self.slow_ticks + 1)
+        } else {
+            self.slow_ticks.saturating_sub(1)
+        };
+        let is_outreached = self.now > self.election_ticks && self.better_connected(others).is_some();
+        self.outreached_ticks = if is_outreached { self.outreached_ticks + 1 } else { 0 };
+        if log.committed == self.committed && log.committed < log.persisted {
+            self.stalled_ticks += 1;
+        } else {
+            self.committed = log.committed;
+            self.stalled_ticks = 0;
+            self.followers.values_mut().for_each(|follower| follower.has_lost_connection = false);
+        }
+    }
+
+    /// Returns the ticks since a quorum has responded, or has elected this member.
+    pub fn ticks_without_quorum(&self, others: &[u64]) -> u64 {
+        let silence = |peer: &u64| self.now - self.follower(*peer).heard_at.unwrap_or(0);
+        let mut silences = Vec::from_iter(others.iter().map(silence).chain([0]));
+        silences.sort_unstable();
+        silences[needed(others)]
+    }
+
+    pub fn handover(&self, symptoms: OwnSymptoms, others: &[u64]) -> Option<Handover> {
+        let has_quorum_without_self = self.responsive(others).count() > needed(others);
+        let any_voter = self.responsive(others).next();
+        let fit_voter = self.responsive(others).find(|peer| self.is_fit(*peer));
+        // A slow link or a slow follower stalls commits too, but breaks no connection.
+        let connected = others.iter().filter(|peer| !self.follower(**peer).has_lost_connection).count();
+        let is_stalled = self.stalled_ticks >= COMMITS_STALLED_AFTER * self.election_ticks;
+        let (reason, to) = if is_stalled && connected < needed(others) && has_quorum_without_self {
+            (HandoverReason::EntriesLost, any_voter)
+        } else if self.slow_ticks >= self.election_ticks && has_quorum_without_self {
+            // The commits are the comparison, so a voter that reports nothing will do.
+            (HandoverReason::SlowDisk, fit_voter.or(any_voter))
+        } else if symptoms.is_apply_stalled {
+            (HandoverReason::ApplyStalled, fit_voter)
+        } else if symptoms.is_starved && has_quorum_without_self {
+            (HandoverReason::Starved, fit_voter)
+        } else if 2 * self.outreached_ticks >= self.election_ticks {
+            (HandoverReason::FewerVoters, self.better_connected(others))
+        } else {
+            return None;
+        };
+        Some(Handover { to: to?, reason })
+    }
+
+    fn follower(&self, peer: u64) -> FollowerEvidence {
+        self.followers.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// Returns the voters that have responded within an election timeout.
+    fn responsive(&self, others: &[u64]) -> impl Iterator<Item = u64> {
+        let is_recent = |at| self.now - at <= self.election_ticks;
+        others.iter().copied().filter(move |peer| self.follower(*peer).heard_at.is_some_and(is_recent))
+    }
+
+    /// Returns whether the peer has been fit for an election timeout.
+    fn is_fit(&self, peer: u64) -> bool {
+        let follower = self.follower(peer);
+        follower.report.is_fit && self.now - follower.unfit_at >= self.election_ticks
+    }
+
+    fn better_connected(&self, others: &[u64]) -> Option<u64> {
+        let reached = self.responsive(others).count();
+        self.responsive(others)
+            .find(|peer| self.is_fit(*peer) && self.follower(*peer).report.reached_voters > reached)
+    }
+}

@@ -1,0 +1,213 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Decides whether a member makes progress, and whether another one would lead better.
+//!
+//! A disk is slow only in comparison: a quorum has synced an entry, and this member needs several times as long. So
+//! disks that are all slow make no member unhealthy.
+//!
+//! Owns      the evidence about this member's disk, its CPU time, its apply and its contact with the cluster.
+//! Holds     it counts ticks, so a pause of this process is no evidence against its disk or its peers.
+//! Never     affects safety: a wrong result costs an election, or a client's retry.
+
+mod leader;
+mod report;
+
+pub(super) use leader::Handover;
+pub use leader::HandoverReason;
+pub(super) use report::HealthReport;
+
+use leader::{LeaderEvidence, OwnSymptoms};
+
+/// A disk is behind once it has taken this many times as long as the quorum.
+const SLOWER_TIMES: u64 = 3;
+/// These times are in election timeouts.
+const PARTITIONED_AFTER: u64 = 2;
+const APPLY_STALLED_AFTER: u64 = 2;
+/// A voter without a leader requests a pre-vote at least this often.
+const PRE_VOTE_INTERVAL: u64 = 2;
+/// The pause after a handover doubles with each one, until twice the longest has passed without any.
+const HANDOVER_PAUSE_MIN: u64 = 4;
+const HANDOVER_PAUSE_MAX: u64 = 64;
+/// A late tick counts as much as this many punctual ones, however late it is. So one long pause starves no member.
+const LATE_TICK_WEIGHT: u64 = 4;
+const STARVED_WEIGHT: u64 = 3 * LATE_TICK_WEIGHT;
+
+/// Whether a member can serve requests that need consensus.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Health {
+    #[default]
+    Healthy,
+    /// A quorum has synced an entry that this member's disk is still writing.
+    DiskBehind,
+    /// That has lasted for an election timeout.
+    DiskHung,
+    /// The member has heard no leader for an election timeout, or as the leader no quorum.
+    Disconnected,
+    /// That has lasted for longer than an ordinary election.
+    Partitioned,
+}
+
+/// What only the host can see. It reports this before each tick.
+#[derive(Clone, Copy, Default)]
+pub struct HostStatus {
+    /// The process did not run when the tick was due, and for long enough that clients notice.
+    pub is_late: bool,
+    /// The other voters with which this member has a connection in each direction.
+    pub connected_voters: usize,
+}
+
+/// How far the Raft log has come on this member.
+#[derive(Clone, Copy)]
+pub(super) struct LogPosition {
+    pub last: u64,
+    pub persisted: u64,
+    pub committed: u64,
+    pub applied: u64,
+    /// The others have elected a leader in a term that this member has not synced.
+    pub lacks_term: bool,
+}
+
+/// One entry whose sync is timed here and at the quorum.
+struct SyncSample {
+    index: u64,
+    own_ticks: u64,
+    quorum_ticks: u64,
+}
+
+impl SyncSample {
+    fn ticks_behind(&self) -> u64 {
+        self.own_ticks.saturating_sub(SLOWER_TIMES * self.quorum_ticks)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct HealthMonitor {
+    election_ticks: u64,
+    now: u64,
+    host: HostStatus,
+    /// The tick of the last contact with a leader, or with a quorum.
+    contact_at: u64,
+    sample: Option<SyncSample>,
+    late_weight: u64,
+    applied: u64,
+    /// For this many ticks, the entry after `applied` has been ready to apply.
+    unapplied_ticks: u64,
+    /// The tick at which another voter last requested a pre-vote although this member had a leader.
+    pre_vote_at: Option<u64>,
+    leading: Option<LeaderEvidence>,
+    /// The tick of the last handover, and the pause after it in election timeouts.
+    handover_at: u64,
+    handover_pause: u64,
+}
+
+impl HealthMonitor {
+    pub fn new(election_ticks: usize) -> HealthMonitor {
+        HealthMonitor { election_ticks: election_ticks as u64, ..HealthMonitor::default() }
+    }
+
+    /// `persisted` is the last entry that is synced now, so a recovery shows before the next tick.
+    #[inline]
+    pub fn health(&self, persisted: u64) -> Health {
+        let silent_ticks = self.now - self.contact_at;
+        let ticks_behind = self.ticks_behind(persisted);
+        if silent_ticks > PARTITIONED_AFTER * self.election_ticks {
+            Health::Partitioned
+        } else if ticks_behind >= self.election_ticks {
+            Health::DiskHung
+        } else if silent_ticks > self.election_ticks {
+            Health::Disconnected
+        } else if ticks_behind > 0 {
+            Health::DiskBehind
+        } else {
+            Health::Healthy
+        }
+    }
+
+    /// Returns what a follower tells its leader.
+    pub fn report(&self, persisted: u64) -> HealthReport {
+        let is_recent = |at| self.now - at <= PRE_VOTE_INTERVAL * self.election_ticks;
+        // A connection outlives a partition by seconds. Only a pre-vote shows that the voter is really there.
+        let hears_leaderless_voter = self.pre_vote_at.is_some_and(is_recent);
+        HealthReport {
+            is_fit: self.ticks_behind(persisted) == 0 && self.late_weight == 0 && self.unapplied_ticks <= 1,
+            reached_voters: if hears_leaderless_voter { self.host.connected_voters } else { 0 },
+        }
+    }
+
+    pub fn on_leadership(&mut self, leads: bool) {
+        self.leading = leads.then(|| LeaderEvidence::new(self.election_ticks));
+        self.pre_vote_at = None;
+        if leads {
+            self.on_contact();
+        }
+    }
+
+    pub fn on_host_status(&mut self, status: HostStatus) {
+        self.host = status;
+    }
+
+    pub fn on_contact(&mut self) {
+        self.contact_at = self.now;
+    }
+
+    pub fn on_pre_vote(&mut self) {
+        self.pre_vote_at = Some(self.now);
+    }
+
+    pub fn on_heartbeat_response(&mut self, peer: u64, report: HealthReport) {
+        if let Some(leading) = &mut self.leading {
+            leading.on_response(peer, report);
+        }
+    }
+
+    pub fn on_connection_lost(&mut self, peer: u64) {
+        if let Some(leading) = &mut self.leading {
+            leading.on_connection_lost(peer);
+        }
+    }
+
+    pub fn tick(&mut self, log: LogPosition) {
+        self.now += 1;
+        self.late_weight = if self.host.is_late {
+            (self.late_weight + LATE_TICK_WEIGHT).min(STARVED_WEIGHT)
+        } else {
+            self.late_weight.saturating_sub(1)
+        };
+        let is_stuck = log.applied == self.applied && log.applied < log.committed.min(log.persisted);
+        self.unapplied_ticks = if is_stuck { self.unapplied_ticks + 1 } else { 0 };
+        self.applied = log.applied;
+        match &mut self.sample {
+            Some(sample) if log.persisted < sample.index && sample.index <= log.last => {
+                let has_quorum = log.committed >= sample.index || log.lacks_term;
+                sample.own_ticks += 1;
+                sample.quorum_ticks += u64::from(!has_quorum);
+            }
+            _ => self.sample = Some(SyncSample { index: log.last, own_ticks: 0, quorum_ticks: 0 }),
+        }
+    }
+
+    /// Follows [`HealthMonitor::tick`] on the leader. `others` are the other voters, those with the longest logs first.
+    pub fn tick_as_leader(&mut self, log: LogPosition, others: &[u64]) -> Option<Handover> {
+        let symptoms = OwnSymptoms {
+            is_disk_behind: self.ticks_behind(log.persisted) > 0,
+            is_starved: self.late_weight == STARVED_WEIGHT,
+            is_apply_stalled: self.unapplied_ticks >= APPLY_STALLED_AFTER * self.election_ticks,
+        };
+        let leading = self.leading.as_mut()?;
+        leading.tick(log, symptoms, others);
+        self.contact_at = self.now - leading.ticks_without_quorum(others);
+
+        let handover = leading.handover(symptoms, others)?;
+        let timeouts_since = (self.now - self.handover_at) / self.election_ticks;
+        if timeouts_since < self.handover_pause {
+            return None;
+        }
+        let doubled = if timeouts_since > 2 * HANDOVER_PAUSE_MAX { 0 } else { 2 * self.handover_pause };
+        self.handover_pause = doubled.clamp(HANDOVER_PAUSE_MIN, HANDOVER_PAUSE_MAX);
+        self.handover_at = self.now;
+        Some(handover)
+    }
+
+    fn ticks_behind(&self, persisted: u64) -> u64 {
+        self.sample.as_ref().filter(|sample| persisted < sample.index).map_or(0, SyncSample::ticks_behind)
+    }
+}

@@ -1,0 +1,27 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a follower says about itself in its response to a heartbeat.
+//!
+//! Owns      its encoding in the field `index`, which Raft does not use there.
+//! Holds     0.3.0 ignores the field, and sends 0. That claims nothing.
+//! Never     decides anything.
+
+#[derive(Clone, Copy, Default)]
+pub(in crate::replica) struct HealthReport {
+    /// The follower syncs, applies and gets CPU time without delay.
+    pub is_fit: bool,
+    /// The other voters that it reaches, if one of them lacks a leader. Otherwise 0.
+    pub reached_voters: usize,
+}
+
+impl HealthReport {
+    pub fn encode(self) -> u64 {
+        let reached_voters = u8::try_from(self.reached_voters).unwrap_or(u8::MAX);
+        u16::from_le_bytes([self.is_fit.into(), reached_voters]).into()
+    }
+
+    /// Ignores the bits that a later version may use.
+    pub fn decode(index: u64) -> HealthReport {
+        let [flags, reached_voters, ..] = index.to_le_bytes();
+        HealthReport { is_fit: flags & 1 != 0, reached_voters: reached_voters.into() }
+    }
+}

@@ -1,0 +1,283 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Replicas during a lasting fault: slow disks, lost entries, cut links and a dead leader.
+//!
+//! Owns      time in steps of 10 ms, with a duration for each member's syncs.
+//! Holds     each test checks the progress while the fault lasts.
+//! Never     ends a fault to let a test pass.
+
+use super::*;
+use cairn_core::internal::{self, Health, HostStatus, ReplicaExt as _};
+use cairn_engine::random::draw;
+use std::collections::BTreeSet;
+
+const STEP_MS: u64 = 10;
+const TICK_MS: u64 = 100;
+const HANGS: u64 = u64::MAX / 2;
+
+#[derive(Default)]
+struct Disk {
+    sync_ms: u64,
+    synced_batch: u64,
+    /// The batch and the start of the sync that is under way.
+    running: Option<(u64, u64)>,
+}
+
+struct TimedCluster {
+    cluster: Cluster,
+    disks: BTreeMap<u64, Disk>,
+    /// This member's messages with entries are lost.
+    loses_entries: Option<u64>,
+    /// Every second tick of these members is late.
+    starved: Vec<u64>,
+    /// These members apply nothing.
+    stuck: Vec<u64>,
+    /// The members that have not been healthy at some step.
+    ever_unhealthy: BTreeSet<u64>,
+}
+
+impl TimedCluster {
+    /// Makes a member for each duration of a sync. Member 1 leads.
+    fn new(sync_ms: &[u64]) -> TimedCluster {
+        let mut cluster = Cluster::led(sync_ms.len() as u64);
+        cluster.tick(1);
+        let mut disks = BTreeMap::new();
+        for ((id, member), &sync_ms) in cluster.members.iter_mut().zip(sync_ms) {
+            member.hung = true;
+            disks.insert(*id, Disk { sync_ms, synced_batch: member.log.batches(), running: None });
+        }
+        TimedCluster {
+            cluster,
+            disks,
+            loses_entries: None,
+            starved: Vec::new(),
+            stuck: Vec::new(),
+            ever_unhealthy: BTreeSet::new(),
+        }
+    }
+
+    fn ids(&self) -> Vec<u64> {
+        self.cluster.members.keys().copied().collect()
+    }
+
+    fn leader(&self) -> Option<u64> {
+        let leaders = self.ids().into_iter().filter(|id| self.cluster.leadership(*id).leads);
+        leaders.max_by_key(|id| self.cluster.leadership(*id).term)
+    }
+
+    fn term(&self) -> u64 {
+        self.ids().into_iter().map(|id| self.cluster.leadership(id).term).max().expect("there are members")
+    }
+
+    fn committed(&self) -> u64 {
+        self.cluster
+            .members
+            .values()
+            .map(|member| member.replica.committed())
+            .max()
+            .expect("there are members")
+    }
+
+    fn health(&self, id: u64) -> Health {
+        self.cluster.members[&id].replica.health()
+    }
+
+    fn input(&mut self, id: u64, input: internal::Input<&'static str, u32>) {
+        let now_ms = self.cluster.now_ms;
+        let member = self.cluster.member(id);
+        member.replica.handle_and_settle(now_ms, input, &mut member.effects);
+    }
+
+    fn report_leader_gone(&mut self, id: u64) {
+        self.input(id, internal::Input::PeerGone { peer: 1, round_trip_ms: 0 });
+    }
+
+    /// Runs with 20 writes a second at the leader. Returns how many entries were committed.
+    fn run(&mut self, ms: u64) -> u64 {
+        let before = self.committed();
+        for _ in 0..ms / STEP_MS {
+            self.cluster.now_ms += STEP_MS;
+            if let Some(leader) = self.leader()
+                && self.cluster.now_ms.is_multiple_of(50)
+            {
+                self.cluster.propose(leader, "write", false);
+            }
+            self.ids().into_iter().for_each(|id| self.step(id));
+        }
+        self.committed() - before
+    }
+
+    fn step(&mut self, id: u64) {
+        let now_ms = self.cluster.now_ms;
+        let is_late = self.starved.contains(&id) && (now_ms / TICK_MS).is_multiple_of(2);
+        // The worst case: no connection has noticed a cut link yet.
+        let connected_voters = self.cluster.members.len() - 1;
+        self.input(id, internal::Input::HostStatus(HostStatus { is_late, connected_voters }));
+        if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
+            self.cluster.step(id, Input::Tick);
+        }
+        let disk = self.disks.get_mut(&id).expect("each member has one");
+        let appended = self.cluster.member(id).log.batches();
+        if appended > disk.synced_batch {
+            let (batch, began_ms) = *disk.running.get_or_insert((appended, now_ms));
+            if now_ms >= began_ms + disk.sync_ms {
+                disk.running = None;
+                disk.synced_batch = batch;
+                self.cluster.step(id, Input::Durable { batch });
+            }
+        }
+        if !self.stuck.contains(&id) {
+            self.cluster.work(id);
+        }
+        for message in std::mem::take(&mut self.cluster.member(id).effects.messages) {
+            let is_too_large = self.loses_entries == Some(id) && !message.entries.is_empty();
+            let is_cut = self.cluster.cut.contains(&(id, message.to));
+            if !is_too_large && !is_cut && self.cluster.members.contains_key(&message.to) {
+                self.cluster.step(message.to, Input::Received(Box::new(message)));
+            }
+        }
+        if self.health(id) != Health::Healthy {
+            self.ever_unhealthy.insert(id);
+        }
+    }
+}
+
+#[test]
+fn a_killed_leader_is_replaced_within_200_ms_whichever_voter_is_behind() {
+    for behind in [2, 3] {
+        let mut timed = TimedCluster::new(&[0; 3]);
+        timed.cluster.cut = vec![(1, behind)];
+        timed.run(200);
+        timed.cluster.members.remove(&1);
+        timed.report_leader_gone(2);
+        timed.report_leader_gone(3);
+        assert!(timed.run(200) > 0, "member {behind} is behind");
+    }
+}
+
+#[test]
+fn evidence_at_a_minority_deposes_no_leader() {
+    let mut timed = TimedCluster::new(&[0; 5]);
+    let term = timed.term();
+    timed.cluster.cut = vec![(1, 2), (2, 1), (1, 3), (3, 1)];
+    timed.report_leader_gone(2);
+    timed.report_leader_gone(3);
+    assert!(timed.run(900) >= 17);
+    assert_eq!((timed.leader(), timed.term()), (Some(1), term));
+}
+
+#[test]
+fn disks_that_are_all_slow_keep_their_leader_and_are_all_healthy() {
+    for seed in 0..20 {
+        let shortest_ms = 200 + draw(seed, 0) % 2_000;
+        let sync_ms = [1, 2, 3].map(|id| shortest_ms + draw(seed, id) % (shortest_ms / 5));
+        let mut timed = TimedCluster::new(&sync_ms);
+        let term = timed.term();
+        assert!(timed.run(20_000) > 250, "seed {seed}: {sync_ms:?}");
+        assert_eq!((timed.term(), timed.ever_unhealthy.len()), (term, 0), "seed {seed}: {sync_ms:?}");
+    }
+}
+
+#[test]
+fn slow_disks_elect_a_leader_and_keep_it() {
+    for sync_ms in [300, 700, 1_200, 2_000, 3_000] {
+        let mut timed = TimedCluster::new(&[sync_ms; 3]);
+        timed.run(5_000);
+        timed.cluster.members.remove(&1);
+        timed.run(20 * sync_ms);
+        let term = timed.term();
+        assert!(timed.run(20_000) > 250, "{sync_ms} ms");
+        assert_eq!(timed.term(), term, "{sync_ms} ms");
+    }
+}
+
+#[test]
+fn a_leader_with_the_only_slow_disk_hands_over_once() {
+    for sync_ms in [600, HANGS] {
+        let mut timed = TimedCluster::new(&[sync_ms, 0, 0]);
+        let term = timed.term();
+        timed.run(2_500);
+        assert!(timed.leader().is_some_and(|leader| leader != 1), "{sync_ms} ms");
+        assert!(timed.run(10_000) >= 195);
+        assert_eq!((timed.term(), &timed.ever_unhealthy), (term + 1, &[1].into()));
+    }
+}
+
+#[test]
+fn a_slow_leader_that_the_quorum_needs_keeps_the_lead() {
+    let mut timed = TimedCluster::new(&[1_500, 0, 0]);
+    let term = timed.term();
+    timed.cluster.members.remove(&3);
+    assert!(timed.run(20_000) > 300);
+    assert_eq!((timed.term(), timed.ever_unhealthy.len()), (term, 0));
+}
+
+#[test]
+fn a_follower_is_unhealthy_for_as_long_as_its_disk_hangs() {
+    let mut timed = TimedCluster::new(&[0, HANGS, 0]);
+    timed.run(300);
+    assert_eq!(timed.health(2), Health::DiskBehind);
+    timed.run(1_000);
+    assert_eq!(timed.health(2), Health::DiskHung);
+    timed.disks.insert(2, Disk::default());
+    timed.run(STEP_MS);
+    assert_eq!(timed.health(2), Health::Healthy);
+}
+
+#[test]
+fn a_partitioned_member_knows_it_after_an_election_timeout() {
+    for alone in [1, 2] {
+        let mut timed = TimedCluster::new(&[0; 3]);
+        timed.run(500);
+        timed.cluster.cut = (1..=3).flat_map(|other| [(alone, other), (other, alone)]).collect();
+        for (ms, health) in
+            [(800, Health::Healthy), (400, Health::Disconnected), (1_000, Health::Partitioned)]
+        {
+            timed.run(ms);
+            assert_eq!(timed.health(alone), health, "member {alone}");
+        }
+        assert_eq!(timed.health(3), Health::Healthy);
+        timed.run(5_000);
+        assert_eq!(timed.leader() == Some(1), alone != 1);
+    }
+}
+
+#[test]
+fn a_leader_whose_entries_do_not_arrive_hands_over_once_its_connections_break() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.loses_entries = Some(1);
+    assert_eq!((timed.run(5_000), timed.leader()), (0, Some(1)), "the link may only be slow");
+    for peer in [2, 3] {
+        timed.cluster.step(1, Input::Unreachable { peer });
+    }
+    assert!(timed.run(500) > 0);
+}
+
+#[test]
+fn the_voter_that_reaches_both_ends_of_a_cut_link_takes_the_lead() {
+    for (cut_off, between) in [(2, 3), (3, 2)] {
+        let mut timed = TimedCluster::new(&[0; 3]);
+        let term = timed.term();
+        timed.run(2_000);
+        timed.cluster.cut = vec![(1, cut_off), (cut_off, 1)];
+        timed.run(2_700);
+        assert_eq!(timed.leader(), Some(between));
+        timed.ever_unhealthy.clear();
+        timed.run(20_000);
+        assert_eq!((timed.term(), timed.ever_unhealthy.len()), (term + 1, 0));
+    }
+}
+
+#[test]
+fn a_leader_that_is_starved_or_applies_nothing_leaves_only_for_a_voter_that_does_better() {
+    for (sick, leader) in [(&[1, 2][..], 3), (&[1, 3], 2), (&[1, 2, 3], 1)] {
+        for is_starved in [true, false] {
+            let mut timed = TimedCluster::new(&[0; 3]);
+            timed.run(2_000);
+            if is_starved { &mut timed.starved } else { &mut timed.stuck }.extend(sick);
+            for ms in [2_500, 10_000] {
+                timed.run(ms);
+                assert_eq!(timed.leader(), Some(leader), "{sick:?}, starved: {is_starved}");
+            }
+        }
+    }
+}
