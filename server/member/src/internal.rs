@@ -13,7 +13,10 @@ pub use crate::flags::{
     DEFAULT_CLIENT_URL, DEFAULT_LEASE_CHECKPOINTS, DEFAULT_NAME, DEFAULT_PEER_URL, FILE_ONLY, FLAGS,
     FeatureGate, Flag, FlagGroup, FlagKind, FlagSupport, FlagValues, GATES, find, variable_of,
 };
-pub use crate::handle::{current_settings, erase_member, offline, open_member, publish_member};
+pub use crate::handle::{
+    current_settings, erase_member, member_health, offline, open_member, publish_member,
+    redirect_if_unhealthy,
+};
 pub use crate::options::MemberOptions;
 pub use crate::start_error::StartError;
 pub use crate::types::ErasureError;

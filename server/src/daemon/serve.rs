@@ -14,6 +14,8 @@ use crate::{
     process::systemd,
     telemetry::metrics,
 };
+use cairn_core::internal::Health;
+use cairn_member::internal::member_health;
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -48,7 +50,11 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     listeners.start(clients);
     systemd::notify_ready();
     let observed = member.clone();
-    tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
+    // A member whose disk hangs still knows its leader, but its watchers get no event.
+    let follows_leader = move || {
+        observed.has_leader() && !matches!(member_health(&observed), Health::DiskHung | Health::Partitioned)
+    };
+    tasks.spawn(watch_leader(api.clone(), follows_leader));
     tasks.spawn(watch_descriptors());
     tasks.spawn(watch_log(api.clone(), member.hung_write()));
     tasks.spawn(watch_disk_space(api.clone(), member.shortage()));

@@ -14,6 +14,7 @@ mod divergence;
 mod dos;
 mod election;
 mod expiry;
+mod failover;
 mod force;
 mod frames;
 mod full;

@@ -8,6 +8,8 @@ use cairn_tests::cluster::{HUNG, RETRY, leader, status};
 use cairn_tests::failpoints::Failpoints;
 use cairn_tests::server::{Program, Server};
 
+use crate::compression::wait_until;
+
 const MEMBERS: usize = 3;
 
 async fn cluster() -> (Vec<Server>, Vec<Failpoints>) {
@@ -56,7 +58,9 @@ async fn a_leader_whose_disk_hangs_gives_up_and_follows_again_once_it_answers() 
     let took = begin.elapsed();
     assert!(took < Duration::from_secs(9), "another one leads only after {took:?}");
     println!("another one led {took:?} after the disk of the leader hung");
-    assert!(servers[hung].log().contains("a write of the log hangs"), "{}", servers[hung].log());
+    for line in ["its disk is much slower", "a write of the log hangs"] {
+        wait_until(line, || servers[hung].log().contains(line)).await;
+    }
     let clients = Failpoints { port: servers[hung].client_port() };
     let readyz = clients.ask("GET", "/readyz", "").await.expect("an answer");
     assert_eq!(readyz.status, 503, "{readyz:?}");

@@ -12,7 +12,10 @@ use crate::{
     stages::{self, RequestStage},
     state::{ClusterState, Lifecycle, ThreadQueues},
 };
-use cairn_core::{RETRY_ELSEWHERE, RpcError, internal::Input};
+use cairn_core::{
+    RETRY_ELSEWHERE, RpcError,
+    internal::{Health, Input},
+};
 use cairn_proto::errors;
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -23,6 +26,10 @@ use tokio::sync::oneshot;
 /// While a snapshot arrives, a request waits this long for the member to catch up without it. etcd's Go client makes
 /// 100 attempts, so one that knows no other member keeps trying for about a minute.
 const SNAPSHOT_HOLD: Duration = Duration::from_millis(500);
+
+/// An unhealthy member holds a request for this part of the request timeout. The Go client's 100 attempts at its only
+/// endpoint then last about as long as one request may wait anyway.
+const UNHEALTHY_HOLD_PART: u32 = 140;
 
 /// Lets a request wait until this member has applied all that the cluster has committed.
 pub(crate) struct Linearizer {
@@ -77,6 +84,14 @@ impl Linearizer {
                 return result;
             }
         }
+    }
+
+    /// Waits a moment for this member to be healthy, and otherwise sends the client to another one.
+    pub async fn wait_until_healthy(&self) -> Result<(), RpcError> {
+        let mut health = self.cluster.raft.health.subscribe();
+        let hold = self.options.request_timeout() / UNHEALTHY_HOLD_PART;
+        let recovery = health.wait_for(|health| *health == Health::Healthy);
+        tokio::time::timeout(hold, recovery).await.map(drop).map_err(|_| RETRY_ELSEWHERE)
     }
 
     fn receives_snapshot(&self) -> bool {

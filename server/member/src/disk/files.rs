@@ -96,14 +96,12 @@ impl MemberDisk {
         }
     }
 
-    /// Logs a write of the log that hangs. Returns whether one has begun to hang since the last call.
-    pub fn detect_hung_write(&self) -> bool {
+    /// Logs a write of the log that hangs.
+    pub fn detect_hung_write(&self) {
         let limit = Duration::from_millis(self.options.election_ms);
         if let Some(hung) = self.log_write.detect_hang(Instant::now(), limit, || self.wal.segment_path()) {
             warn!(file = %hung.file.display(), "a write of the log hangs");
-            return true;
         }
-        false
     }
 
     /// Returns options for another store on the same file system as the member's own.

@@ -6,11 +6,13 @@
 //! Never     serves a request itself: its parts do.
 
 mod calls;
+mod health;
 mod insight;
 pub mod offline;
 mod parts;
 mod registry;
 
+pub use health::{member_health, redirect_if_unhealthy};
 pub use registry::current_settings;
 
 use crate::types::ErasureError;

@@ -28,6 +28,9 @@ use tracing::{info, warn};
 
 /// The pause between two tries.
 const RETRY: Duration = Duration::from_millis(100);
+/// The first tries after a lasting connection follow sooner. A dying process closes its sockets one after the other.
+const QUICK_RETRY: Duration = Duration::from_millis(10);
+const QUICK_RETRIES_MAX: u32 = 3;
 /// The pause after an error that lasts until an operator changes something, such as a certificate.
 const RETRY_LASTING: Duration = Duration::from_secs(1);
 /// A round trip to each peer is measured this often.
@@ -38,6 +41,7 @@ const FRAMES_AHEAD: usize = 2;
 /// Keeps one connection to a peer open until this member ends.
 pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
     let mut attempt = 0;
+    let mut quick_retries = 0;
     let mut logged = None;
     let mut filter = LimitFilter::default();
     while !shared.life.is_ended() {
@@ -62,6 +66,9 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
             shared.queues.replica.push(Input::Unreachable { peer: peer.id.0 }.into()).ok();
             logged = None;
         }
+        if error.is_connection_refused() {
+            report_if_gone(&shared, &peer);
+        }
         if error.is_removal() && removal::is_confirmed(&shared, peer.id, url).await {
             shared.life.end(EndReason::Removed);
             return;
@@ -73,10 +80,32 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
         }
         // There is no pause after a connection that lasted: the peer may have ended it because this member was
         // removed, and reports that in its next answer.
-        if open.is_none_or(|since| since.elapsed() < RETRY) {
-            tokio::time::sleep(if error.is_lasting() { RETRY_LASTING } else { RETRY }).await;
+        if open.is_some_and(|since| since.elapsed() >= RETRY) {
+            quick_retries = QUICK_RETRIES_MAX;
+        } else if error.is_lasting() {
+            tokio::time::sleep(RETRY_LASTING).await;
+        } else if quick_retries > 0 {
+            quick_retries -= 1;
+            tokio::time::sleep(QUICK_RETRY).await;
+        } else {
+            tokio::time::sleep(RETRY).await;
         }
     }
+}
+
+/// Reports a leader that refuses connections, unless one is still open in either direction.
+fn report_if_gone(shared: &SharedState, peer: &Peer) {
+    let has_outbound =
+        [Lane::Data, Lane::Urgent].into_iter().any(|lane| peer.outbox(lane).queue().open.is_some());
+    if shared.raft.leader.load(Relaxed) != peer.id.0
+        || has_outbound
+        || shared.peers.inbound.is_connected(peer.id)
+    {
+        return;
+    }
+    let round_trip_ms = shared.peers.longest_round_trip().as_millis() as u64;
+    // A closed queue means that the member ends.
+    shared.queues.replica.push(Input::PeerGone { peer: peer.id.0, round_trip_ms }.into()).ok();
 }
 
 async fn stream_messages(

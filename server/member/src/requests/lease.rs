@@ -19,6 +19,7 @@ use bytes::Bytes;
 use cairn_core::{
     Command, RETRY_ELSEWHERE, RpcError,
     auth::needs::{self, AccessChecker},
+    internal::Health,
     lessor::{KeepAlive, TimeLeft},
     state::ApplyResult,
     validate,
@@ -127,9 +128,22 @@ impl LeaseHandler {
         let timeout = self.options.request_timeout();
         let ttl = tokio::select! {
             ttl = tokio::time::timeout(timeout, self.renew(client, id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
+            error = self.wait_until_partitioned() => return Err(error),
             _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })
+    }
+
+    /// Returns the error that makes the holder of a lease renew it at another member, while there is still time.
+    async fn wait_until_partitioned(&self) -> RpcError {
+        let mut health = self.cluster.raft.health.subscribe();
+        loop {
+            // The sender lives as long as the member.
+            drop(health.wait_for(|health| *health == Health::Partitioned).await);
+            if let Err(error) = self.linearizer.wait_until_healthy().await {
+                return error;
+            }
+        }
     }
 
     /// Checks that the caller may write the keys of a lease, because renewing the lease keeps them (AUTH-7).
@@ -150,7 +164,13 @@ impl LeaseHandler {
     async fn renew(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {
         loop {
             if self.cluster.leads() || !self.cluster.has_peers() {
-                match self.renew_here(client, id).await {
+                // A former leader may be unable to apply what its renewal waits for.
+                let renewed = tokio::select! {
+                    biased;
+                    renewed = self.renew_here(client, id) => renewed,
+                    () = self.forwarder.wait_for_other_leader(self.cluster.member_id.0) => Err(errors::LEADER_CHANGED),
+                };
+                match renewed {
                     // Another member may lead by now.
                     Err(errors::NOT_PRIMARY | errors::LEADER_CHANGED) if self.cluster.has_peers() => {
                         tokio::time::sleep(RETRY).await

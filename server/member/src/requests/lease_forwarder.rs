@@ -81,7 +81,7 @@ impl LeaseForwarder {
     }
 
     /// Returns once another member leads. A lease must not wait for the timeout of a request to a dead leader.
-    async fn wait_for_other_leader(&self, old_leader: u64) {
+    pub async fn wait_for_other_leader(&self, old_leader: u64) {
         while [0, old_leader].contains(&self.cluster.raft.leader.load(Ordering::Acquire)) {
             tokio::time::sleep(RETRY).await;
         }

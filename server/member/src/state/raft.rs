@@ -7,13 +7,14 @@
 //! Never     decides anything.
 
 use crate::stages::RecentSyncs;
-use cairn_core::EntryId;
+use cairn_core::{EntryId, internal::Health};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Instant,
 };
+use tokio::sync::watch;
 
 /// Raft's statistics for other threads. The replica's and the state's stages write them.
 #[derive(Default)]
@@ -24,6 +25,7 @@ pub(crate) struct RaftStatus {
     pub elected: Mutex<Option<Instant>>,
     /// The election that replaces the last leader should be over by this time of the member's clock.
     pub election_due_ms: AtomicU64,
+    pub health: watch::Sender<Health>,
     pub leads: AtomicBool,
     /// This member is a learner.
     pub learns: AtomicBool,

@@ -23,7 +23,7 @@ use crate::{
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
     buffers::append_moving,
-    internal::{Input, ReplicaExt},
+    internal::{Health, HostStatus, Input, ReplicaExt},
     replica::{
         Effects, Leadership, Proposal, Replica,
         message::{MessageKind, PeerEntry, PeerMessage},
@@ -39,12 +39,15 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tracing::{info, warn};
 
 type MemberReplica = Replica<LocalProposal, ReadWaiter>;
 type MemberEffects = Effects<LocalProposal, ReadWaiter>;
 
 /// A member that is at most this many entries behind needs only entries that the log has in memory.
 const RECENT_ENTRIES: u64 = 64;
+/// A tick that comes this late shows that the process gets too little CPU time.
+const LATE_TICK: Duration = Duration::from_millis(200);
 
 /// The parts of the member that the replica's stage uses.
 pub(crate) struct ReplicaParts {
@@ -69,6 +72,8 @@ struct ReplicaStage {
     next_tick: Instant,
     /// The applied index that the replica was told last.
     applied: u64,
+    /// The health that was published last.
+    health: Health,
     /// Messages that left the queue. A guest leaves them here if they are too many.
     messages: Vec<ReplicaMessage>,
     gatherer: WriteGatherer,
@@ -104,6 +109,7 @@ pub(crate) fn start(parts: ReplicaParts, replica: MemberReplica) {
         tick,
         next_tick,
         applied: 0,
+        health: Health::Healthy,
         messages: Vec::new(),
         gatherer: WriteGatherer::new(Instant::now()),
         proposals: Vec::new(),
@@ -136,6 +142,7 @@ impl Stage for ReplicaStage {
         self.answer_queries(now_ms, batch);
         // The commit index is published before the state gets the entries up to it.
         self.publish_status();
+        self.publish_health();
         perform(&self.parts, &mut self.effects);
         failpoint("raftBeforeAdvance");
         if !is_open || self.parts.life.is_ended() {
@@ -211,9 +218,11 @@ impl ReplicaStage {
             step(Input::Propose(std::mem::take(&mut batch.proposals)));
         }
         if now >= self.next_tick {
+            step(Input::HostStatus(host_status(&self.parts, now - self.next_tick)));
             step(Input::Tick);
-            if self.parts.disk.detect_hung_write() {
-                step(Input::LogHangs);
+            self.parts.disk.detect_hung_write();
+            if let Some(reason) = self.replica.take_handover() {
+                warn!(%reason, "the leader hands over to another voter");
             }
             self.next_tick = (self.next_tick + self.tick).max(Instant::now());
         }
@@ -246,6 +255,10 @@ impl ReplicaStage {
             self.effects.removed = false;
             parts.life.end(EndReason::Removed);
         }
+        if let Some(leadership) = self.effects.leadership {
+            // It compares with the old term and leader, so it comes before they are published.
+            time_election(parts, leadership, replica.is_failing_over());
+        }
         parts.raft.set_committed(replica.committed());
         let slowest = replica.progress().map(|(_, matched)| matched).min().unwrap_or(u64::MAX);
         parts.raft.slowest_follower.store(slowest, Ordering::Release);
@@ -253,6 +266,22 @@ impl ReplicaStage {
             parts.peers.notify_removed(removed);
         }
         parts.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
+    }
+
+    fn publish_health(&mut self) {
+        let health = self.replica.health();
+        if health == self.health {
+            return;
+        }
+        match (self.health, health) {
+            (_, Health::DiskHung) => {
+                warn!("this member's disk is far behind the others; clients should use another member")
+            }
+            (Health::DiskHung, Health::Healthy) => info!("this member's disk has caught up"),
+            _ => {}
+        }
+        self.health = health;
+        self.parts.raft.health.send_replace(health);
     }
 
     /// Refuses all that waits, and ends the stages that follow.
@@ -267,6 +296,17 @@ impl ReplicaStage {
         perform(&self.parts, &mut self.effects);
         queues.state.close();
         queues.log.close();
+    }
+}
+
+fn host_status(parts: &ReplicaParts, tick_delay: Duration) -> HostStatus {
+    let voters = parts.cluster.view().members.voters_and_learners().0;
+    let is_connected = |id: &u64| {
+        parts.peers.connected_since(*id).is_some() && parts.peers.inbound.is_connected(MemberId(*id))
+    };
+    HostStatus {
+        is_late: tick_delay >= LATE_TICK,
+        connected_voters: voters.into_iter().filter(is_connected).count(),
     }
 }
 
@@ -348,11 +388,11 @@ fn time_commits(parts: &ReplicaParts, effects: &MemberEffects) {
 }
 
 /// Notes when an election should be over, if it began while this member still had a leader. A hand-over makes such
-/// an election. A member that is cut off loses its leader within the same term.
-fn time_election(parts: &ReplicaParts, now: Leadership) {
+/// an election, and so does a leader's death. A member that is cut off loses its leader within the same term.
+fn time_election(parts: &ReplicaParts, now: Leadership, is_failover: bool) {
     let raft = &parts.raft;
     if now.leader == 0 && raft.leader.load(Ordering::Relaxed) != 0 {
-        let is_election = now.term > raft.term.load(Ordering::Relaxed);
+        let is_election = is_failover || now.term > raft.term.load(Ordering::Relaxed);
         let due_ms = if is_election { parts.clock.now_ms() + parts.options.election_ms } else { 0 };
         raft.election_due_ms.store(due_ms, Ordering::Release);
     }
@@ -404,8 +444,6 @@ fn send_to_peers(parts: &ReplicaParts, effects: &mut MemberEffects) {
 
 fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
     let raft = &parts.raft;
-    // It compares with the old term and leader, so it comes first.
-    time_election(parts, leadership);
     let term_before = raft.term.swap(leadership.term, Ordering::AcqRel);
     assert!(term_before <= leadership.term, "the term goes back: {term_before} to {}", leadership.term);
     let leader_before = raft.leader.swap(leadership.leader, Ordering::AcqRel);

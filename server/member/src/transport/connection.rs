@@ -62,6 +62,11 @@ impl DialError {
         matches!(self, DialError::Refused { status: StatusCode::FORBIDDEN, text } if text == REMOVED)
     }
 
+    /// Returns whether nothing listens at the peer's address.
+    pub fn is_connection_refused(&self) -> bool {
+        matches!(self, DialError::Connect(ConnectError::Io(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
     /// Returns whether the error lasts until an operator changes something. Then tries are rarer, because each one
     /// costs both ends.
     pub fn is_lasting(&self) -> bool {

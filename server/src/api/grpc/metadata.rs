@@ -20,6 +20,7 @@ pub struct CallMetadata<'h> {
     /// A member has passed the call on, so the certificate of the connection is not the caller's.
     pub forwarded: Option<&'h [u8]>,
     accepted_encodings: Option<&'h [u8]>,
+    user_agent: Option<&'h [u8]>,
     timeout: Option<&'h [u8]>,
 }
 
@@ -37,6 +38,7 @@ impl<'h> FromIterator<(&'h [u8], &'h [u8])> for CallMetadata<'h> {
                 b"grpc-accept-encoding" => &mut metadata.accepted_encodings,
                 b"cairn-forwarded" => &mut metadata.forwarded,
                 b"grpc-timeout" => &mut metadata.timeout,
+                b"user-agent" => &mut metadata.user_agent,
                 _ => continue,
             };
             slot.get_or_insert(value);
@@ -48,6 +50,13 @@ impl<'h> FromIterator<(&'h [u8], &'h [u8])> for CallMetadata<'h> {
 impl CallMetadata<'_> {
     pub fn from_headers(headers: &HeaderMap) -> CallMetadata<'_> {
         headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())).collect()
+    }
+
+    /// Returns whether the caller is etcd's Go client, which retries any call after [`cairn_core::RETRY_ELSEWHERE`].
+    pub(super) fn is_go_client(&self) -> bool {
+        // A program may put its own name before that of the library.
+        let library = || self.user_agent?.rsplit(|byte| *byte == b' ').next();
+        self.client_version.is_some() && library().is_some_and(|library| library.starts_with(b"grpc-go/"))
     }
 
     pub fn accepts_gzip(&self) -> bool {

@@ -23,6 +23,7 @@ mod pieces;
 mod prev_kv;
 mod reader;
 pub mod recorder;
+mod redirect;
 mod routes;
 mod services;
 mod slow_log;
@@ -48,6 +49,8 @@ use crate::{
     net::transport::{body::ResponseBody, reply::ServiceResponse, upload::IncomingBody},
     telemetry::origin::CallOrigin,
 };
+use cairn_core::internal::Health;
+use cairn_member::internal::member_health;
 use cairn_proto::{
     errors,
     methods::{MethodKind, Permission},
@@ -83,6 +86,8 @@ pub struct GrpcCall {
     encoding: MessageEncoding,
     deadline: Option<Instant>,
     requires_leader: bool,
+    /// The member was unhealthy when the call began, and the client would retry at another one.
+    may_redirect: bool,
     remote: RemoteClient,
     /// It turns true when the client of a stream is asked to connect again.
     retirement: Option<tokio::sync::watch::Receiver<bool>>,
@@ -236,6 +241,7 @@ impl GrpcCall {
         if requires_leader && member.lacks_leader() {
             return Err(errors::NO_LEADER.into());
         }
+        let may_redirect = metadata.is_go_client() && member_health(&member) != Health::Healthy;
         let user = member.caller_name();
         let account = for_user(account, user.clone());
         // Without authentication, a certificate that has no name is as good as none.
@@ -260,6 +266,7 @@ impl GrpcCall {
             encoding: if metadata.accepts_gzip() { encoding } else { MessageEncoding::Identity },
             deadline,
             requires_leader,
+            may_redirect,
             remote,
             user,
             audit,

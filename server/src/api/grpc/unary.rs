@@ -269,6 +269,9 @@ impl GrpcCall {
         request: &mut UnaryRequest,
         stopwatch: &Stopwatch,
     ) -> Result<FramedResponse, RpcStatus> {
+        if self.may_redirect {
+            Box::pin(self.redirect(&request.message)).await?;
+        }
         let rate = self.member.wait_for_rate(self.route.rpc, request.message.len(), self.deadline).await?;
         self.admit_to_audit(request.message.len()).await;
         request.permission = self.check_permission().await;

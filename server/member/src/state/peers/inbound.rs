@@ -46,6 +46,10 @@ impl InboundConnections {
         InboundConnection { connections: self, from, end }
     }
 
+    pub(crate) fn is_connected(&self, from: MemberId) -> bool {
+        self.open.lock().contains_key(&from)
+    }
+
     /// Ends all connections of a caller.
     pub fn cut(&self, from: MemberId) {
         for end in self.open.lock().remove(&from).into_iter().flatten() {
