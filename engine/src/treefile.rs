@@ -390,6 +390,11 @@ impl FileSource {
         true
     }
 
+    /// Returns true if all of these pages have passed their checksums before.
+    pub(crate) fn were_verified(&self, first: PageId, npages: u32) -> bool {
+        (0..npages).all(|page| self.file.verified.get(first.get() + u64::from(page)))
+    }
+
     fn map_of(&self, first: PageId, npages: u32) -> Option<&MapView> {
         let end = first.byte_offset() + u64::from(npages) * PAGE_BYTES as u64;
         self.map.as_ref().filter(|map| end <= map.reserved())
@@ -489,6 +494,9 @@ impl PageSource for FileSource {
         let len = npages as usize * PAGE_BYTES;
         let load = || self.file.with_retries(offset, |offset| map.probe(offset, len));
         let mode = mode::current();
+        if mode == ReadMode::Uncached && self.were_verified(first, npages) {
+            return Ok(());
+        }
         if !mode.now_ms().is_some_and(|now_ms| self.misses(map, first, npages, now_ms)) {
             return load();
         }
@@ -507,10 +515,14 @@ impl PageSource for FileSource {
     #[inline]
     fn is_verified(&self, page: PageId) -> bool {
         let Some(map) = self.map_of(page, 1) else { return false };
-        self.file.verified.get(page.get())
-            && mode::current()
-                .now_ms()
-                .is_none_or(|now_ms| self.file.residency.contains(map, page, 1, now_ms))
+        if !self.file.verified.get(page.get()) {
+            return false;
+        }
+        match mode::current() {
+            // Backups and hashes read in this way. A page that has changed since its check must not get into them.
+            ReadMode::Uncached => false,
+            mode => mode.now_ms().is_none_or(|now_ms| self.file.residency.contains(map, page, 1, now_ms)),
+        }
     }
 
     fn set_verified(&self, page: PageId) {

@@ -183,15 +183,20 @@ impl PageSource for BuildSource<'_> {
     }
 
     fn probe(&self, first: PageId, npages: u32) -> Result<()> {
-        if self.queued(first) { Ok(()) } else { self.source.probe(first, npages) }
+        if self.queued(first) || self.source.were_verified(first, npages) {
+            Ok(())
+        } else {
+            self.source.probe(first, npages)
+        }
     }
 
-    fn is_verified(&self, page: PageId) -> bool {
-        !self.queued(page) && self.source.is_verified(page)
+    /// A page may have changed since its last check, and the build would give the damage a valid checksum.
+    fn is_verified(&self, _: PageId) -> bool {
+        false
     }
 
     fn set_verified(&self, page: PageId) {
-        if !self.queued(page) {
+        if !self.queued(page) && !self.source.were_verified(page, 1) {
             self.source.set_verified(page);
         }
     }
