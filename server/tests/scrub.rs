@@ -213,3 +213,61 @@ fn a_read_of_damage_fails_alone_and_raises_the_alarm_without_a_scrub() {
         member.stop().await;
     });
 }
+
+#[test]
+fn damage_after_the_first_read_gets_into_no_snapshot() {
+    run(async {
+        let dir = filled().await;
+        let member = start_and_damage_after_reads(dir.path()).await;
+        let mut chunks = member.snapshot().await.expect("it begins");
+        while chunks.recv().await.expect("the snapshot does not complete").is_ok() {}
+        while member.status().alarms.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn damage_after_the_first_read_gets_no_valid_checksum_from_a_compaction() {
+    run(async {
+        let dir = filled().await;
+        let member = start_and_damage_after_reads(dir.path()).await;
+        for n in (0..KEYS).step_by(2) {
+            member.put(put(n)).await.expect("put");
+        }
+        let compaction = pb::CompactionRequest { revision: (KEYS + KEYS / 2) as i64, physical: false };
+        member.compact(compaction).await.expect("compacted");
+        assert!(member.defragment_store().await.is_err(), "no checkpoint rewrites the leaf");
+        assert!(format!("{:?}", member.ended().await).contains("checksum"));
+    });
+}
+
+#[test]
+fn a_watcher_whose_old_value_is_damaged_is_canceled_and_ends_no_member() {
+    run(async {
+        let dir = filled().await;
+        damage_a_leaf(dir.path());
+        let (member, _, _) = start(dir.path(), 0).await;
+        let stream = member.watch_stream();
+        let create =
+            pb::WatchCreateRequest { key: key(0), range_end: key(KEYS), prev_kv: true, ..Default::default() };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        stream.request(pb::WatchRequest { request_union }).await;
+        let all = pb::DeleteRangeRequest { key: key(0), range_end: key(KEYS), prev_kv: false };
+        member.delete_range(all).await.expect("a deletion reads no value");
+        assert!(stream.next().await.expect("a response").created);
+        assert!(stream.next().await.expect("a response").cancel_reason.contains("damaged"));
+        assert_eq!(member.range(get(0)).await.expect("it serves").count, 0);
+        member.stop().await;
+    });
+}
+
+async fn start_and_damage_after_reads(dir: &Path) -> Member {
+    let (member, _, _) = start(dir, 0).await;
+    for n in 0..KEYS {
+        member.range(get(n)).await.expect("served");
+    }
+    damage_a_leaf(dir);
+    member
+}

@@ -36,7 +36,7 @@ pub enum EndReason {
     /// A snapshot has to replace the store: the caller runs [`super::Member::install`], and then starts the member
     /// again.
     Replaced,
-    /// The store is damaged, and the other members can continue without this one. The caller has to quarantine the
+    /// The store is damaged, and the member cannot continue on it but has peers. The caller has to quarantine the
     /// store. The next start then gets one from a peer.
     Damaged(MemberFailure),
     Failed(MemberFailure),

@@ -19,6 +19,10 @@ use std::panic::Location;
 pub use crate::compat::aliases::daemon_failure::*;
 pub use crate::compat::start_error::status_of;
 
+/// Follows the damage that stops a member without peers.
+pub(super) const SALVAGE_ADVICE: &str =
+    "; no other member has a copy: restore a backup, or run `engine surgery salvage`";
+
 /// Ends the process for a reason that etcd has no words for.
 pub fn report_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
     log.fatal(text, &[("exit-status", (status as u8).into())]);

@@ -24,10 +24,10 @@ use crate::{
     daemon::bootstrap::{self, BootstrapPlan},
     daemon::data_dir_owner,
     daemon::discovery,
-    daemon::failure::status_of_start,
+    daemon::failure::{SALVAGE_ADVICE, status_of_start},
     enrollment::{members_file::MembersFile, membership::MemberPki},
     log::{Log, json},
-    member::{AtStart, Member, TokenKind, peers::dialer::PeerDialer},
+    member::{AtStart, FailureKind, Member, TokenKind, peers::dialer::PeerDialer},
     memory,
     net::urls::ListenUrl,
     process::exit::{DaemonExit, ExitStatus},
@@ -207,6 +207,9 @@ async fn start_member(
         Err(StartError::Again(reason)) => {
             return Err(StartAbort::Exit(exit_after_member(api, member, &reason).await));
         }
+        Err(StartError::Ended(failure)) if failure.kind == FailureKind::StoreDamaged => {
+            return Err(StartAbort::Failed(ExitStatus::DataDamaged, failure.text + SALVAGE_ADVICE));
+        }
         Err(error) => return Err(error.into()),
     }
     AuditFollower { api: api.clone(), member: member.clone() }.start(tasks).await;
@@ -274,8 +277,7 @@ async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Re
     urls.sort_unstable();
     urls.dedup();
     if urls.is_empty() {
-        let text =
-            format!("{error}; no other member has a copy: restore a backup, or run `engine surgery salvage`");
+        let text = format!("{error}{SALVAGE_ADVICE}");
         return Err(StartAbort::Failed(ExitStatus::DataDamaged, text));
     }
     if error.is_of_store() {

@@ -8,7 +8,7 @@
 use super::RunningDaemon;
 use crate::{
     api::{ApiState, UnhealthyReason},
-    daemon::failure::{report_failure, status_of_failure},
+    daemon::failure::{SALVAGE_ADVICE, report_failure, status_of_failure},
     member::{EndReason, FailureKind, Member, MemberFailure},
     process::exit::{DaemonExit, ExitStatus},
 };
@@ -134,10 +134,8 @@ pub(super) async fn exit_after_member(api: &ApiState, member: Member, ended: &En
         EndReason::Failed(MemberFailure { kind, text }) => {
             let advice = match kind {
                 // The error's own text has the advice.
-                FailureKind::DiskFull
-                | FailureKind::Damaged
-                | FailureKind::StoreDamaged
-                | FailureKind::FilesGone => "",
+                FailureKind::DiskFull | FailureKind::Damaged | FailureKind::FilesGone => "",
+                FailureKind::StoreDamaged => SALVAGE_ADVICE,
                 FailureKind::Other => ": start it again to recover from its log",
             };
             report_failure(log, status_of_failure(*kind), &format!("the member stopped: {text}{advice}"))

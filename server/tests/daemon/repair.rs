@@ -271,6 +271,25 @@ fn two_damaged_members_keep_serving_and_need_no_operator_when_the_third_returns(
     });
 }
 
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn no_peer_sends_its_store_while_an_alarm_says_that_any_of_them_may_differ() {
+    use pb::alarm_request::AlarmAction;
+    run(async {
+        let (trio, leader, odd, dir) = trio_with_a_damaged_leaf().await;
+        let alarm = pb::AlarmType::Corrupt as i32;
+        let request = |action: AlarmAction| pb::AlarmRequest { action: action as i32, member_id: 0, alarm };
+        let mut maintenance = trio.urls(leader).maintenance().await;
+        maintenance.alarm(request(AlarmAction::Activate)).await.expect("raised");
+        assert_eq!(trio.hashes().await.len(), 1, "both peers have applied the alarm");
+        let mut daemon = trio.spawn(odd, dir);
+        tokio::task::block_in_place(|| daemon.wait_for("no peer has sent a store yet"));
+        assert!(daemon.has_logged("its data may differ"), "{:#?}", daemon.log);
+        maintenance.alarm(request(AlarmAction::Deactivate)).await.expect("disarmed");
+        wait_for_repair(&mut daemon);
+    });
+}
+
 // R30 of cases.tsv.
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]

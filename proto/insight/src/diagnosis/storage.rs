@@ -35,7 +35,7 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
         let (id, cause, next_step) = match facts.members.iter().find(|member| member.id == alarm.member_id) {
             Some(member) => (
                 "corrupt",
-                format!("{} holds wrong data, so writes are refused.", member.name),
+                format!("{} holds damaged or wrong data, so writes are refused.", member.name),
                 match facts.is_from_init() {
                     _ if facts.members.len() == 1 => {
                         "Stop it, and keep its data directory. Restore a backup, or run `engine surgery salvage`."
@@ -44,6 +44,7 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
                         "Keep all data directories. Start each member that is down, wait for the repairs, and run \
                          `cairnctl alarm disarm`. If none begins, stop all members and run `cairnctl recover`."
                     }
+                    _ if !member.error.is_empty() => "Start that member: it repairs a damaged store, and clears the alarm.",
                     true => "Remove that member, let it join again, and then run `cairnctl alarm disarm`.",
                     false => "Replace that member with `cairnctl member replace`, and then run `cairnctl alarm disarm`.",
                 },

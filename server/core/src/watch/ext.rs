@@ -15,9 +15,9 @@ pub trait HubExt {
     #[must_use]
     fn with_old_bytes_max(self, bytes: usize) -> Self;
 
-    /// Follows a plan that could not be read. It closes the stream of the watcher that is furthest behind, whose client
-    /// then resumes at another member. The other watchers may not need the damaged part, so they get another plan.
-    fn fail_plan(&mut self);
+    /// Follows a plan that could not be read, and ends the watcher that is furthest behind. The others may not need the
+    /// damaged part, so they get another plan. Without a `reason` the whole stream ends, and its client resumes elsewhere.
+    fn fail_plan(&mut self, reason: Option<&'static str>);
 }
 
 impl HubExt for Hub {
@@ -26,7 +26,7 @@ impl HubExt for Hub {
         self
     }
 
-    fn fail_plan(&mut self) {
+    fn fail_plan(&mut self, reason: Option<&'static str>) {
         let watchers = (0..self.watchers.slot_count()).filter_map(|slot| self.watchers.at(slot));
         let reading = watchers.filter(|(_, watcher)| watcher.state == WatcherState::Reading);
         let in_open_streams = reading.filter(|(_, watcher)| self.stream(watcher.stream).is_some());
@@ -35,8 +35,10 @@ impl HubExt for Hub {
         for &(next, _, key) in &planned {
             self.set_state(key, WatcherState::Lagging, next);
         }
-        if let Some(&(_, stream, _)) = planned.iter().min() {
-            self.close_stream(stream);
+        let Some(&(_, stream, key)) = planned.iter().min() else { return };
+        match reason {
+            Some(reason) => self.end_watcher(key, reason),
+            None => self.close_stream(stream),
         }
     }
 }

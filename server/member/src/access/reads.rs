@@ -19,7 +19,7 @@ use crate::{
     state::{ClusterState, Lifecycle},
     types::MemberClock,
 };
-use cairn_core::{RpcError, admission::ClientId, convert, repair};
+use cairn_core::{RpcError, admission::ClientId, convert, etcd::SaveError, repair, state::FatalError};
 use cairn_engine::{Error as EngineError, io};
 use cairn_mvcc::{
     HashDone, Op, OpDone, OpError, Pairs, RangeEnd, RangeOp, RangeParts, Reader, SortTarget, TxnDone, TxnOp,
@@ -35,7 +35,7 @@ pub(super) const STORE_DAMAGED: RpcError = RpcError {
     text: "etcdserver: the response needs a damaged part of this member's store: use another member, and run `cairnctl doctor`",
 };
 /// The same where no retry can help.
-const ONLY_STORE_DAMAGED: RpcError = RpcError {
+pub(crate) const ONLY_STORE_DAMAGED: RpcError = RpcError {
     symbol: "",
     code: errors::CORRUPT.code,
     text: "etcdserver: the response needs a damaged part of the store: run `cairnctl doctor`",
@@ -248,6 +248,18 @@ impl StoreReader {
             reads.read(client, true, scan).await?.map_err(|error| reads.rpc_error(error))
         };
         self.hashing.request(HashRequest { revision, anew }, make).await
+    }
+
+    /// Returns the refusal for a snapshot or a base that could not be made, and reports damage that is the cause.
+    pub fn backup_error(&self, error: SaveError) -> RpcError {
+        match error {
+            SaveError::Store(OpError::Engine(damage)) | SaveError::State(FatalError::Engine(damage))
+                if repair::is_of_store(&damage) =>
+            {
+                self.rpc_error(OpError::Engine(damage))
+            }
+            _ => errors::CORRUPT,
+        }
     }
 
     /// Returns the refusal for a failed read. Damaged data are never served: the read fails, and a repair begins.

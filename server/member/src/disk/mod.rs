@@ -37,6 +37,7 @@ pub(crate) mod files;
 pub(crate) mod logwrite;
 mod measure;
 pub(crate) mod quota;
+pub(crate) mod replaced;
 pub(crate) mod reserve;
 pub(crate) mod reserved;
 pub(crate) mod scrub_position;

@@ -18,7 +18,7 @@ pub use registry::current_settings;
 use crate::types::ErasureError;
 use crate::{
     config::{EndReason, MemberFailure, Observer},
-    disk::{files::StoreReplacement, slow, unsynced::UnsyncedVfs},
+    disk::{files::StoreReplacement, replaced::ReplacementMarker, slow, unsynced::UnsyncedVfs},
     monitors::{comparison::startup_check::StartupCheck, damage},
     open,
     options::MemberOptions,
@@ -75,6 +75,10 @@ pub async fn open_member(
         startup_check.check().await?;
     }
     let parts = Arc::new(MemberParts::start(opened, observer)?);
+    let marker = ReplacementMarker::new(&parts.shared.options, &parts.shared.disk.dir);
+    if marker.exists() {
+        tokio::spawn(damage::clear_old_alarm(parts.shared.clone(), marker));
+    }
     tokio::spawn(damage::monitor(&parts.shared, &parts.membership));
     Ok(Member { parts, client: ClientContext::default() })
 }
@@ -161,7 +165,9 @@ impl Member {
             Ok::<_, cairn_engine::Error>(())
         };
         let installed = tokio::task::spawn_blocking(installing).await;
-        installed.map_err(|e| MemberFailure::other(e.to_string()))?.map_err(MemberFailure::from)
+        installed.map_err(|e| MemberFailure::other(e.to_string()))??;
+        ReplacementMarker::new(&self.shared().options, &self.shared().disk.dir).create();
+        Ok(())
     }
 
     /// Quarantines the store, after [`EndReason::Damaged`]. Returns where it is now.

@@ -279,6 +279,7 @@ fn catch_up_parts(shared: &SharedState) -> CatchUpParts {
         hub: shared.hub.clone(),
         reader: shared.reads.reader.clone(),
         signal: shared.queues.catchup.clone(),
+        cluster: shared.cluster.clone(),
         life: shared.life.clone(),
     }
 }

@@ -5,23 +5,26 @@
 //! Holds     1. the member serves and votes until a verified store of a peer is on its disk. So it never has to guess
 //!              whether the others can do without it, unless they run 0.3.0;
 //!           2. the alarm stops the writes of the whole cluster. So it is raised only if the voters that are not known to
-//!              be damaged are no majority. The repair clears it.
+//!              be damaged are no majority. The first start on a peer's store clears it.
 //! Never     gives up, or ends a member that is alone: its clients may never read the damaged part.
 
 use crate::{
     config::EndReason,
-    disk::files::StoreReplacement,
+    disk::{files::StoreReplacement, replaced::ReplacementMarker},
     peer_client::hashes::other_members,
     replication::repair::{FetchError, RECOVER_ADVICE, ROUND, ROUNDS_SILENT, Requester, StoreFetcher},
     requests::membership::MembershipHandler,
     shared::SharedState,
     transport::snapshot::intake::ReceivedStore,
 };
-use cairn_core::{Command, LogIndex, admission::ClientId};
+use cairn_core::{Command, LogIndex, RpcError, admission::ClientId};
 use cairn_engine::{Error, internal::without_advice};
 use cairn_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use std::sync::{Arc, atomic::Ordering};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tracing::{debug, warn};
 
 /// Returns a task that runs until the member has ended. While there is no damage, it keeps no file of the member open.
@@ -41,6 +44,28 @@ pub(crate) fn monitor(
             _ = shared.life.wait_ended() => {}
         }
     }
+}
+
+/// Clears this member's alarm CORRUPT, which was about the store that a repair or a snapshot has just replaced.
+pub(crate) async fn clear_old_alarm(shared: Arc<SharedState>, marker: ReplacementMarker) {
+    while !shared.life.is_ended() {
+        match try_clear_alarm(&shared).await {
+            Ok(()) => return marker.remove(),
+            Err(error) => {
+                debug!(error = error.text, "failed to clear the alarm CORRUPT; the next round retries it")
+            }
+        }
+        timeout(ROUND, shared.life.wait_ended()).await.ok();
+    }
+}
+
+async fn try_clear_alarm(shared: &SharedState) -> Result<(), RpcError> {
+    // The new store may be older than the alarm.
+    shared.proposer.linearizer.catch_up().await?;
+    if shared.cluster.has_corrupt_alarm() && !shared.life.damage.has_raised_alarm.load(Ordering::Acquire) {
+        propose_alarm(shared, AlarmAction::Deactivate).await?;
+    }
+    Ok(())
 }
 
 struct StoreRepair<'a> {
@@ -78,7 +103,9 @@ impl<'a> StoreRepair<'a> {
             let wanted = applied.max(shared.disk.wal.first_index() - 1);
             hold.fit(wanted, shared.disk.db.held_bytes());
             if let Some(store) = self.fetch(LogIndex(wanted)).await {
-                self.prepare_restart().await;
+                if let Err(reason) = self.membership.hand_over().await {
+                    debug!("{reason}");
+                }
                 return shared.replace_store(StoreReplacement::Repair(store, damage));
             }
             drop(hold);
@@ -108,15 +135,6 @@ impl<'a> StoreRepair<'a> {
         None
     }
 
-    async fn prepare_restart(&self) {
-        if self.shared.cluster.has_corrupt_alarm() {
-            self.propose_alarm(AlarmAction::Deactivate).await;
-        }
-        if let Err(reason) = self.membership.hand_over().await {
-            debug!("{reason}");
-        }
-    }
-
     /// Returns whether the member should set its store aside first, because 0.3.0 sends none before that.
     fn needs_older_peer(&self) -> bool {
         let cluster = &self.shared.cluster;
@@ -139,21 +157,21 @@ impl<'a> StoreRepair<'a> {
         let cluster = &self.shared.cluster;
         let has_new_report = self.reports.has_changed().unwrap_or(false);
         let has_leader = cluster.raft.leader.load(Ordering::Acquire) != 0;
-        if has_new_report && has_leader && !cluster.has_corrupt_alarm() && !self.has_sound_majority() {
-            self.propose_alarm(AlarmAction::Activate).await;
+        if !cluster.has_corrupt_alarm() {
+            let raises = has_new_report && has_leader && !self.has_sound_majority();
+            self.shared.life.damage.has_raised_alarm.store(raises, Ordering::Release);
+            if raises && let Err(error) = propose_alarm(self.shared, AlarmAction::Activate).await {
+                warn!(error = error.text, "failed to raise the alarm CORRUPT; the next round retries it");
+            }
         }
         if cluster.has_corrupt_alarm() {
             self.reports.mark_unchanged();
         }
     }
+}
 
-    async fn propose_alarm(&self, action: AlarmAction) {
-        let member_id = self.shared.member_id.0;
-        let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Corrupt as i32 };
-        if let Err(error) =
-            self.shared.proposer.propose_as_member(ClientId::default(), Command::Alarm(request)).await
-        {
-            warn!(action = action.as_str_name(), error = error.text, "failed to change the alarm CORRUPT");
-        }
-    }
+async fn propose_alarm(shared: &SharedState, action: AlarmAction) -> Result<(), RpcError> {
+    let member_id = shared.member_id.0;
+    let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Corrupt as i32 };
+    shared.proposer.propose_as_member(ClientId::default(), Command::Alarm(request)).await.map(drop)
 }

@@ -37,7 +37,8 @@ impl HistoryHandler {
         let shared = self.shared.clone();
         let mirror = shared.cluster.view().mirror;
         let captured = spawn_blocking(move || handler.capture(None)).await.map_err(|_| errors::STOPPED)?;
-        let CapturedState { stored, state, history_id, .. } = captured.map_err(|error| failed(&error))?;
+        let CapturedState { stored, state, history_id, .. } =
+            captured.map_err(|error| failed(&shared, error.into()))?;
         if mirror.is_half_copied(state.revision, state.leases.iter().map(|lease| lease.id)) {
             return Err(HALF_COPIED);
         }
@@ -50,7 +51,7 @@ impl HistoryHandler {
                 && !sender.is_closed()
             {
                 // This fails only if the caller has gone.
-                drop(sender.blocking_send(Err(failed(&error))));
+                drop(sender.blocking_send(Err(failed(&shared, error))));
             }
         };
         spawn_background("base", sending).map_err(|_| errors::REQUEST_TOO_MANY_REQUESTS)?;
@@ -58,9 +59,9 @@ impl HistoryHandler {
     }
 }
 
-fn failed(error: &dyn std::error::Error) -> RpcError {
+fn failed(shared: &SharedState, error: SaveError) -> RpcError {
     warn!(%error, "failed to send a base to a backup");
-    errors::CORRUPT
+    shared.reads.backup_error(error)
 }
 
 fn send(

@@ -92,7 +92,7 @@ pub(crate) async fn begin_image(shared: &Arc<SharedState>) -> Result<SnapshotChu
             && !sender.is_closed()
         {
             warn!(%error, "failed to send database snapshot to client");
-            drop(sender.blocking_send(Err(errors::CORRUPT)));
+            drop(sender.blocking_send(Err(shared.reads.backup_error(error))));
         }
     };
     if let Err(error) = spawn_background("image", making) {

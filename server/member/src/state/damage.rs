@@ -5,22 +5,23 @@
 //! Never     acts on it: `monitors::damage` does.
 
 use cairn_engine::Error;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::watch;
 
 #[derive(Default)]
-pub(crate) struct StoreDamage(watch::Sender<Option<Error>>);
+pub(crate) struct StoreDamage {
+    newest: watch::Sender<Option<Error>>,
+    /// The alarm CORRUPT of this member is for this damage, and not for data that differ.
+    pub has_raised_alarm: AtomicBool,
+}
 
 impl StoreDamage {
     pub fn report(&self, error: Error) {
-        self.0.send_replace(Some(error));
-    }
-
-    pub fn is_found(&self) -> bool {
-        self.0.borrow().is_some()
+        self.newest.send_replace(Some(error));
     }
 
     /// Returns a receiver that sees a change for each report.
     pub fn reports(&self) -> watch::Receiver<Option<Error>> {
-        self.0.subscribe()
+        self.newest.subscribe()
     }
 }

@@ -87,7 +87,8 @@ impl Lifecycle {
     /// Ends the member because of a failure. No request is answered as done after it.
     pub fn fail(&self, reason: impl Into<MemberFailure>) {
         let reason = reason.into();
-        let replaced = reason.kind == FailureKind::StoreDamaged && self.cluster.has_quorum_without_self();
+        // A restart would meet the same damage. One sound peer can replace the store, also without a quorum.
+        let replaced = reason.kind == FailureKind::StoreDamaged && self.cluster.has_peers();
         self.end(if replaced { EndReason::Damaged(reason) } else { EndReason::Failed(reason) });
     }
 

@@ -7,7 +7,8 @@
 
 use super::IDLE;
 use crate::{
-    state::{HubLock, Lifecycle, Signal, wake_all},
+    access::ONLY_STORE_DAMAGED,
+    state::{ClusterState, HubLock, Lifecycle, Signal, wake_all},
     types::MemberClock,
 };
 use bytes::Bytes;
@@ -37,6 +38,7 @@ pub(crate) struct CatchUpParts {
     pub reader: Reader,
     /// Signalled when a watcher lags.
     pub signal: Arc<Signal>,
+    pub cluster: Arc<ClusterState>,
     pub life: Arc<Lifecycle>,
 }
 
@@ -76,7 +78,8 @@ fn catch_up(parts: &CatchUpParts, history: &ReaderHistory) -> Result<(), History
             match slice {
                 Err(HistoryError::Failed(OpError::Engine(damage))) if is_of_store(&damage) => {
                     parts.life.damage.report(damage);
-                    hub.fail_plan();
+                    let is_alone = !parts.cluster.has_peers();
+                    hub.fail_plan(is_alone.then_some(ONLY_STORE_DAMAGED.text));
                 }
                 slice => hub.deliver(slice?, history)?,
             }

@@ -29,12 +29,13 @@ use cairn_core::{
     internal::{Input, LessorExt as _},
     leaders::LeaderTracker,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
+    repair::is_of_store,
     replica::{CommittedEntry, Leadership, conf::ChangeKind},
     state::{AppliedCompaction, ApplyResult, BatchOutcome, FatalError, State},
     watch::{HistoryError, Hub, ReaderHistory, publish},
 };
 use cairn_insight::EventKind;
-use cairn_mvcc::{PurgeBudget, PurgeProgress, RevisionEvents};
+use cairn_mvcc::{OpError, PurgeBudget, PurgeProgress, RevisionEvents};
 use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_scheduler::{
     inline::run_woken,
@@ -452,10 +453,15 @@ impl StateStage {
         for part in publish::parts(events) {
             let mut batch = self.shared.hub().prepare(part);
             // This may wait for the disk, so the hub's lock is free meanwhile.
-            batch.read(&self.history).map_err(|error| match error {
-                HistoryError::Failed(error) => error.into(),
-                other => FatalError::Stored { what: "pair before an event", why: other.to_string() },
-            })?;
+            match batch.read(&self.history) {
+                Ok(()) => {}
+                // The watchers that lack an old value lag. Catching up then reports the damage, and ends them.
+                Err(HistoryError::Failed(OpError::Engine(damage))) if is_of_store(&damage) => {}
+                Err(HistoryError::Failed(error)) => return Err(error.into()),
+                Err(other) => {
+                    return Err(FatalError::Stored { what: "pair before an event", why: other.to_string() });
+                }
+            }
             self.with_hub(|hub| hub.announce(&batch));
         }
         if let Some(revision) = skipped {

@@ -15,28 +15,20 @@ use crate::{
     peer_client::hashes::PeerAddress,
     transport::{
         connection::{DialError, PeerConnection, read_welcome},
-        snapshot::{inbox::StoreInbox, intake::ReceivedStore},
+        snapshot::{error::pause_after_failure, inbox::StoreInbox, intake::ReceivedStore},
         wire::{FrameReader, Hello, RESEND, frame},
     },
 };
 use cairn_core::{ClusterId, LogIndex, MemberId};
 use http::StatusCode;
 use hyper::body::Incoming;
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Instant};
 use tokio::{
     sync::mpsc,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
 use tracing::{info, warn};
-
-/// A transfer may read most of a large store before it fails. So the pause after it is this many times as long.
-const PAUSE_TIMES: u32 = 4;
-const PAUSE_MIN: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_mins(10);
 
 /// Why a peer has not supplied a store.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -97,7 +89,7 @@ impl<'a> StoreFetcher<'a> {
         }
         let mut retry_at = Instant::now();
         if matches!(error, FetchError::Damaged(_) | FetchError::Transfer(_)) {
-            retry_at += (began.elapsed() * PAUSE_TIMES).clamp(PAUSE_MIN, PAUSE_MAX);
+            retry_at += pause_after_failure(began.elapsed());
             // The sender's report may overtake the end of its connection.
             timeout(ROUND, self.inbox.slot.discard()).await.ok();
         }

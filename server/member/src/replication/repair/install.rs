@@ -6,7 +6,11 @@
 //! Never     runs beside the member's threads, or decides which store fits: the core does.
 
 use super::RECOVER_ADVICE;
-use crate::{disk::datadir::DataDir, options::MemberOptions, transport::snapshot::intake::ReceivedStore};
+use crate::{
+    disk::{datadir::DataDir, replaced::ReplacementMarker},
+    options::MemberOptions,
+    transport::snapshot::intake::ReceivedStore,
+};
 use cairn_core::{
     EntryId,
     boot::draw,
@@ -39,6 +43,7 @@ pub(crate) async fn replace_damaged_store(
             let mut receiver = store.receiver;
             let installing = move || receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?.install(&path, id);
             spawn_blocking(installing).await.expect("installing a store does not panic")?;
+            ReplacementMarker::new(options, dir).create();
             info!("applied-index" = index, "a peer's store takes the place of the damaged one");
             return Ok(true);
         }

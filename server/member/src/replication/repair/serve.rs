@@ -18,8 +18,12 @@ use crate::{
 };
 use cairn_core::{LogIndex, MemberId};
 use cairn_host::net::transport::body::ResponseBody;
+use cairn_proto::etcdserverpb::AlarmType;
 use http::{Response, StatusCode};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -70,9 +74,9 @@ impl TransferGuard {
 
     async fn run(self, wanted: LogIndex, requester: Requester) -> Result<(), TransferFailure> {
         let shared = &self.shared;
-        // Checksums keep damage from spreading. They cannot show data that differ, the alarm's other cause.
-        if shared.cluster.has_corrupt_alarm() && !shared.life.damage.is_found() {
-            return Err(TransferFailure { error: "it has the alarm CORRUPT".to_owned(), is_damaged: true });
+        if may_differ(shared) {
+            let error = "the alarm CORRUPT says that its data may differ".to_owned();
+            return Err(TransferFailure { error, is_damaged: true });
         }
         let is_behind = timeout(CHECKPOINT_TIMEOUT, await_checkpoint(shared, wanted)).await.is_err();
         // A member with a gap in its log may be able to use an older store.
@@ -92,6 +96,14 @@ impl Drop for TransferGuard {
     fn drop(&mut self) {
         self.shared.peers.repairing.lock().remove(&self.peer);
     }
+}
+
+/// Checksums keep damage from spreading. They cannot show data that differ, which are the alarm's other cause.
+fn may_differ(shared: &SharedState) -> bool {
+    // A comparison without a majority names no member.
+    let blames_any = shared.cluster.view().alarms.is_on(0, AlarmType::Corrupt);
+    let is_for_damage = shared.life.damage.has_raised_alarm.load(Ordering::Acquire);
+    blames_any || (shared.cluster.has_corrupt_alarm() && !is_for_damage)
 }
 
 /// Waits until the newest checkpoint holds the entry `wanted`.

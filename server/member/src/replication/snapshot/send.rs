@@ -17,7 +17,7 @@ use crate::{
         connection::{DialError, PeerConnection, read_welcome},
         snapshot::{
             compression::{ACCEPTS_ZSTD, CompressionTuner, PieceEncoder, SpeedSample},
-            error::{STALL, TransferError},
+            error::{STALL, TransferError, pause_after_failure},
         },
         wire::{FrameReader, SNAPSHOT, frame, raw_frame},
     },
@@ -84,7 +84,13 @@ pub(crate) async fn send(
         counters.snapshots_sent.fetch_add(1, Relaxed);
         shared.observer.peer_timed(peer.0, PeerTime::SnapshotSent, since.elapsed().as_secs_f64());
     }
+    // Raft would ask again at once, and each attempt reads the store up to the damage.
+    let has_met_damage = sent.as_ref().is_err_and(|error| error.damage().is_some());
+    let pause = has_met_damage.then(|| pause_after_failure(since.elapsed()));
     tokio::spawn(async move {
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
+        }
         if may_have_all {
             await_restart(&hold, &shared, peer).await;
         }

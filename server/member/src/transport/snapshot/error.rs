@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How the transfer of a snapshot fails.
 //!
-//! Owns      the errors of both ends, and the time after which a silent connection counts as broken.
+//! Owns      the errors of both ends, the time after which a silent connection counts as broken, and the pause after
+//!           a failure.
 //! Never     decides whether to retry.
 
 use crate::transport::{connection::DialError, wire::FrameError};
@@ -11,6 +12,16 @@ use tokio::{sync::oneshot::error::RecvError, task::JoinError};
 
 /// The receiver gives a connection up if no byte arrives in such a period. It takes at most two to notice.
 pub(crate) const STALL: Duration = Duration::from_secs(20);
+
+/// A transfer may read most of a large store before it fails. So the pause after it is this many times as long.
+const PAUSE_TIMES: u32 = 4;
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_mins(10);
+
+/// Returns how long to wait before repeating a transfer that has failed after `took`.
+pub(crate) fn pause_after_failure(took: Duration) -> Duration {
+    (took * PAUSE_TIMES).clamp(PAUSE_MIN, PAUSE_MAX)
+}
 
 /// Why a snapshot was not sent or not received.
 #[derive(Debug, thiserror::Error)]
