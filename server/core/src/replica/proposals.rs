@@ -59,6 +59,8 @@ struct ForwardedProposal<W> {
     term: u64,
     /// Ticks since this member learned that the proposal may be lost.
     doubted: Option<usize>,
+    /// The ticks that its leader still has to pass it on, after a handover.
+    grace_ticks: usize,
 }
 
 /// A proposal that may be lost has this part of an election timeout to appear in the log. That is two round trips
@@ -71,7 +73,8 @@ impl<W> ForwardedProposal<W> {
     /// committed, or if the connection broke. It counts as lost if it then does not appear in time. Ticks without a
     /// leader do not count, because no entry can appear then.
     fn tick(&mut self, decided_term: u64, has_leader: bool, ticks_max: usize) -> bool {
-        if self.term < decided_term {
+        self.grace_ticks = self.grace_ticks.saturating_sub(1);
+        if self.term < decided_term && self.grace_ticks == 0 {
             self.doubted.get_or_insert(0);
         }
         if !has_leader {
@@ -129,7 +132,10 @@ impl<W> PendingProposals<W> {
     /// Records that a proposal is sent to the leader of `term`.
     pub fn forward(&mut self, since_ms: u64, term: u64, proposal: Proposal<W>) {
         let Proposal { id, kind, data, carried: context, .. } = proposal;
-        self.forwarded.insert(id, ForwardedProposal { since_ms, kind, data, context, term, doubted: None });
+        self.forwarded.insert(
+            id,
+            ForwardedProposal { since_ms, kind, data, context, term, doubted: None, grace_ticks: 0 },
+        );
     }
 
     /// Takes back proposals that could not be sent to the leader. They wait for a leader again, but their timeout
@@ -150,6 +156,11 @@ impl<W> PendingProposals<W> {
         for forwarded in self.forwarded.values_mut() {
             forwarded.doubted.get_or_insert(0);
         }
+    }
+
+    /// Notes that the leader hands over. It will pass its proposals on, but late if it leaves because it is slow.
+    pub fn await_handover(&mut self, ticks: usize) {
+        self.forwarded.values_mut().for_each(|forwarded| forwarded.grace_ticks = ticks);
     }
 
     /// Adds proposals that wait for a leader, with the time when each began to wait.

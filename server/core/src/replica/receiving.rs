@@ -73,6 +73,10 @@ impl<W, R> Replica<W, R> {
         let committed = raft.raft_log.committed;
         let is_accepted = !message.reject;
         let index = message.index;
+        // Only a vote after a handover has a context.
+        if kind == MessageKind::TimeoutNow || (kind == MessageKind::Vote && !message.context.is_empty()) {
+            self.proposals.await_handover(self.election_ticks);
+        }
         // An error means that the message is outdated. Raft sends another.
         self.node.step(message.into_raft(kind)).ok();
         match kind {

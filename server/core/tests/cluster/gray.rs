@@ -281,3 +281,18 @@ fn a_leader_that_is_starved_or_applies_nothing_leaves_only_for_a_voter_that_does
         }
     }
 }
+
+#[test]
+fn a_write_survives_a_leader_that_pauses_during_its_handover() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.cluster.step(1, Input::Transfer { to: 3 });
+    timed.cluster.propose(2, "forwarded", false);
+    timed.step(2);
+    timed.step(1);
+    let paused = timed.cluster.members.remove(&1).expect("it has led");
+    timed.run(600);
+    assert_eq!(timed.leader(), Some(3));
+    timed.cluster.members.insert(1, paused);
+    timed.run(300);
+    assert_eq!(timed.cluster.carried(2), ["forwarded"]);
+}
