@@ -28,6 +28,8 @@ use crate::security::pki::PkiDir;
 use crate::security::tls::ListenerTls;
 use crate::takeover::Takeover;
 use crate::telemetry::metrics::Metrics;
+use cairn_core::internal::Health;
+use cairn_member::internal::member_health;
 use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
 use parking_lot::Mutex;
@@ -131,6 +133,8 @@ pub struct ApiState {
     stopping: watch::Sender<bool>,
     /// True if no leader has been known for three election timeouts (LIMIT-12).
     leaderless: watch::Sender<bool>,
+    /// The member has got no new entries for a while, although it may know a leader.
+    stalled: watch::Sender<bool>,
     /// The reasons why the gRPC health service reports NOT_SERVING, as bits of [`UnhealthyReason`].
     unhealthy: Mutex<u8>,
     healthy: watch::Sender<bool>,
@@ -182,6 +186,7 @@ impl ApiState {
             store_receiver: OnceLock::new(),
             stopping: watch::Sender::new(false),
             leaderless: watch::Sender::new(false),
+            stalled: watch::Sender::new(false),
             unhealthy: Mutex::new(UnhealthyReason::Starting as u8),
             healthy: watch::Sender::new(false),
         }
@@ -373,11 +378,21 @@ const LEADERLESS_CHECKS: u32 = 3;
 
 /// Checks once in each election timeout whether a leader is known, and counts the failures in a row (LIMIT-12).
 pub(crate) async fn watch_leader(api: Arc<ApiState>, has_leader: impl Fn() -> bool) {
+    report_failed_checks(&api, has_leader, &api.leaderless).await;
+}
+
+/// Does the same for a member whose disk hangs. It still knows its leader, but its watchers get no event.
+pub(crate) async fn watch_progress(api: Arc<ApiState>, member: Member) {
+    let follows = || !matches!(member_health(&member), Health::DiskHung | Health::Partitioned);
+    report_failed_checks(&api, follows, &api.stalled).await;
+}
+
+async fn report_failed_checks(api: &ApiState, check: impl Fn() -> bool, has_failed: &watch::Sender<bool>) {
     let mut interval = tokio::time::interval(Duration::from_millis(api.options().election_ms));
-    let mut leaderless = 0;
+    let mut failures = 0;
     loop {
         interval.tick().await;
-        leaderless = if has_leader() { 0 } else { leaderless + 1 };
-        api.set_leaderless(leaderless >= LEADERLESS_CHECKS);
+        failures = if check() { 0 } else { failures + 1 };
+        send_if_changed(has_failed, failures >= LEADERLESS_CHECKS);
     }
 }

@@ -8,14 +8,12 @@
 use super::RunningDaemon;
 use crate::{
     api::listen::{Listener, ListenerSecurity},
-    api::{ApiState, UnhealthyReason, watch_leader},
+    api::{ApiState, UnhealthyReason, watch_leader, watch_progress},
     member::{DiskShortage, EndReason, HungWrite, Member},
     process::signals::{self, StopSignal},
     process::systemd,
     telemetry::metrics,
 };
-use cairn_core::internal::Health;
-use cairn_member::internal::member_health;
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -50,11 +48,8 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     listeners.start(clients);
     systemd::notify_ready();
     let observed = member.clone();
-    // A member whose disk hangs still knows its leader, but its watchers get no event.
-    let follows_leader = move || {
-        observed.has_leader() && !matches!(member_health(&observed), Health::DiskHung | Health::Partitioned)
-    };
-    tasks.spawn(watch_leader(api.clone(), follows_leader));
+    tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
+    tasks.spawn(watch_progress(api.clone(), member.clone()));
     tasks.spawn(watch_descriptors());
     tasks.spawn(watch_log(api.clone(), member.hung_write()));
     tasks.spawn(watch_disk_space(api.clone(), member.shortage()));

@@ -3,10 +3,15 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_proto::etcdserverpb::PutRequest;
-use cairn_tests::cluster::{HUNG, RETRY, leader, status};
+use cairn_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest, WatchRequest,
+};
+use cairn_tests::cluster::{HUNG, RETRY, accepted, leader, status};
 use cairn_tests::failpoints::Failpoints;
+use cairn_tests::request::put;
 use cairn_tests::server::{Program, Server};
+use futures_util::{StreamExt as _, stream};
+use tonic::Request;
 
 use crate::compression::wait_until;
 
@@ -89,4 +94,49 @@ async fn followers_that_lose_all_heartbeats_elect_another_leader() {
     while !takes_a_write(&servers[deaf_to]).await {
         assert!(begin.elapsed() < HUNG, "it does not follow\n{}", servers[deaf_to].log());
     }
+}
+
+fn requiring_leader<T>(messages: T) -> Request<T> {
+    let mut request = Request::new(messages);
+    request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
+    request
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_whose_disk_hangs_ends_its_watches_and_keeps_renewing_leases() {
+    let (servers, points) = cluster().await;
+    let leads = leader(&servers).await;
+    let hung = (leads + 1) % MEMBERS;
+    let mut client = servers[hung].client().await;
+    client.lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 60 }).await.expect("granted");
+    points[hung].set("walBeforeSync", "1*sleep(\"60s\")").await;
+    accepted(async || servers[leads].client().await.kv.put(put("k", "v")).await).await;
+
+    let watching = async {
+        client
+            .watch
+            .watch(requiring_leader(stream::pending::<WatchRequest>()))
+            .await?
+            .into_inner()
+            .message()
+            .await
+    };
+    let ended = tokio::time::timeout(HUNG, watching).await.expect("the stream ends");
+    assert_eq!(ended.expect_err("it has no watcher").message(), "etcdserver: no leader");
+    let renewals = requiring_leader(stream::iter([LeaseKeepAliveRequest { id: 7 }]));
+    let mut responses = client.lease.lease_keep_alive(renewals).await.expect("a stream").into_inner();
+    assert_eq!(responses.next().await.expect("a response").expect("renewed").ttl, 60);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_do_not_run_down_while_the_disk_of_a_leader_hangs_that_nobody_can_replace() {
+    let (mut servers, points) = cluster().await;
+    let hung = leader(&servers).await;
+    servers[(hung + 1) % MEMBERS].kill();
+    let mut client = servers[hung].client().await;
+    client.lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 6 }).await.expect("granted");
+    points[hung].set("walBeforeSync", "1*sleep(\"8s\")").await;
+    accepted(async || client.clone().kv.put(put("k", "v")).await).await;
+    let left = client.lease.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).await;
+    assert!(left.expect("a response").into_inner().ttl > 0);
 }

@@ -75,8 +75,8 @@ impl<W, R> Replica<W, R> {
             return;
         }
         self.handover = Some(reason);
-        if reason == HandoverReason::EntriesLost {
-            // A transfer would wait until the other voter has all entries.
+        if matches!(reason, HandoverReason::EntriesLost | HandoverReason::HungDisk) {
+            // A transfer would wait until the other voter has all entries, and Raft gives it up after an election timeout.
             self.step_down(Some(to), effects);
         } else {
             // If the other voter cannot take over after all, this member keeps the lead.

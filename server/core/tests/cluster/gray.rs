@@ -296,3 +296,34 @@ fn a_write_survives_a_leader_that_pauses_during_its_handover() {
     timed.run(300);
     assert_eq!(timed.cluster.carried(2), ["forwarded"]);
 }
+
+#[test]
+fn a_hung_leader_gives_way_to_followers_that_are_too_slow_for_a_transfer() {
+    let mut timed = TimedCluster::new(&[HANGS, 1_300, 1_300]);
+    timed.run(25_000);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn a_hung_leader_gives_way_soon_after_a_missing_voter_returns() {
+    let mut timed = TimedCluster::new(&[HANGS, 0, 0]);
+    let missing = timed.cluster.members.remove(&3).expect("it is a member");
+    timed.run(20_000);
+    timed.cluster.members.insert(3, missing);
+    timed.run(5_000);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn the_pause_between_handovers_holds_no_hung_leader() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    for round in 0..6 {
+        timed.disks.insert(1, Disk { sync_ms: HANGS, ..Disk::default() });
+        timed.run(4_500);
+        let next = timed.leader().filter(|leader| *leader != 1).unwrap_or_else(|| panic!("round {round}"));
+        timed.disks.insert(1, Disk::default());
+        timed.cluster.step(next, Input::Transfer { to: 1 });
+        timed.run(500);
+        assert_eq!(timed.leader(), Some(1));
+    }
+}

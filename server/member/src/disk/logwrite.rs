@@ -67,6 +67,10 @@ impl LogWrite {
         Some(hung)
     }
 
+    pub fn hangs(&self) -> bool {
+        self.hung.borrow().is_some()
+    }
+
     /// Returns a receiver of the hanging write. It gets the current value and each change.
     pub fn hung(&self) -> watch::Receiver<Option<HungWrite>> {
         self.hung.subscribe()

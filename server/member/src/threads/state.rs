@@ -606,6 +606,10 @@ impl StateStage {
             let ttl_ms = self.shared.options.auth.token_ttl_ms;
             self.shared.auth.users.change_tokens(|tokens| tokens.sweep(now_ms, ttl_ms));
         }
+        // A renewal may be waiting for this write. The lessor takes the time without scans and renewals for a pause.
+        if self.shared.disk.log_write.hangs() {
+            return;
+        }
         // While this alarm is on, entries that end leases are refused, and would only fill the log.
         let refused = self.state.cluster().alarms.has(pb::AlarmType::Corrupt);
         let (expired, checkpoints) = {

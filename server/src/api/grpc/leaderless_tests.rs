@@ -93,6 +93,7 @@ fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Resu
         retirement: None,
         error_at_stop: Some(errors::STOPPED),
         leaderless: requires_leader.then(|| api.leaderless()),
+        stalled: None,
         deadline: None,
     };
     bounded(stream::pending(), end, CallRecorder::begin(api.metrics.clone(), watch.rpc.index()))

@@ -3,7 +3,7 @@
 //!
 //! Owns      the events that end a stream from outside.
 //! Holds     a stream ends when its deadline passes, and an endless one when the process stops. If it requires a
-//!           leader, it also ends after three election timeouts without one.
+//!           leader, it also ends after three election timeouts without one, or with a hung disk.
 //! Never     knows a service.
 
 use super::{
@@ -93,7 +93,10 @@ impl GrpcCall {
     }
 
     fn stream_end(&self) -> StreamEnd {
+        // Renewals need no disk here, and `no leader` would make the Go client give its leases up.
+        let needs_progress = self.requires_leader && self.route.rpc != Rpc::LeaseKeepAlive;
         StreamEnd {
+            stalled: needs_progress.then(|| self.api.stalled.subscribe()),
             stopping: self.api.stopping(),
             retirement: self.retirement.clone(),
             error_at_stop: self.stream_error_at_stop(),
@@ -160,17 +163,12 @@ pub struct StreamEnd {
     /// `None` if the stream may finish while the process stops.
     pub error_at_stop: Option<errors::WireError>,
     pub leaderless: Option<channel::Receiver<bool>>,
+    pub stalled: Option<channel::Receiver<bool>>,
     pub deadline: Option<Instant>,
 }
 
 impl StreamEnd {
     async fn wait(&mut self) -> RpcStatus {
-        let leaderless = async {
-            match &mut self.leaderless {
-                Some(leaderless) => wait_until_true(leaderless).await,
-                None => std::future::pending().await,
-            }
-        };
         let deadline = async {
             match self.deadline {
                 Some(deadline) => sleep_until(deadline).await,
@@ -179,16 +177,17 @@ impl StreamEnd {
         };
         tokio::select! {
             Some(error) = wait_until_true(&mut self.stopping).map(|()| self.error_at_stop) => error.into(),
-            Some(error) = until_retired(&mut self.retirement).map(|()| self.error_at_stop) => error.into(),
-            () = leaderless => errors::NO_LEADER.into(),
+            Some(error) = until_on(&mut self.retirement).map(|()| self.error_at_stop) => error.into(),
+            () = until_on(&mut self.leaderless) => errors::NO_LEADER.into(),
+            () = until_on(&mut self.stalled) => errors::NO_LEADER.into(),
             () = deadline => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
         }
     }
 }
 
-async fn until_retired(retirement: &mut Option<channel::Receiver<bool>>) {
-    match retirement {
-        Some(retirement) => wait_until_true(retirement).await,
+async fn until_on(switch: &mut Option<channel::Receiver<bool>>) {
+    match switch {
+        Some(switch) => wait_until_true(switch).await,
         None => std::future::pending().await,
     }
 }

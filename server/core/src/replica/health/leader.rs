@@ -10,12 +10,16 @@ use std::collections::BTreeMap;
 
 /// In election timeouts.
 const COMMITS_STALLED_AFTER: u64 = 3;
+/// By then, the transfer for a slow disk has failed or had to wait.
+const DISK_HUNG_AFTER: u64 = 2;
 
 /// Why a leader hands over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HandoverReason {
     #[error("its disk is much slower than those of the other voters")]
     SlowDisk,
+    #[error("its disk hangs")]
+    HungDisk,
     #[error("it has stopped applying entries: check the disk of its store")]
     ApplyStalled,
     #[error("it gets too little CPU time")]
@@ -35,7 +39,8 @@ pub(in crate::replica) struct Handover {
 /// What is wrong with the leader itself at one tick.
 #[derive(Clone, Copy)]
 pub(super) struct OwnSymptoms {
-    pub is_disk_behind: bool,
+    /// For this many ticks, one sync has been behind the quorum.
+    pub ticks_behind: u64,
     pub is_starved: bool,
     pub is_apply_stalled: bool,
 }
@@ -90,7 +95,7 @@ impl LeaderEvidence {
 
     pub fn tick(&mut self, log: LogPosition, symptoms: OwnSymptoms, others: &[u64]) {
         self.now += 1;
-        self.slow_ticks = if symptoms.is_disk_behind {
+        self.slow_ticks = if symptoms.ticks_behind > 0 {
             self.election_ticks.min(self.slow_ticks + 1)
         } else {
             self.slow_ticks.saturating_sub(1)
@@ -123,6 +128,8 @@ impl LeaderEvidence {
         let is_stalled = self.stalled_ticks >= COMMITS_STALLED_AFTER * self.election_ticks;
         let (reason, to) = if is_stalled && connected < needed(others) && has_quorum_without_self {
             (HandoverReason::EntriesLost, any_voter)
+        } else if symptoms.ticks_behind >= DISK_HUNG_AFTER * self.election_ticks && has_quorum_without_self {
+            (HandoverReason::HungDisk, fit_voter.or(any_voter))
         } else if self.slow_ticks >= self.election_ticks && has_quorum_without_self {
             // The commits are the comparison, so a voter that reports nothing will do.
             (HandoverReason::SlowDisk, fit_voter.or(any_voter))

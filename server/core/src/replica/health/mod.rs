@@ -22,6 +22,8 @@ const SLOWER_TIMES: u64 = 3;
 /// These times are in election timeouts.
 const PARTITIONED_AFTER: u64 = 2;
 const APPLY_STALLED_AFTER: u64 = 2;
+/// A disk is also behind this long after the quorum, however long that has taken.
+const TOLERANCE_MAX: u64 = 3;
 /// A voter without a leader requests a pre-vote at least this often.
 const PRE_VOTE_INTERVAL: u64 = 2;
 /// The pause after a handover doubles with each one, until twice the longest has passed without any.
@@ -74,8 +76,11 @@ struct SyncSample {
 }
 
 impl SyncSample {
-    fn ticks_behind(&self) -> u64 {
-        self.own_ticks.saturating_sub(SLOWER_TIMES * self.quorum_ticks)
+    fn ticks_behind(&self, election_ticks: u64) -> u64 {
+        // The quorum's time includes that in which it lacked a member, which says nothing about its disks.
+        let allowed =
+            (SLOWER_TIMES * self.quorum_ticks).min(self.quorum_ticks + TOLERANCE_MAX * election_ticks);
+        self.own_ticks.saturating_sub(allowed)
     }
 }
 
@@ -188,7 +193,7 @@ impl HealthMonitor {
     /// Follows [`HealthMonitor::tick`] on the leader. `others` are the other voters, those with the longest logs first.
     pub fn tick_as_leader(&mut self, log: LogPosition, others: &[u64]) -> Option<Handover> {
         let symptoms = OwnSymptoms {
-            is_disk_behind: self.ticks_behind(log.persisted) > 0,
+            ticks_behind: self.ticks_behind(log.persisted),
             is_starved: self.late_weight == STARVED_WEIGHT,
             is_apply_stalled: self.unapplied_ticks >= APPLY_STALLED_AFTER * self.election_ticks,
         };
@@ -198,7 +203,7 @@ impl HealthMonitor {
 
         let handover = leading.handover(symptoms, others)?;
         let timeouts_since = (self.now - self.handover_at) / self.election_ticks;
-        if timeouts_since < self.handover_pause {
+        if timeouts_since < self.handover_pause && handover.reason != HandoverReason::HungDisk {
             return None;
         }
         let doubled = if timeouts_since > 2 * HANDOVER_PAUSE_MAX { 0 } else { 2 * self.handover_pause };
@@ -208,6 +213,9 @@ impl HealthMonitor {
     }
 
     fn ticks_behind(&self, persisted: u64) -> u64 {
-        self.sample.as_ref().filter(|sample| persisted < sample.index).map_or(0, SyncSample::ticks_behind)
+        self.sample
+            .as_ref()
+            .filter(|sample| persisted < sample.index)
+            .map_or(0, |sample| sample.ticks_behind(self.election_ticks))
     }
 }
