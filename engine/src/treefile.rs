@@ -495,6 +495,8 @@ impl PageSource for FileSource {
         let load = || self.file.with_retries(offset, |offset| map.probe(offset, len));
         let mode = mode::current();
         if mode == ReadMode::Uncached && self.were_verified(first, npages) {
+            // They are about to be checked again. If that fails, no other reader may trust them.
+            self.file.forget(first, npages.into());
             return Ok(());
         }
         if !mode.now_ms().is_some_and(|now_ms| self.misses(map, first, npages, now_ms)) {

@@ -221,6 +221,8 @@ fn damage_after_the_first_read_gets_into_no_snapshot() {
         let member = start_and_damage_after_reads(dir.path()).await;
         let mut chunks = member.snapshot().await.expect("it begins");
         while chunks.recv().await.expect("the snapshot does not complete").is_ok() {}
+        let all = pb::RangeRequest { range_end: key(KEYS), ..get(0) };
+        assert!(member.range(all).await.is_err(), "reads no longer trust the page");
         while member.status().alarms.is_empty() {
             tokio::task::yield_now().await;
         }
