@@ -210,6 +210,15 @@ fn missing(dir: &Path) -> String {
             "{dir_text} is etcd's: look at it with etcdutl, or move it with cairnctl migrate from-data-dir"
         );
     }
+    if let Some(aside) =
+        [quarantine_file(dir), quarantine_file(&dir.join("member"))].iter().find(|file| file.exists())
+    {
+        return format!(
+            "the member has set its damaged store aside as {}, and waits for that of a peer: if none is sound, run \
+             cairnctl recover, or engine surgery salvage",
+            aside.display()
+        );
+    }
     if dir.is_file() {
         return format!("{dir_text} is a file: name the directory that it is in");
     }

@@ -41,8 +41,8 @@ pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
                         "Stop it, and keep its data directory. Restore a backup, or run `engine surgery salvage`."
                     }
                     _ if is_majority_corrupt(facts) => {
-                        "Keep all data directories. Start each member that is down, wait for the repairs, and run \
-                         `cairnctl alarm disarm`. If none begins, stop all members and run `cairnctl recover`."
+                        "Keep all data directories. Start each member that is down, and wait for the repairs. \
+                         If none begins, stop all members and run `cairnctl recover`."
                     }
                     _ if !member.error.is_empty() => "Start that member: it repairs a damaged store, and clears the alarm.",
                     true => "Remove that member, let it join again, and then run `cairnctl alarm disarm`.",

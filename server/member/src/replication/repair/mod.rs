@@ -23,4 +23,5 @@ pub(crate) const ROUND: Duration = Duration::from_secs(1);
 /// Once in this many rounds the log says what the member waits for.
 pub(crate) const ROUNDS_SILENT: u32 = 10;
 pub(crate) const RECOVER_ADVICE: &str = "start the other members; if they are damaged too, stop all of them and run \
-    `cairnctl recover` with all their data directories, which joins what each can read";
+    `cairnctl recover` with all their data directories, which joins what each can read; if they are gone, \
+    restore a backup, or run `engine surgery salvage`";
