@@ -14,6 +14,7 @@ mod keeper;
 pub(crate) mod launch;
 mod listed;
 mod listeners;
+mod peer_urls;
 mod protections;
 mod serve;
 mod start;

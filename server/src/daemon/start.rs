@@ -11,6 +11,7 @@ use super::{
     keeper::{PkiKeeper, write_members},
     listed,
     listeners::ListenerTasks,
+    peer_urls,
     protections::ProtectionMonitor,
     stop::{exit_after_member, log_quarantine},
     takeover::{self, MemberSetup},
@@ -212,6 +213,7 @@ async fn start_member(
         }
         Err(error) => return Err(error.into()),
     }
+    tasks.spawn(peer_urls::keep_current(member.clone(), options.data_dir.clone()));
     AuditFollower { api: api.clone(), member: member.clone() }.start(tasks).await;
     if let Some(dir) = api.pki() {
         let keeper = PkiKeeper::new(dir.clone(), member.clone(), api.insight.clone(), options);
@@ -274,10 +276,12 @@ fn needs_peer_store(error: &BootError) -> bool {
 async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Result<(), StartAbort> {
     let mut urls = member.named_peers.clone();
     urls.extend(offline::peer_urls_in_store(member));
+    urls.extend(peer_urls::read(&member.data_dir));
     urls.sort_unstable();
     urls.dedup();
     if urls.is_empty() {
-        let text = format!("{error}{SALVAGE_ADVICE}");
+        let text =
+            format!("{error}{SALVAGE_ADVICE}. If it does have peers, name them in --initial-cluster instead");
         return Err(StartAbort::Failed(ExitStatus::DataDamaged, text));
     }
     if error.is_of_store() {

@@ -319,6 +319,26 @@ fn a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn a_founder_whose_flags_name_no_peer_finds_them_without_its_store() {
+    run(async {
+        let mut members = Members::start(1, &[]);
+        fill(&members, 10).await;
+        let urls = MemberUrls::new("second");
+        add(&members.urls(0), &urls, false).await;
+        let second = members.join(urls, &[]);
+        tokio::task::block_in_place(|| members.restart(second, tempfile::tempdir().expect("a directory")));
+        let peers = members.member(0).data_dir().join("member/peers");
+        until(|| async { peers.exists().then_some(()) }).await;
+        let dir = tokio::task::block_in_place(|| members.kill(0));
+        flip(&store(&dir), 0..FIRST_DATA);
+        tokio::task::block_in_place(|| members.restart(0, dir));
+        assert!(members.member(0).has_logged(REPLACED));
+        assert_eq!(read_alone(&members.urls(0), "k00009").await, Some(value(9)));
+    });
+}
+
+#[test]
 fn a_member_that_is_alone_stops_with_the_place_of_the_damage_and_leaves_the_file() {
     let daemon = Daemon::start(&[]);
     let dir = daemon.stop();

@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The file `member/peers`, which names the other members for a start that cannot read them in the store.
+//!
+//! Owns      that file: one peer URL a line. A member without peers has none.
+//! Holds     it is only a hint. A peer found by it must still know this member, and its store must fit the WAL.
+//! Never     decides about the membership.
+
+use crate::member::Member;
+use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+const FILE: &str = "member/peers";
+
+/// Returns no URL if the file cannot be read.
+pub(super) fn read(data_dir: &Path) -> Vec<String> {
+    let bytes = fs::read(data_dir.join(FILE)).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
+}
+
+/// Writes the file after each change of the members.
+pub(super) async fn keep_current(member: Member, data_dir: PathBuf) {
+    let mut changes = member.watch_registry();
+    changes.mark_changed();
+    while changes.changed().await.is_ok() {
+        let cluster = member.cluster_view();
+        let others = cluster.members.iter().filter(|other| other.id != member.member_id().0);
+        let urls =
+            others.filter_map(|other| other.raft_attributes.as_ref()).flat_map(|raft| raft.peer_urls.clone());
+        let urls = Vec::from_iter(urls);
+        let data_dir = data_dir.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || write(&data_dir, &urls)).await {
+            warn!(%error, "cannot write {FILE}; a repair may need all members in --initial-cluster");
+        }
+    }
+}
+
+fn write(data_dir: &Path, urls: &[String]) -> io::Result<()> {
+    if read(data_dir) == urls {
+        return Ok(());
+    }
+    let path = data_dir.join(FILE);
+    if urls.is_empty() {
+        return fs::remove_file(path);
+    }
+    let options = ReplaceOptions { temp_name: TempName::Extension("tmp"), ..ReplaceOptions::default() };
+    replace_file(&path, (urls.join("\n") + "\n").as_bytes(), options)
+}
