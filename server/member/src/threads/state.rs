@@ -607,7 +607,7 @@ impl StateStage {
             self.shared.auth.users.change_tokens(|tokens| tokens.sweep(now_ms, ttl_ms));
         }
         // A renewal may be waiting for this write. The lessor takes the time without scans and renewals for a pause.
-        if self.shared.disk.log_write.hangs() {
+        if self.shared.disk.log_write.hangs() && self.shared.cluster.has_peers() {
             return;
         }
         // While this alarm is on, entries that end leases are refused, and would only fill the log.
