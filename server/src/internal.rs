@@ -4,4 +4,5 @@
 //! Owns      the list of these items.
 //! Never     has code.
 
+pub use crate::daemon::forced::spent_force_variable;
 pub use crate::daemon::launch::launch;

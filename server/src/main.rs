@@ -12,7 +12,7 @@ use cairn::{
     },
     daemon::DaemonExit,
     daemon::failure::report_failure,
-    internal::launch,
+    internal::{launch, spent_force_variable},
     log::Log,
     process::exit::ExitStatus,
     process::signals,
@@ -69,13 +69,18 @@ fn is_called_etcd() -> bool {
 }
 
 /// Starts the same program again with the same arguments, in the same process. Only the count of damage remains
-/// of this run.
+/// of this run, and the fact that `--force-new-cluster` is spent.
 fn reexec() -> ! {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let arguments: Vec<_> = arguments.collect();
     let start = |program: PathBuf| {
-        Command::new(program).arg0(&name).args(&arguments).envs([metrics::reexec_variable()]).exec()
+        Command::new(program)
+            .arg0(&name)
+            .args(&arguments)
+            .envs([metrics::reexec_variable()])
+            .envs(spent_force_variable())
+            .exec()
     };
     // If the program file was replaced meanwhile, its old name no longer works. Then /proc/self/exe still leads to
     // the running program.

@@ -10,6 +10,7 @@ mod bootstrap;
 mod data_dir_owner;
 pub mod discovery;
 pub mod failure;
+pub(crate) mod forced;
 mod keeper;
 pub(crate) mod launch;
 mod listed;

@@ -8,6 +8,7 @@
 use super::{
     RunningDaemon,
     audit_log::{self, AuditFollower},
+    forced,
     keeper::{PkiKeeper, write_members},
     listed,
     listeners::ListenerTasks,
@@ -76,6 +77,7 @@ pub(super) async fn start(
     log: &Log,
     connections_max: usize,
 ) -> Result<(RunningDaemon, Vec<Listener>), StartAbort> {
+    options.member.boot.force_new_cluster &= !forced::is_spent();
     let budget_bytes = memory::budget_bytes(options.flags.memory_budget_bytes).map_err(refused)?;
     options.member.boot.options.overlay_bytes_max = memory::overlay_bytes_max(budget_bytes);
     options.member.request_memory_bytes_max = request_memory_bytes_max(options.flags.memory_budget_bytes);
@@ -213,7 +215,8 @@ async fn start_member(
         }
         Err(error) => return Err(error.into()),
     }
-    tasks.spawn(peer_urls::keep_current(member.clone(), options.data_dir.clone()));
+    forced::spend();
+    tasks.spawn(peer_urls::keep_current(member.clone(), options.data_dir.clone(), options.force_new_cluster));
     AuditFollower { api: api.clone(), member: member.clone() }.start(tasks).await;
     if let Some(dir) = api.pki() {
         let keeper = PkiKeeper::new(dir.clone(), member.clone(), api.insight.clone(), options);
@@ -274,14 +277,20 @@ fn needs_peer_store(error: &BootError) -> bool {
 
 /// Replaces the store by a peer's. The process must then start again. A single member has no peer to ask.
 async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Result<(), StartAbort> {
-    let mut urls = member.named_peers.clone();
-    urls.extend(offline::peer_urls_in_store(member));
-    urls.extend(peer_urls::read(&member.data_dir));
+    let mut urls = offline::peer_urls_in_store(member);
+    let recorded = peer_urls::read(&member.data_dir);
+    // After --force-new-cluster, the flags may still name the old cluster, whose store has another history.
+    let is_alone = urls.is_empty() && recorded.as_ref().is_some_and(Vec::is_empty);
+    if !is_alone {
+        urls.extend(recorded.unwrap_or_default());
+        urls.extend_from_slice(&member.named_peers);
+    }
     urls.sort_unstable();
     urls.dedup();
     if urls.is_empty() {
-        let text =
-            format!("{error}{SALVAGE_ADVICE}. If it does have peers, name them in --initial-cluster instead");
+        let text = format!(
+            "{error}{SALVAGE_ADVICE}. If it does have peers, write their peer URLs into member/peers instead"
+        );
         return Err(StartAbort::Failed(ExitStatus::DataDamaged, text));
     }
     if error.is_of_store() {

@@ -18,6 +18,7 @@ use cairn_tests::request::put;
 use rustix::process::Signal;
 use std::{
     fs,
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
@@ -335,6 +336,54 @@ fn a_founder_whose_flags_name_no_peer_finds_them_without_its_store() {
         tokio::task::block_in_place(|| members.restart(0, dir));
         assert!(members.member(0).has_logged(REPLACED));
         assert_eq!(read_alone(&members.urls(0), "k00009").await, Some(value(9)));
+    });
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn the_restart_after_a_repair_forces_no_new_cluster_again() {
+    run(async {
+        let mut members = Members::start(1, &[]);
+        fill(&members, 300).await;
+        let dir = tokio::task::block_in_place(|| members.kill(0));
+        let forced = members.spawn_with(0, dir, &["--force-new-cluster"]).ready();
+        members.put_back(0, forced);
+        let urls = MemberUrls::new("second");
+        add(&members.urls(0), &urls, false).await;
+        let second = members.join(urls, &[]);
+        tokio::task::block_in_place(|| members.restart(second, tempfile::tempdir().expect("a directory")));
+        fold(&members.urls(0)).await;
+        let file = members.member(0).data_dir().join("member/engine.db");
+        let in_place = fs::File::options().write(true).open(&file).expect("a store");
+        for at in offsets_of(&file, value(150).as_bytes()) {
+            in_place.write_all_at(b"?", at as u64).expect("written");
+        }
+        members
+            .urls(0)
+            .maintenance()
+            .await
+            .hash_kv(pb::HashKvRequest::default())
+            .await
+            .expect_err("it is damaged");
+        wait_for_repair(members.member(0));
+        assert_eq!(members.list(0).await.len(), 2);
+    });
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn a_member_that_was_forced_to_be_alone_takes_no_store_from_its_old_cluster() {
+    run(async {
+        let mut trio = Members::start(MEMBERS, &[]);
+        let dir = tokio::task::block_in_place(|| trio.kill(0));
+        let forced = trio.spawn_with(0, dir, &["--force-new-cluster"]).ready();
+        let peers = forced.data_dir().join("member/peers");
+        until(|| async { fs::read_to_string(&peers).ok().filter(|urls| urls.trim().is_empty()) }).await;
+        let dir = forced.stop();
+        flip(&store(&dir), 0..FIRST_DATA);
+        let mut daemon = trio.spawn(0, dir);
+        assert_eq!(daemon.wait().code(), Some(6), "{:#?}", daemon.log);
+        assert!(daemon.has_logged("no other member has a copy"), "{:#?}", daemon.log);
     });
 }
 
