@@ -178,7 +178,7 @@ const SEEDS_OF_ROT: u64 = 200;
 /// The least number of damaged stores that those runs must find. All of them must become whole again.
 const REPAIRS: u64 = 200;
 /// Runs in which logs of a minority get damaged.
-const SEEDS_OF_LOG_ROT: u64 = 340;
+const SEEDS_OF_LOG_ROT: u64 = 420;
 /// The least number of members that do not start with their damaged logs. All of them must be replaced.
 const REPLACEMENTS: u64 = 200;
 

@@ -275,7 +275,12 @@ impl World {
         let next = self.rng.index(self.unread.len());
         let UnreadResponse { at, got, expected } = self.unread.swap_remove(next);
         let reader = self.node(at).reader.clone();
-        let got = node::outcome(got, &reader).map_err(|e| StepError::Failed(e.to_string()))?;
+        let got = match node::outcome(got, &reader).map_err(|error| error.to_string()) {
+            Ok(got) => got,
+            // Only this read fails, as in the daemon. The step may be that of another member, whose store is sound.
+            Err(reason) if self.finds_rot(at, false, &reason) => return Ok(()),
+            Err(reason) => return Err(StepError::Failed(reason)),
+        };
         if got != expected {
             return broken(format!("     got {got:?}\nexpected {expected:?}"));
         }
