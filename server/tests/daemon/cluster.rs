@@ -184,8 +184,11 @@ fn a_member_that_starts_passes_over_most_of_its_wait_for_a_leader_once_another_i
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_write_that_is_late_because_the_leader_is_gone_says_so() {
     run(async {
-        // The timeout is so long that no new leader exists before the callers give up.
-        let mut trio = Members::start(MEMBERS, &["--heartbeat-interval=400", "--election-timeout=4000"]);
+        // The timeout is so long that no new leader exists before the callers give up. A fast failover needs pre-votes.
+        let mut trio = Members::start(
+            MEMBERS,
+            &["--heartbeat-interval=400", "--election-timeout=4000", "--pre-vote=false"],
+        );
         let leader = trio.leader().await;
         let follower = trio.urls((leader + 1) % MEMBERS);
         let put = put("k", "v");
