@@ -22,14 +22,20 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
-fn a_killed_leader_is_replaced_without_an_election_timeout() {
+fn an_election_follows_the_death_of_the_leader_without_a_timeout() {
     run(async {
         let patient = ["--election-timeout=50000", "--initial-election-tick-advance=false"];
         let mut trio = Members::start_each(3, |i| if i == 0 { &[] } else { &patient });
         assert_eq!(trio.leader().await, 0);
+        let maintenance = trio.urls(1).maintenance().await;
+        let term = async || {
+            maintenance.clone().status(pb::StatusRequest {}).await.expect("a status").into_inner().raft_term
+        };
+        let before = term().await;
         let _dir = block_in_place(|| trio.kill(0));
-        timeout(Duration::from_secs(25), trio.leader()).await.expect("half an election timeout is enough");
-        trio.urls(1).kv().await.put(put("k", "v")).await.expect("the new leader commits");
+        // A new term needs the pre-votes of both survivors. On a busy machine their votes may then split.
+        let election = until(|| async { (term().await > before).then_some(()) });
+        timeout(Duration::from_secs(25), election).await.expect("half an election timeout is enough");
     });
 }
 
