@@ -119,7 +119,7 @@ impl ClusterState {
     }
 
     /// Returns whether the other voters that are connected are a majority without this member. Then it may leave them
-    /// for a while. So no more than a minority is ever without a store.
+    /// for a while.
     pub fn has_quorum_without_self(&self) -> bool {
         let voters = self.view().members.voters_and_learners().0;
         let others = voters.iter().filter(|id| **id != self.member_id.0);
