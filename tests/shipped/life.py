@@ -19,7 +19,7 @@ import hosts
 from hosts import Host
 from living import Cluster
 from procedures import PROCEDURES
-from support import sh
+from support import sh, until
 
 DEBIAN, PACKAGE, ETCD, RECIPIENT, IDENTITY, SEED, LENGTH = sys.argv[1:]
 CLOCK_OFFSETS_S = [-25 * 86_400, -3600, 3600, 20 * 86_400]
@@ -48,6 +48,8 @@ def during(trouble: str) -> Iterator[None]:
         sh(f"tc qdisc add dev {host.name} root tbf rate 2mbit burst 16kb latency 400ms")
     if trouble == "clock":
         host.set_clock(rng.choice(CLOCK_OFFSETS_S))
+        # libfaketime shows the step to new commands at once, and to the running member up to two seconds later.
+        until("the member's clock", lambda: f"the clock of {host.name} is" in cluster.any().ctl("doctor", None))
         cluster.expect("clock-off")
     yield
     if trouble == "slow-link" and host in cluster.hosts:
