@@ -21,20 +21,24 @@ pub(super) fn read(data_dir: &Path) -> Option<Vec<String>> {
     Some(String::from_utf8_lossy(&bytes).split_whitespace().map(str::to_owned).collect())
 }
 
-/// Writes the file after each change of the members. `is_forced` says that this start may have removed some.
-pub(super) async fn keep_current(member: Member, data_dir: PathBuf, is_forced: bool) {
+/// Writes the file after each change of the members.
+pub(super) async fn keep_current(member: Member, data_dir: PathBuf) {
     let mut changes = member.watch_registry();
     changes.mark_changed();
     while changes.changed().await.is_ok() {
-        let cluster = member.cluster_view();
-        let others = cluster.members.iter().filter(|other| other.id != member.member_id().0);
-        let urls =
-            others.filter_map(|other| other.raft_attributes.as_ref()).flat_map(|raft| raft.peer_urls.clone());
-        let urls = Vec::from_iter(urls);
-        let data_dir = data_dir.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || write(&data_dir, &urls, is_forced)).await {
-            warn!(%error, "cannot write {FILE}; a repair of the store may not find the other members");
-        }
+        update(&member, data_dir.clone(), false).await;
+    }
+}
+
+/// Writes the file if it is out of date. `is_forced` says that this start may have removed members.
+pub(super) async fn update(member: &Member, data_dir: PathBuf, is_forced: bool) {
+    let cluster = member.cluster_view();
+    let others = cluster.members.iter().filter(|other| other.id != member.member_id().0);
+    let urls =
+        others.filter_map(|other| other.raft_attributes.as_ref()).flat_map(|raft| raft.peer_urls.clone());
+    let urls = Vec::from_iter(urls);
+    if let Ok(Err(error)) = spawn_blocking(move || write(&data_dir, &urls, is_forced)).await {
+        warn!(%error, "cannot write {FILE}; a repair of the store may not find the other members");
     }
 }
 

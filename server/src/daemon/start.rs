@@ -216,7 +216,9 @@ async fn start_member(
         Err(error) => return Err(error.into()),
     }
     forced::spend();
-    tasks.spawn(peer_urls::keep_current(member.clone(), options.data_dir.clone(), options.force_new_cluster));
+    // A forced member forgets its old peers before it takes a write that they lack.
+    peer_urls::update(&member, options.data_dir.clone(), options.force_new_cluster).await;
+    tasks.spawn(peer_urls::keep_current(member.clone(), options.data_dir.clone()));
     AuditFollower { api: api.clone(), member: member.clone() }.start(tasks).await;
     if let Some(dir) = api.pki() {
         let keeper = PkiKeeper::new(dir.clone(), member.clone(), api.insight.clone(), options);
