@@ -128,9 +128,13 @@ impl<'a> StoreRepair<'a> {
         let mut peers = other_members(&shared.cluster.view(), shared.member_id.0);
         peers.sort_by_cached_key(|peer| shared.peers.connected_since(peer.id).is_none());
         for peer in &peers {
-            if let Some(store) = self.fetcher.fetch(peer, wanted).await {
+            let Some(mut store) = self.fetcher.fetch(peer, wanted).await else { continue };
+            let wal_start = shared.disk.wal.first_index();
+            if store.last_entry().is_ok_and(|last| last.index.0 + 1 >= wal_start) {
                 return Some(store);
             }
+            warn!("the WAL has moved past the store of a peer during its transfer; the member asks again");
+            store.discard().await;
         }
         None
     }

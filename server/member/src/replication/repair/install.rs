@@ -12,7 +12,6 @@ use crate::{
     transport::snapshot::intake::ReceivedStore,
 };
 use cairn_core::{
-    EntryId,
     boot::draw,
     repair::{self, KnownLog, StoreFit},
 };
@@ -29,8 +28,7 @@ pub(crate) async fn replace_damaged_store(
     damage: Option<&str>,
 ) -> Result<bool, Error> {
     let log = read_log(options, dir).await?;
-    // The store is verified, so this reads no page.
-    let last = EntryId::from(store.receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?.meta());
+    let last = store.last_entry()?;
     let index = last.index.0;
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
     match log.fit_store(last.index, last.term, InstallId(draw(options.seed, now))) {

@@ -17,6 +17,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use cairn_core::EntryId;
 use cairn_engine::{Options, snapshot::SnapshotReceiver};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use http::{HeaderValue, Response, StatusCode};
@@ -91,6 +92,11 @@ pub(crate) struct ReceivedStore {
 }
 
 impl ReceivedStore {
+    /// Returns the last entry that the store has applied. Once the store is verified, this reads no page.
+    pub fn last_entry(&mut self) -> Result<EntryId, cairn_engine::Error> {
+        Ok(self.receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?.meta().into())
+    }
+
     /// Removes its file.
     pub async fn discard(self) {
         let removing = move || {
