@@ -18,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::error::{Corruption, Error, Result};
 use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
 use crate::io::window::ReadWindow;
-use crate::io::{MapView, VFile};
+use crate::io::{MapView, VFile, recheck};
 use crate::mutants::planted;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
 use crate::residency::Residency;
@@ -494,12 +494,13 @@ impl PageSource for FileSource {
         let len = npages as usize * PAGE_BYTES;
         let load = || self.file.with_retries(offset, |offset| map.probe(offset, len));
         let mode = mode::current();
-        if mode == ReadMode::Uncached && self.were_verified(first, npages) {
+        let is_absent = mode.now_ms().is_some_and(|now_ms| self.misses(map, first, npages, now_ms));
+        if (mode == ReadMode::Uncached || recheck::is_due(first)) && self.were_verified(first, npages) {
             // They are about to be checked again. If that fails, no other reader may trust them.
             self.file.forget(first, npages.into());
             return Ok(());
         }
-        if !mode.now_ms().is_some_and(|now_ms| self.misses(map, first, npages, now_ms)) {
+        if !is_absent {
             return load();
         }
         match mode {
@@ -517,7 +518,7 @@ impl PageSource for FileSource {
     #[inline]
     fn is_verified(&self, page: PageId) -> bool {
         let Some(map) = self.map_of(page, 1) else { return false };
-        if !self.file.verified.get(page.get()) {
+        if !self.file.verified.get(page.get()) || recheck::is_due(page) {
             return false;
         }
         match mode::current() {
@@ -530,6 +531,7 @@ impl PageSource for FileSource {
     fn set_verified(&self, page: PageId) {
         count(&self.file.counters.pages_verified, 1);
         self.file.verified.set(page.get());
+        recheck::note_verified(page);
     }
 }
 

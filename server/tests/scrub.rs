@@ -246,6 +246,40 @@ fn damage_after_the_first_read_gets_no_valid_checksum_from_a_compaction() {
 }
 
 #[test]
+fn damage_after_the_first_read_gets_into_no_write() {
+    run(async {
+        let dir = filled().await;
+        let member = start_and_damage_after_reads(dir.path()).await;
+        for n in 0..KEYS {
+            let copy = pb::PutRequest { key: key(n), ignore_value: true, ..Default::default() };
+            if member.put(copy).await.is_err() {
+                return assert!(format!("{:?}", member.ended().await).contains("checksum"));
+            }
+        }
+        panic!("a put has copied the damaged value");
+    });
+}
+
+#[test]
+fn damage_after_the_first_read_gets_to_no_watcher_that_catches_up() {
+    run(async {
+        let dir = filled().await;
+        let member = start_and_damage_after_reads(dir.path()).await;
+        let stream = member.watch_stream();
+        let create = pb::WatchCreateRequest {
+            key: key(0),
+            range_end: key(KEYS),
+            start_revision: 1,
+            ..Default::default()
+        };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        stream.request(pb::WatchRequest { request_union }).await;
+        while !stream.next().await.expect("a response").cancel_reason.contains("damaged") {}
+        member.stop().await;
+    });
+}
+
+#[test]
 fn a_watcher_whose_old_value_is_damaged_is_canceled_and_ends_no_member() {
     run(async {
         let dir = filled().await;

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use cairn_engine::failpoints::failpoint;
+use cairn_engine::internal::rechecking;
 use cairn_engine::{AppendKey, CommitSeq, Db, PurgeRequest, Result, View};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -117,7 +118,8 @@ impl SharedSweep {
         let mut sweep = self.sweep.lock();
         let SweepOrder::Open(compact) = *self.order() else { return Ok(SweepProgress::Idle) };
         if sweep.sorted.is_none() {
-            sweep.scan(db, compact, entries, self.wake.get().is_some())?;
+            // A wrong entry of `hist` would purge a live record.
+            rechecking(|| sweep.scan(db, compact, entries, self.wake.get().is_some()))?;
         }
         let progress = sweep.hand_over(db, counters, entries);
         if progress == SweepProgress::Done {

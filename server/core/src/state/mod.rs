@@ -44,6 +44,7 @@ use alarms::Alarms;
 use applying::{BatchApplier, BatchEffects};
 use bytes::Bytes;
 use cairn_engine::failpoints::failpoint;
+use cairn_engine::internal::rechecking;
 use cairn_mvcc::internal::BatchExt as _;
 use cairn_mvcc::{OpError, Reader, RevisionEvents, SmallTree, Store, TxnDone};
 use cairn_proto::{etcdserverpb as pb, membershippb};
@@ -498,6 +499,18 @@ impl State {
 
     /// Applies entries until their changes take `bytes_max` of memory.
     fn apply_up_to<A>(
+        &mut self,
+        bytes_max: u64,
+        now_ms: u64,
+        entries: &mut std::vec::IntoIter<CommittedEntry<ProposalContext<A>>>,
+        outcome: &mut BatchOutcome<A>,
+        done: impl FnMut(CommandKind, bool),
+    ) -> Result<(), FatalError> {
+        // With a page that has changed since its last check, this member would differ from the others.
+        rechecking(|| self.apply_batch(bytes_max, now_ms, entries, outcome, done))
+    }
+
+    fn apply_batch<A>(
         &mut self,
         bytes_max: u64,
         now_ms: u64,

@@ -17,7 +17,7 @@ use cairn_core::watch::{
     catchup::{History, HistoryChunk},
 };
 use cairn_core::{internal::HubExt as _, repair::is_of_store};
-use cairn_engine::io;
+use cairn_engine::{internal::rechecking, io};
 use cairn_mvcc::{Event, KeyRange, OpError, Reader, Revision, RevisionEvents};
 use std::{
     cell::{Cell, RefCell},
@@ -69,7 +69,9 @@ fn catch_up(parts: &CatchUpParts, history: &ReaderHistory) -> Result<(), History
             }
             CatchUpStep::Idle => break,
         };
-        let slice = io::waiting(parts.clock.now_ms(), None, || plan.read(&ReadAheadHistory::new(history)));
+        // Continuous backups and mirrors keep these events for good.
+        let read = || rechecking(|| plan.read(&ReadAheadHistory::new(history)));
+        let slice = io::waiting(parts.clock.now_ms(), None, read);
         if slice.is_err() {
             std::thread::sleep(PAUSE_AFTER_DAMAGE);
         }
