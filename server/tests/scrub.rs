@@ -280,6 +280,19 @@ fn damage_after_the_first_read_gets_to_no_watcher_that_catches_up() {
 }
 
 #[test]
+fn a_compaction_that_needs_no_damaged_page_ends_no_member() {
+    run(async {
+        let dir = filled().await;
+        damage_a_leaf(dir.path());
+        let (member, _, _) = start(dir.path(), 0).await;
+        let revision = member.put(put(0)).await.expect("put").header.expect("a header").revision;
+        member.compact(pb::CompactionRequest { revision, physical: true }).await.expect("purged");
+        assert_eq!(member.range(get(0)).await.expect("it serves").count, 1);
+        member.stop().await;
+    });
+}
+
+#[test]
 fn a_watcher_whose_old_value_is_damaged_is_canceled_and_ends_no_member() {
     run(async {
         let dir = filled().await;

@@ -146,10 +146,13 @@ impl Purger {
                 Ok(PurgeProgress::More)
             }
             PurgePhase::Hash(scan) => {
-                if let Some(done) = scan.advance(budget.entries.max(1))? {
-                    shared.hashes.remember(done);
-                    job.phase = PurgePhase::Scan;
+                match scan.advance(budget.entries.max(1)) {
+                    Ok(None) => return Ok(PurgeProgress::More),
+                    Ok(Some(done)) => shared.hashes.remember(done),
+                    // The hash reads the whole store, and the purge may need none of its damage. The scrub reports that.
+                    Err(_) => {}
                 }
+                job.phase = PurgePhase::Scan;
                 Ok(PurgeProgress::More)
             }
             PurgePhase::Scan => {

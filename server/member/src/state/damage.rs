@@ -20,6 +20,10 @@ impl StoreDamage {
         self.newest.send_replace(Some(error));
     }
 
+    pub fn is_known(&self) -> bool {
+        self.newest.borrow().is_some()
+    }
+
     /// Returns a receiver that sees a change for each report.
     pub fn reports(&self) -> watch::Receiver<Option<Error>> {
         self.newest.subscribe()

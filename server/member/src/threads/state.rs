@@ -638,6 +638,11 @@ impl StateStage {
         if self.purge == PurgeState::Idle {
             return Ok(());
         }
+        // A purge that reaches the damage would stop the member, whose store is about to be replaced anyway.
+        if self.shared.life.damage.is_known() && self.shared.cluster.has_peers() {
+            self.purge = PurgeState::Waiting;
+            return Ok(());
+        }
         let now_ms = self.shared.now_ms();
         let hash = self.shared.reads.hashing.running();
         let break_holds = self.held.as_ref().is_some_and(|held| held.may_break_holds(now_ms, hash));
