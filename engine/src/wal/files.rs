@@ -5,12 +5,15 @@
 //! Holds     1. a segment gets its name only after its header and first batch are durable, and the log uses it only
 //!              after the name is durable;
 //!           2. every spare was written by this process; an open removes the spares of earlier ones;
-//!           3. a segment is renamed to a spare, durably, before its bytes are changed.
+//!           3. a segment is renamed to a spare, durably, before its bytes are changed;
+//!           4. the sizes of the spares can be read while the disk hangs.
 //! Never     knows what a batch holds.
 
 use std::io::IoSlice;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -88,7 +91,39 @@ pub(super) struct SpareFile {
 pub(super) struct LogFiles {
     pub(super) vfs: Arc<dyn Vfs>,
     pub(super) dir: PathBuf,
+    /// This lock is held while files are made and removed.
     spares: Mutex<SparePool>,
+    spare_bytes: AtomicU64,
+    ready_bytes: AtomicU64,
+}
+
+/// Publishes the sizes of the spares when it is dropped.
+struct PoolGuard<'f> {
+    files: &'f LogFiles,
+    pool: MutexGuard<'f, SparePool>,
+}
+
+impl Deref for PoolGuard<'_> {
+    type Target = SparePool;
+
+    fn deref(&self) -> &SparePool {
+        &self.pool
+    }
+}
+
+impl DerefMut for PoolGuard<'_> {
+    fn deref_mut(&mut self) -> &mut SparePool {
+        &mut self.pool
+    }
+}
+
+impl Drop for PoolGuard<'_> {
+    fn drop(&mut self) {
+        let ready_bytes = self.ready.iter().map(|spare| spare.bytes).sum();
+        let filling_bytes = self.filling.as_ref().map_or(0, |(spare, _)| spare.bytes);
+        self.files.ready_bytes.store(ready_bytes, Relaxed);
+        self.files.spare_bytes.store(ready_bytes + filling_bytes, Relaxed);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +136,13 @@ struct SparePool {
 
 impl LogFiles {
     pub(super) fn new(vfs: Arc<dyn Vfs>, dir: &Path) -> LogFiles {
-        LogFiles { vfs, dir: dir.to_path_buf(), spares: Mutex::default() }
+        LogFiles {
+            vfs,
+            dir: dir.to_path_buf(),
+            spares: Mutex::default(),
+            spare_bytes: 0.into(),
+            ready_bytes: 0.into(),
+        }
     }
 
     pub(super) fn list(&self) -> Result<Vec<PathBuf>> {
@@ -255,14 +296,12 @@ impl LogFiles {
 
     /// Returns the number of bytes in files that are not part of the log.
     pub(super) fn spare_bytes(&self) -> u64 {
-        let spares = self.lock();
-        let filling = spares.filling.iter().map(|(spare, _)| spare.bytes);
-        spares.ready.iter().map(|spare| spare.bytes).chain(filling).sum()
+        self.spare_bytes.load(Relaxed)
     }
 
     /// Returns the bytes of the spares that can become segments at once.
     pub(super) fn ready_bytes(&self) -> u64 {
-        self.lock().ready.iter().map(|spare| spare.bytes).sum()
+        self.ready_bytes.load(Relaxed)
     }
 
     /// Makes a new file of `bytes` with the name of a spare. If the disk is full, no file is left.
@@ -278,8 +317,8 @@ impl LogFiles {
         Ok(SpareFile { path, file, bytes, former_salt: 0 })
     }
 
-    fn lock(&self) -> MutexGuard<'_, SparePool> {
-        self.spares.lock()
+    fn lock(&self) -> PoolGuard<'_> {
+        PoolGuard { files: self, pool: self.spares.lock() }
     }
 }
 
@@ -294,4 +333,19 @@ fn fill(spare: &SpareFile, from: u64, end: u64) -> Result<()> {
         at += n;
     }
     spare.file.sync_data().map_err(|e| Error::io("sync", &spare.path, None, e))
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+    use crate::sim::SimVfs;
+
+    #[test]
+    fn the_sizes_of_the_spares_do_not_wait_for_a_removal_that_hangs() {
+        let files = LogFiles::new(Arc::new(SimVfs::new()), Path::new("/wal"));
+        files.vfs.create_dir(&files.dir).expect("memory");
+        files.prepare(BLOCK, 1, Budget::UNBOUNDED).map(drop).expect("memory");
+        let _removal = files.lock();
+        assert_eq!((files.spare_bytes(), files.ready_bytes()), (BLOCK, BLOCK));
+    }
 }
