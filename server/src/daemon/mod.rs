@@ -15,7 +15,7 @@ mod keeper;
 pub(crate) mod launch;
 mod listed;
 mod listeners;
-mod peer_urls;
+mod peers_file;
 mod protections;
 mod serve;
 mod start;

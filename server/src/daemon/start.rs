@@ -12,7 +12,7 @@ use super::{
     keeper::{PkiKeeper, write_members},
     listed,
     listeners::ListenerTasks,
-    peer_urls,
+    peers_file,
     protections::ProtectionMonitor,
     stop::{exit_after_member, log_quarantine},
     takeover::{self, MemberSetup},
@@ -41,8 +41,9 @@ use crate::{
     telemetry::observer::MetricsObserver,
 };
 use cairn_core::{data_dir_owner::UNFINISHED_DIR, internal::BootError};
+use cairn_engine::internal::without_advice;
 use cairn_host::internal::request_memory_bytes_max;
-use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
+use cairn_member::internal::{MemberOptions, PeerRecord, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
 use std::{
     fs,
@@ -211,14 +212,23 @@ async fn start_member(
             return Err(StartAbort::Exit(exit_after_member(api, member, &reason).await));
         }
         Err(StartError::Ended(failure)) if failure.kind == FailureKind::StoreDamaged => {
-            return Err(StartAbort::Failed(ExitStatus::DataDamaged, failure.text + SALVAGE_ADVICE));
+            return Err(StartAbort::Failed(
+                ExitStatus::DataDamaged,
+                without_advice(&failure.text) + SALVAGE_ADVICE,
+            ));
         }
         Err(error) => return Err(error.into()),
     }
     forced::spend();
     // A forced member forgets its old peers before it takes a write that they lack.
-    peer_urls::update(&member, options.data_dir.clone(), options.force_new_cluster).await;
-    tasks.spawn(peer_urls::keep_current(member.clone(), options.data_dir.clone()));
+    if let Err(error) = peers_file::update(&member, options.data_dir.clone()).await
+        && options.force_new_cluster
+    {
+        return Err(refused(format!(
+            "cannot write member/peers: {error}: check the disk, and start with the same flags again"
+        )));
+    }
+    tasks.spawn(peers_file::keep_current(member.clone(), options.data_dir.clone()));
     AuditFollower { api: api.clone(), member: member.clone() }.start(tasks).await;
     if let Some(dir) = api.pki() {
         let keeper = PkiKeeper::new(dir.clone(), member.clone(), api.insight.clone(), options);
@@ -279,19 +289,16 @@ fn needs_peer_store(error: &BootError) -> bool {
 
 /// Replaces the store by a peer's. The process must then start again. A single member has no peer to ask.
 async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Result<(), StartAbort> {
-    let mut urls = offline::peer_urls_in_store(member);
-    let recorded = peer_urls::read(&member.data_dir);
-    // After --force-new-cluster, the flags may still name the old cluster, whose store has another history.
-    let is_alone = urls.is_empty() && recorded.as_ref().is_some_and(Vec::is_empty);
-    if !is_alone {
-        urls.extend(recorded.unwrap_or_default());
-        urls.extend_from_slice(&member.named_peers);
-    }
+    // After --force-new-cluster, the flags and an earlier checkpoint name the old cluster, which has another history.
+    let mut urls = PeerRecord::read(&member.data_dir)
+        .map(|record| record.urls)
+        .unwrap_or_else(|| [offline::peer_urls_in_store(member), member.named_peers.clone()].concat());
     urls.sort_unstable();
     urls.dedup();
     if urls.is_empty() {
+        let error = without_advice(error);
         let text = format!(
-            "{error}{SALVAGE_ADVICE}. If it does have peers, write their peer URLs into member/peers instead"
+            "{error}{SALVAGE_ADVICE}. If it does have peers, add their peer URLs to member/peers instead"
         );
         return Err(StartAbort::Failed(ExitStatus::DataDamaged, text));
     }

@@ -145,5 +145,6 @@ pub(super) async fn exit_after_member(api: &ApiState, member: Member, ended: &En
 
 pub(super) fn log_quarantine(moved_to: &Path, error: &str) {
     let file = moved_to.display();
+    let error = cairn_engine::internal::without_advice(&error);
     warn!(%file, error, "the store is damaged and set aside; the member gets another one from a peer");
 }

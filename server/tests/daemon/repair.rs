@@ -330,7 +330,7 @@ fn a_founder_whose_flags_name_no_peer_finds_them_without_its_store() {
         let second = members.join(urls, &[]);
         tokio::task::block_in_place(|| members.restart(second, tempfile::tempdir().expect("a directory")));
         let peers = members.member(0).data_dir().join("member/peers");
-        until(|| async { peers.exists().then_some(()) }).await;
+        until(|| async { fs::read_to_string(&peers).ok().filter(|text| text.contains("peer ")) }).await;
         let dir = tokio::task::block_in_place(|| members.kill(0));
         flip(&store(&dir), 0..FIRST_DATA);
         tokio::task::block_in_place(|| members.restart(0, dir));
@@ -377,13 +377,37 @@ fn a_member_that_was_forced_to_be_alone_takes_no_store_from_its_old_cluster() {
         let mut trio = Members::start(MEMBERS, &[]);
         let dir = tokio::task::block_in_place(|| trio.kill(0));
         let forced = trio.spawn_with(0, dir, &["--force-new-cluster"]).ready();
-        let peers = forced.data_dir().join("member/peers");
-        until(|| async { fs::read_to_string(&peers).ok().filter(|urls| urls.trim().is_empty()) }).await;
         let dir = forced.stop();
         flip(&store(&dir), 0..FIRST_DATA);
         let mut daemon = trio.spawn(0, dir);
         assert_eq!(daemon.wait().code(), Some(6), "{:#?}", daemon.log);
         assert!(daemon.has_logged("no other member has a copy"), "{:#?}", daemon.log);
+    });
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn a_forced_member_takes_no_store_from_a_removed_member_at_the_url_of_a_new_peer() {
+    run(async {
+        let mut trio = Members::start(MEMBERS, &[]);
+        let dir = tokio::task::block_in_place(|| trio.kill(0));
+        let dir = trio.spawn_with(0, dir, &["--force-new-cluster"]).ready().stop();
+        let peers = dir.path().join("data/member/peers");
+        let listed = trio.urls(1).cluster().await.member_list(pb::MemberListRequest::default()).await;
+        let urls = Vec::from_iter(
+            listed
+                .expect("the old cluster runs")
+                .into_inner()
+                .members
+                .into_iter()
+                .flat_map(|member| member.peer_urls),
+        );
+        let recorded = fs::read_to_string(&peers).expect("it is written before the member serves");
+        fs::write(&peers, format!("{recorded}peer 7 {}\n", urls.join(" "))).expect("written");
+        flip(&store(&dir), 0..FIRST_DATA);
+        let mut daemon = trio.spawn(0, dir);
+        daemon.wait_for("waiting for a peer that knows this member and can send it a store");
+        assert!(!daemon.has_logged("asked a peer for a store"), "{:#?}", daemon.log);
     });
 }
 

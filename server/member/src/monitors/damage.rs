@@ -20,12 +20,17 @@ use crate::{
 use cairn_core::{Command, LogIndex, RpcError, admission::ClientId};
 use cairn_engine::{Error, internal::without_advice};
 use cairn_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 use tracing::{debug, warn};
+
+const REPLAY_POLL: Duration = Duration::from_millis(50);
 
 /// Returns a task that runs until the member has ended. While there is no damage, it keeps no file of the member open.
 pub(crate) fn monitor(
@@ -129,14 +134,29 @@ impl<'a> StoreRepair<'a> {
         peers.sort_by_cached_key(|peer| shared.peers.connected_since(peer.id).is_none());
         for peer in &peers {
             let Some(mut store) = self.fetcher.fetch(peer, wanted).await else { continue };
+            self.wait_for_replay().await;
             let wal_start = shared.disk.wal.first_index();
-            if store.last_entry().is_ok_and(|last| last.index.0 + 1 >= wal_start) {
+            if shared.cluster.view().members.get(peer.id).is_none() {
+                warn!("a peer was removed while it sent its store; the member asks another one");
+            } else if store.last_entry().is_ok_and(|last| last.index.0 + 1 >= wal_start) {
                 return Some(store);
+            } else {
+                warn!(
+                    "the WAL has moved past the store of a peer during its transfer; the member asks again"
+                );
             }
-            warn!("the WAL has moved past the store of a peer during its transfer; the member asks again");
             store.discard().await;
         }
         None
+    }
+
+    /// Until the replay has ended, the members may be those from before a `--force-new-cluster`.
+    async fn wait_for_replay(&self) {
+        let raft = &self.shared.raft;
+        let committed = raft.committed.load(Ordering::Acquire);
+        while raft.applied_index.load(Ordering::Acquire) < committed {
+            sleep(REPLAY_POLL).await;
+        }
     }
 
     /// Returns whether the member should set its store aside first, because 0.3.0 sends none before that.

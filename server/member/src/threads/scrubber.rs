@@ -138,7 +138,7 @@ fn log_damage(damage: &Damage) {
     let printed = |key: &[u8]| key[..key.len().min(LOGGED_KEY_BYTES_MAX)].escape_ascii().to_string();
     let keys = damage.keys.as_ref();
     error!(
-        error = %damage.error,
+        error = without_advice(&damage.error),
         tree = keys.map(|(tree, _)| *tree),
         "from-key" = keys.map(|(_, keys)| printed(&keys.low)),
         "to-key" = keys.map(|(_, keys)| keys.high.as_deref().map_or_else(String::new, printed)),

@@ -20,6 +20,7 @@ use cairn_core::{
     ClusterId, MemberId,
     divergence::{StartComparison, compare_at_start},
 };
+use cairn_engine::internal::without_advice;
 use cairn_mvcc::{HASHED_STORE_BYTES_MAX, OpError, Reader, Revision, SCHEMA};
 use std::time::Duration;
 use tracing::{error, info, warn};
@@ -158,9 +159,11 @@ impl StartupCheck {
     ) -> Option<T> {
         let reader = self.reader.clone();
         match tokio::task::spawn_blocking(move || read(reader)).await {
-            Ok(done) => {
-                done.inspect_err(|error| warn!(%error, "failed to hash the store before the start")).ok()
-            }
+            Ok(done) => done
+                .inspect_err(|error| {
+                    warn!(error = without_advice(error), "failed to hash the store before the start")
+                })
+                .ok(),
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }
     }

@@ -9,7 +9,7 @@ use super::{
     RECOVER_ADVICE, ROUND, ROUNDS_SILENT, Requester, StoreFetcher, install::read_log, replace_damaged_store,
 };
 use crate::{
-    disk::{datadir::DataDir, files::SNAPSHOT_FILE},
+    disk::{datadir::DataDir, files::SNAPSHOT_FILE, peer_record::PeerRecord},
     options::MemberOptions,
     peer_client::{hashes::PeerAddress, members::fetch_members},
     replication::greeting::frame_bytes_max,
@@ -162,7 +162,9 @@ async fn end_round(rounds: &mut u32, urls: &[String]) {
     if rounds.is_multiple_of(ROUNDS_SILENT) {
         warn!(
             urls = urls.join(","),
-            advice = RECOVER_ADVICE,
+            advice = format!(
+                "if the peers have other URLs now, correct them in member/peers and restart; otherwise {RECOVER_ADVICE}"
+            ),
             "waiting for a peer that knows this member and can send it a store"
         );
     }
@@ -170,21 +172,23 @@ async fn end_round(rounds: &mut u32, urls: &[String]) {
     sleep(ROUND).await;
 }
 
-/// Returns the cluster of the first member that answers and knows this one, with the other members of that cluster.
+/// Returns the cluster of the first member that answers and knows this one, with the peers that may send a store.
 async fn find_cluster(
     options: &MemberOptions,
     urls: &[String],
     own: MemberId,
 ) -> Option<(ClusterId, Vec<pb::Member>)> {
+    let record = PeerRecord::read(&options.data_dir).unwrap_or_default();
     for url in urls {
         let Ok((members, cluster)) =
             fetch_members(&options.reach, url, options.peer_timeouts().silence()).await
         else {
             continue;
         };
-        if members.iter().any(|member| member.id == own.0) {
-            let others = members.into_iter().filter(|member| member.id != own.0).collect();
-            return Some((ClusterId(cluster), others));
+        let (itself, others): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == own.0);
+        let peers = record.trusted(ClusterId(cluster), others);
+        if !itself.is_empty() && !peers.is_empty() {
+            return Some((ClusterId(cluster), peers));
         }
     }
     None

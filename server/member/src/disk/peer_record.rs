@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The file `member/peers`: what a member must know of its cluster when its store cannot be read.
+//!
+//! An address proves nothing. After a restore or `--force-new-cluster`, a member of the old cluster may answer there, know
+//! this member's id, and have another history.
+//!
+//! Owns      the format of that file, and whose store a member may take.
+//! Holds     a line that cannot be read is skipped, except for its URLs.
+//! Never     decides about the membership.
+
+use cairn_core::{ClusterId, MemberId, state::members::Members};
+use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
+use cairn_proto::etcdserverpb as pb;
+use std::{collections::BTreeSet, fs, io, path::Path};
+
+const FILE: &str = "member/peers";
+
+/// The default is that of a member which has recorded nothing, and so admits every peer that knows it.
+#[derive(Default)]
+pub struct PeerRecord {
+    pub urls: Vec<String>,
+    cluster_id: Option<ClusterId>,
+    peers: BTreeSet<u64>,
+    removed: BTreeSet<u64>,
+}
+
+impl PeerRecord {
+    pub fn read(data_dir: &Path) -> Option<PeerRecord> {
+        Some(PeerRecord::parse(&String::from_utf8_lossy(&fs::read(data_dir.join(FILE)).ok()?)))
+    }
+
+    fn parse(text: &str) -> PeerRecord {
+        let ids = |kind: &'static str| {
+            text.lines().filter_map(move |line| {
+                u64::from_str_radix(line.strip_prefix(kind)?.split_whitespace().next()?, 16).ok()
+            })
+        };
+        PeerRecord {
+            urls: text.split_whitespace().filter(|word| word.contains(':')).map(str::to_owned).collect(),
+            cluster_id: ids("cluster").next().map(ClusterId),
+            peers: ids("peer").collect(),
+            removed: ids("removed").collect(),
+        }
+    }
+
+    /// Writes the file if it is out of date.
+    ///
+    /// # Errors
+    /// If the disk fails. The old file is then still there.
+    pub fn write(data_dir: &Path, cluster_id: ClusterId, own: MemberId, members: &Members) -> io::Result<()> {
+        let peers = members.iter().filter(|member| member.id != own.0).map(|peer| {
+            let urls = peer.raft_attributes.as_ref().map(|raft| raft.peer_urls.join(" "));
+            format!("peer {:x} {}\n", peer.id, urls.unwrap_or_default())
+        });
+        let removed = members.removed().map(|id| format!("removed {id:x}\n"));
+        let others = String::from_iter(peers.chain(removed));
+        let text = format!("cluster {cluster_id}\n{others}");
+        let path = data_dir.join(FILE);
+        if fs::read(&path).is_ok_and(|recorded| recorded == text.as_bytes()) {
+            return Ok(());
+        }
+        let options = ReplaceOptions { temp_name: TempName::Extension("tmp"), ..ReplaceOptions::default() };
+        replace_file(&path, text.as_bytes(), options)
+    }
+
+    /// Returns those of a peer's `members` that share this member's history.
+    pub(crate) fn trusted(&self, cluster_id: ClusterId, mut members: Vec<pb::Member>) -> Vec<pb::Member> {
+        if self.cluster_id.is_some_and(|own| own != cluster_id) {
+            return Vec::new();
+        }
+        // The peer is either behind or of the old cluster, so only members that are known here count.
+        if members.iter().any(|member| self.removed.contains(&member.id)) {
+            members.retain(|member| self.peers.contains(&member.id));
+        }
+        members
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_store_is_taken_from_another_cluster_or_from_the_side_of_a_removed_member() {
+        let record =
+            PeerRecord::parse("cluster c\r\npeer 2 http://b:1 http://b:2\nremoved 3\nhttp://moved:1\n");
+        assert_eq!(record.urls, ["http://b:1", "http://b:2", "http://moved:1"]);
+        let trusted = |cluster_id, ids: &[u64]| {
+            let members = ids.iter().map(|&id| pb::Member { id, ..Default::default() }).collect();
+            Vec::from_iter(record.trusted(ClusterId(cluster_id), members).iter().map(|member| member.id))
+        };
+        assert_eq!(trusted(0xc, &[2, 4]), [2, 4], "4 was added meanwhile");
+        assert_eq!(trusted(0xc, &[2, 3]), [2], "2 has not applied the removal");
+        assert!(trusted(0xc, &[3, 4]).is_empty(), "the cluster from before --force-new-cluster");
+        assert!(trusted(0xd, &[2]).is_empty(), "the cluster from before a restore");
+    }
+}
