@@ -7,7 +7,8 @@
 //!           2. a change of leader never makes a lease expire earlier (LEASE-8);
 //!           3. `grant`, `revoke` and `checkpoint` change the same things on every member, no matter what the clock
 //!              says. The clock only moves deadlines;
-//!           4. in the daemon, leases do not run down during a pause of the leader, and no such pause revives one.
+//!           4. in the daemon, leases do not run down during a pause of the leader, and no such pause revives one;
+//!           5. no checkpoint takes a renewal back, also not one that was still on its way into the log.
 //! Never     proposes a revoke: it lists the expired leases, and the member proposes to revoke them.
 
 mod clock;
@@ -75,6 +76,10 @@ struct Lease {
     order: u64,
     deadline_ms: Option<u64>,
     checkpoint_ms: Option<u64>,
+    /// This leader has proposed a checkpoint, and has not applied the entry that clears it.
+    has_proposed_checkpoint: bool,
+    /// The lease gets [`EarlyCheckpoints`] until its next renewal.
+    is_checkpointed_early: bool,
     /// The member has proposed a revoke, and waits for it until then.
     revoking_until_ms: u64,
 }
@@ -86,11 +91,29 @@ impl Lease {
     }
 }
 
+/// Each new leader starts a lease's time again from its last checkpoint. After a short term the next may be short too, so
+/// its checkpoints begin at once. Otherwise the lease of a dead holder would last for as long as the elections go on.
+#[derive(Debug, Default)]
+struct EarlyCheckpoints {
+    since_ms: u64,
+    first_after_ms: u64,
+}
+
+impl EarlyCheckpoints {
+    /// The intervals double, so a term that lasts costs only a few more entries.
+    fn interval_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.since_ms).max(self.first_after_ms).min(CHECKPOINT_INTERVAL_MS)
+    }
+}
+
 /// The leases, and on the leader their deadlines.
 #[derive(Debug)]
 pub struct Lessor {
     min_ttl_s: i64,
     checkpoints: bool,
+    early: EarlyCheckpoints,
+    /// When this member learned of the leader before the current one, and of the current one.
+    elected_ms: [Option<u64>; 2],
     primary: bool,
     /// All deadlines are times of this clock.
     clock: LeaseClock,
@@ -123,6 +146,8 @@ impl Lessor {
         Lessor {
             min_ttl_s,
             checkpoints,
+            early: EarlyCheckpoints::default(),
+            elected_ms: [None; 2],
             primary: false,
             clock: LeaseClock::default(),
             paused: false,
@@ -220,6 +245,7 @@ impl Lessor {
     pub fn checkpoint(&mut self, id: i64, remaining_s: i64) -> Option<StoredLease> {
         let lease = self.leases.get_mut(&id)?;
         lease.remaining_s = remaining_s;
+        lease.has_proposed_checkpoint &= remaining_s > 0;
         Some(StoredLease { id, ttl_s: lease.ttl_s, remaining_s, granted_index: lease.granted_index })
     }
 
@@ -229,7 +255,7 @@ impl Lessor {
             return KeepAlive::NotPrimary;
         }
         let now_ms = self.clock.advance(now_ms);
-        let Some(lease) = self.leases.get(&id) else {
+        let Some(lease) = self.leases.get_mut(&id) else {
             if planted("ended-lease-kept-alive") {
                 return KeepAlive::Renewed { ttl_s: self.min_ttl_s };
             }
@@ -238,8 +264,11 @@ impl Lessor {
         if !self.paused && lease.deadline_ms.is_some_and(|d| d <= now_ms) {
             return KeepAlive::Expiring;
         }
+        lease.is_checkpointed_early = false;
         // The next leader would go on from the checkpoint, and so take this renewal back.
-        if lease.remaining_s > 0 {
+        if lease.remaining_s > 0 || lease.has_proposed_checkpoint {
+            // No further checkpoint may follow the entry that clears this one.
+            self.schedule_checkpoint(now_ms, id);
             return KeepAlive::ClearCheckpoint;
         }
         let ttl_s = lease.ttl_s;
@@ -284,6 +313,11 @@ impl Lessor {
         self.primary = true;
         let now_ms = self.clock.advance(now_ms);
         let start_ms = now_ms.saturating_add(extend_ms);
+        self.early = EarlyCheckpoints { since_ms: now_ms, first_after_ms: extend_ms.saturating_add(ms(1)) };
+        let last_term_ms = match self.elected_ms {
+            [Some(begin_ms), Some(end_ms)] => end_ms.saturating_sub(begin_ms).saturating_sub(extend_ms),
+            _ => u64::MAX,
+        };
         let mut ends = Vec::with_capacity(self.leases.len());
         for (&id, lease) in &self.leases {
             let left_ms = if planted("lease-not-extended-by-a-new-leader") { 0 } else { lease.promised_ms() };
@@ -296,12 +330,15 @@ impl Lessor {
         }
         for (deadline_ms, _, id) in ends {
             self.set_deadline(id, deadline_ms);
-            self.schedule_checkpoint(now_ms, id);
             let lease = self.leases.get_mut(&id).expect("listed above");
             // The old leader may have renewed the lease just before it was deposed.
             let earliest_ms = start_ms.saturating_add(lease.promised_ms());
             assert!(deadline_ms >= earliest_ms, "a new leader shortens no lease");
             lease.revoking_until_ms = 0;
+            // A longer term would have ended the lease of a dead holder, or would have made a regular checkpoint.
+            let counted_after_ms = ms(lease.ttl_s).min(CHECKPOINT_INTERVAL_MS) + 2 * SCAN_INTERVAL_MS;
+            lease.is_checkpointed_early = last_term_ms < counted_after_ms;
+            self.schedule_checkpoint(now_ms, id);
         }
     }
 
@@ -329,6 +366,7 @@ impl Lessor {
         for lease in self.leases.values_mut() {
             lease.deadline_ms = None;
             lease.checkpoint_ms = None;
+            lease.has_proposed_checkpoint = false;
         }
     }
 
@@ -370,6 +408,7 @@ impl Lessor {
     }
 
     /// Returns leases that are due for a checkpoint, with their remaining time, rounded up: at most `max` (LEASE-26).
+    /// The caller must propose them before it serves the next keep-alive.
     pub fn checkpoints_due(&mut self, now_ms: u64, max: usize) -> Vec<(i64, i64)> {
         let now_ms = self.clock.advance(now_ms);
         let mut due = Vec::new();
@@ -378,10 +417,11 @@ impl Lessor {
             if when_ms > now_ms {
                 break;
             }
-            let lease = self.leases.get(&id).expect("every checkpoint has its lease");
+            let lease = self.leases.get_mut(&id).expect("every checkpoint has its lease");
             let left_ms = lease.deadline_ms.map_or(0, |d| d.saturating_sub(now_ms));
             let remaining_s = i64::try_from(left_ms.div_ceil(1000)).unwrap_or(i64::MAX);
             if left_ms > 0 && remaining_s < lease.ttl_s {
+                lease.has_proposed_checkpoint = true;
                 due.push((id, remaining_s));
             }
             self.schedule_checkpoint(now_ms, id);
@@ -397,6 +437,8 @@ impl Lessor {
             order: self.next_order(),
             deadline_ms: None,
             checkpoint_ms: None,
+            has_proposed_checkpoint: false,
+            is_checkpointed_early: false,
             revoking_until_ms: 0,
         };
         self.leases.insert(stored.id, lease);
@@ -425,8 +467,10 @@ impl Lessor {
             self.by_checkpoint.remove(&(old, id));
         }
         let left_ms = lease.deadline_ms.map_or(0, |d| d.saturating_sub(now_ms));
-        if self.checkpoints && left_ms > CHECKPOINT_INTERVAL_MS {
-            let when_ms = now_ms + CHECKPOINT_INTERVAL_MS;
+        let interval_ms =
+            if lease.is_checkpointed_early { self.early.interval_ms(now_ms) } else { CHECKPOINT_INTERVAL_MS };
+        if self.checkpoints && left_ms > interval_ms {
+            let when_ms = now_ms + interval_ms;
             lease.checkpoint_ms = Some(when_ms);
             self.by_checkpoint.insert((when_ms, id));
         }
@@ -450,11 +494,18 @@ pub(crate) mod ext {
     pub trait LessorExt {
         /// Stops the time of all leases during each later pause. The caller scans at least every `SCAN_INTERVAL_MS`.
         fn credit_pauses(&mut self, now_ms: u64);
+
+        /// Notes that a leader was elected, which may be any member.
+        fn note_election(&mut self, now_ms: u64);
     }
 
     impl LessorExt for Lessor {
         fn credit_pauses(&mut self, now_ms: u64) {
             self.clock.notice_pauses(now_ms);
+        }
+
+        fn note_election(&mut self, now_ms: u64) {
+            self.elected_ms = [self.elected_ms[1], Some(now_ms)];
         }
     }
 }
@@ -674,5 +725,42 @@ mod tests {
         assert_eq!(next.keep_alive(0, 1), KeepAlive::ClearCheckpoint);
         assert!(next.checkpoint(1, 0).is_some());
         assert_eq!(next.keep_alive(0, 1), KeepAlive::Renewed { ttl_s: 1_000 });
+    }
+
+    /// Returns when a lease of 60 s without a holder ends, if a new leader is elected after each `term_ms`.
+    fn end_ms_of_dead_lease(term_ms: u64) -> Option<u64> {
+        let mut lessor = Lessor::new(2, true);
+        lessor.grant(0, 1, 7, 60);
+        (0..3_600_000).step_by(SCAN_INTERVAL_MS as usize).find(|&now_ms| {
+            if now_ms % term_ms == 0 {
+                lessor.demote();
+                ext::LessorExt::note_election(&mut lessor, now_ms);
+                lessor.promote(now_ms + 1, 1000);
+            }
+            for (id, remaining_s) in lessor.checkpoints_due(now_ms, 1) {
+                lessor.checkpoint(id, remaining_s);
+            }
+            !lessor.expired(now_ms, 1000).is_empty()
+        })
+    }
+
+    #[test]
+    fn the_lease_of_a_dead_holder_ends_although_every_term_is_shorter_than_its_ttl() {
+        for term_ms in (3_000..70_000).step_by(SCAN_INTERVAL_MS as usize) {
+            let end_ms = end_ms_of_dead_lease(term_ms).expect("it ends");
+            assert!((60_000..=7 * 60_000).contains(&end_ms), "{end_ms} ms with terms of {term_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_renewal_clears_a_checkpoint_that_is_proposed_and_not_yet_applied() {
+        let mut lessor = Lessor::new(2, true);
+        lessor.promote(0, 0);
+        lessor.grant(0, 1, 7, 1000);
+        assert_eq!(lessor.checkpoints_due(300_000, 1), [(7, 700)]);
+        assert_eq!(lessor.keep_alive(300_001, 7), KeepAlive::ClearCheckpoint);
+        lessor.checkpoint(7, 700);
+        lessor.checkpoint(7, 0);
+        assert_eq!(lessor.keep_alive(300_002, 7), KeepAlive::Renewed { ttl_s: 1000 });
     }
 }

@@ -24,8 +24,16 @@ struct Promised {
     granted_index: u64,
     ttl_s: i64,
     remaining_s: i64,
+    has_proposed_checkpoint: bool,
     /// The lease does not end before this time. Only a leader makes this promise.
     until_ms: Option<u64>,
+}
+
+impl Promised {
+    fn end_term(&mut self) {
+        self.until_ms = None;
+        self.has_proposed_checkpoint = false;
+    }
 }
 
 struct Run {
@@ -55,7 +63,13 @@ impl Run {
         assert_eq!(granted.is_none(), self.model.contains_key(&id), "an id is given once at a time");
         if granted.is_some() {
             let until_ms = self.primary.then(|| after(self.now_ms, ttl_s));
-            let promised = Promised { granted_index: self.index, ttl_s, remaining_s: 0, until_ms };
+            let promised = Promised {
+                granted_index: self.index,
+                ttl_s,
+                remaining_s: 0,
+                has_proposed_checkpoint: false,
+                until_ms,
+            };
             self.model.insert(id, promised);
         }
     }
@@ -70,10 +84,13 @@ impl Run {
                 let until_ms = known.and_then(|lease| lease.until_ms).expect("a lease with an end");
                 assert!(until_ms <= self.now_ms, "it is not over yet");
             }
-            KeepAlive::ClearCheckpoint => assert!(known.is_some_and(|lease| lease.remaining_s > 0)),
+            KeepAlive::ClearCheckpoint => {
+                assert!(known.is_some_and(|lease| lease.remaining_s > 0 || lease.has_proposed_checkpoint))
+            }
             KeepAlive::Renewed { ttl_s } => {
                 let lease = known.expect("only what was granted is renewed");
                 assert_eq!(ttl_s, lease.ttl_s);
+                assert!(!lease.has_proposed_checkpoint, "that checkpoint would take the renewal back");
                 lease.until_ms = Some(after(self.now_ms, ttl_s));
             }
         }
@@ -107,7 +124,7 @@ impl Run {
         for (id, lease) in &mut self.model {
             let Promised { granted_index, ttl_s, remaining_s, .. } = *lease;
             self.lessor.restore(StoredLease { id: *id, ttl_s, remaining_s, granted_index });
-            lease.until_ms = None;
+            lease.end_term();
         }
     }
 
@@ -135,18 +152,21 @@ impl Run {
                 assert_eq!(stored.is_some(), self.model.contains_key(&id));
                 if let Some(lease) = self.model.get_mut(&id) {
                     lease.remaining_s = remaining_s;
+                    lease.has_proposed_checkpoint &= remaining_s > 0;
                 }
             }
             6 => self.promote(),
             7 => {
                 self.lessor.demote();
                 self.primary = false;
-                self.model.values_mut().for_each(|lease| lease.until_ms = None);
+                self.model.values_mut().for_each(Promised::end_term);
             }
             8 => self.expire(),
             9 => {
                 for (id, remaining_s) in self.lessor.checkpoints_due(self.now_ms, 3) {
-                    assert!(remaining_s < self.model[&id].ttl_s);
+                    let lease = self.model.get_mut(&id).expect("it was granted");
+                    assert!(remaining_s < lease.ttl_s);
+                    lease.has_proposed_checkpoint = true;
                 }
             }
             10 => self.restart(),

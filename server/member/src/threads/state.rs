@@ -27,7 +27,7 @@ use cairn_core::{
     buffers::{append_moving, clear_for_reuse},
     compactor::Compactor,
     internal::{Input, LessorExt as _},
-    leaders::LeaderTracker,
+    leaders::{LeaderEvent, LeaderTracker},
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
     repair::is_of_store,
     replica::{CommittedEntry, Leadership, conf::ChangeKind},
@@ -547,6 +547,9 @@ impl StateStage {
 
     fn follow(&mut self, leadership: Leadership) {
         for event in self.leaders.follow(self.shared.now_ms(), leadership) {
+            if matches!(event, LeaderEvent::Elected { .. }) {
+                self.shared.leases.lessor().note_election(self.shared.now_ms());
+            }
             self.shared.log_leader_event(event);
         }
         if leadership.leads {
@@ -612,15 +615,11 @@ impl StateStage {
         }
         // While this alarm is on, entries that end leases are refused, and would only fill the log.
         let refused = self.state.cluster().alarms.has(pb::AlarmType::Corrupt);
-        let (expired, checkpoints) = {
-            let mut lessor = self.shared.leases.lessor();
-            let expired = if refused {
-                Vec::new()
-            } else {
-                lessor.expired(now_ms, self.shared.options.request_timeout_ms())
-            };
-            (expired, lessor.checkpoints_due(now_ms, CHECKPOINTS_PER_ENTRY))
-        };
+        // The lock is held until the checkpoints are proposed, so that a renewal's entry to clear one comes after them.
+        let mut lessor = self.shared.leases.lessor();
+        let retry_ms = self.shared.options.request_timeout_ms();
+        let expired = if refused { Vec::new() } else { lessor.expired(now_ms, retry_ms) };
+        let checkpoints = lessor.checkpoints_due(now_ms, CHECKPOINTS_PER_ENTRY);
         if !expired.is_empty() {
             let end = |(id, granted_index)| (Command::LeaseEnd { id, granted_index }, ReplyTo::Nobody);
             self.shared.proposer.propose_together(expired.into_iter().map(end));
