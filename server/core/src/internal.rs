@@ -11,6 +11,7 @@ pub use crate::replica::health::{HandoverReason, Health, HostStatus};
 pub use crate::replica::input::{Input, ReplicaExt};
 pub use crate::state::bounded::StateExt;
 pub use crate::watch::ext::HubExt;
+pub use crate::watch::moving::MovedStream;
 
 /// The key of the cluster's id in the tree of single values.
 pub const CLUSTER_ID: &[u8] = crate::state::CLUSTER_ID;

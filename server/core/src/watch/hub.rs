@@ -116,7 +116,7 @@ pub(super) struct Watcher {
     /// The watcher needs no event below this revision: it has them, or did not ask for them.
     pub next: i64,
     /// The client chose the start revision.
-    has_start_revision: bool,
+    pub has_start_revision: bool,
     pub no_put: bool,
     pub no_delete: bool,
     pub prev_kv: bool,
@@ -130,6 +130,32 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
+    /// Makes a watcher that is in no list yet, with the id and the start revision of the request.
+    pub fn new(
+        stream: StreamId,
+        owner: Option<Arc<str>>,
+        interest: Interest,
+        request: &pb::WatchCreateRequest,
+    ) -> Watcher {
+        let filtered = |kind: pb::watch_create_request::FilterType| request.filters.contains(&(kind as i32));
+        Watcher {
+            stream,
+            watch_id: request.watch_id,
+            owner,
+            interest,
+            next: request.start_revision,
+            has_start_revision: request.start_revision != 0,
+            no_put: filtered(pb::watch_create_request::FilterType::Noput),
+            no_delete: filtered(pb::watch_create_request::FilterType::Nodelete),
+            prev_kv: request.prev_kv,
+            fragment: request.fragment,
+            progress_notify: request.progress_notify,
+            had_events: AtomicBool::new(false),
+            postponed: false,
+            state: WatcherState::Ended,
+        }
+    }
+
     /// Returns whether the watcher wants this event of revision `main`. The caller has checked the key.
     pub fn wants(&self, main: i64, event: &Event) -> bool {
         let has_started = main >= self.next || planted("watch-future-start-ignored");
@@ -150,7 +176,7 @@ impl Watcher {
 pub(super) struct HubStream {
     pub outbox: Arc<Outbox>,
     pub watchers: BTreeMap<i64, WatcherKey>,
-    next_id: i64,
+    pub next_id: i64,
     /// The lagging watchers, ordered by the first revision that each needs.
     pub lagging: BTreeSet<(i64, WatcherKey)>,
     /// The outbox is full. Its watchers wait until the outbox reports room.
@@ -333,34 +359,24 @@ impl Hub {
             Err(reason) => return self.refuse(id, reason, now),
         };
         let watch_id = stream.pick_id(request.watch_id);
-        let has_start_revision = request.start_revision != 0;
-        let next = if has_start_revision { request.start_revision } else { now + 1 };
-        if has_start_revision && next > self.revision {
+        let next = if request.start_revision != 0 { request.start_revision } else { now + 1 };
+        self.insert(Watcher { watch_id, next, ..Watcher::new(id, owner, interest, request) });
+        self.push(id, OutboxItem::Created { watch_id, revision: now });
+    }
+
+    /// Adds a new watcher to its stream, which must be open.
+    pub(super) fn insert(&mut self, watcher: Watcher) -> WatcherKey {
+        let Watcher { watch_id, next, .. } = watcher;
+        let stream = self.streams.get_mut(watcher.stream.0).expect("the caller checked that it is open");
+        if watcher.has_start_revision && next > self.revision {
             stream.future.insert((next, watch_id));
         }
-        let filtered = |kind: pb::watch_create_request::FilterType| request.filters.contains(&(kind as i32));
-        // The watcher is in no list yet. `set_state` below puts it into one.
-        let key = self.watchers.insert(Watcher {
-            stream: id,
-            watch_id,
-            owner,
-            interest,
-            next,
-            has_start_revision,
-            no_put: filtered(pb::watch_create_request::FilterType::Noput),
-            no_delete: filtered(pb::watch_create_request::FilterType::Nodelete),
-            prev_kv: request.prev_kv,
-            fragment: request.fragment,
-            progress_notify: request.progress_notify,
-            had_events: AtomicBool::new(false),
-            postponed: false,
-            state: WatcherState::Ended,
-        });
+        let key = self.watchers.insert(watcher);
         stream.watchers.insert(watch_id, key);
         stream.unsynced += 1;
         let state = if next > self.revision { WatcherState::Synced } else { WatcherState::Lagging };
         self.set_state(key, state, next);
-        self.push(id, OutboxItem::Created { watch_id, revision: now });
+        key
     }
 
     /// Answers a create request that failed a check of the hub or of the user's permissions (WATCH-8).
@@ -537,7 +553,7 @@ impl HubStream {
 }
 
 /// Returns the watched keys of a create request, or why the request is refused (WATCH-3, WATCH-4, WATCH-9, WATCH-12).
-fn admit(request: &pb::WatchCreateRequest) -> Result<Interest, &'static str> {
+pub(super) fn admit(request: &pb::WatchCreateRequest) -> Result<Interest, &'static str> {
     const ZERO: &[u8] = b"\0";
     if request.start_revision < 0 {
         return Err(errors::CANCEL_COMPACTED.text);

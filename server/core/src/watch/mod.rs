@@ -14,6 +14,7 @@
 //! | [`publish`] | new revisions on their way to the synced watchers |
 //! | [`catchup`] | events for lagging watchers |
 //! | `progress` | progress answers and notifications |
+//! | `moving` | the watchers of a stream on their way to another member |
 //! | `ring` | the newest revisions, with their events encoded |
 //! | [`history`] | the past, as the store's reader gives it |
 //! | [`outbox`] | the queue of one stream, and the bounds of all |
@@ -34,6 +35,7 @@ pub mod hub;
 pub mod interest;
 mod lag;
 mod load;
+pub(crate) mod moving;
 mod out;
 pub mod outbox;
 mod pace;

@@ -3,6 +3,7 @@
 
 mod cost;
 mod gathering;
+mod moving;
 mod past;
 mod script;
 mod watchers;

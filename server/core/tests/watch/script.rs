@@ -6,6 +6,7 @@
 //! Never     looks inside the hub.
 
 use bytes::Bytes;
+use cairn_core::internal::MovedStream;
 use cairn_core::watch::{
     CatchUpStep, History, HistoryChunk, HistoryError, Hub, HubOptions, Outbox, OutboxItem, StreamId,
 };
@@ -121,6 +122,8 @@ pub struct World {
     pub store: Store,
     pub hub: Hub,
     streams: BTreeMap<String, (StreamId, Arc<Outbox>)>,
+    /// The encoded watchers of the stream that was last detached.
+    detached: Vec<u8>,
     now_ms: u64,
     /// A small ring makes lagging watchers read the history.
     options: HubOptions,
@@ -131,7 +134,7 @@ impl World {
         let store =
             Store { revisions: Vec::new(), compacted: -1, live: BTreeMap::new(), places: BTreeMap::new() };
         let hub = Hub::new(store.now(), options.clone());
-        World { store, hub, streams: BTreeMap::new(), now_ms: 0, options }
+        World { store, hub, streams: BTreeMap::new(), detached: Vec::new(), now_ms: 0, options }
     }
 
     /// Returns the outboxes of all streams, sorted by their names.
@@ -189,6 +192,22 @@ impl World {
                 while let Some(place) = from {
                     from = self.hub.recheck(place, 2, &may);
                 }
+            }
+            ["detach", stream] => {
+                let (stream, _) = self.stream(stream);
+                self.detached = MovedStream::detach(&mut self.hub, stream).expect("it moves").encode_to_vec();
+            }
+            ["attach", stream, ref denied_users @ ..] => {
+                let may = |owner: Option<&str>, _: &[u8], _: &[u8]| match owner {
+                    Some(user) if denied_users.contains(&user) => Err("no right"),
+                    _ => Ok(()),
+                };
+                let (stream, _) = self.stream(stream);
+                MovedStream::decode(&self.detached[..]).expect("it decodes").attach(
+                    &mut self.hub,
+                    stream,
+                    &may,
+                );
             }
             ["cancel", stream, id] => {
                 let (stream, _) = self.stream(stream);
