@@ -14,10 +14,15 @@ pub use crate::flags::{
     DEFAULT_CLIENT_URL, DEFAULT_LEASE_CHECKPOINTS, DEFAULT_NAME, DEFAULT_PEER_URL, FILE_ONLY, FLAGS,
     FeatureGate, Flag, FlagGroup, FlagKind, FlagSupport, FlagValues, GATES, find, variable_of,
 };
+pub use crate::forwarding::watch::{MovableWatch, WatchEvent};
 pub use crate::handle::{
-    current_settings, erase_member, member_health, offline, open_member, publish_member,
+    Forwarder, current_settings, erase_member, member_health, offline, open_member, publish_member,
     redirect_if_unhealthy,
 };
 pub use crate::options::MemberOptions;
+pub use crate::peers::forwarded::accept_forwarded_call;
 pub use crate::start_error::StartError;
+pub use crate::transport::forwarding::{
+    FORWARD_CALL, FORWARD_WINDOW_BYTES, ForwardError, ForwardedCall, ForwardedCaller, WatchInput,
+};
 pub use crate::types::ErasureError;

@@ -31,6 +31,7 @@ mod compat;
 pub mod config;
 mod disk;
 mod flags;
+mod forwarding;
 mod handle;
 #[doc(hidden)]
 pub mod internal;

@@ -17,6 +17,7 @@ use crate::{
     takeover,
 };
 use cairn_http2::RequestHead;
+use cairn_member::internal::FORWARD_CALL;
 use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Either},
@@ -93,6 +94,8 @@ impl Router {
                 let file = api.members_file.as_ref().expect("it was just checked");
                 file.serve(api.member(), request).await
             })
+        } else if role == ListenerRole::Peer && path == FORWARD_CALL {
+            Box::pin(grpc::serve_for_peer(api, connection.is_certified(), request))
         } else if role == ListenerRole::Peer && (peers::is_ours(path) || insight::is_peer_path(path)) {
             Box::pin(
                 async move { route_peer(&api, &remote.address, connection.is_certified(), request).await },

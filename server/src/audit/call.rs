@@ -30,7 +30,7 @@ use cairn_proto::{
 use operations::{KeyOperation, KeyOperations};
 use parking_lot::Mutex;
 use prost::Message;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// A line has this many characters of a name.
 const TARGET_CHARS_MAX: usize = 200;
@@ -43,14 +43,14 @@ static ALL_KEYS: Bytes = Bytes::from_static(&[0]);
 pub(crate) struct CallAudit {
     log: Arc<AuditLog>,
     origin: CallOrigin,
+    /// Takes the place of the origin's user, whose login this member had not applied.
+    late_user: OnceLock<Arc<str>>,
     /// `None` once the lines are written.
     notes: Mutex<Option<CallNotes>>,
 }
 
 #[derive(Default)]
 struct CallNotes {
-    /// Takes the place of the origin's user.
-    user: Option<Arc<str>>,
     operations: KeyOperations,
     target: Option<String>,
     revision: Option<i64>,
@@ -68,7 +68,7 @@ impl CallAudit {
         if matches!(origin.rpc.policy().audit, Audit::Dump | Audit::Digest) {
             notes.operations.add(AuditOperation::Get, &ALL_KEYS, &ALL_KEYS, &[]);
         }
-        CallAudit { log, origin, notes: Mutex::new(Some(notes)) }
+        CallAudit { log, origin, late_user: OnceLock::new(), notes: Mutex::new(Some(notes)) }
     }
 
     /// Notes that the request has arrived. Waits until the log can take its lines, unless the policy exempts the call.
@@ -118,7 +118,9 @@ impl CallAudit {
     }
 
     pub fn note_user(&self, user: Option<Arc<str>>) {
-        self.note(|notes| notes.user = user);
+        if let Some(user) = user.filter(|user| !user.is_empty()) {
+            self.late_user.get_or_init(|| user);
+        }
     }
 
     pub fn note_target(&self, target: impl ToString) {
@@ -174,6 +176,11 @@ impl CallAudit {
         self.write(&notes, code, 0, false);
     }
 
+    /// Writes no line for the call, because a peer has executed it.
+    pub fn discard(&self) {
+        self.notes.lock().take();
+    }
+
     /// Writes the lines of the call, unless that was done.
     pub fn finish(&self, code: u32, response_bytes: usize) {
         let Some(notes) = self.notes.lock().take() else { return };
@@ -186,7 +193,7 @@ impl CallAudit {
     /// Writes the lines of the operations that their levels ask for, after one for the call itself if `logs_call`.
     fn write(&self, notes: &CallNotes, code: u32, response_bytes: u64, logs_call: bool) {
         let levels = self.log.levels();
-        let is_unauthenticated_failure = self.is_unauthenticated_failure(notes, code);
+        let is_unauthenticated_failure = self.is_unauthenticated_failure(code);
         let is_denied = code == errors::PERMISSION_DENIED.code;
         let is_wanted = |operation: &&KeyOperation| {
             let needed = match operation.op {
@@ -204,7 +211,7 @@ impl CallAudit {
         }
         let line = message!(AuditLine<'_> {
             time: timestamp().into(),
-            user: notes.user.as_deref().unwrap_or(self.origin.user_name()).into(),
+            user: self.late_user.get().map_or(self.origin.user_name(), |user| user).into(),
             address: (&*self.origin.address).into(),
             method: self.origin.method_name().into(),
             target: notes.target.as_deref().map(Into::into),
@@ -222,8 +229,8 @@ impl CallAudit {
         self.log.push_keys(&line, keys);
     }
 
-    fn is_unauthenticated_failure(&self, notes: &CallNotes, code: u32) -> bool {
-        code != 0 && self.origin.is_unauthenticated() && notes.user.as_deref().is_none_or(str::is_empty)
+    fn is_unauthenticated_failure(&self, code: u32) -> bool {
+        code != 0 && self.origin.is_unauthenticated() && self.late_user.get().is_none()
     }
 
     /// Returns the lowest level at which the call itself gets a line.
@@ -231,7 +238,7 @@ impl CallAudit {
         match self.rule() {
             Audit::Login if notes.is_failed_login => AuditLevel::None,
             Audit::Login if code == 0 => AuditLevel::Writes,
-            _ if self.is_unauthenticated_failure(notes, code) => AuditLevel::All,
+            _ if self.is_unauthenticated_failure(code) => AuditLevel::All,
             _ if code == errors::PERMISSION_DENIED.code => AuditLevel::None,
             Audit::Changes if !notes.is_change => AuditLevel::All,
             Audit::Deletes => AuditLevel::Deletes,

@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest, WatchRequest,
+    AlarmRequest, AlarmType, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest,
+    StatusRequest, WatchRequest, alarm_request::AlarmAction,
 };
 use cairn_tests::cluster::{HUNG, RETRY, accepted, leader, status};
 use cairn_tests::failpoints::Failpoints;
@@ -15,10 +16,14 @@ use tonic::Request;
 
 use crate::compression::wait_until;
 
-const MEMBERS: usize = 3;
+pub const MEMBERS: usize = 3;
 
 async fn cluster() -> (Vec<Server>, Vec<Failpoints>) {
-    let mut servers: Vec<Server> = (0..MEMBERS).map(|_| Server::idle(Program::cairn_next())).collect();
+    cluster_of(Program::cairn_next()).await
+}
+
+pub async fn cluster_of(program: Program) -> (Vec<Server>, Vec<Failpoints>) {
+    let mut servers: Vec<Server> = (0..MEMBERS).map(|_| Server::idle(program.clone())).collect();
     let points = servers.iter_mut().map(Server::serve_failpoints).collect();
     Server::found_cluster(&mut servers).await;
     (servers, points)
@@ -71,10 +76,12 @@ async fn a_leader_whose_disk_hangs_gives_up_and_follows_again_once_it_answers() 
     assert_eq!(readyz.status, 503, "{readyz:?}");
     assert!(readyz.body.contains("member/wal/") && readyz.body.contains("check the disk"), "{readyz:?}");
     late.abort();
+    for line in ["a write of the log ended late", "no longer forwards"] {
+        wait_until(line, || servers[hung].log().contains(line)).await;
+    }
     while !takes_a_write(&servers[hung]).await {
         assert!(begin.elapsed() < HUNG, "it does not follow\n{}", servers[hung].log());
     }
-    assert!(servers[hung].log().contains("a write of the log ended late"), "{}", servers[hung].log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,21 +103,33 @@ async fn followers_that_lose_all_heartbeats_elect_another_leader() {
     }
 }
 
-fn requiring_leader<T>(messages: T) -> Request<T> {
+pub fn requiring_leader<T>(messages: T) -> Request<T> {
     let mut request = Request::new(messages);
     request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
     request
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_disk_hangs_ends_its_watches_and_keeps_renewing_leases() {
+async fn a_follower_whose_disk_hangs_and_that_has_no_healthy_peer_ends_its_watches_and_keeps_renewing_leases()
+{
     let (servers, points) = cluster().await;
     let leads = leader(&servers).await;
     let hung = (leads + 1) % MEMBERS;
     let mut client = servers[hung].client().await;
     client.lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 60 }).await.expect("granted");
     points[hung].set("walBeforeSync", "1*sleep(\"60s\")").await;
-    accepted(async || servers[leads].client().await.kv.put(put("k", "v")).await).await;
+    // A member with this alarm serves no other member's clients.
+    for peer in [leads, (leads + 2) % MEMBERS] {
+        let maintenance = servers[peer].client().await.maintenance;
+        let status = accepted(async || maintenance.clone().status(StatusRequest {}).await).await;
+        let member_id = status.into_inner().header.expect("a header").member_id;
+        let alarm = AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id,
+            alarm: AlarmType::Corrupt.into(),
+        };
+        accepted(async || maintenance.clone().alarm(alarm).await).await;
+    }
 
     let watching = async {
         client

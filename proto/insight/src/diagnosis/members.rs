@@ -119,6 +119,24 @@ pub(super) fn no_leader(facts: &ClusterFacts) -> Option<Finding> {
     })
 }
 
+/// This is only a notice: clients are served, and a lasting cause has a finding of its own.
+pub(super) fn forwarding(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
+    facts.members.iter().filter(|member| !member.forwards_to_id.is_empty()).map(|member| {
+        let name = &member.name;
+        let peer = facts.members.iter().find(|peer| peer.id == member.forwards_to_id);
+        let peer = peer.map_or(&member.forwards_to_id, |peer| &peer.name);
+        Finding::new(
+            "member-forwards",
+            Severity::Healthy,
+            format!("{name} forwards its clients' requests to {peer}."),
+        )
+        .measured(format!("its state of health is {}", member.health))
+        .then(format!(
+            "If that lasts, check the disk of {name} and its link to the leader. Keep {peer} running."
+        ))
+    })
+}
+
 pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let members =
         facts.members.iter().filter(|member| member.presence() == Presence::Up && facts.leader().is_some());
@@ -128,6 +146,10 @@ pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
         let cause = match member.leader_id.is_empty() {
             true => format!("{name} does not hear the leader."),
             false if member.lag_entries > LAG_ENTRIES_MAX => format!("{name} is {lag} entries behind."),
+            false if member.health == "entries-missing" => {
+                format!("{name} gets heartbeats but no entries, as with a wrong MTU.")
+            }
+            false if member.health == "apply-stalled" => format!("{name} has stopped applying entries."),
             false => return None,
         };
         let finding = Finding::new("member-lags", Severity::Warning, cause)

@@ -108,6 +108,7 @@ impl Diagnosis {
         // A slow disk or a missing leader makes every client's requests wait. That is no flood.
         let is_held_up = !slow_disks.is_empty() || facts.leader().is_none();
         findings.extend(slow_disks);
+        findings.extend(storage::damaged_stores(facts));
         findings.extend(storage::closed(facts));
         findings.extend(storage::quota(facts));
         findings.extend(members::absent(facts));
@@ -125,6 +126,7 @@ impl Diagnosis {
         findings.extend(storage::no_backup(facts));
         findings.extend(clients::flood(facts, is_held_up));
         findings.extend(members::lagging(facts));
+        findings.extend(members::forwarding(facts));
         findings.extend(members::starting(facts));
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));

@@ -107,6 +107,27 @@ pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
     Some(finding.then(format!("Free space in {} on {name}, or enlarge that disk.", disk.path)))
 }
 
+/// With the alarm CORRUPT, [`corruption`] has the advice.
+pub(super) fn damaged_stores(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
+    let has_alarm = corruption(facts).next().is_some();
+    let step = if facts.members.len() > 1 {
+        "Check its disk, and keep the other members up: it repairs itself with the store of one of them."
+    } else {
+        "Restore a backup, or stop it and run `engine surgery salvage`: see docs/recovery.md."
+    };
+    facts.members.iter().filter(move |member| !member.store_damage.is_empty() && !has_alarm).map(
+        move |member| {
+            Finding::new(
+                "store-damaged",
+                Severity::Warning,
+                format!("the store of {} is damaged.", member.name),
+            )
+            .measured(member.store_damage.clone())
+            .then(step)
+        },
+    )
+}
+
 pub(super) fn slow_disk(member: &MemberFacts) -> Option<Finding> {
     let name = &member.name;
     let recent = member.recent();

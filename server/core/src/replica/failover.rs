@@ -10,7 +10,7 @@ use super::{
     Effects, Replica,
     health::{Handover, HandoverReason, LogPosition},
 };
-use raft::eraftpb::MessageType;
+use raft::{ProgressState, eraftpb::MessageType};
 use std::cmp::Reverse;
 
 /// The time for the other voters to see the same evidence.
@@ -66,6 +66,7 @@ impl<W, R> Replica<W, R> {
         if !self.leads() {
             return;
         }
+        self.add_expected_index();
         let raft = &self.node.raft;
         let mut others = Vec::from_iter(raft.prs().conf().voters().ids().iter().filter(|id| *id != raft.id));
         others
@@ -84,8 +85,25 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// Adds this member's health to the response that Raft has just made to a heartbeat.
-    pub(super) fn report_health(&mut self) {
+    /// Tells each follower which entry it should have. Raft's own field stops at what the follower has acknowledged.
+    /// The field `index` of a heartbeat is free, and 0.3.0 ignores it.
+    fn add_expected_index(&mut self) {
+        let raft = &mut self.node.raft;
+        let mut messages = std::mem::take(&mut raft.msgs);
+        for heartbeat in messages.iter_mut().filter(|message| message.msg_type == MessageType::MsgHeartbeat) {
+            let gets_snapshot =
+                raft.prs().get(heartbeat.to).is_some_and(|peer| peer.state == ProgressState::Snapshot);
+            heartbeat.index = if gets_snapshot { 1 } else { raft.raft_log.committed };
+        }
+        raft.msgs = messages;
+    }
+
+    /// Follows a heartbeat, and adds this member's health to the response that Raft has just made.
+    pub(super) fn exchange_health(&mut self, expected_index: u64) {
+        // The heartbeats for reads name none.
+        if expected_index > 0 {
+            self.health.on_expected_index(expected_index);
+        }
         let raft = &mut self.node.raft;
         let report = self.health.report(raft.raft_log.persisted);
         if let Some(response) = raft.msgs.last_mut()

@@ -81,7 +81,7 @@ impl<W, R> Replica<W, R> {
         self.node.step(message.into_raft(kind)).ok();
         match kind {
             MessageKind::Append => self.drop_repeated_acknowledgement(committed),
-            MessageKind::Heartbeat => self.report_health(),
+            MessageKind::Heartbeat => self.exchange_health(index),
             MessageKind::PreVote => self.health.on_pre_vote(),
             _ => {}
         }

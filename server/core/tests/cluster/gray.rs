@@ -129,7 +129,8 @@ impl TimedCluster {
             self.cluster.work(id);
         }
         for message in std::mem::take(&mut self.cluster.member(id).effects.messages) {
-            let is_too_large = self.loses_entries == Some(id) && !message.entries.is_empty();
+            let is_too_large =
+                [Some(id), Some(message.to)].contains(&self.loses_entries) && !message.entries.is_empty();
             let is_cut = self.cluster.cut.contains(&(id, message.to));
             if !is_too_large && !is_cut && self.cluster.members.contains_key(&message.to) {
                 self.cluster.step(message.to, Input::Received(Box::new(message)));
@@ -212,7 +213,7 @@ fn a_slow_leader_that_the_quorum_needs_keeps_the_lead() {
 }
 
 #[test]
-fn a_follower_is_unhealthy_for_as_long_as_its_disk_hangs() {
+fn a_follower_is_unhealthy_until_its_disk_has_kept_up_for_five_seconds() {
     let mut timed = TimedCluster::new(&[0, HANGS, 0]);
     timed.run(300);
     assert_eq!(timed.health(2), Health::DiskBehind);
@@ -220,7 +221,21 @@ fn a_follower_is_unhealthy_for_as_long_as_its_disk_hangs() {
     assert_eq!(timed.health(2), Health::DiskHung);
     timed.disks.insert(2, Disk::default());
     timed.run(STEP_MS);
+    assert_eq!(timed.health(2), Health::Recovering);
+    timed.run(4_800);
+    assert_eq!(timed.health(2), Health::Recovering);
+    timed.run(200);
     assert_eq!(timed.health(2), Health::Healthy);
+}
+
+#[test]
+fn a_follower_that_applies_nothing_knows_it_after_an_election_timeout() {
+    let mut timed = TimedCluster::new(&[0, 0, 0]);
+    timed.stuck.push(2);
+    timed.run(800);
+    assert_eq!(timed.health(2), Health::Healthy);
+    timed.run(400);
+    assert_eq!(timed.health(2), Health::ApplyStalled);
 }
 
 #[test]
@@ -250,6 +265,19 @@ fn a_leader_whose_entries_do_not_arrive_hands_over_once_its_connections_break() 
         timed.cluster.step(1, Input::Unreachable { peer });
     }
     assert!(timed.run(500) > 0);
+}
+
+#[test]
+fn a_follower_that_gets_only_heartbeats_knows_it_after_two_election_timeouts() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.loses_entries = Some(2);
+    timed.run(1_800);
+    assert_eq!(timed.health(2), Health::Healthy);
+    timed.run(600);
+    assert_eq!(timed.health(2), Health::EntriesMissing);
+    timed.loses_entries = None;
+    timed.run(300);
+    assert_eq!(timed.health(2), Health::Healthy);
 }
 
 #[test]

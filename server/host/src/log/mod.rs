@@ -14,7 +14,7 @@ mod file;
 mod line;
 mod queue;
 mod sampler;
-mod sink;
+pub(crate) mod sink;
 mod subscriber;
 mod text;
 mod throttle;

@@ -9,12 +9,21 @@ use super::{LogLevel, LogOutput, file::LogFile};
 use std::{
     io::{self, Write as _},
     os::unix::net::UnixDatagram,
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 static FIRST_WRITE_ERROR: OnceLock<String> = OnceLock::new();
+static LOST_LINES: AtomicU64 = AtomicU64::new(0);
+
+/// Returns how many lines an output of this process has not taken.
+pub fn lost_log_lines() -> u64 {
+    LOST_LINES.load(Relaxed)
+}
 
 /// Returns why this process first lost a line of its log.
 pub fn first_write_error() -> Option<&'static str> {
@@ -22,6 +31,7 @@ pub fn first_write_error() -> Option<&'static str> {
 }
 
 pub(super) fn note_lost_line(cause: impl FnOnce() -> String) {
+    LOST_LINES.fetch_add(1, Relaxed);
     FIRST_WRITE_ERROR.get_or_init(cause);
 }
 

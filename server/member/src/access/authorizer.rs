@@ -119,9 +119,21 @@ impl Authorizer {
         }
     }
 
-    /// Returns the user of a token that this member does not know. Other members may have applied the login already,
-    /// so this member catches up first (AU-25).
+    /// Returns the user of a token that this member does not know. A member that forwards may be unable to catch up.
     async fn late_user_of(&self, token: &str) -> Result<Arc<str>, RpcError> {
+        let at_peer = async {
+            self.cluster.routing.wait_for_upstream().await;
+            self.cluster.routing.upstream()?.user_of(token).await
+        };
+        tokio::select! {
+            biased;
+            user = self.user_after_catching_up(token) => user,
+            Some(user) = at_peer => if user.is_empty() { Err(errors::INVALID_AUTH_TOKEN) } else { Ok(user.into()) },
+        }
+    }
+
+    /// Other members may have applied the login already, so this member catches up first (AU-25).
+    pub async fn user_after_catching_up(&self, token: &str) -> Result<Arc<str>, RpcError> {
         let index = tokens::index_of(token).ok_or(errors::INVALID_AUTH_TOKEN)?;
         if index > self.cluster.raft.applied_index.load(Ordering::Acquire) {
             self.linearizer.catch_up().await?;
@@ -129,7 +141,8 @@ impl Authorizer {
         self.user_of(token).ok_or(errors::INVALID_AUTH_TOKEN)
     }
 
-    fn user_of(&self, token: &str) -> Option<Arc<str>> {
+    /// Returns the user of a simple token, which counts as a use of it.
+    pub fn user_of(&self, token: &str) -> Option<Arc<str>> {
         let (letters, _) = token.split_once('.')?;
         let known = tokens::name(&fingerprint(letters), tokens::index_of(token)?);
         let ttl_ms = self.options.auth.token_ttl_ms;

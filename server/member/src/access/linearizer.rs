@@ -12,10 +12,7 @@ use crate::{
     stages::{self, RequestStage},
     state::{ClusterState, Lifecycle, ThreadQueues},
 };
-use cairn_core::{
-    RETRY_ELSEWHERE, RpcError,
-    internal::{Health, Input},
-};
+use cairn_core::{RETRY_ELSEWHERE, RpcError, internal::Input};
 use cairn_proto::errors;
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -90,7 +87,7 @@ impl Linearizer {
     pub async fn wait_until_healthy(&self) -> Result<(), RpcError> {
         let mut health = self.cluster.raft.health.subscribe();
         let hold = self.options.request_timeout() / UNHEALTHY_HOLD_PART;
-        let recovery = health.wait_for(|health| *health == Health::Healthy);
+        let recovery = health.wait_for(|health| !health.redirects_clients());
         tokio::time::timeout(hold, recovery).await.map(drop).map_err(|_| RETRY_ELSEWHERE)
     }
 

@@ -8,7 +8,7 @@ use super::Member;
 use cairn_core::{RpcError, internal::Health};
 
 pub fn member_health(member: &Member) -> Health {
-    *member.shared().raft.health.borrow()
+    member.shared().raft.health()
 }
 
 /// Comes before a request that needs consensus, if its client retries at other members.

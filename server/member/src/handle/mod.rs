@@ -6,12 +6,14 @@
 //! Never     serves a request itself: its parts do.
 
 mod calls;
+mod forwarding;
 mod health;
 mod insight;
 pub mod offline;
 mod parts;
 mod registry;
 
+pub use forwarding::Forwarder;
 pub use health::{member_health, redirect_if_unhealthy};
 pub use registry::current_settings;
 
@@ -25,6 +27,7 @@ use crate::{
     replication::repair::replace_damaged_store,
     shared::SharedState,
     start_error::StartError,
+    state::CheckpointMessage,
     transport::snapshot::intake::ReceivedStore,
     types::ClientContext,
 };
@@ -38,6 +41,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
+use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 /// How long a stop waits for requests under way. The SD rules bound the whole stop.
@@ -116,6 +120,16 @@ pub async fn publish_member(member: &Member) -> Result<(), StartError> {
         }
     }
     member.shared().journal.catch_up();
+    if member.shared().options.boot.force_new_cluster {
+        // Otherwise the next start would talk to the old members until it has replayed their removal.
+        let (sender, durable) = oneshot::channel();
+        member.shared().queues.checkpointer.extend([CheckpointMessage::DurableCheckpoint(sender)]);
+        if durable.await.is_err() {
+            warn!("failed to make a checkpoint of the new cluster; keep the old members stopped");
+        }
+    }
+    member.shared().life.is_published.store(true, Ordering::Release);
+    tokio::spawn(crate::forwarding::monitor::run(member.shared()));
     info!(
         "local-member-id" = %member.shared().member_id,
         name = member.shared().options.name,

@@ -8,6 +8,7 @@
 mod accept;
 pub(crate) mod callers;
 pub mod disk_space;
+pub(crate) mod forwarded;
 pub mod leases;
 pub mod members;
 mod slices;
@@ -76,7 +77,11 @@ pub mod wire {
 
 /// Returns whether this module serves `path` of the peer port.
 pub fn is_ours(path: &str) -> bool {
-    accept::is_ours(path) || leases::is_ours(path) || members::is_ours(path) || path == DISK_SPACE
+    accept::is_ours(path)
+        || forwarded::is_ours(path)
+        || leases::is_ours(path)
+        || members::is_ours(path)
+        || path == DISK_SPACE
 }
 
 /// Serves a request from `address`. `is_certified` says that the caller has shown a member's certificate.
@@ -90,6 +95,9 @@ pub async fn serve_from(
     let path = request.uri().path();
     if accept::is_ours(path) {
         return accept::serve(member, address, request).await;
+    }
+    if forwarded::is_ours(path) {
+        return forwarded::serve(shared, is_certified, request).await.unwrap_or_else(Into::into);
     }
     match callers::admit(shared, is_certified, request.headers()) {
         Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,

@@ -8,6 +8,7 @@
 use super::registry_facts;
 use crate::{shared::SharedState, types::printable};
 use cairn_core::{MemberId, state::members::is_learner};
+use cairn_engine::internal::without_advice;
 use cairn_insight::{Alarm, ClusterFacts, DiskFacts, LaggingWatcher, MemberFacts, Role, StoreFacts, message};
 use cairn_proto::etcdserverpb as pb;
 use std::{path::Path, sync::atomic::Ordering};
@@ -57,6 +58,8 @@ pub(crate) fn own_facts(shared: &SharedState) -> MemberFacts {
     });
     let leader = raft.leader.load(Ordering::Relaxed);
     let leases = shared.leases.lessor().len() as u64;
+    let upstream = shared.cluster.routing.upstream();
+    let damage = shared.life.damage.reports().borrow().as_ref().map(|damage| without_advice(damage));
     let mut facts = message!(MemberFacts {
         id: shared.member_id.to_string(),
         version: env!("CARGO_PKG_VERSION").into(),
@@ -71,6 +74,9 @@ pub(crate) fn own_facts(shared: &SharedState) -> MemberFacts {
         watchers: hub.watchers as u64,
         lagging_watchers: lagging.collect(),
         events: shared.journal.events(),
+        health: raft.health().name().into(),
+        forwards_to_id: upstream.map(|upstream| upstream.peer.to_string()).unwrap_or_default(),
+        store_damage: printable(damage.unwrap_or_default()),
         uptime_s: shared.now_ms() / 1000,
         has_served_snapshot: shared.journal.has_served_snapshot.load(Ordering::Relaxed),
     });

@@ -11,11 +11,13 @@ use crate::{
     access::cancel_reason,
     shared::SharedState,
     state::{StateMessage, wake_all},
+    transport::forwarding::{DetachedWatchers, WatchInput},
     types::ClientContext,
 };
 use cairn_core::{
     RpcError,
     auth::needs,
+    internal::MovedStream,
     watch::{Hub, Outbox, OutboxItem, StreamId},
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
@@ -24,9 +26,14 @@ use pb::watch_request::RequestUnion;
 use std::{
     collections::VecDeque,
     future::poll_fn,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering},
+    time::Duration,
 };
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout_at};
+
+/// Watchers from another member wait this often, and this long each time, for this one to catch up.
+const ATTACH_ATTEMPTS: u32 = 25;
+const ATTACH_PAUSE: Duration = Duration::from_millis(10);
 
 /// The server's half of one Watch stream. One task may send requests while another takes the responses.
 pub struct WatchStream {
@@ -56,10 +63,22 @@ impl WatchStream {
 
     /// Handles one request of the client. The answer comes out of [`WatchStream::next`].
     pub async fn request(&self, request: pb::WatchRequest) {
+        self.request_as(&self.client, &request).await;
+    }
+
+    /// Handles a request of `client`, or refuses it.
+    pub(crate) async fn take(&self, client: &ClientContext, input: &WatchInput) {
+        match &input.refusal {
+            Some(reason) => self.refuse(reason).await,
+            None => self.request_as(client, &input.request).await,
+        }
+    }
+
+    async fn request_as(&self, client: &ClientContext, request: &pb::WatchRequest) {
         poll_fn(|cx| self.outbox.poll_answerable(cx)).await;
         // A request without a kind, or of an unknown kind, is ignored (WATCH-1).
-        match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(&create).await,
+        match &request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create(client, create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
                 self.with_hub(|hub, now| hub.cancel(self.id, cancel.watch_id, now));
             }
@@ -76,10 +95,9 @@ impl WatchStream {
 
     /// Creates a watcher, if the caller may read its keys (WATCH-11, WATCH-12). The check runs under the hub's lock,
     /// so if the right ends later, the watcher is already there to be ended.
-    async fn create(&self, create: &pb::WatchCreateRequest) {
+    async fn create(&self, client: &ClientContext, create: &pb::WatchCreateRequest) {
         let auth = &self.shared.auth.users;
-        let by =
-            if create.start_revision < 0 { Ok(None) } else { self.shared.auth.identity(&self.client).await };
+        let by = if create.start_revision < 0 { Ok(None) } else { self.shared.auth.identity(client).await };
         // The token may be good, but the member could not catch up to find it. Clients give up a watcher that is
         // refused, and resume those of a stream that ends as unavailable.
         if let Err(error) = by
@@ -114,6 +132,35 @@ impl WatchStream {
             self.outbox.join();
         }
         poll_fn(|cx| self.outbox.poll_pop(cx)).await.and_then(|out| self.respond(out))
+    }
+
+    /// Takes the watchers out of the hub, unless they cannot move. The responses that they have got remain.
+    pub(crate) fn detach(&self) -> Option<DetachedWatchers> {
+        if self.failure.get().is_some() {
+            return None;
+        }
+        let mut stream = None;
+        self.with_hub(|hub, _| stream = MovedStream::detach(hub, self.id));
+        let applied_index = self.shared.raft.applied_index.load(Ordering::Acquire);
+        Some(DetachedWatchers { stream: stream?, applied_index })
+    }
+
+    /// Continues watchers in this new stream. Returns false if this member does not catch up with them in a moment.
+    pub(crate) async fn attach(&self, watchers: &DetachedWatchers) -> bool {
+        let shared = &self.shared;
+        let may = |owner: Option<&str>, key: &[u8], end: &[u8]| match shared.options.auth.revoke_watches {
+            true => shared.auth.users.auth().grants_now(owner).read(key, end).map_err(cancel_reason),
+            false => Ok(()),
+        };
+        for _ in 0..ATTACH_ATTEMPTS {
+            let has_applied = shared.raft.applied_index.load(Ordering::Acquire) >= watchers.applied_index;
+            if has_applied && shared.hub().revision() >= watchers.stream.revision {
+                self.with_hub(|hub, _| watchers.stream.attach(hub, self.id, &may));
+                return true;
+            }
+            sleep(ATTACH_PAUSE).await;
+        }
+        false
     }
 
     /// Names the client in reports of watchers that lag.

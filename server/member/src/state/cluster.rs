@@ -9,12 +9,14 @@ use super::{
     peers::Peers,
     raft::RaftStatus,
     removed::{NodeStatus, RemovalLog},
+    routing::Routing,
     version::{STORAGE_VERSION_SINCE, StorageVersion},
 };
 use crate::{live_settings::LiveSettings, transport::headers::PeerIdentity};
 use cairn_core::{ClusterId, MemberId, Version, registry::Registry, state::ClusterView};
 use cairn_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
 use std::{
     mem,
     sync::{
@@ -35,6 +37,9 @@ pub(crate) struct ClusterState {
     pub settings: Arc<LiveSettings>,
     /// No entry after this one has changed the registry.
     pub registry_index: AtomicU64,
+    /// A digest of the keys and CAs that the registry has revoked. Equal digests admit the same certificates.
+    pub revocations: AtomicU64,
+    pub routing: Routing,
     view: Mutex<Arc<ClusterView>>,
     registry: watch::Sender<Arc<Registry>>,
 }
@@ -56,6 +61,8 @@ impl ClusterState {
             removals: RemovalLog::default(),
             settings,
             registry_index: AtomicU64::new(0),
+            revocations: AtomicU64::new(revocations_digest(&Registry::default())),
+            routing: Routing::default(),
             view: Mutex::default(),
             registry: watch::Sender::default(),
         }
@@ -72,6 +79,7 @@ impl ClusterState {
     /// Publishes the registry as of the entry `index`.
     pub fn publish_registry(&self, registry: Arc<Registry>, index: u64) {
         self.settings.follow(&registry);
+        self.revocations.store(revocations_digest(&registry), Ordering::Release);
         self.registry_index.store(index, Ordering::Release);
         self.registry.send_replace(registry);
     }
@@ -179,4 +187,11 @@ impl ClusterState {
         }
         self.versions.changed.notify_one();
     }
+}
+
+fn revocations_digest(registry: &Registry) -> u64 {
+    let keys = registry.keys.iter().filter(|(_, record)| record.is_revoked()).map(|(id, _)| id);
+    let authorities = registry.authority.iter().flat_map(|authority| &authority.dropped);
+    let digest = keys.chain(authorities).fold(Sha256::new(), Sha256::chain_update).finalize();
+    u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
 }

@@ -25,6 +25,8 @@ pub(crate) struct Lifecycle {
     pub ready: watch::Sender<bool>,
     /// A leader is known.
     pub led: watch::Sender<bool>,
+    /// The member has caught up after its start, and has published its name.
+    pub is_published: AtomicBool,
     /// The time by which a stop has to be over.
     pub stop_by: OnceLock<Instant>,
     /// The member is stopping, and takes no more requests.
@@ -49,6 +51,7 @@ impl Lifecycle {
         Lifecycle {
             ready: watch::Sender::default(),
             led: watch::Sender::default(),
+            is_published: AtomicBool::new(false),
             stop_by: OnceLock::new(),
             stopping: AtomicBool::new(false),
             snapshots_arriving: AtomicUsize::new(0),

@@ -17,6 +17,7 @@ pub(crate) mod peers;
 mod queues;
 mod raft;
 mod removed;
+mod routing;
 mod timeouts;
 mod version;
 
@@ -33,3 +34,4 @@ pub(crate) use queues::{
 };
 pub(crate) use raft::RaftStatus;
 pub(crate) use removed::NodeStatus;
+pub(crate) use routing::Route;

@@ -55,6 +55,10 @@ pub(crate) struct RaftStatus {
 }
 
 impl RaftStatus {
+    pub fn health(&self) -> Health {
+        *self.health.borrow()
+    }
+
     /// Only the replica's stage calls this.
     pub fn set_committed(&self, index: u64) {
         let before = self.committed.load(Ordering::Relaxed);

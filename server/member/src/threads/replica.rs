@@ -275,9 +275,9 @@ impl ReplicaStage {
         }
         match (self.health, health) {
             (_, Health::DiskHung) => {
-                warn!("this member's disk is far behind the others; clients should use another member")
+                warn!("this member's disk is far behind the others: check it")
             }
-            (Health::DiskHung, Health::Healthy) => info!("this member's disk has caught up"),
+            (Health::DiskHung, Health::Recovering) => info!("this member's disk has caught up"),
             _ => {}
         }
         self.health = health;

@@ -103,6 +103,17 @@ impl PeerConnection {
         url: &str,
         timeouts: PeerTimeouts,
     ) -> Result<PeerConnection, ConnectError> {
+        PeerConnection::open_with_windows(dialer, url, timeouts, WINDOW_BYTES, WINDOW_BYTES).await
+    }
+
+    /// Opens a connection with these HTTP/2 windows for responses.
+    pub(super) async fn open_with_windows(
+        dialer: &PeerDialer,
+        url: &str,
+        timeouts: PeerTimeouts,
+        stream_bytes: u32,
+        connection_bytes: u32,
+    ) -> Result<PeerConnection, ConnectError> {
         let PeerSocket { mut stream, authority, said: tls_failure } =
             dialer.connect_to_member(url, "h2").await?;
         stream.limit_silence(timeouts.silence());
@@ -111,8 +122,8 @@ impl PeerConnection {
             .keep_alive_interval(PING_AFTER)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
+            .initial_stream_window_size(stream_bytes)
+            .initial_connection_window_size(connection_bytes)
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| tls_failure.explain(ConnectError::Http(error)))?;
@@ -133,20 +144,30 @@ impl PeerConnection {
         identity: PeerIdentity,
         body: Bytes,
     ) -> Result<PeerResponse, ConnectError> {
+        let response = self.post(path, &identity.headers(), Full::new(body).boxed_unsync()).await?;
+        PeerResponse::read(response).await.map_err(|error| self.tls_failure.explain(error))
+    }
+
+    /// Sends a request, and returns the response without reading its body.
+    pub(super) async fn post(
+        &self,
+        path: &str,
+        headers: &[(&'static str, String)],
+        body: RequestBody,
+    ) -> Result<Response<Incoming>, ConnectError> {
         let request = Request::post(format!("http://{}{path}", self.authority))
             .header(header::CONTENT_TYPE, "application/protobuf");
-        let request = identity
-            .headers()
-            .into_iter()
-            .fold(request, |request, (name, value)| request.header(name, value))
-            .body(Full::new(body).boxed_unsync())
+        let request = headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(*name, value))
+            .body(body)
             .map_err(io::Error::other)?;
         let exchange = async {
             let mut send = self.send.clone();
             send.ready().await?;
-            PeerResponse::read(send.send_request(request).await?).await
+            send.send_request(request).await
         };
-        exchange.await.map_err(|error| self.tls_failure.explain(error))
+        exchange.await.map_err(|error| self.tls_failure.explain(ConnectError::Http(error)))
     }
 
     /// Sends a request whose frames arrive on `frames`, and returns the answer.

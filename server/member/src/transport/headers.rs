@@ -23,6 +23,8 @@ pub(crate) const KNOWS_REGISTRY: &str = "x-cairn-knows-registry";
 pub(crate) const KNOWS_COMPRESSION: &str = "x-cairn-knows-compression";
 /// A header of the handshake, with the sender's `--leader-priority`.
 pub(crate) const LEADER_PRIORITY: &str = "x-cairn-leader-priority";
+/// A header of forwarded requests, with a digest of the revocations that the sender has applied.
+pub(crate) const REVOCATIONS: &str = "x-cairn-revocations";
 
 /// The cluster, the sender and the receiver of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,6 +7,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod dialer;
+pub(crate) mod forwarding;
 pub(crate) mod handshake;
 pub(crate) mod headers;
 pub(crate) mod http;

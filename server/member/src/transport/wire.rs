@@ -295,7 +295,7 @@ where
     }
 
     /// As [`FrameReader::next`], and fails if no byte arrives for about `silence`. A frame may take any time.
-    pub(super) async fn next_unless_silent(
+    pub(crate) async fn next_unless_silent(
         &mut self,
         silence: Duration,
     ) -> Result<Option<Bytes>, FrameError> {

@@ -7,7 +7,9 @@
 //! Never     does the work itself.
 
 use super::{
-    GrpcCall, kv, lease,
+    GrpcCall,
+    forwarding::body_of,
+    kv, lease,
     message::{EncodedMessage, RequestStream},
     observed::StreamLoad,
     prev_kv::PreviousPairs,
@@ -108,7 +110,22 @@ impl GrpcCall {
     }
 
     pub(super) async fn dispatch_stream(&self, upload: IncomingBody) -> Result<ResponseBody, RpcStatus> {
-        let member = &self.member;
+        if self.route.rpc == Rpc::RangeStream && self.should_forward() {
+            return Box::pin(self.forward_range_stream(upload)).await;
+        }
+        self.stream_here(upload).await
+    }
+
+    async fn forward_range_stream(&self, upload: IncomingBody) -> Result<ResponseBody, RpcStatus> {
+        let (message, reservation) = self.reader(upload).only().await?;
+        if let Some(result) = self.forward(&message).await {
+            return result;
+        }
+        drop(reservation);
+        self.stream_here(body_of(&message)).await
+    }
+
+    async fn stream_here(&self, upload: IncomingBody) -> Result<ResponseBody, RpcStatus> {
         let metrics = self.api.metrics.clone();
         let load = &StreamLoad::new(self);
         match self.route.rpc {
@@ -120,7 +137,7 @@ impl GrpcCall {
                 ))
             }),
             Rpc::LeaseKeepAlive => self.stream(upload, load, async move |requests| {
-                let responses = lease::keep_alive(member.clone(), load.clone(), requests);
+                let responses = lease::keep_alive(self.clone().into(), load.clone(), requests);
                 Ok((WhenUnread::Wait, measure_sends(metrics, StreamApi::KeepAlive, |_| None, responses)))
             }),
             Rpc::RangeStream => self.stream(upload, load, async move |requests| {

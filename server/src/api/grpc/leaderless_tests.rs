@@ -82,6 +82,8 @@ async fn without_a_leader_a_call_that_asks_for_one_is_refused_at_once_and_no_oth
             assert_eq!(begin(&api, path, other), Ok(()), "{path} with {other:?}");
         }
     }
+    let renewal = begin(&api, "/etcdserverpb.Lease/LeaseKeepAlive", Some("true"));
+    assert_eq!(renewal, Err(cairn_core::RETRY_ELSEWHERE.into()), "its client must keep its leases");
     member.stop().await;
 }
 
@@ -94,6 +96,8 @@ fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Resu
         error_at_stop: Some(errors::STOPPED),
         leaderless: requires_leader.then(|| api.leaderless()),
         stalled: None,
+        is_forwarded: Box::new(|| false),
+        error_without_leader: errors::NO_LEADER,
         deadline: None,
     };
     bounded(stream::pending(), end, CallRecorder::begin(api.metrics.clone(), watch.rpc.index()))

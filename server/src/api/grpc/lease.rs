@@ -9,8 +9,7 @@
 //!           2. each stream may always have one renewal. The others are bounded for the stream and for the process.
 //! Never     decides whether a lease is alive.
 
-use super::{message::RequestStream, observed::StreamLoad, status::RpcStatus};
-use crate::member::Member;
+use super::{GrpcCall, message::RequestStream, observed::StreamLoad, status::RpcStatus};
 use cairn_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures_util::{
     Stream, StreamExt as _,
@@ -31,7 +30,7 @@ type RenewalResult = Result<LeaseKeepAliveResponse, RpcStatus>;
 
 /// Serves each renewal. The stream succeeds after the client's last one (LEASE-14).
 pub fn keep_alive(
-    member: Member,
+    call: Arc<GrpcCall>,
     load: Arc<StreamLoad>,
     messages: RequestStream<LeaseKeepAliveRequest>,
 ) -> impl Stream<Item = RenewalResult> {
@@ -42,7 +41,7 @@ pub fn keep_alive(
         Some((request, rest))
     });
     let mut renewals =
-        Box::pin(requests.fuse()).map(move |request| renew(member.clone(), load.clone(), request));
+        Box::pin(requests.fuse()).map(move |request| renew(call.clone(), load.clone(), request));
     let mut running = FuturesOrdered::new();
     let mut has_failed = false;
     stream::poll_fn(move |context: &mut Context<'_>| {
@@ -75,13 +74,26 @@ pub fn keep_alive(
 }
 
 async fn renew(
-    member: Member,
+    call: Arc<GrpcCall>,
     load: Arc<StreamLoad>,
     request: Result<LeaseKeepAliveRequest, RpcStatus>,
 ) -> RenewalResult {
     let id = request?.id;
+    if call.should_forward()
+        && let Some(result) = Box::pin(call.forward_renewal(id)).await
+    {
+        return result;
+    }
     load.count(1, 0);
-    Ok(member.lease_keep_alive(id).await?)
+    let forwarded = async {
+        call.forwarder().wait_until_active().await;
+        Box::pin(call.forward_renewal(id)).await
+    };
+    tokio::select! {
+        biased;
+        result = call.member.lease_keep_alive(id) => Ok(result?),
+        Some(result) = forwarded => result,
+    }
 }
 
 /// Keeps a permit with the result, which may wait for earlier ones.

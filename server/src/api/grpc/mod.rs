@@ -9,7 +9,7 @@
 pub mod auth;
 mod chunk;
 mod dispatch;
-mod forwarded;
+mod forwarding;
 mod kv;
 mod large_response;
 #[cfg(test)]
@@ -31,11 +31,13 @@ pub mod status;
 mod stopping;
 mod stream_metrics;
 mod streams;
+mod takeover;
 mod unary;
 mod watch;
 mod watcher_memory;
 mod writer;
 
+pub(super) use forwarding::serve_for_peer;
 pub(super) use metadata::CallMetadata;
 pub(crate) use reader::{MessageCost, PrepaidMemory};
 pub use unary::UnaryResponse;
@@ -49,8 +51,7 @@ use crate::{
     net::transport::{body::ResponseBody, reply::ServiceResponse, upload::IncomingBody},
     telemetry::origin::CallOrigin,
 };
-use cairn_core::internal::Health;
-use cairn_member::internal::member_health;
+use cairn_member::internal::{Forwarder, member_health};
 use cairn_proto::{
     errors,
     methods::{MethodKind, Permission},
@@ -88,6 +89,8 @@ pub struct GrpcCall {
     requires_leader: bool,
     /// The member was unhealthy when the call began, and the client would retry at another one.
     may_redirect: bool,
+    /// An unhealthy peer has forwarded the call.
+    is_from_peer: bool,
     remote: RemoteClient,
     /// It turns true when the client of a stream is asked to connect again.
     retirement: Option<tokio::sync::watch::Receiver<bool>>,
@@ -109,7 +112,7 @@ pub fn serve(
         return Box::pin(ready(not_post(&head.method)));
     }
     if let Some(takeover) = api.forwarding().cloned() {
-        return Box::pin(forwarded::serve(api, takeover, remote, Request::from_parts(head, body.into())));
+        return Box::pin(takeover::serve(api, takeover, remote, Request::from_parts(head, body.into())));
     }
     let account = head.extensions.remove().unwrap_or_else(|| api.open_account(&remote));
     let call =
@@ -203,6 +206,11 @@ pub fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
     response
 }
 
+/// Returns the error for a call that requires a leader. After `no leader`, the Go client would give its leases up.
+fn leaderless_error(rpc: Rpc) -> errors::WireError {
+    if rpc == Rpc::LeaseKeepAlive { cairn_core::RETRY_ELSEWHERE } else { errors::NO_LEADER }
+}
+
 /// Refuses a path without a method, in the words of grpc-go.
 fn unknown_path_error(path: &str) -> RpcStatus {
     let parts = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
@@ -238,10 +246,11 @@ impl GrpcCall {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
         }
         let requires_leader = metadata.has_leader == Some(b"true");
-        if requires_leader && member.lacks_leader() {
-            return Err(errors::NO_LEADER.into());
+        let is_forwarded = || Forwarder(&member).is_active() && forwarding::is_forwardable(route.rpc);
+        if requires_leader && member.lacks_leader() && !is_forwarded() {
+            return Err(leaderless_error(route.rpc).into());
         }
-        let may_redirect = metadata.is_go_client() && member_health(&member) != Health::Healthy;
+        let may_redirect = metadata.is_go_client() && member_health(&member).redirects_clients();
         let user = member.caller_name();
         let account = for_user(account, user.clone());
         // Without authentication, a certificate that has no name is as good as none.
@@ -267,6 +276,7 @@ impl GrpcCall {
             deadline,
             requires_leader,
             may_redirect,
+            is_from_peer: false,
             remote,
             user,
             audit,

@@ -16,7 +16,7 @@ use cairn_insight::audit::{AuditOperation, KEY_BYTES_MAX};
 use cairn_proto::{errors, etcdserverpb::WatchCreateRequest, policy::Wait, serve::WatchResponse};
 use std::{
     collections::VecDeque,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -41,6 +41,9 @@ impl GrpcCall {
         if let Some(audit) = &self.audit {
             // The box keeps the future of a call small.
             Box::pin(audit.admit(request_bytes)).await;
+            if self.user.as_deref() == Some("") && self.forwarder().is_active() {
+                audit.note_user(Box::pin(self.forwarder().user()).await);
+            }
         }
     }
 
@@ -73,6 +76,11 @@ impl<'a> PendingCall<'a> {
         PendingCall { call: Some(call), arrived, request_bytes }
     }
 
+    /// Counts nothing, because a peer has executed the call.
+    pub fn discard(mut self) {
+        self.call = None;
+    }
+
     /// `result` has the size of the response.
     pub fn finish(mut self, time: Duration, key: &[u8], result: Result<usize, &RpcStatus>) {
         let call = self.call.take().expect("a call ends once");
@@ -99,6 +107,8 @@ pub(super) struct StreamLoad {
     origin: CallOrigin,
     /// The key of a range. A stream of watchers has many, so its messages count for no prefix.
     key: OnceLock<Bytes>,
+    /// A peer serves the stream, so it needs no progress of this member.
+    pub is_forwarded: Arc<AtomicBool>,
 }
 
 impl StreamLoad {
@@ -107,6 +117,7 @@ impl StreamLoad {
             insight: call.api.insight.clone(),
             origin: call.origin(),
             key: OnceLock::new(),
+            is_forwarded: Arc::new(call.should_forward().into()),
         })
     }
 

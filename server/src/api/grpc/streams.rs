@@ -3,7 +3,7 @@
 //!
 //! Owns      the events that end a stream from outside.
 //! Holds     a stream ends when its deadline passes, and an endless one when the process stops. If it requires a
-//!           leader, it also ends after three election timeouts without one, or with a hung disk.
+//!           leader, it also ends after three election timeouts without one, or with a hung disk, unless a peer serves it.
 //! Never     knows a service.
 
 use super::{
@@ -23,20 +23,24 @@ use crate::{
     },
 };
 use cairn_host::net::dormant::Dormant;
+use cairn_member::internal::Forwarder;
 use cairn_proto::{errors, policy::Rpc};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use prost::Message;
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     task::{Poll, ready},
+    time::Duration,
 };
 use tokio::{
     sync::watch as channel,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 /// A stream that always has a message ready looks for its end after this many.
 const MESSAGES_PER_END_CHECK: u32 = 16;
+/// While a peer serves a stream that would otherwise end, it is checked this often.
+const FORWARDED_CHECK: Duration = Duration::from_secs(1);
 
 impl GrpcCall {
     /// Serves a stream. `open` gets the messages of the request and returns those of the response, with
@@ -56,7 +60,7 @@ impl GrpcCall {
         Box::pin(async move {
             let recorder = self.start_recorder();
             let request_memory = Arc::new(OnceLock::new());
-            let mut end = self.stream_end();
+            let mut end = self.stream_end(load);
             let opened = async {
                 let rate = self.member.wait_for_rate(self.route.rpc, 0, self.deadline).await?;
                 self.admit_to_audit(0).await;
@@ -92,11 +96,17 @@ impl GrpcCall {
         })
     }
 
-    fn stream_end(&self) -> StreamEnd {
-        // Renewals need no disk here, and `no leader` would make the Go client give its leases up.
-        let needs_progress = self.requires_leader && self.route.rpc != Rpc::LeaseKeepAlive;
+    fn stream_end(&self, load: &StreamLoad) -> StreamEnd {
+        // Renewals need no disk here, and each is forwarded by itself.
+        let renews = self.route.rpc == Rpc::LeaseKeepAlive;
+        let member = self.member.clone();
+        let has_moved = load.is_forwarded.clone();
         StreamEnd {
-            stalled: needs_progress.then(|| self.api.stalled.subscribe()),
+            stalled: (self.requires_leader && !renews).then(|| self.api.stalled.subscribe()),
+            is_forwarded: Box::new(move || {
+                if renews { Forwarder(&member).is_active() } else { has_moved.load(Relaxed) }
+            }),
+            error_without_leader: super::leaderless_error(self.route.rpc),
             stopping: self.api.stopping(),
             retirement: self.retirement.clone(),
             error_at_stop: self.stream_error_at_stop(),
@@ -164,6 +174,8 @@ pub struct StreamEnd {
     pub error_at_stop: Option<errors::WireError>,
     pub leaderless: Option<channel::Receiver<bool>>,
     pub stalled: Option<channel::Receiver<bool>>,
+    pub is_forwarded: Box<dyn Fn() -> bool + Send + Sync>,
+    pub error_without_leader: errors::WireError,
     pub deadline: Option<Instant>,
 }
 
@@ -175,11 +187,22 @@ impl StreamEnd {
                 None => std::future::pending().await,
             }
         };
+        let no_progress = async {
+            loop {
+                tokio::select! {
+                    () = until_on(&mut self.leaderless) => {}
+                    () = until_on(&mut self.stalled) => {}
+                }
+                if !(self.is_forwarded)() {
+                    return;
+                }
+                Box::pin(sleep(FORWARDED_CHECK)).await;
+            }
+        };
         tokio::select! {
             Some(error) = wait_until_true(&mut self.stopping).map(|()| self.error_at_stop) => error.into(),
             Some(error) = until_on(&mut self.retirement).map(|()| self.error_at_stop) => error.into(),
-            () = until_on(&mut self.leaderless) => errors::NO_LEADER.into(),
-            () = until_on(&mut self.stalled) => errors::NO_LEADER.into(),
+            () = no_progress => self.error_without_leader.into(),
             () = deadline => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
         }
     }

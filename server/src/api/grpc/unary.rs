@@ -10,6 +10,7 @@
 
 use super::{
     GrpcCall,
+    forwarding::WAITER_MOVES,
     large_response::LargeResponse,
     message::{HEAD_BYTES, MessageEncoding, decode_error},
     observed::PendingCall,
@@ -33,7 +34,13 @@ use crate::{
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
 use cairn_core::validate::TXN_TOTAL_FACTOR;
-use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::ExecutionPath, policy::Memory, txn};
+use cairn_proto::{
+    errors,
+    etcdserverpb::TxnRequest,
+    methods::ExecutionPath,
+    policy::{Memory, Rpc},
+    txn,
+};
 use futures_util::FutureExt as _;
 use prost::{
     Message,
@@ -54,6 +61,12 @@ pub enum UnaryResponse<M> {
     Sharing(M, ResponseShare),
     /// A large message, made in pieces as the client reads it.
     Pieces(LargeResponse),
+}
+
+/// The response of a call, by the member that has executed it.
+enum Executed {
+    Here(FramedResponse),
+    AtPeer(Box<Result<ResponseBody, RpcStatus>>),
 }
 
 /// A response whose message is encoded, with its header.
@@ -186,7 +199,11 @@ impl GrpcCall {
     pub(super) async fn unary(&self, upload: IncomingBody) -> Result<ServiceResponse, RpcStatus> {
         let mut recorder = self.start_recorder();
         match self.run_timed(upload, &mut recorder).await {
-            Ok(response) => self.reply_with(response, recorder),
+            Ok(Executed::Here(response)) => self.reply_with(response, recorder),
+            Ok(Executed::AtPeer(result)) => {
+                recorder.finish((*result).as_ref().map_or_else(|status| status.code, |_| 0));
+                result.map(ServiceResponse::Messages)
+            }
             Err(status) => {
                 let status = self.repeatable_if_safe(status);
                 recorder.finish(status.code);
@@ -200,7 +217,7 @@ impl GrpcCall {
         &self,
         mut upload: IncomingBody,
         recorder: &mut CallRecorder,
-    ) -> Result<FramedResponse, RpcStatus> {
+    ) -> Result<Executed, RpcStatus> {
         let since = Instant::from_std(recorder.since);
         let (message, mut reservation, arrived) = match upload
             .whole()
@@ -229,9 +246,16 @@ impl GrpcCall {
         let stopwatch = Stopwatch::start(arrived.into_std());
         let pending = PendingCall::new(self, arrived.into_std(), message.len());
         let mut request = UnaryRequest { message, permission: Ok(()), summary: None };
-        let result = self.with_deadline(since, pin!(self.execute(&mut request, &stopwatch))).await;
+        let result = self.with_deadline(since, pin!(self.execute_anywhere(&mut request, &stopwatch))).await;
         let spent = stopwatch.stop(Instant::now().into_std());
-        let outcome = result.as_ref().map(FramedResponse::message_bytes);
+        let outcome = match &result {
+            Ok(Executed::Here(response)) => Ok(response.message_bytes()),
+            Ok(Executed::AtPeer(_)) => {
+                pending.discard();
+                return result;
+            }
+            Err(status) => Err(status),
+        };
         if let Some(summary) = &request.summary {
             recorder.record_stages(spent, self.route.rpc);
             slow_log::record(self, spent, summary, outcome);
@@ -262,6 +286,48 @@ impl GrpcCall {
         })?;
         body.advance(HEAD_BYTES);
         Some((body, reservation))
+    }
+
+    async fn execute_anywhere(
+        &self,
+        request: &mut UnaryRequest,
+        stopwatch: &Stopwatch,
+    ) -> Result<Executed, RpcStatus> {
+        if matches!(self.route.rpc, Rpc::Lock | Rpc::Campaign) && !self.is_from_peer {
+            return Box::pin(self.queue_anywhere(request, stopwatch)).await;
+        }
+        if self.should_forward()
+            && let Some(result) = Box::pin(self.forward(&request.message)).await
+        {
+            return Ok(Executed::AtPeer(result.into()));
+        }
+        // A read that arrived just before the disk was found to hang need not wait for it.
+        let read = (self.route.rpc == Rpc::Range).then(|| request.message.clone());
+        let mut local = pin!(self.execute(request, stopwatch));
+        let Some(read) = &read else { return local.await.map(Executed::Here) };
+        tokio::select! {
+            biased;
+            response = &mut local => response.map(Executed::Here),
+            Some(result) = self.forward_later(read) => Ok(Executed::AtPeer(result.into())),
+        }
+    }
+
+    /// A waiter for a lock stops waiting on a member that forwards. It keeps its place, and finds it through the next one.
+    async fn queue_anywhere(
+        &self,
+        request: &mut UnaryRequest,
+        stopwatch: &Stopwatch,
+    ) -> Result<Executed, RpcStatus> {
+        let message = request.message.clone();
+        loop {
+            if let Some(result) = self.forward(&message).await {
+                return Ok(Executed::AtPeer(result.into()));
+            }
+            match self.execute(request, stopwatch).await {
+                Err(status) if status.message == WAITER_MOVES.text => request.message = message.clone(),
+                result => return result.map(Executed::Here),
+            }
+        }
     }
 
     async fn execute(

@@ -12,7 +12,8 @@ use super::{
     status::RpcStatus,
     watcher_memory::{NO_MEMORY, WatcherMemory},
 };
-use crate::{member::WatchStream, process::failpoints::pass};
+use crate::process::failpoints::pass;
+use cairn_member::internal::{MovableWatch, WatchEvent, WatchInput};
 use cairn_proto::{
     etcdserverpb::{WatchRequest, watch_request::RequestUnion},
     serve::WatchResponse,
@@ -26,7 +27,7 @@ const RESPONSES_PER_TURN: u32 = 32;
 const REQUESTS_PER_TURN: u64 = 16;
 
 struct WatchSession {
-    watchers: WatchStream,
+    watchers: MovableWatch,
     memory: WatcherMemory,
     load: Arc<StreamLoad>,
     audit: Option<WatchAudit>,
@@ -37,19 +38,12 @@ struct WatchSession {
     /// `None` after the client has closed its direction.
     messages: Option<RequestStream<WatchRequest>>,
     /// A request that the watchers have not accepted yet. They wait while the client does not read responses.
-    request: Option<PendingRequest>,
-}
-
-enum PendingRequest {
-    Admitted(WatchRequest),
-    /// A request for a watcher that has no memory.
-    Refused,
+    request: Option<WatchInput>,
 }
 
 enum SessionEvent {
     Received(Result<Option<WatchRequest>, RpcStatus>),
-    Taken,
-    Response(Option<WatchResponse>),
+    Watchers(WatchEvent),
 }
 
 pub fn stream(
@@ -57,10 +51,9 @@ pub fn stream(
     load: Arc<StreamLoad>,
     messages: RequestStream<WatchRequest>,
 ) -> impl Stream<Item = Result<WatchResponse, RpcStatus>> + use<> {
-    let watchers = call.member.watch_stream();
+    let watchers = call.forwarder().watch(call.remote.address.clone(), load.is_forwarded.clone());
     let memory = WatcherMemory::new(&call.account);
     let audit = WatchAudit::new(call);
-    watchers.set_address(call.remote.address.clone());
     let session = WatchSession {
         watchers,
         memory,
@@ -110,21 +103,20 @@ impl WatchSession {
                         None => self.messages = None,
                     }
                 }
-                SessionEvent::Taken => {
+                SessionEvent::Watchers(WatchEvent::Taken) => {
                     self.request = None;
                     self.taken += 1;
                     if self.taken.is_multiple_of(REQUESTS_PER_TURN) {
                         tokio::task::yield_now().await;
                     }
                 }
-                SessionEvent::Response(response) => {
-                    return Ok(response.ok_or_else(|| self.watchers.end_reason())?);
-                }
+                SessionEvent::Watchers(WatchEvent::Response(response)) => return Ok(response),
+                SessionEvent::Watchers(WatchEvent::Ended(error)) => return Err(error.into()),
             }
         }
     }
 
-    fn admit(&mut self, request: WatchRequest) -> PendingRequest {
+    fn admit(&mut self, request: WatchRequest) -> WatchInput {
         self.load.count(1, 0);
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
             if let Some(audit) = &mut self.audit {
@@ -132,37 +124,25 @@ impl WatchSession {
             }
             let has_memory = self.memory.reserve(create);
             if !has_memory {
-                return PendingRequest::Refused;
+                return WatchInput { refusal: Some(NO_MEMORY.to_owned()), ..WatchInput::default() };
             }
         }
-        PendingRequest::Admitted(request)
+        WatchInput { request, refusal: None }
     }
 
     async fn next_event(&mut self) -> SessionEvent {
-        let request = async {
-            match (&self.request, &mut self.messages) {
-                // This future may be dropped while it waits. Then the watchers have not seen the request, and it is
-                // sent again.
-                (Some(PendingRequest::Refused), _) => {
-                    self.watchers.refuse(NO_MEMORY).await;
-                    SessionEvent::Taken
-                }
-                (Some(PendingRequest::Admitted(request)), _) => {
-                    self.watchers.request(request.clone()).await;
-                    SessionEvent::Taken
-                }
-                (None, Some(messages)) => {
-                    if let Some(audit) = &self.audit {
-                        Box::pin(audit.wait_for_capacity()).await;
-                    }
-                    SessionEvent::Received(messages.next().await)
-                }
-                (None, None) => std::future::pending().await,
+        let received = async {
+            let (None, Some(messages)) = (&self.request, &mut self.messages) else {
+                return std::future::pending().await;
+            };
+            if let Some(audit) = &self.audit {
+                Box::pin(audit.wait_for_capacity()).await;
             }
+            messages.next().await
         };
         tokio::select! {
-            response = self.watchers.next() => SessionEvent::Response(response),
-            event = request => event,
+            event = self.watchers.next(self.request.as_ref()) => SessionEvent::Watchers(event),
+            request = received => SessionEvent::Received(request),
         }
     }
 }

@@ -155,7 +155,8 @@ fn metrics(api: &ApiState) -> Response<ResponseBody> {
     let clients = render_clients(api.budget(), api.member().map(|member| member.admission_metrics()));
     let limits = render_limits(&api.member().map(|member| member.limit_statuses()).unwrap_or_default());
     let audit = api.insight.audit().map(|audit| audit.render_metrics()).unwrap_or_default();
-    let text = api.metrics.scrape(api.options(), status.as_ref()) + &clients + &limits + &audit;
+    let health = api.member().map(|member| api.metrics.render_health(member)).unwrap_or_default();
+    let text = api.metrics.scrape(api.options(), status.as_ref()) + &clients + &limits + &audit + &health;
     text_response(StatusCode::OK, METRICS, text)
 }
 

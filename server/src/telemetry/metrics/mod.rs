@@ -9,6 +9,7 @@
 mod clients;
 mod damage;
 mod grpc;
+mod health;
 mod limits;
 mod peers;
 mod process;
@@ -84,6 +85,7 @@ pub struct Metrics {
     pub(crate) client_days: OptionalGauge,
     /// Unix time of the last repair; 0 if there was none.
     repaired_s: Gauge,
+    pub(crate) forwarded_calls: Counter,
     /// By [`CommandKind`].
     pub apply_seconds: OutcomeHistograms,
     /// By [`request_row`].
@@ -185,6 +187,7 @@ impl Metrics {
             authority_days: Default::default(),
             client_days: OptionalGauge::default(),
             repaired_s: Gauge::default(),
+            forwarded_calls: Counter::default(),
             apply_seconds: OutcomeHistograms::new(CommandKind::ALL.len(), APPLY_SECONDS),
             request_seconds: OutcomeHistograms::new(2 + CommandKind::ALL.len(), REQUEST_SECONDS),
             range_seconds: OutcomeHistograms::new(1, APPLY_SECONDS),
@@ -260,6 +263,11 @@ impl Metrics {
         );
         text.counter("etcd_server_health_success", "GET /health answered healthy.", self.health_good.get());
         text.counter("etcd_server_health_failures", "GET /health answered unhealthy.", self.health_bad.get());
+        text.counter(
+            "cairn_log_dropped_lines_total",
+            "Log lines that an output did not take.",
+            cairn_host::internal::lost_log_lines(),
+        );
         self.render_checks(text);
         text.histogram(
             "etcd_disk_wal_fsync_duration_seconds",

@@ -21,7 +21,10 @@ use leader::{LeaderEvidence, OwnSymptoms};
 const SLOWER_TIMES: u64 = 3;
 /// These times are in election timeouts.
 const PARTITIONED_AFTER: u64 = 2;
+const ENTRIES_MISSING_AFTER: u64 = 2;
 const APPLY_STALLED_AFTER: u64 = 2;
+/// A disk that has stalled tends to stall again, so it must keep up for this long before it counts as sound.
+const RECOVERED_AFTER: u64 = 5;
 /// A disk is also behind this long after the quorum, however long that has taken.
 const TOLERANCE_MAX: u64 = 3;
 /// A voter without a leader requests a pre-vote at least this often.
@@ -38,14 +41,44 @@ const STARVED_WEIGHT: u64 = 3 * LATE_TICK_WEIGHT;
 pub enum Health {
     #[default]
     Healthy,
+    /// The disk keeps up, but was behind a few seconds ago.
+    Recovering,
+    /// An entry has been ready to apply for an election timeout.
+    ApplyStalled,
     /// A quorum has synced an entry that this member's disk is still writing.
     DiskBehind,
     /// That has lasted for an election timeout.
     DiskHung,
+    /// The leader's heartbeats arrive, but none of the entries that the others have committed.
+    EntriesMissing,
     /// The member has heard no leader for an election timeout, or as the leader no quorum.
     Disconnected,
     /// That has lasted for longer than an ordinary election.
     Partitioned,
+}
+
+impl Health {
+    /// Each state, with its name in metrics and reports.
+    pub const NAMES: [(Health, &str); 8] = [
+        (Health::Healthy, "healthy"),
+        (Health::Recovering, "recovering"),
+        (Health::ApplyStalled, "apply-stalled"),
+        (Health::DiskBehind, "disk-behind"),
+        (Health::DiskHung, "disk-hung"),
+        (Health::EntriesMissing, "entries-missing"),
+        (Health::Disconnected, "disconnected"),
+        (Health::Partitioned, "partitioned"),
+    ];
+
+    pub fn name(self) -> &'static str {
+        Health::NAMES.iter().find(|(health, _)| *health == self).expect("each state has a name").1
+    }
+
+    /// Returns whether a client should try another member. A large entry stalls the apply of all members alike.
+    #[inline]
+    pub fn redirects_clients(self) -> bool {
+        !matches!(self, Health::Healthy | Health::Recovering | Health::ApplyStalled)
+    }
 }
 
 /// What only the host can see. It reports this before each tick.
@@ -92,10 +125,16 @@ pub(super) struct HealthMonitor {
     /// The tick of the last contact with a leader, or with a quorum.
     contact_at: u64,
     sample: Option<SyncSample>,
+    /// From this tick on, the disk counts as sound again.
+    recovered_at: u64,
     late_weight: u64,
     applied: u64,
     /// For this many ticks, the entry after `applied` has been ready to apply.
     unapplied_ticks: u64,
+    /// The last entry of the log, the one that the leader expects there, and the ticks for which no entry has come.
+    last: u64,
+    expected: u64,
+    missing_ticks: u64,
     /// The tick at which another voter last requested a pre-vote although this member had a leader.
     pre_vote_at: Option<u64>,
     leading: Option<LeaderEvidence>,
@@ -122,6 +161,12 @@ impl HealthMonitor {
             Health::Disconnected
         } else if ticks_behind > 0 {
             Health::DiskBehind
+        } else if self.missing_ticks >= ENTRIES_MISSING_AFTER * self.election_ticks {
+            Health::EntriesMissing
+        } else if self.unapplied_ticks >= self.election_ticks {
+            Health::ApplyStalled
+        } else if self.now < self.recovered_at {
+            Health::Recovering
         } else {
             Health::Healthy
         }
@@ -154,6 +199,10 @@ impl HealthMonitor {
         self.contact_at = self.now;
     }
 
+    pub fn on_expected_index(&mut self, index: u64) {
+        self.expected = index;
+    }
+
     pub fn on_pre_vote(&mut self) {
         self.pre_vote_at = Some(self.now);
     }
@@ -180,6 +229,10 @@ impl HealthMonitor {
         let is_stuck = log.applied == self.applied && log.applied < log.committed.min(log.persisted);
         self.unapplied_ticks = if is_stuck { self.unapplied_ticks + 1 } else { 0 };
         self.applied = log.applied;
+        // The leader sends nothing more to a member that has not synced what it has.
+        let is_missing = log.last == self.last && log.last == log.persisted && log.last < self.expected;
+        self.missing_ticks = if is_missing { self.missing_ticks + 1 } else { 0 };
+        self.last = log.last;
         match &mut self.sample {
             Some(sample) if log.persisted < sample.index && sample.index <= log.last => {
                 let has_quorum = log.committed >= sample.index || log.lacks_term;
@@ -187,6 +240,9 @@ impl HealthMonitor {
                 sample.quorum_ticks += u64::from(!has_quorum);
             }
             _ => self.sample = Some(SyncSample { index: log.last, own_ticks: 0, quorum_ticks: 0 }),
+        }
+        if self.ticks_behind(log.persisted) > 0 {
+            self.recovered_at = self.now + RECOVERED_AFTER * self.election_ticks;
         }
     }
 

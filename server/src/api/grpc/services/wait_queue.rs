@@ -4,20 +4,21 @@
 //! Owns      a caller's place in such a queue: taking it, waiting for the older ones, leaving it.
 //! Holds     1. a caller that leaves while it waits leaves no key behind (LOCK-7, ELECT-4);
 //!           2. a caller never gets a place whose key was removed;
-//!           3. a caller with its own lease keeps its place if the member stops, and finds it through another one.
+//!           3. a caller with its own lease keeps its place if the member stops or forwards, and finds it through another one.
 //! Never     polls while it waits: it watches the key before its own.
 
 use super::{ServiceResult, respond};
 use crate::{
     api::{
         ApiState,
-        grpc::{GrpcCall, status::RpcStatus},
+        grpc::{GrpcCall, forwarding::WAITER_MOVES, status::RpcStatus},
         wait_until_true,
     },
     audit::CallAudit,
     member::Member,
 };
 use bytes::Bytes;
+use cairn_member::internal::Forwarder;
 use cairn_proto::{
     errors,
     etcdserverpb::{
@@ -33,15 +34,20 @@ use cairn_proto::{
     serve::{TxnResponse, response_op::Response},
 };
 use prost::Message as _;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+use tokio::time::sleep;
 
 /// The TTL of the lease for a caller that brings none. The lease is never renewed (LOCK-3).
 const SESSION_TTL_S: i64 = 60;
+/// A waiter stays this long on a member that forwards. Otherwise one that no peer takes would flood the log.
+const STAY_MIN: Duration = Duration::from_secs(1);
 
 /// Responds as lock and election do: an error keeps its text and loses its code (LOCK-11).
 pub fn respond_without_code<M>(call: &GrpcCall, result: Result<M, impl Into<RpcStatus>>) -> ServiceResult<M> {
     let result = result.map_err(Into::into);
-    if let Err(status) = &result {
+    if let Err(status) = &result
+        && status.message != WAITER_MOVES.text
+    {
         call.audit(|audit| audit.note_hidden_code(status.code));
     }
     respond(result.map_err(RpcStatus::without_code))
@@ -164,11 +170,18 @@ impl QueueEntry {
     ) -> Result<(), RpcStatus> {
         self.waiting = true;
         let mut stopping = api.stopping();
+        let forwarding = async {
+            sleep(STAY_MIN).await;
+            Forwarder(&self.member).wait_until_active().await;
+        };
         let waited = tokio::select! {
+            () = forwarding, if is_callers_lease => Err(WAITER_MOVES.into()),
             waited = self.wait_for_older() => waited,
             () = wait_until_true(&mut stopping) => Err(errors::STOPPED.into()),
         };
-        let is_stop = waited.as_ref().is_err_and(RpcStatus::is_caused_by_stop);
+        let is_stop = waited
+            .as_ref()
+            .is_err_and(|status| status.is_caused_by_stop() || status.message == WAITER_MOVES.text);
         if is_stop && !is_callers_lease {
             // The caller's next attempt gets a new lease, and would wait behind this key.
             leave(self.member.clone(), self.audit.clone(), self.key.clone(), self.created).await;

@@ -1,0 +1,161 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Calls that an unhealthy member passes to a peer, and their execution there.
+//!
+//! Owns      which calls are forwarded, and what their clients hear if that fails.
+//! Holds     1. a write goes to one place only, unless the peer says that it has executed nothing;
+//!           2. the peer checks rights and rates, and writes the audit lines, as for a client of its own.
+//! Never     forwards a call about this member, such as its status or a health check.
+
+use super::{
+    CallMetadata, GrpcCall,
+    message::{HEAD_BYTES, frame_header},
+    status::RpcStatus,
+};
+use crate::{
+    api::{ApiState, RemoteClient},
+    net::transport::{body::ResponseBody, upload::IncomingBody},
+};
+use bytes::Bytes;
+use cairn_core::RETRY_ELSEWHERE;
+use cairn_member::internal::{
+    FORWARD_WINDOW_BYTES, ForwardError, ForwardedCall, Forwarder, accept_forwarded_call,
+};
+use cairn_proto::{
+    errors,
+    etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest},
+    policy::Rpc,
+};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use prost::Message as _;
+use std::{sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// `etcdctl endpoint health` reads this key. An operator must not take a peer's health for this member's.
+const HEALTH_KEY: &str = "health";
+
+/// Ends the wait for a lock on this member. No client sees it: the call begins again, here or at a peer.
+pub(super) const WAITER_MOVES: errors::WireError = errors::WireError {
+    symbol: "WaiterMoves",
+    text: "cairn: the waiter moves to another member",
+    ..RETRY_ELSEWHERE
+};
+
+/// Returns whether a peer may serve this method for another member.
+pub(super) fn is_forwardable(rpc: Rpc) -> bool {
+    is_repeatable(rpc)
+        || matches!(rpc, Rpc::Put | Rpc::DeleteRange | Rpc::Txn | Rpc::Compact | Rpc::Watch)
+        || matches!(rpc, Rpc::LeaseGrant | Rpc::LeaseRevoke)
+        || matches!(rpc, Rpc::Lock | Rpc::Unlock | Rpc::Campaign | Rpc::Proclaim | Rpc::Resign)
+}
+
+fn is_repeatable(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Range | Rpc::RangeStream | Rpc::Authenticate | Rpc::Leader)
+        || matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive | Rpc::LeaseLeases)
+}
+
+impl GrpcCall {
+    pub(super) fn forwarder(&self) -> Forwarder<'_> {
+        Forwarder(&self.member)
+    }
+
+    #[inline]
+    pub(super) fn should_forward(&self) -> bool {
+        self.forwarder().is_active() && !self.is_from_peer && is_forwardable(self.route.rpc)
+    }
+
+    /// Returns the result of the call at a peer, or `None` if this member must serve it after all.
+    pub(super) async fn forward(&self, message: &Bytes) -> Option<Result<ResponseBody, RpcStatus>> {
+        let rpc = self.route.rpc;
+        let is_health_check = rpc == Rpc::Range
+            && RangeRequest::decode(message.clone())
+                .is_ok_and(|range| range.key == HEALTH_KEY && range.range_end.is_empty());
+        if is_health_check || !self.should_forward() {
+            return None;
+        }
+        let time_left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let call = ForwardedCall {
+            caller: self.forwarder().caller(&self.remote.address),
+            path: self.route.method.path.to_owned(),
+            message: message.clone(),
+            timeout_ms: time_left.and_then(|left| left.as_millis().try_into().ok()),
+            is_audited: self.audit.is_some(),
+        };
+        let result = match self.forwarder().call(&call, is_repeatable(rpc)).await {
+            Ok(response) => match tonic::Status::from_header_map(response.headers()) {
+                Some(status) if [RETRY_ELSEWHERE.text, WAITER_MOVES.text].contains(&status.message()) => {
+                    return None;
+                }
+                Some(status) => Err(RpcStatus::from_tonic(&status)),
+                None => Ok(ResponseBody::from(response.into_body())),
+            },
+            Err(ForwardError::ConnectionLost) if !is_repeatable(rpc) => {
+                self.finish_audit(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.code, 0);
+                Err(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.into())
+            }
+            Err(_) => return None,
+        };
+        self.audit(|audit| audit.discard());
+        self.api.metrics.forwarded_calls.add(1);
+        Some(
+            result.map(|body| {
+                body.impatient().sharing(Some(self.account.charge_response(FORWARD_WINDOW_BYTES)))
+            }),
+        )
+    }
+
+    /// Forwards a repeatable call that waits on this member, once that begins to forward.
+    pub(super) async fn forward_later(&self, message: &Bytes) -> Option<Result<ResponseBody, RpcStatus>> {
+        self.forwarder().wait_until_active().await;
+        Box::pin(self.forward(message)).await
+    }
+
+    /// Returns the result of a renewal at a peer, or `None` if this member must try it itself.
+    pub(super) async fn forward_renewal(&self, id: i64) -> Option<Result<LeaseKeepAliveResponse, RpcStatus>> {
+        let request = LeaseKeepAliveRequest { id }.encode_to_vec().into();
+        let response = self.forward(&request).await?.ok()?.collect().await.ok()?;
+        let status = RpcStatus::from_tonic(&tonic::Status::from_header_map(response.trailers()?)?);
+        match status.code {
+            0 => LeaseKeepAliveResponse::decode(response.to_bytes().get(HEAD_BYTES..)?).ok().map(Ok),
+            code if code == RETRY_ELSEWHERE.code => None,
+            _ => Some(Err(status)),
+        }
+    }
+}
+
+/// Returns a request body with this one message.
+pub(super) fn body_of(message: &[u8]) -> IncomingBody {
+    let header = frame_header(message.len() as u64).expect("it has arrived in a frame");
+    Bytes::from([&header, message].concat()).into()
+}
+
+/// Serves a call that a peer forwards.
+pub(in crate::api) async fn serve_for_peer(
+    api: Arc<ApiState>,
+    is_certified: bool,
+    request: Request<IncomingBody>,
+) -> Response<ResponseBody> {
+    let Some(member) = api.member() else { return RpcStatus::from(RETRY_ELSEWHERE).response() };
+    match accept_forwarded_call(member, is_certified, request).await {
+        Ok(call) => super::respond(begin_for_peer(api, &call), body_of(&call.message)).await,
+        Err(refusal) => refusal,
+    }
+}
+
+fn begin_for_peer(api: Arc<ApiState>, call: &ForwardedCall) -> Result<GrpcCall, RpcStatus> {
+    let ForwardedCall { caller, path, timeout_ms, is_audited, .. } = call;
+    let route = super::routes::find(path).filter(|route| is_forwardable(route.rpc)).ok_or(RETRY_ELSEWHERE)?;
+    if *api.stopping.borrow() || (*is_audited && api.insight.audit().is_none()) {
+        return Err(RETRY_ELSEWHERE.into());
+    }
+    let user = caller.user.as_deref().map(Into::into);
+    let remote = RemoteClient { address: caller.address.as_str().into(), secure: user.is_some(), user };
+    let account = api.open_account(&remote);
+    let metadata =
+        CallMetadata::from_iter(caller.token.as_ref().map(|token| (&b"token"[..], token.as_bytes())));
+    Ok(GrpcCall {
+        is_from_peer: true,
+        deadline: timeout_ms.map(|ms| Instant::now() + Duration::from_millis(ms.into())),
+        ..GrpcCall::begin(api, remote, account, route, &metadata)?
+    })
+}

@@ -1,0 +1,226 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Clients that know only a member whose disk hangs.
+
+use std::time::{Duration, Instant};
+
+use cairn_proto::errors;
+use cairn_proto::etcdserverpb as pb;
+use cairn_proto::v3lockpb::{LockRequest, UnlockRequest};
+use cairn_tests::cluster::{HUNG, RETRY, accepted, leader};
+use cairn_tests::failpoints::Failpoints;
+use cairn_tests::request::{get, put, watch, with_token};
+use cairn_tests::server::{Program, Server};
+use futures_util::{StreamExt as _, stream};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Streaming};
+
+use super::waits::{MEMBERS, cluster_of, requiring_leader};
+
+/// Longer than any of these tests.
+const FOR_GOOD_S: u64 = 600;
+
+struct Trio {
+    servers: Vec<Server>,
+    points: Vec<Failpoints>,
+    leader: usize,
+    sick: usize,
+}
+
+impl Trio {
+    async fn start(program: Program) -> Trio {
+        let (servers, points) = cluster_of(program).await;
+        let leader = leader(&servers).await;
+        Trio { servers, points, leader, sick: (leader + 1) % MEMBERS }
+    }
+
+    /// Hangs the next sync of a follower. It forwards once the others have committed a write.
+    async fn hang_disk(&self, seconds: u64) {
+        self.points[self.sick].set("walBeforeSync", &format!("1*sleep(\"{seconds}s\")")).await;
+    }
+
+    async fn wait_for_metric(&self, line: &str) {
+        let http = Failpoints { port: self.servers[self.sick].client_port() };
+        let begin = Instant::now();
+        while !http
+            .ask("GET", "/metrics", "")
+            .await
+            .is_some_and(|page| page.body.lines().any(|found| found == line))
+        {
+            assert!(begin.elapsed() < HUNG, "no {line}\n{}", self.servers[self.sick].log());
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn wait_until_hung(&self) {
+        self.wait_for_metric(r#"cairn_member_health{state="disk-hung"} 1"#).await;
+    }
+
+    async fn put_at_leader(&self) -> i64 {
+        let written =
+            accepted(async || self.servers[self.leader].client().await.kv.put(put("k", "v")).await).await;
+        written.into_inner().header.expect("a header").revision
+    }
+
+    async fn watch(&self) -> Streaming<pb::WatchResponse> {
+        let requests = requiring_leader(stream::iter([watch("k", "")]));
+        let mut responses = self.servers[self.sick]
+            .client()
+            .await
+            .watch
+            .watch(requests)
+            .await
+            .expect("a stream")
+            .into_inner();
+        assert!(responses.message().await.expect("it is open").expect("a response").created);
+        responses
+    }
+}
+
+/// Returns the revisions of all events up to `last`.
+async fn revisions(responses: &mut Streaming<pb::WatchResponse>, last: i64) -> Vec<i64> {
+    let mut seen = Vec::new();
+    while seen.last() < Some(&last) {
+        let response = timeout(HUNG, responses.message())
+            .await
+            .expect("in time")
+            .expect("it is open")
+            .expect("a response");
+        assert!(!response.events.is_empty(), "{response:?}");
+        seen.extend(response.events.into_iter().map(|event| event.kv.expect("a pair").mod_revision));
+    }
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_are_served_and_the_health_check_fails() {
+    let trio = Trio::start(Program::cairn_next()).await;
+    let mut client = trio.servers[trio.sick].client().await;
+    trio.hang_disk(FOR_GOOD_S).await;
+    trio.put_at_leader().await;
+    let early = client.kv.range(get("k")).await.expect("a read that already waits is forwarded");
+    assert_eq!(early.into_inner().count, 1);
+
+    trio.wait_until_hung().await;
+    let large = vec![7; 1 << 20];
+    client.lease.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("granted");
+    client.kv.put(pb::PutRequest { lease: 7, ..put("large", &large) }).await.expect("written");
+    let read = client
+        .kv
+        .range(pb::RangeRequest { serializable: true, ..get("large") })
+        .await
+        .expect("read")
+        .into_inner();
+    assert!(read.kvs[0].value == large && read.kvs[0].version == 1);
+    let refusal =
+        client.kv.put(pb::PutRequest { lease: 8, ..put("k", "v") }).await.expect_err("no such lease");
+    assert_eq!(refusal.message(), errors::LEASE_NOT_FOUND.text);
+    let renewals = client.lease.lease_keep_alive(stream::iter([pb::LeaseKeepAliveRequest { id: 7 }])).await;
+    assert_eq!(
+        renewals.expect("a stream").into_inner().next().await.expect("a response").expect("renewed").ttl,
+        600
+    );
+    assert!(timeout(Duration::from_secs(1), client.kv.range(get("health"))).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watcher_gets_each_event_once_while_it_moves_to_a_peer_and_back() {
+    let trio = Trio::start(Program::cairn_next()).await;
+    let mut responses = trio.watch().await;
+    trio.hang_disk(2).await;
+    let moves = async {
+        trio.wait_for_metric("cairn_forwarded_watch_streams 1").await;
+        trio.wait_for_metric("cairn_forwarded_watch_streams 0").await;
+    };
+    let writes = async {
+        loop {
+            trio.put_at_leader().await;
+            sleep(RETRY).await;
+        }
+    };
+    tokio::select! {
+        () = moves => {}
+        () = writes => {}
+    }
+    let last = trio.put_at_leader().await;
+    assert_eq!(revisions(&mut responses, last).await, Vec::from_iter(2..=last));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_watcher_starts_at_the_peers_revision_and_ends_with_the_peer() {
+    let mut trio = Trio::start(Program::cairn_next()).await;
+    trio.hang_disk(FOR_GOOD_S).await;
+    let before = trio.put_at_leader().await;
+    trio.wait_until_hung().await;
+    trio.servers[trio.sick].client().await.kv.range(get("k")).await.expect("the peer has the write");
+    let mut responses = trio.watch().await;
+    let last = trio.put_at_leader().await;
+    assert_eq!(revisions(&mut responses, last).await[0], before + 1);
+    for peer in [1, 2] {
+        trio.servers[(trio.sick + peer) % MEMBERS].kill();
+    }
+    assert_eq!(responses.message().await.expect_err("it ends").code(), Code::Unavailable);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_peer_judges_callers_by_users_that_the_sick_member_has_not_applied() {
+    let trio = Trio::start(Program::cairn_next().arg("--bcrypt-cost=4")).await;
+    let mut admin = trio.servers[trio.leader].client().await.auth;
+    let client = trio.servers[trio.sick].client().await;
+    for name in ["root", "ann"] {
+        let user = pb::AuthUserAddRequest { name: name.into(), password: "old".into(), ..Default::default() };
+        admin.user_add(user).await.expect("added");
+        admin
+            .user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() })
+            .await
+            .expect("granted");
+    }
+    admin.auth_enable(pb::AuthEnableRequest {}).await.expect("enabled");
+    let log_in = async |name: &str, password: &str| {
+        let login = pb::AuthenticateRequest { name: name.into(), password: password.into() };
+        client.auth.clone().authenticate(login).await.expect("a token").into_inner().token
+    };
+    let read = async |token: &str| client.kv.clone().range(with_token(token, get("k"))).await;
+    let root = log_in("root", "old").await;
+    let ann = log_in("ann", "old").await;
+
+    trio.hang_disk(FOR_GOOD_S).await;
+    let change = pb::AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        password: "new".into(),
+        ..Default::default()
+    };
+    admin.user_change_password(with_token(&root, change)).await.expect("changed");
+    trio.wait_until_hung().await;
+    read(&root).await.expect("its token still counts");
+    assert_eq!(read(&ann).await.expect_err("an old token").message(), errors::INVALID_AUTH_TOKEN.text);
+    let ann = log_in("ann", "new").await;
+    read(&ann).await.expect("a new token");
+    client
+        .maintenance
+        .clone()
+        .status(with_token(&ann, pb::StatusRequest {}))
+        .await
+        .expect("it counts on this member too");
+    assert_eq!(
+        client.kv.clone().range(get("k")).await.expect_err("no token").message(),
+        errors::USER_EMPTY.text
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_from_before_the_fault_gets_its_lock() {
+    let trio = Trio::start(Program::cairn_next()).await;
+    let mut holder = trio.servers[trio.leader].client().await;
+    let mut waiter = trio.servers[trio.sick].client().await;
+    let lock = |lease| LockRequest { name: "lock".into(), lease };
+    let key = holder.lock.lock(lock(0)).await.expect("it is free").into_inner().key;
+    waiter.lease.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("granted");
+    let release = async {
+        trio.wait_for_metric("etcd_debugging_mvcc_watcher_total 1").await;
+        trio.hang_disk(FOR_GOOD_S).await;
+        holder.lock.unlock(UnlockRequest { key }).await.expect("released");
+    };
+    let (locked, ()) = tokio::join!(timeout(HUNG, waiter.lock.lock(lock(7))), release);
+    assert_eq!(locked.expect("in time").expect("it is free").into_inner().key, "lock/7");
+    assert_eq!(holder.kv.range(get("lock/7")).await.expect("read").into_inner().kvs[0].create_revision, 3);
+}
