@@ -6,6 +6,8 @@
 //! Holds     each program runs in namespaces of its own. So it uses the default ports, and leaves no process or mount.
 //! Never     builds in the profile `dist`: it packs the programs under test.
 
+mod failover;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;

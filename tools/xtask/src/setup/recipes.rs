@@ -302,6 +302,15 @@ pub(super) const FIXTURES: &[Fixture] = &[
         ..PLAIN
     },
     Fixture {
+        name: "failover-client",
+        what: "go: a steady load with etcd's client",
+        packages: &["go"],
+        inputs: &["tests/clients/go", "tests/clients/failover/main.go"],
+        path: "failover",
+        recipe: r#"go_build "$ROOT/tests/clients/go" failover "$ROOT/tests/clients/failover/main.go""#,
+        ..PLAIN
+    },
+    Fixture {
         name: "kubeadm",
         what: "micromamba: kubeadm 1.31 to 1.34",
         recipe: "for version in 1.{31..34}; do conda kubernetes-node=$version $version; done",
