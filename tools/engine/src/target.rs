@@ -35,6 +35,7 @@ use crate::shell;
 
 /// Only the owner may read a member's files.
 const DIR_MODE: u32 = 0o700;
+const PEERS_FILE: &str = "peers";
 
 pub struct NewDataDir {
     dir: PathBuf,
@@ -140,6 +141,8 @@ impl NewDataDir {
         let member = self.dir.join("member");
         let failed = |error: io::Error| Failure::io("name", &member, &error);
         fs::remove_file(self.partial.join(UNFINISHED_COMMAND)).map_err(failed)?;
+        // Until its first start the member knows no peer. A repair must not undo a restore with the old cluster's store.
+        write_synced(&self.partial.join(PEERS_FILE), b"").map_err(failed)?;
         if let Err(error) = self.hand_over() {
             // A file system may forbid that to root. The data is whole all the same.
             eprintln!("Warning: cannot give {} to the owner of its place: {error}", self.dir.display());

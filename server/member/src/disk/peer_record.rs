@@ -15,6 +15,17 @@ use std::{collections::BTreeSet, fs, io, path::Path};
 
 const FILE: &str = "member/peers";
 
+/// Why the members that a peer names may send no store.
+#[derive(PartialEq, Debug, thiserror::Error)]
+pub(crate) enum ForeignPeer {
+    #[error(
+        "it is of cluster {found}, but member/peers names {own}: stop it, or correct that file if it is damaged"
+    )]
+    Cluster { own: ClusterId, found: ClusterId },
+    #[error("it knows only members that this one has removed or has never seen: stop it")]
+    History,
+}
+
 /// The default is that of a member which has recorded nothing, and so admits every peer that knows it.
 #[derive(Default)]
 pub struct PeerRecord {
@@ -64,15 +75,19 @@ impl PeerRecord {
     }
 
     /// Returns those of a peer's `members` that share this member's history.
-    pub(crate) fn trusted(&self, cluster_id: ClusterId, mut members: Vec<pb::Member>) -> Vec<pb::Member> {
-        if self.cluster_id.is_some_and(|own| own != cluster_id) {
-            return Vec::new();
+    pub(crate) fn trusted(
+        &self,
+        found: ClusterId,
+        mut members: Vec<pb::Member>,
+    ) -> Result<Vec<pb::Member>, ForeignPeer> {
+        if let Some(own) = self.cluster_id.filter(|own| *own != found) {
+            return Err(ForeignPeer::Cluster { own, found });
         }
         // The peer is either behind or of the old cluster, so only members that are known here count.
         if members.iter().any(|member| self.removed.contains(&member.id)) {
             members.retain(|member| self.peers.contains(&member.id));
         }
-        members
+        if members.is_empty() { Err(ForeignPeer::History) } else { Ok(members) }
     }
 }
 
@@ -87,11 +102,12 @@ mod tests {
         assert_eq!(record.urls, ["http://b:1", "http://b:2", "http://moved:1"]);
         let trusted = |cluster_id, ids: &[u64]| {
             let members = ids.iter().map(|&id| pb::Member { id, ..Default::default() }).collect();
-            Vec::from_iter(record.trusted(ClusterId(cluster_id), members).iter().map(|member| member.id))
+            let trusted = record.trusted(ClusterId(cluster_id), members)?;
+            Ok(Vec::from_iter(trusted.iter().map(|member| member.id)))
         };
-        assert_eq!(trusted(0xc, &[2, 4]), [2, 4], "4 was added meanwhile");
-        assert_eq!(trusted(0xc, &[2, 3]), [2], "2 has not applied the removal");
-        assert!(trusted(0xc, &[3, 4]).is_empty(), "the cluster from before --force-new-cluster");
-        assert!(trusted(0xd, &[2]).is_empty(), "the cluster from before a restore");
+        assert_eq!(trusted(0xc, &[2, 4]), Ok(vec![2, 4]), "4 was added meanwhile");
+        assert_eq!(trusted(0xc, &[2, 3]), Ok(vec![2]), "2 has not applied the removal");
+        assert_eq!(trusted(0xc, &[3, 4]), Err(ForeignPeer::History), "from before --force-new-cluster");
+        assert!(matches!(trusted(0xd, &[2]), Err(ForeignPeer::Cluster { .. })), "from before a restore");
     }
 }

@@ -45,7 +45,7 @@ fn a_backup_comes_back_with_its_log() {
         let mode = fs::metadata(dir.join(made)).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o777, 0o700, "{made}");
     }
-    assert_eq!(names(&dir.join("copy/member")), ["CAIRN", "LOCK", "engine.db", "wal"]);
+    assert_eq!(names(&dir.join("copy/member")), ["CAIRN", "LOCK", "engine.db", "peers", "wal"]);
 
     let check = engine(dir, &["check", "--deep", "copy"]).with(0);
     assert!(check.contains("2, index 1047 to 1048; 2 not in the checkpoint yet"), "{check}");

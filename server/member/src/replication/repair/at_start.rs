@@ -105,7 +105,7 @@ pub async fn fetch_store(
     let member_id = MemberId(log.member_id);
     let mut rounds = 0;
     let cluster_id = loop {
-        if let Some((cluster_id, _)) = find_cluster(options, urls, member_id).await {
+        if let Some((cluster_id, _)) = find_cluster(options, urls, member_id, rounds).await {
             break cluster_id;
         }
         end_round(&mut rounds, urls).await;
@@ -139,7 +139,7 @@ async fn ask_peers(
         StoreFetcher::new(options, &endpoint.inbox, cluster_id, member_id, Requester::WithoutStore);
     let mut rounds = 0;
     loop {
-        let members = match find_cluster(options, &urls, member_id).await {
+        let members = match find_cluster(options, &urls, member_id, rounds).await {
             Some((found, members)) if found == cluster_id => members,
             _ => Vec::new(),
         };
@@ -177,6 +177,7 @@ async fn find_cluster(
     options: &MemberOptions,
     urls: &[String],
     own: MemberId,
+    rounds: u32,
 ) -> Option<(ClusterId, Vec<pb::Member>)> {
     let record = PeerRecord::read(&options.data_dir).unwrap_or_default();
     for url in urls {
@@ -186,9 +187,16 @@ async fn find_cluster(
             continue;
         };
         let (itself, others): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == own.0);
-        let peers = record.trusted(ClusterId(cluster), others);
-        if !itself.is_empty() && !peers.is_empty() {
-            return Some((ClusterId(cluster), peers));
+        let reason = match record.trusted(ClusterId(cluster), others) {
+            Ok(peers) if !itself.is_empty() => return Some((ClusterId(cluster), peers)),
+            Ok(_) => {
+                "it does not know this member: if that was removed, let it join again with an empty directory"
+                    .to_owned()
+            }
+            Err(foreign) => foreign.to_string(),
+        };
+        if rounds.is_multiple_of(ROUNDS_SILENT) {
+            warn!(url, reason, "this member takes no store from a peer");
         }
     }
     None
