@@ -224,3 +224,24 @@ async fn a_waiter_from_before_the_fault_gets_its_lock() {
     assert_eq!(locked.expect("in time").expect("it is free").into_inner().key, "lock/7");
     assert_eq!(holder.kv.range(get("lock/7")).await.expect("read").into_inner().kvs[0].create_revision, 3);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_that_leaves_during_the_fault_leaves_no_key() {
+    let trio = Trio::start(Program::cairn_next()).await;
+    let mut holder = trio.servers[trio.leader].client().await;
+    let mut waiter = trio.servers[trio.sick].client().await;
+    waiter.lease.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("granted");
+    trio.hang_disk(FOR_GOOD_S).await;
+    holder.lock.lock(LockRequest { name: "lock".into(), lease: 0 }).await.expect("it is free");
+    trio.wait_until_hung().await;
+    tokio::select! {
+        locked = waiter.lock.lock(LockRequest { name: "lock".into(), lease: 7 }) => panic!("{locked:?}"),
+        // The call itself stays on the member, which alone knows whether its client has left.
+        () = trio.wait_for_metric("cairn_forwarded_watch_streams 1") => {}
+    }
+    let begin = Instant::now();
+    while holder.kv.range(get("lock/7")).await.expect("read").into_inner().count > 0 {
+        assert!(begin.elapsed() < HUNG, "the key stays");
+        sleep(RETRY).await;
+    }
+}

@@ -6,11 +6,7 @@
 //!           2. the peer checks rights and rates, and writes the audit lines, as for a client of its own.
 //! Never     forwards a call about this member, such as its status or a health check.
 
-use super::{
-    CallMetadata, GrpcCall,
-    message::{HEAD_BYTES, frame_header},
-    status::RpcStatus,
-};
+use super::{CallMetadata, GrpcCall, message::frame_header, status::RpcStatus};
 use crate::{
     api::{ApiState, RemoteClient},
     net::transport::{body::ResponseBody, upload::IncomingBody},
@@ -20,26 +16,15 @@ use cairn_core::RETRY_ELSEWHERE;
 use cairn_member::internal::{
     FORWARD_WINDOW_BYTES, ForwardError, ForwardedCall, Forwarder, accept_forwarded_call,
 };
-use cairn_proto::{
-    errors,
-    etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest},
-    policy::Rpc,
-};
+use cairn_proto::{errors, etcdserverpb::RangeRequest, policy::Rpc};
 use http::{Request, Response};
-use http_body_util::BodyExt as _;
 use prost::Message as _;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
+use tonic::{Status, body::Body};
 
 /// `etcdctl endpoint health` reads this key. An operator must not take a peer's health for this member's.
 const HEALTH_KEY: &str = "health";
-
-/// Ends the wait for a lock on this member. No client sees it: the call begins again, here or at a peer.
-pub(super) const WAITER_MOVES: errors::WireError = errors::WireError {
-    symbol: "WaiterMoves",
-    text: "cairn: the waiter moves to another member",
-    ..RETRY_ELSEWHERE
-};
 
 /// Returns whether a peer may serve this method for another member.
 pub(super) fn is_forwardable(rpc: Rpc) -> bool {
@@ -49,7 +34,7 @@ pub(super) fn is_forwardable(rpc: Rpc) -> bool {
         || matches!(rpc, Rpc::Lock | Rpc::Unlock | Rpc::Campaign | Rpc::Proclaim | Rpc::Resign)
 }
 
-fn is_repeatable(rpc: Rpc) -> bool {
+pub(super) fn is_repeatable(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::Range | Rpc::RangeStream | Rpc::Authenticate | Rpc::Leader)
         || matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive | Rpc::LeaseLeases)
 }
@@ -70,56 +55,65 @@ impl GrpcCall {
         let is_health_check = rpc == Rpc::Range
             && RangeRequest::decode(message.clone())
                 .is_ok_and(|range| range.key == HEALTH_KEY && range.range_end.is_empty());
-        if is_health_check || !self.should_forward() {
+        let is_served_in_steps = matches!(rpc, Rpc::Lock | Rpc::Campaign);
+        if is_health_check || is_served_in_steps || !self.should_forward() {
             return None;
         }
         let time_left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let call = ForwardedCall {
-            caller: self.forwarder().caller(&self.remote.address),
-            path: self.route.method.path.to_owned(),
-            message: message.clone(),
             timeout_ms: time_left.and_then(|left| left.as_millis().try_into().ok()),
             is_audited: self.audit.is_some(),
+            ..self.forwarded_call(rpc, message.clone())
         };
-        let result = match self.forwarder().call(&call, is_repeatable(rpc)).await {
-            Ok(response) => match tonic::Status::from_header_map(response.headers()) {
-                Some(status) if [RETRY_ELSEWHERE.text, WAITER_MOVES.text].contains(&status.message()) => {
-                    return None;
-                }
-                Some(status) => Err(RpcStatus::from_tonic(&status)),
-                None => Ok(ResponseBody::from(response.into_body())),
-            },
+        let result = self.send_to_peer(rpc, &call).await?;
+        match &result {
+            // The peer may never have seen the write.
+            Err(status) if status.message == errors::TIMEOUT_DUE_TO_CONNECTION_LOST.text => {
+                self.finish_audit(status.code, 0)
+            }
+            _ => self.audit(|audit| audit.discard()),
+        }
+        let share = || self.account.charge_response(FORWARD_WINDOW_BYTES);
+        Some(result.map(|body| ResponseBody::from(body).impatient().sharing(Some(share()))))
+    }
+
+    pub(super) fn forwarded_call(&self, rpc: Rpc, message: Bytes) -> ForwardedCall {
+        let caller = self.forwarder().caller(&self.remote.address);
+        ForwardedCall {
+            caller,
+            path: rpc.method().path.to_owned(),
+            message,
+            timeout_ms: None,
+            is_audited: false,
+        }
+    }
+
+    /// Returns `None` if it is safe to execute the call here instead.
+    pub(super) async fn send_to_peer(
+        &self,
+        rpc: Rpc,
+        call: &ForwardedCall,
+    ) -> Option<Result<Body, RpcStatus>> {
+        let response = match self.forwarder().call(call, is_repeatable(rpc)).await {
+            Ok(response) => response,
             Err(ForwardError::ConnectionLost) if !is_repeatable(rpc) => {
-                self.finish_audit(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.code, 0);
-                Err(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.into())
+                return Some(Err(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.into()));
             }
             Err(_) => return None,
         };
-        self.audit(|audit| audit.discard());
+        let result = match Status::from_header_map(response.headers()) {
+            Some(status) if status.message() == RETRY_ELSEWHERE.text => return None,
+            Some(status) => Err(RpcStatus::from_tonic(&status)),
+            None => Ok(response.into_body()),
+        };
         self.api.metrics.forwarded_calls.add(1);
-        Some(
-            result.map(|body| {
-                body.impatient().sharing(Some(self.account.charge_response(FORWARD_WINDOW_BYTES)))
-            }),
-        )
+        Some(result)
     }
 
     /// Forwards a repeatable call that waits on this member, once that begins to forward.
     pub(super) async fn forward_later(&self, message: &Bytes) -> Option<Result<ResponseBody, RpcStatus>> {
         self.forwarder().wait_until_active().await;
         Box::pin(self.forward(message)).await
-    }
-
-    /// Returns the result of a renewal at a peer, or `None` if this member must try it itself.
-    pub(super) async fn forward_renewal(&self, id: i64) -> Option<Result<LeaseKeepAliveResponse, RpcStatus>> {
-        let request = LeaseKeepAliveRequest { id }.encode_to_vec().into();
-        let response = self.forward(&request).await?.ok()?.collect().await.ok()?;
-        let status = RpcStatus::from_tonic(&tonic::Status::from_header_map(response.trailers()?)?);
-        match status.code {
-            0 => LeaseKeepAliveResponse::decode(response.to_bytes().get(HEAD_BYTES..)?).ok().map(Ok),
-            code if code == RETRY_ELSEWHERE.code => None,
-            _ => Some(Err(status)),
-        }
     }
 }
 

@@ -10,7 +10,10 @@
 //! Never     decides whether a lease is alive.
 
 use super::{GrpcCall, message::RequestStream, observed::StreamLoad, status::RpcStatus};
-use cairn_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use cairn_proto::{
+    etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
+    policy::Rpc,
+};
 use futures_util::{
     Stream, StreamExt as _,
     stream::{self, FuturesOrdered},
@@ -78,22 +81,9 @@ async fn renew(
     load: Arc<StreamLoad>,
     request: Result<LeaseKeepAliveRequest, RpcStatus>,
 ) -> RenewalResult {
-    let id = request?.id;
-    if call.should_forward()
-        && let Some(result) = Box::pin(call.forward_renewal(id)).await
-    {
-        return result;
-    }
+    let request = request?;
     load.count(1, 0);
-    let forwarded = async {
-        call.forwarder().wait_until_active().await;
-        Box::pin(call.forward_renewal(id)).await
-    };
-    tokio::select! {
-        biased;
-        result = call.member.lease_keep_alive(id) => Ok(result?),
-        Some(result) = forwarded => result,
-    }
+    call.step(Rpc::LeaseKeepAlive, request, |request| call.member.lease_keep_alive(request.id)).await
 }
 
 /// Keeps a permit with the result, which may wait for earlier ones.

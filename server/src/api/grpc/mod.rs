@@ -28,6 +28,7 @@ mod routes;
 mod services;
 mod slow_log;
 pub mod status;
+mod steps;
 mod stopping;
 mod stream_metrics;
 mod streams;

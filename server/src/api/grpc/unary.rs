@@ -10,7 +10,6 @@
 
 use super::{
     GrpcCall,
-    forwarding::WAITER_MOVES,
     large_response::LargeResponse,
     message::{HEAD_BYTES, MessageEncoding, decode_error},
     observed::PendingCall,
@@ -293,9 +292,6 @@ impl GrpcCall {
         request: &mut UnaryRequest,
         stopwatch: &Stopwatch,
     ) -> Result<Executed, RpcStatus> {
-        if matches!(self.route.rpc, Rpc::Lock | Rpc::Campaign) && !self.is_from_peer {
-            return Box::pin(self.queue_anywhere(request, stopwatch)).await;
-        }
         if self.should_forward()
             && let Some(result) = Box::pin(self.forward(&request.message)).await
         {
@@ -309,24 +305,6 @@ impl GrpcCall {
             biased;
             response = &mut local => response.map(Executed::Here),
             Some(result) = self.forward_later(read) => Ok(Executed::AtPeer(result.into())),
-        }
-    }
-
-    /// A waiter for a lock stops waiting on a member that forwards. It keeps its place, and finds it through the next one.
-    async fn queue_anywhere(
-        &self,
-        request: &mut UnaryRequest,
-        stopwatch: &Stopwatch,
-    ) -> Result<Executed, RpcStatus> {
-        let message = request.message.clone();
-        loop {
-            if let Some(result) = self.forward(&message).await {
-                return Ok(Executed::AtPeer(result.into()));
-            }
-            match self.execute(request, stopwatch).await {
-                Err(status) if status.message == WAITER_MOVES.text => request.message = message.clone(),
-                result => return result.map(Executed::Here),
-            }
         }
     }
 

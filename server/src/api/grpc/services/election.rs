@@ -51,7 +51,7 @@ service!(
             if let Some(leader) = &request.get_ref().leader {
                 call.audit_key(AuditOperation::Put, &leader.key);
             }
-            respond_without_code(&call, proclaim(&call.member, request.into_inner()).await)
+            respond_without_code(&call, proclaim(&call, request.into_inner()).await)
         }
 
         async fn leader(&self, request: Request<LeaderRequest>) -> ServiceResult<LeaderResponse> {
@@ -99,8 +99,7 @@ service!(
 );
 
 async fn campaign(call: &GrpcCall, mut request: CampaignRequest) -> Result<CampaignResponse, RpcStatus> {
-    let member = &call.member;
-    let lease = ensure_lease(member, request.lease).await?;
+    let lease = ensure_lease(call, request.lease).await?;
     // The name and the value are views of tonic's buffer, which a call that waits must not keep.
     let name = Bytes::copy_from_slice(&std::mem::take(&mut request.name));
     let value = request.value;
@@ -119,11 +118,11 @@ async fn campaign(call: &GrpcCall, mut request: CampaignRequest) -> Result<Campa
     }
     // The candidate already has a key, perhaps with another value (ELECT-3).
     if !response.succeeded && pair_at_index(&response, 0).is_none_or(|own| own.value != value) {
-        replace_value(member, &leader, value.clone()).await?;
+        replace_value(call, &leader, value.clone()).await?;
     }
     let header = response.header;
     drop((response, value));
-    entry.wait_until_first(&call.api, request.lease != 0).await?;
+    entry.wait_until_first(request.lease != 0).await?;
     match entry.reread().await? {
         // The header comes from the first transaction (ELECT-2).
         (Some(_), _) => Ok(CampaignResponse { header, leader: Some(leader) }),
@@ -137,20 +136,20 @@ fn put(key: &Bytes, value: &Bytes, lease: i64) -> pb::RequestOp {
 }
 
 /// Replaces a leader's value, if it still leads (ELECT-5).
-async fn replace_value(member: &Member, leader: &LeaderKey, value: Bytes) -> Result<TxnResponse, RpcStatus> {
+async fn replace_value(call: &GrpcCall, leader: &LeaderKey, value: Bytes) -> Result<TxnResponse, RpcStatus> {
     let txn = pb::TxnRequest {
         compare: vec![created_at(&leader.key, leader.rev)],
         success: vec![put(&leader.key, &value, leader.lease)],
         failure: Vec::new(),
     };
-    let response = member.txn(txn).await?;
+    let response = call.txn_step(txn).await?;
     if response.succeeded { Ok(response) } else { Err(errors::ELECTION_NOT_LEADER.into()) }
 }
 
-async fn proclaim(member: &Member, request: ProclaimRequest) -> Result<ProclaimResponse, RpcStatus> {
+async fn proclaim(call: &GrpcCall, request: ProclaimRequest) -> Result<ProclaimResponse, RpcStatus> {
     let mut leader = request.leader.ok_or(errors::MISSING_LEADER_KEY)?;
-    leader.lease = ensure_lease(member, leader.lease).await?;
-    Ok(ProclaimResponse { header: replace_value(member, &leader, request.value).await?.header })
+    leader.lease = ensure_lease(call, leader.lease).await?;
+    Ok(ProclaimResponse { header: replace_value(call, &leader, request.value).await?.header })
 }
 
 struct LeaderObserver {

@@ -46,7 +46,7 @@ service!(
 );
 
 async fn acquire(call: &GrpcCall, mut request: LockRequest) -> Result<LockResponse, RpcStatus> {
-    let lease = ensure_lease(&call.member, request.lease).await?;
+    let lease = ensure_lease(call, request.lease).await?;
     // The name is a view of tonic's buffer, which a call that waits must not keep.
     let prefix = prefix_of(&std::mem::take(&mut request.name));
     let key = key_of(&prefix, lease);
@@ -63,7 +63,7 @@ async fn acquire(call: &GrpcCall, mut request: LockRequest) -> Result<LockRespon
         return Ok(LockResponse { header: response.header, key });
     }
     drop(response);
-    entry.wait_until_first(&call.api, request.lease != 0).await?;
+    entry.wait_until_first(request.lease != 0).await?;
     // The lease may have expired during the wait (LOCK-8).
     match entry.reread().await? {
         (Some(_), header) => Ok(LockResponse { header, key }),

@@ -4,21 +4,16 @@
 //! Owns      a caller's place in such a queue: taking it, waiting for the older ones, leaving it.
 //! Holds     1. a caller that leaves while it waits leaves no key behind (LOCK-7, ELECT-4);
 //!           2. a caller never gets a place whose key was removed;
-//!           3. a caller with its own lease keeps its place if the member stops or forwards, and finds it through another one.
+//!           3. a caller with its own lease keeps its place if the member stops, and finds it through another one.
 //! Never     polls while it waits: it watches the key before its own.
 
 use super::{ServiceResult, respond};
-use crate::{
-    api::{
-        ApiState,
-        grpc::{GrpcCall, forwarding::WAITER_MOVES, status::RpcStatus},
-        wait_until_true,
-    },
-    audit::CallAudit,
-    member::Member,
+use crate::api::{
+    grpc::{GrpcCall, status::RpcStatus},
+    wait_until_true,
 };
 use bytes::Bytes;
-use cairn_member::internal::Forwarder;
+use cairn_member::internal::{WatchEvent, WatchInput};
 use cairn_proto::{
     errors,
     etcdserverpb::{
@@ -31,35 +26,34 @@ use cairn_proto::{
     },
     keys::end_of_prefix,
     mvccpb::KeyValue,
+    policy::Rpc,
     serve::{TxnResponse, response_op::Response},
 };
 use prost::Message as _;
-use std::{sync::Arc, time::Duration};
-use tokio::time::sleep;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 /// The TTL of the lease for a caller that brings none. The lease is never renewed (LOCK-3).
 const SESSION_TTL_S: i64 = 60;
-/// A waiter stays this long on a member that forwards. Otherwise one that no peer takes would flood the log.
-const STAY_MIN: Duration = Duration::from_secs(1);
 
 /// Responds as lock and election do: an error keeps its text and loses its code (LOCK-11).
 pub fn respond_without_code<M>(call: &GrpcCall, result: Result<M, impl Into<RpcStatus>>) -> ServiceResult<M> {
     let result = result.map_err(Into::into);
-    if let Err(status) = &result
-        && status.message != WAITER_MOVES.text
-    {
+    if let Err(status) = &result {
         call.audit(|audit| audit.note_hidden_code(status.code));
     }
     respond(result.map_err(RpcStatus::without_code))
 }
 
 /// Returns the caller's lease, or grants a new one.
-pub async fn ensure_lease(member: &Member, lease: i64) -> Result<i64, RpcStatus> {
+pub async fn ensure_lease(call: &GrpcCall, lease: i64) -> Result<i64, RpcStatus> {
     if lease != 0 {
         return Ok(lease);
     }
     let grant = pb::LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 };
-    Ok(member.lease_grant(grant).await?.id)
+    Ok(call.step(Rpc::LeaseGrant, grant, |grant| call.member.lease_grant(grant)).await?.id)
 }
 
 /// Returns the prefix of all keys in a queue.
@@ -124,8 +118,7 @@ pub fn decode_pair(bytes: &Bytes) -> Option<KeyValue> {
 
 /// A key in a queue, and the revision that created it.
 pub struct QueueEntry {
-    member: Member,
-    audit: Option<Arc<CallAudit>>,
+    call: Arc<GrpcCall>,
     prefix: Bytes,
     pub key: Bytes,
     pub created: i64,
@@ -142,18 +135,17 @@ impl QueueEntry {
         key: Bytes,
         txn: pb::TxnRequest,
     ) -> Result<(QueueEntry, TxnResponse), RpcStatus> {
-        let member = call.member.clone();
-        let audit = call.audit.clone();
+        let call = Arc::new(call.clone());
         // The task returns the entry itself. So the entry is dropped whether the caller leaves before the task ends,
         // or after that and before it takes the result.
         let task = tokio::spawn(async move {
-            let response = member.txn(txn).await?;
+            let response = call.txn_step(txn).await?;
             let created = if response.succeeded {
                 revision_of(&response)
             } else {
                 pair_at_index(&response, 0).ok_or(errors::LOST_WATCHER)?.create_revision
             };
-            let entry = QueueEntry { member, audit, prefix, key, created, waiting: response.succeeded };
+            let entry = QueueEntry { call, prefix, key, created, waiting: response.succeeded };
             Ok::<_, RpcStatus>((entry, response))
         });
         // The task always ends, unless the process is ending.
@@ -163,28 +155,17 @@ impl QueueEntry {
     }
 
     /// Waits until every older key of the queue is gone, or the process stops.
-    pub async fn wait_until_first(
-        &mut self,
-        api: &ApiState,
-        is_callers_lease: bool,
-    ) -> Result<(), RpcStatus> {
+    pub async fn wait_until_first(&mut self, is_callers_lease: bool) -> Result<(), RpcStatus> {
         self.waiting = true;
-        let mut stopping = api.stopping();
-        let forwarding = async {
-            sleep(STAY_MIN).await;
-            Forwarder(&self.member).wait_until_active().await;
-        };
+        let mut stopping = self.call.api.stopping();
         let waited = tokio::select! {
-            () = forwarding, if is_callers_lease => Err(WAITER_MOVES.into()),
             waited = self.wait_for_older() => waited,
             () = wait_until_true(&mut stopping) => Err(errors::STOPPED.into()),
         };
-        let is_stop = waited
-            .as_ref()
-            .is_err_and(|status| status.is_caused_by_stop() || status.message == WAITER_MOVES.text);
+        let is_stop = waited.as_ref().is_err_and(RpcStatus::is_caused_by_stop);
         if is_stop && !is_callers_lease {
             // The caller's next attempt gets a new lease, and would wait behind this key.
-            leave(self.member.clone(), self.audit.clone(), self.key.clone(), self.created).await;
+            leave(self.call.clone(), self.key.clone(), self.created).await;
         }
         self.waiting = waited.is_err() && !is_stop;
         waited
@@ -197,18 +178,18 @@ impl QueueEntry {
                 max_create_revision: self.created - 1,
                 ..first_key(&self.prefix)
             };
-            let response = self.member.range(before).await?;
+            let response = self.call.range_step(before).await?;
             let Some(predecessor) = response.kvs.first().and_then(decode_pair) else {
                 return Ok(());
             };
             let revision = response.header.map_or(0, |header| header.revision);
-            wait_for_delete(&self.member, predecessor.key, revision).await?;
+            wait_for_delete(&self.call, predecessor.key, revision).await?;
         }
     }
 
     /// Reads the caller's own key again. Returns `None` if it was removed during the wait.
     pub async fn reread(&self) -> Result<(Option<KeyValue>, Option<pb::ResponseHeader>), RpcStatus> {
-        let response = self.member.range(get(&self.key)).await?;
+        let response = self.call.range_step(get(&self.key)).await?;
         let own =
             response.kvs.first().and_then(decode_pair).filter(|own| own.create_revision == self.created);
         Ok((own, response.header))
@@ -221,7 +202,7 @@ impl Drop for QueueEntry {
         if self.waiting
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(leave(self.member.clone(), self.audit.clone(), self.key.clone(), self.created));
+            runtime.spawn(leave(self.call.clone(), self.key.clone(), self.created));
         }
     }
 }
@@ -238,12 +219,12 @@ pub fn delete_if_created_at(key: Bytes, revision: i64) -> pb::TxnRequest {
 }
 
 /// Removes the key from its queue. No caller waits for the result.
-async fn leave(member: Member, audit: Option<Arc<CallAudit>>, key: Bytes, created: i64) {
-    let result = member.txn(delete_if_created_at(key.clone(), created)).await;
+async fn leave(call: Arc<GrpcCall>, key: Bytes, created: i64) {
+    let result = call.txn_step(delete_if_created_at(key.clone(), created)).await;
     if let Err(error) = &result {
-        tracing::debug!(%error, "cannot delete the key of a waiter that has left; it ends with its lease");
+        tracing::debug!(error = %error.message, "cannot delete the key of a waiter that has left; it ends with its lease");
     }
-    let Some(audit) = audit else { return };
+    let Some(audit) = &call.audit else { return };
     match result {
         Ok(response) => {
             audit.record_deletion(&key, Some(response.succeeded.into()), Some(revision_of(&response)), 0)
@@ -252,19 +233,29 @@ async fn leave(member: Member, audit: Option<Arc<CallAudit>>, key: Bytes, create
     }
 }
 
-/// Waits until a key is deleted after `revision`. Also returns if that history was compacted, because the caller
-/// reads the queue again in any case.
-async fn wait_for_delete(member: &Member, key: Bytes, revision: i64) -> Result<(), RpcStatus> {
-    let stream = member.watch_stream();
+/// Waits until a key is deleted after `revision`. Also returns if that history was compacted, or the peer with the watcher
+/// has failed, because the caller reads the queue again in any case.
+async fn wait_for_delete(call: &GrpcCall, key: Bytes, revision: i64) -> Result<(), RpcStatus> {
+    let is_forwarded = Arc::new(AtomicBool::new(false));
+    let mut stream = call.forwarder().watch(call.remote.address.clone(), is_forwarded.clone());
     let create = pb::WatchCreateRequest {
         key,
         start_revision: revision,
         filters: vec![FilterType::Noput.into()],
         ..pb::WatchCreateRequest::default()
     };
-    stream.request(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await;
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut input = Some(WatchInput { request, refusal: None });
     loop {
-        let response = stream.next().await.ok_or(errors::STOPPED)?;
+        let response = match stream.next(input.as_ref()).await {
+            WatchEvent::Response(response) => response,
+            WatchEvent::Taken => {
+                input = None;
+                continue;
+            }
+            WatchEvent::Ended(_) if is_forwarded.load(Relaxed) && !call.is_stopping() => return Ok(()),
+            WatchEvent::Ended(_) => return Err(errors::STOPPED.into()),
+        };
         if !response.events.is_empty() || response.compact_revision != 0 {
             return Ok(());
         }
