@@ -296,8 +296,7 @@ fn a_compaction_that_needs_no_damaged_page_ends_no_member() {
 fn a_watcher_whose_old_value_is_damaged_is_canceled_and_ends_no_member() {
     run(async {
         let dir = filled().await;
-        damage_a_leaf(dir.path());
-        let (member, _, _) = start(dir.path(), 0).await;
+        let member = start_and_damage_after_reads(dir.path()).await;
         let stream = member.watch_stream();
         let create =
             pb::WatchCreateRequest { key: key(0), range_end: key(KEYS), prev_kv: true, ..Default::default() };

@@ -34,6 +34,7 @@ use cairn_core::{
     state::{AppliedCompaction, ApplyResult, BatchOutcome, FatalError, State},
     watch::{HistoryError, Hub, ReaderHistory, publish},
 };
+use cairn_engine::internal::rechecking;
 use cairn_insight::EventKind;
 use cairn_mvcc::{OpError, PurgeBudget, PurgeProgress, RevisionEvents};
 use cairn_proto::{errors, etcdserverpb as pb};
@@ -453,7 +454,7 @@ impl StateStage {
         for part in publish::parts(events) {
             let mut batch = self.shared.hub().prepare(part);
             // This may wait for the disk, so the hub's lock is free meanwhile.
-            match batch.read(&self.history) {
+            match rechecking(|| batch.read(&self.history)) {
                 Ok(()) => {}
                 // The watchers that lack an old value lag. Catching up then reports the damage, and ends them.
                 Err(HistoryError::Failed(OpError::Engine(damage))) if is_of_store(&damage) => {}
