@@ -7,6 +7,7 @@
 pub use crate::boot::error::BootError;
 pub use crate::boot::open::{boot, derive_founders, first_log};
 pub use crate::lessor::ext::LessorExt;
+pub use crate::peer_record::{ForeignPeer, PeerRecord};
 pub use crate::replica::health::{HandoverReason, Health, HostStatus};
 pub use crate::replica::input::{Input, ReplicaExt};
 pub use crate::state::bounded::StateExt;

@@ -40,6 +40,7 @@ pub mod mutants;
 mod mutants;
 #[cfg(feature = "next")]
 pub mod next;
+mod peer_record;
 pub mod quota;
 pub mod rebuild;
 pub mod registry;

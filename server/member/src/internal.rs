@@ -9,7 +9,6 @@ pub use crate::cluster_settings::{
     table::{ClusterSetting, SettingValues},
     validate::ValueError,
 };
-pub use crate::disk::peer_record::PeerRecord;
 pub use crate::flags::{
     DEFAULT_CLIENT_URL, DEFAULT_LEASE_CHECKPOINTS, DEFAULT_NAME, DEFAULT_PEER_URL, FILE_ONLY, FLAGS,
     FeatureGate, Flag, FlagGroup, FlagKind, FlagSupport, FlagValues, GATES, find, variable_of,

@@ -5,8 +5,9 @@
 //! Never     knows its format.
 
 use crate::member::Member;
-use cairn_member::internal::PeerRecord;
-use std::{io, path::PathBuf, time::Duration};
+use cairn_core::internal::PeerRecord;
+use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
+use std::{fs, io, path::PathBuf, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::warn;
 
@@ -26,8 +27,14 @@ pub(super) async fn keep_current(member: Member, data_dir: PathBuf) {
 }
 
 pub(super) async fn update(member: &Member, data_dir: PathBuf) -> io::Result<()> {
-    let cluster = member.cluster_view();
-    let cluster_id = member.cluster_id();
-    let own = member.member_id();
-    spawn_blocking(move || PeerRecord::write(&data_dir, cluster_id, own, &cluster.members)).await?
+    let bytes = PeerRecord::encode(member.cluster_id(), member.member_id(), &member.cluster_view().members);
+    let path = data_dir.join("member").join(PeerRecord::FILE);
+    let write = move || {
+        if fs::read(&path).is_ok_and(|recorded| recorded == bytes) {
+            return Ok(());
+        }
+        let options = ReplaceOptions { temp_name: TempName::Extension("tmp"), ..ReplaceOptions::default() };
+        replace_file(&path, &bytes, options)
+    };
+    spawn_blocking(write).await?
 }

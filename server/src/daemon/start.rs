@@ -43,7 +43,7 @@ use crate::{
 use cairn_core::{data_dir_owner::UNFINISHED_DIR, internal::BootError};
 use cairn_engine::internal::without_advice;
 use cairn_host::internal::request_memory_bytes_max;
-use cairn_member::internal::{MemberOptions, PeerRecord, StartError, offline, open_member, publish_member};
+use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
 use std::{
     fs,
@@ -290,7 +290,7 @@ fn needs_peer_store(error: &BootError) -> bool {
 /// Replaces the store by a peer's. The process must then start again. A single member has no peer to ask.
 async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Result<(), StartAbort> {
     // After --force-new-cluster, the flags and an earlier checkpoint name the old cluster, which has another history.
-    let mut urls = PeerRecord::read(&member.data_dir)
+    let mut urls = offline::recorded_peers(member)
         .map(|record| record.urls)
         .unwrap_or_else(|| [offline::peer_urls_in_store(member), member.named_peers.clone()].concat());
     urls.sort_unstable();

@@ -19,8 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_backup::load;
-use cairn_core::data_dir_owner::{UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
-use cairn_engine::io::{StdVfs, Vfs as _};
+use cairn_core::data_dir_owner::{DataDirOwner, UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
+use cairn_core::internal::PeerRecord;
+use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::wal::WalOptions;
 use cairn_engine::{Db, InstallId};
 use cairn_mvcc::SCHEMA;
@@ -35,7 +36,6 @@ use crate::shell;
 
 /// Only the owner may read a member's files.
 const DIR_MODE: u32 = 0o700;
-const PEERS_FILE: &str = "peers";
 
 pub struct NewDataDir {
     dir: PathBuf,
@@ -141,8 +141,9 @@ impl NewDataDir {
         let member = self.dir.join("member");
         let failed = |error: io::Error| Failure::io("name", &member, &error);
         fs::remove_file(self.partial.join(UNFINISHED_COMMAND)).map_err(failed)?;
-        // Until its first start the member knows no peer. A repair must not undo a restore with the old cluster's store.
-        write_synced(&self.partial.join(PEERS_FILE), b"").map_err(failed)?;
+        // Without this file, a repair at the first start could undo a restore with the old cluster's store.
+        let peers = self.peer_record().unwrap_or_default();
+        write_synced(&self.partial.join(PeerRecord::FILE), &peers).map_err(failed)?;
         if let Err(error) = self.hand_over() {
             // A file system may forbid that to root. The data is whole all the same.
             eprintln!("Warning: cannot give {} to the owner of its place: {error}", self.dir.display());
@@ -162,6 +163,14 @@ impl NewDataDir {
             removed.map_err(|e| Failure::io("remove", &mark, &e))?;
         }
         Ok(())
+    }
+
+    /// Returns `None` if the new files name no cluster.
+    fn peer_record(&self) -> Option<Vec<u8>> {
+        let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
+        let mut owner = DataDirOwner::inspect(&vfs, &self.partial, &self.log()).ok()??;
+        owner.read_log(&StdVfs, &self.log()).ok()?;
+        Some(PeerRecord::encode(owner.cluster_id?, owner.member_id, &owner.members))
     }
 
     fn hand_over(&self) -> io::Result<()> {

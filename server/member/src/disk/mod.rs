@@ -36,7 +36,6 @@ pub(crate) mod datadir;
 pub(crate) mod files;
 pub(crate) mod logwrite;
 mod measure;
-pub(crate) mod peer_record;
 pub(crate) mod quota;
 pub(crate) mod replaced;
 pub(crate) mod reserve;

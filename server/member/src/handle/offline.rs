@@ -7,7 +7,7 @@
 
 use crate::{disk::datadir::DataDir, options::MemberOptions, start_error::StartError};
 
-pub use crate::replication::repair::{fetch_store, peer_urls_in_store, quarantine_store};
+pub use crate::replication::repair::{fetch_store, peer_urls_in_store, quarantine_store, recorded_peers};
 
 /// Refuses a data directory that etcd created, before anything is written into it.
 pub fn check_owner(options: &MemberOptions) -> Result<(), StartError> {

@@ -108,6 +108,9 @@ fn each_member_of_a_new_cluster_is_made_of_the_same_backup() {
             json(&engine(dir, &[&["restore", "--json", "b", name], &flags[..]].concat()).with(0));
         let mut cluster = restored.remove(0)["new_cluster"].take();
         assert_eq!(cluster["name"], name);
+        let peers = fs::read_to_string(dir.join(name).join("member/peers")).expect("a repair needs it");
+        let kinds = Vec::from_iter(peers.lines().filter_map(|line| line.split(' ').next()));
+        assert_eq!(kinds, ["cluster", "peer", "peer"], "{peers}");
         let own = cluster["member_id"].take();
         let members = cluster["members"].as_array().expect("a list");
         let listed = members.iter().find(|member| member["name"] == name).expect("it is one of them");

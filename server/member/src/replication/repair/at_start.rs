@@ -9,7 +9,7 @@ use super::{
     RECOVER_ADVICE, ROUND, ROUNDS_SILENT, Requester, StoreFetcher, install::read_log, replace_damaged_store,
 };
 use crate::{
-    disk::{datadir::DataDir, files::SNAPSHOT_FILE, peer_record::PeerRecord},
+    disk::{datadir::DataDir, files::SNAPSHOT_FILE},
     options::MemberOptions,
     peer_client::{hashes::PeerAddress, members::fetch_members},
     replication::greeting::frame_bytes_max,
@@ -21,7 +21,11 @@ use crate::{
         wire::{FrameReader, SNAPSHOT},
     },
 };
-use cairn_core::{ClusterId, LogIndex, MemberId, internal::BootError, repair};
+use cairn_core::{
+    ClusterId, LogIndex, MemberId,
+    internal::{BootError, PeerRecord},
+    repair,
+};
 use cairn_engine::Options;
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use cairn_proto::etcdserverpb as pb;
@@ -89,6 +93,12 @@ pub fn peer_urls_in_store(options: &MemberOptions) -> Vec<String> {
     };
     let own = |url: &String| options.peer_urls.contains(url);
     members.into_iter().flat_map(urls).filter(|url| !own(url)).collect()
+}
+
+/// Reads the file `member/peers`.
+pub fn recorded_peers(options: &MemberOptions) -> Option<PeerRecord> {
+    let path = options.data_dir.join("member").join(PeerRecord::FILE);
+    Some(PeerRecord::decode(&std::fs::read(path).ok()?))
 }
 
 /// Gets a store from a peer, and installs it.
@@ -179,7 +189,7 @@ async fn find_cluster(
     own: MemberId,
     rounds: u32,
 ) -> Option<(ClusterId, Vec<pb::Member>)> {
-    let record = PeerRecord::read(&options.data_dir).unwrap_or_default();
+    let record = recorded_peers(options).unwrap_or_default();
     for url in urls {
         let Ok((members, cluster)) =
             fetch_members(&options.reach, url, options.peer_timeouts().silence()).await

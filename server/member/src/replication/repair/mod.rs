@@ -10,7 +10,7 @@ mod install;
 mod protocol;
 mod serve;
 
-pub use at_start::{StoreReceiver, fetch_store, peer_urls_in_store, quarantine_store};
+pub use at_start::{StoreReceiver, fetch_store, peer_urls_in_store, quarantine_store, recorded_peers};
 pub(crate) use fetch::{FetchError, StoreFetcher};
 pub(crate) use install::replace_damaged_store;
 pub(crate) use protocol::Requester;

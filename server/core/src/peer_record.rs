@@ -6,18 +6,15 @@
 //!
 //! Owns      the format of that file, and whose store a member may take.
 //! Holds     a line that cannot be read is skipped, except for its URLs.
-//! Never     decides about the membership.
+//! Never     reads or writes the file.
 
-use cairn_core::{ClusterId, MemberId, state::members::Members};
-use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
+use crate::{ClusterId, MemberId, state::members::Members};
 use cairn_proto::etcdserverpb as pb;
-use std::{collections::BTreeSet, fs, io, path::Path};
-
-const FILE: &str = "member/peers";
+use std::collections::BTreeSet;
 
 /// Why the members that a peer names may send no store.
 #[derive(PartialEq, Debug, thiserror::Error)]
-pub(crate) enum ForeignPeer {
+pub enum ForeignPeer {
     #[error(
         "it is of cluster {found}, but member/peers names {own}: stop it, or correct that file if it is damaged"
     )]
@@ -36,11 +33,11 @@ pub struct PeerRecord {
 }
 
 impl PeerRecord {
-    pub fn read(data_dir: &Path) -> Option<PeerRecord> {
-        Some(PeerRecord::parse(&String::from_utf8_lossy(&fs::read(data_dir.join(FILE)).ok()?)))
-    }
+    /// The name of the file in the directory `member`.
+    pub const FILE: &str = "peers";
 
-    fn parse(text: &str) -> PeerRecord {
+    pub fn decode(bytes: &[u8]) -> PeerRecord {
+        let text = String::from_utf8_lossy(bytes);
         let ids = |kind: &'static str| {
             text.lines().filter_map(move |line| {
                 u64::from_str_radix(line.strip_prefix(kind)?.split_whitespace().next()?, 16).ok()
@@ -54,28 +51,21 @@ impl PeerRecord {
         }
     }
 
-    /// Writes the file if it is out of date.
-    ///
-    /// # Errors
-    /// If the disk fails. The old file is then still there.
-    pub fn write(data_dir: &Path, cluster_id: ClusterId, own: MemberId, members: &Members) -> io::Result<()> {
+    pub fn encode(cluster_id: ClusterId, own: MemberId, members: &Members) -> Vec<u8> {
         let peers = members.iter().filter(|member| member.id != own.0).map(|peer| {
             let urls = peer.raft_attributes.as_ref().map(|raft| raft.peer_urls.join(" "));
             format!("peer {:x} {}\n", peer.id, urls.unwrap_or_default())
         });
         let removed = members.removed().map(|id| format!("removed {id:x}\n"));
         let others = String::from_iter(peers.chain(removed));
-        let text = format!("cluster {cluster_id}\n{others}");
-        let path = data_dir.join(FILE);
-        if fs::read(&path).is_ok_and(|recorded| recorded == text.as_bytes()) {
-            return Ok(());
-        }
-        let options = ReplaceOptions { temp_name: TempName::Extension("tmp"), ..ReplaceOptions::default() };
-        replace_file(&path, text.as_bytes(), options)
+        format!("cluster {cluster_id}\n{others}").into_bytes()
     }
 
     /// Returns those of a peer's `members` that share this member's history.
-    pub(crate) fn trusted(
+    ///
+    /// # Errors
+    /// If none does.
+    pub fn trusted(
         &self,
         found: ClusterId,
         mut members: Vec<pb::Member>,
@@ -98,7 +88,7 @@ mod tests {
     #[test]
     fn no_store_is_taken_from_another_cluster_or_from_the_side_of_a_removed_member() {
         let record =
-            PeerRecord::parse("cluster c\r\npeer 2 http://b:1 http://b:2\nremoved 3\nhttp://moved:1\n");
+            PeerRecord::decode(b"cluster c\r\npeer 2 http://b:1 http://b:2\nremoved 3\nhttp://moved:1\n");
         assert_eq!(record.urls, ["http://b:1", "http://b:2", "http://moved:1"]);
         let trusted = |cluster_id, ids: &[u64]| {
             let members = ids.iter().map(|&id| pb::Member { id, ..Default::default() }).collect();
