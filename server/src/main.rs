@@ -71,6 +71,7 @@ fn is_called_etcd() -> bool {
 /// Starts the same program again with the same arguments, in the same process. Only the count of damage remains
 /// of this run, and the fact that `--force-new-cluster` is spent.
 fn reexec() -> ! {
+    cairn_host::internal::end_if_signalled();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let arguments: Vec<_> = arguments.collect();

@@ -18,7 +18,7 @@ use std::{
     io,
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
     thread,
 };
@@ -55,6 +55,9 @@ fn is_init() -> bool {
 /// True while a signal must end the process at once.
 static STARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 
+/// The last signal that has asked for an end, or 0.
+static RECEIVED: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
+
 /// Makes signals end the process at once. The kernel does that by default, except for process 1, which only gets
 /// signals that it has a handler for.
 pub fn end_while_starting() -> io::Result<()> {
@@ -72,6 +75,12 @@ pub fn install() -> io::Result<oneshot::Receiver<StopSignal>> {
     // error.
     flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)))?;
     let mut signals = iterator::Signals::new([SIGTERM, SIGINT])?;
+    for signal in [SIGTERM, SIGINT] {
+        flag::register_usize(signal, RECEIVED.clone(), signal as usize)?;
+        if !is_init() {
+            flag::register_conditional_default(signal, STARTING.clone())?;
+        }
+    }
     STARTING.store(false, SeqCst);
     let (first, receiver) = oneshot::channel();
     thread::Builder::new().name("signals".into()).spawn(move || {
@@ -85,6 +94,19 @@ pub fn install() -> io::Result<oneshot::Receiver<StopSignal>> {
         }
     })?;
     Ok(receiver)
+}
+
+pub(crate) mod restart {
+    use super::{RECEIVED, STARTING, SeqCst, StopSignal};
+
+    /// Comes before the process executes itself, which would forget a signal. Ends it if one has come, or still comes.
+    pub fn end_if_signalled() {
+        STARTING.store(true, SeqCst);
+        let signal = RECEIVED.load(SeqCst);
+        if signal != 0 {
+            StopSignal(signal as i32).end_process();
+        }
+    }
 }
 
 /// Calls `act` for each SIGHUP from now on. The signal then no longer ends the process.
