@@ -13,6 +13,7 @@ use super::{
     compression::step_within_quota,
 };
 use crate::{replication::snapshot::held_log_floor, shared::SharedState, types::ErasureError};
+use cairn_core::repair::is_of_store;
 use cairn_engine::{
     Error,
     internal::{DbExt as _, ErasureStep, PageErasure, RecodingGoal, WalExt as _},
@@ -95,7 +96,12 @@ impl Erasure {
             Ok(StepResult::WaitsFor(holder)) => Err(ErasureError::Held(holder)),
             Ok(StepResult::Refused(error)) => Err(error),
             Ok(StepResult::Done) => Ok(self.compact_revision),
-            Err(error) => Err(ErasureError::Engine(error)),
+            Err(error) => {
+                if is_of_store(&error) {
+                    shared.life.damage.report(error.clone());
+                }
+                Err(ErasureError::Engine(error))
+            }
         };
         for to in self.waiters.drain(..) {
             // The caller may be gone.
