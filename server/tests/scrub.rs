@@ -261,6 +261,18 @@ fn damage_after_the_first_read_gets_into_no_write() {
 }
 
 #[test]
+fn damage_after_the_first_read_gets_into_no_response_of_a_transaction() {
+    run(async {
+        let dir = filled().await;
+        let member = start_and_damage_after_reads(dir.path()).await;
+        let all = pb::request_op::Request::RequestRange(pb::RangeRequest { range_end: key(KEYS), ..get(0) });
+        let refusal = member.txn(cairn_tests::request::txn([all])).await.expect_err("a value is damaged");
+        assert_eq!(refusal.code, errors::CORRUPT.code);
+        member.stop().await;
+    });
+}
+
+#[test]
 fn damage_after_the_first_read_gets_to_no_watcher_that_catches_up() {
     run(async {
         let dir = filled().await;

@@ -20,7 +20,7 @@ use crate::{
     types::MemberClock,
 };
 use cairn_core::{RpcError, admission::ClientId, convert, etcd::SaveError, repair, state::FatalError};
-use cairn_engine::{Error as EngineError, io};
+use cairn_engine::{Error as EngineError, internal::rechecking, io};
 use cairn_mvcc::{
     HashDone, Op, OpDone, OpError, Pairs, RangeEnd, RangeOp, RangeParts, Reader, SortTarget, TxnDone, TxnOp,
 };
@@ -313,7 +313,9 @@ impl TxnRangeReader<'_> {
                     if self.scanned > TXN_SCANNED_MAX {
                         return Ok(false);
                     }
-                    let parts = self.reader.deferred_in_parts(deferred.clone(), self.first_bytes_max)?;
+                    // The transaction may have deleted the pairs, so its client cannot read them again.
+                    let parts =
+                        rechecking(|| self.reader.deferred_in_parts(deferred.clone(), self.first_bytes_max))?;
                     self.first_bytes_max -= parts.first_bytes().min(self.first_bytes_max);
                     self.scanned += parts.looked();
                     self.ranges.push(parts);

@@ -21,6 +21,7 @@ use cairn_core::{
     state::ApplyResult,
     validate::{self, TxnPath},
 };
+use cairn_engine::internal::rechecking;
 use cairn_mvcc::{RangeParts, TxnDone};
 use cairn_proto::{errors, etcdserverpb as pb, serve};
 use std::{sync::Arc, time::Instant};
@@ -138,7 +139,9 @@ impl KvHandler {
         let header = self.cluster.header_at(done.revision);
         self.reads
             .read_repeatable(client.id, ReadCost::for_responses(&done), move |reader| {
-                convert::txn_response(done.clone(), header, &mut |deferred| reader.range_deferred(&deferred))
+                convert::txn_response(done.clone(), header, &mut |deferred| {
+                    rechecking(|| reader.range_deferred(&deferred))
+                })
             })
             .await
     }
