@@ -327,7 +327,7 @@ async fn costs(factor: usize) -> Vec<(u64, u32)> {
         let method = method.unwrap_or_else(|| panic!("no method {}", row.method));
         let token = &tokens.iter().find(|(name, _)| *name == row.user).expect("one of them").1;
         let mut headers = vec![("token", token.clone().into_bytes())];
-        if method.kind != methods::MethodKind::Unary && !row.method.contains("RangeStream") {
+        if ["Watch/Watch", "Election/Observe", "Health/Watch"].contains(&row.method) {
             headers.push(("grpc-timeout", STREAM.to_vec()));
         }
         let before = looks(&address).await;
