@@ -12,9 +12,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_proto::etcdserverpb::{DefragmentRequest, HashKvRequest, request_op::Request};
+use cairn_proto::etcdserverpb::{DefragmentRequest, HashKvRequest, HashKvResponse, request_op::Request};
 use cairn_tests::client::Client;
-use cairn_tests::cluster::accepted;
+use cairn_tests::cluster::{HUNG, accepted};
 use cairn_tests::request::{all_keys, get, put, txn};
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
@@ -91,6 +91,18 @@ fn rewrite(server: &Server, format: &str) {
 }
 
 pub(crate) async fn assert_equal_hashes(servers: &[Server]) {
+    let begin = Instant::now();
+    loop {
+        let hashes = hashes_at_one_revision(servers).await;
+        // As in etcd, a member that has finished a compaction returns its hash, which begins at the compaction before.
+        if hashes.iter().all(|one| one.compact_revision == hashes[0].compact_revision) {
+            return assert!(hashes.iter().all(|one| one.hash == hashes[0].hash), "{hashes:?}");
+        }
+        assert!(begin.elapsed() < HUNG, "a compaction does not finish: {hashes:?}");
+    }
+}
+
+async fn hashes_at_one_revision(servers: &[Server]) -> Vec<HashKvResponse> {
     let mut hashes = Vec::new();
     let mut revision = 0;
     for server in servers {
@@ -101,9 +113,9 @@ pub(crate) async fn assert_equal_hashes(servers: &[Server]) {
         }
         let hash =
             accepted(async || client.clone().maintenance.hash_kv(HashKvRequest { revision }).await).await;
-        hashes.push(hash.into_inner().hash);
+        hashes.push(hash.into_inner());
     }
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "at revision {revision}: {hashes:?}");
+    hashes
 }
 
 pub(crate) async fn assert_objects(server: &Server, count: u64) {
