@@ -65,7 +65,7 @@ pub enum UnaryResponse<M> {
 /// The response of a call, by the member that has executed it.
 enum Executed {
     Here(FramedResponse),
-    AtPeer(Box<Result<ResponseBody, RpcStatus>>),
+    AtPeer(Result<ResponseBody, RpcStatus>),
 }
 
 /// A response whose message is encoded, with its header.
@@ -200,7 +200,7 @@ impl GrpcCall {
         match self.run_timed(upload, &mut recorder).await {
             Ok(Executed::Here(response)) => self.reply_with(response, recorder),
             Ok(Executed::AtPeer(result)) => {
-                recorder.finish((*result).as_ref().map_or_else(|status| status.code, |_| 0));
+                recorder.finish(result.as_ref().map_or_else(|status| status.code, |_| 0));
                 result.map(ServiceResponse::Messages)
             }
             Err(status) => {
@@ -295,7 +295,7 @@ impl GrpcCall {
         if self.should_forward()
             && let Some(result) = Box::pin(self.forward(&request.message)).await
         {
-            return Ok(Executed::AtPeer(result.into()));
+            return Ok(Executed::AtPeer(result));
         }
         // A read that arrived just before the disk was found to hang need not wait for it.
         let read = (self.route.rpc == Rpc::Range).then(|| request.message.clone());
@@ -304,7 +304,7 @@ impl GrpcCall {
         tokio::select! {
             biased;
             response = &mut local => response.map(Executed::Here),
-            Some(result) = self.forward_later(read) => Ok(Executed::AtPeer(result.into())),
+            Some(result) = self.forward_later(read) => Ok(Executed::AtPeer(result)),
         }
     }
 
