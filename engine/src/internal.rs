@@ -14,8 +14,8 @@ pub use crate::inspect::salvage::{StoreExt, TreePart};
 pub use crate::io::new_file::{
     CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename,
 };
-pub use crate::io::recheck::rechecking;
 pub use crate::io::replace::{FileAccess, ReplaceOptions, TempName, replace_file};
+pub use crate::recheck::rechecking;
 #[cfg(feature = "sim")]
 pub use crate::sim::vfs::make_unreadable;
 pub use crate::wal::end::{END_MARKER_FILE, LostEnd};

@@ -64,6 +64,7 @@ mod prefetch;
 mod published;
 pub mod random;
 mod readahead;
+mod recheck;
 mod recover;
 mod residency;
 mod scan;

@@ -18,9 +18,10 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::error::{Corruption, Error, Result};
 use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
 use crate::io::window::ReadWindow;
-use crate::io::{MapView, VFile, recheck};
+use crate::io::{MapView, VFile};
 use crate::mutants::planted;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
+use crate::recheck;
 use crate::residency::Residency;
 use crate::verified::VerifiedBits;
 

@@ -17,7 +17,6 @@ mod map;
 pub(crate) mod mode;
 pub(crate) mod new_file;
 mod pace;
-pub(crate) mod recheck;
 pub(crate) mod replace;
 mod std;
 #[allow(unsafe_code)] // the other one

@@ -19,7 +19,7 @@
 //! | 5. state | `disk`, `state`, `open` | its files and its memory, without the tasks that act on them |
 //! | 6. access | `access`, `shared` | authorize, linearize, propose, read; `SharedState` bundles layers 4 to 6 |
 //! | 7. drivers | `replication`, `threads` | the tasks and threads that run Raft and the store |
-//! | 8. services | `requests`, `monitors` | a handler for each service; the tasks that watch the cluster |
+//! | 8. services | `requests`, `monitors`, `forwarding` | a handler for each service; the tasks that watch the cluster |
 //! | 9. handle | `handle` | `Member` builds the parts, and passes each call to one |
 //! | 10. peer port | `peers` | serves the requests of other members |
 //!
