@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The table of docs/performance.md: what clients experience while a member is sick, beside etcd.
+//! Prints a table of what clients experience while a member is sick, beside etcd.
 //!
 //! Owns      the setups and faults, the order of their runs, and the medians. `CAIRN_RUNS` sets the runs of each, and
 //!           `CAIRN_ONLY` selects those whose `SETUP/FAULT` contains it.

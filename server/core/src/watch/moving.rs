@@ -3,7 +3,7 @@
 //!
 //! Owns      the description of a stream on its way, which is part of the peer protocol.
 //! Holds     1. the old outbox has every event below a watcher's next revision, and the new one gets all others;
-//!           2. the client sees nothing of a move: ids stay, and no response announces it.
+//!           2. a move keeps the ids of the watchers, and sends the client no response of its own.
 //! Never     decides when a stream moves.
 
 use super::{
