@@ -116,6 +116,7 @@ pub async fn publish_member(member: &Member) -> Result<(), StartError> {
         if member.shared().disk.space.is_short() && member.parts.membership.is_published() {
             warn!("the disk is full: this member serves what it has");
             member.shared().journal.catch_up();
+            begin_serving(member);
             return Ok(());
         }
     }
@@ -128,8 +129,7 @@ pub async fn publish_member(member: &Member) -> Result<(), StartError> {
             warn!("failed to make a checkpoint of the new cluster; keep the old members stopped");
         }
     }
-    member.shared().life.is_published.store(true, Ordering::Release);
-    tokio::spawn(crate::forwarding::monitor::run(member.shared()));
+    begin_serving(member);
     info!(
         "local-member-id" = %member.shared().member_id,
         name = member.shared().options.name,
@@ -138,6 +138,11 @@ pub async fn publish_member(member: &Member) -> Result<(), StartError> {
         "published local member to cluster through raft"
     );
     Ok(())
+}
+
+fn begin_serving(member: &Member) {
+    member.shared().life.is_published.store(true, Ordering::Release);
+    tokio::spawn(crate::forwarding::monitor::run(member.shared()));
 }
 
 /// Removes every trace of compacted values from the files of a running member.
