@@ -11,7 +11,6 @@ use super::{
     health::{Handover, HandoverReason, LogPosition},
 };
 use raft::{ProgressState, eraftpb::MessageType};
-use std::cmp::Reverse;
 
 /// The time for the other voters to see the same evidence.
 const EVIDENCE_MS: u64 = 20;
@@ -67,10 +66,7 @@ impl<W, R> Replica<W, R> {
             return;
         }
         self.add_expected_index();
-        let raft = &self.node.raft;
-        let mut others = Vec::from_iter(raft.prs().conf().voters().ids().iter().filter(|id| *id != raft.id));
-        others
-            .sort_unstable_by_key(|id| Reverse((raft.prs().get(*id).map(|progress| progress.matched), *id)));
+        let others = self.successors();
         let Some(Handover { to, reason }) = self.health.tick_as_leader(log, &others) else { return };
         if self.hands_over() {
             return;

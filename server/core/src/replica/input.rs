@@ -85,6 +85,9 @@ pub trait ReplicaExt<W, R> {
 
     /// Returns the reason if this member has begun a handover by itself since the last call.
     fn take_handover(&mut self) -> Option<HandoverReason>;
+
+    /// Returns the peers to which this leader should not hand over if it has a choice.
+    fn poor_successors(&self) -> Vec<u64>;
 }
 
 impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
@@ -140,5 +143,10 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
 
     fn take_handover(&mut self) -> Option<HandoverReason> {
         self.handover.take()
+    }
+
+    fn poor_successors(&self) -> Vec<u64> {
+        let peers = self.progress().map(|(peer, _)| peer).filter(|peer| *peer != self.node.raft.id);
+        peers.filter(|peer| self.health.is_poor_successor(*peer)).collect()
     }
 }

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::mutants::planted;
 use raft::eraftpb::{self, EntryType};
+use std::cmp::Reverse;
 
 impl<W, R> Replica<W, R> {
     /// Ends this member after its removal. If it leads, it first transfers the leadership. It stops once another
@@ -128,12 +129,19 @@ impl<W, R> Replica<W, R> {
         self.node.raft.become_follower(term, 0);
     }
 
-    /// Returns the other voter that has the most of the log, as far as this member knows.
     fn best_other_voter(&self) -> Option<u64> {
+        self.successors().first().copied()
+    }
+
+    /// Returns the other voters: first the healthy ones, and among equals those that have the most of the log.
+    pub(super) fn successors(&self) -> Vec<u64> {
         let raft = &self.node.raft;
-        let voters = raft.prs().conf().to_conf_state().voters;
-        let others = raft.prs().iter().filter(|(peer, _)| **peer != raft.id && voters.contains(peer));
-        others.max_by_key(|(peer, progress)| (progress.matched, **peer)).map(|(peer, _)| *peer)
+        let mut others = Vec::from_iter(raft.prs().conf().voters().ids().iter().filter(|id| *id != raft.id));
+        others.sort_unstable_by_key(|id| {
+            let matched = raft.prs().get(*id).map(|progress| progress.matched);
+            (self.health.is_poor_successor(*id), Reverse((matched, *id)))
+        });
+        others
     }
 
     /// Notes that this leader has just committed a change of the membership. It may lose the leadership before it

@@ -265,6 +265,10 @@ fn a_leader_whose_entries_do_not_arrive_hands_over_once_its_connections_break() 
         timed.cluster.step(1, Input::Unreachable { peer });
     }
     assert!(timed.run(500) > 0);
+    for _ in 0..100 {
+        assert_eq!(timed.health(1), Health::EntriesMissing);
+        timed.run(TICK_MS);
+    }
 }
 
 #[test]
@@ -353,5 +357,20 @@ fn the_pause_between_handovers_holds_no_hung_leader() {
         timed.cluster.step(next, Input::Transfer { to: 1 });
         timed.run(500);
         assert_eq!(timed.leader(), Some(1));
+    }
+}
+
+#[test]
+fn a_leader_knows_which_voters_would_lead_badly() {
+    let mut timed = TimedCluster::new(&[0, 600, 0, 0, 0, 0, 0]);
+    timed.starved.push(3);
+    timed.cluster.cut = vec![(4, 1)];
+    timed.run(1_000);
+    for _ in 0..20 {
+        timed.run(TICK_MS);
+        assert_eq!(
+            BTreeSet::from_iter(timed.cluster.members[&1].replica.poor_successors()),
+            [2, 3, 4].into()
+        );
     }
 }

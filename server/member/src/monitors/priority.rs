@@ -2,7 +2,7 @@
 //! `--leader-priority`: a leader hands the lead to a voter with a higher number.
 //!
 //! Owns      the choice of that voter, and the pause between two attempts.
-//! Holds     the voter has been connected for a while, has the log, answers now, and has room on its disk.
+//! Holds     the voter has been connected for a while, is healthy, has the log, and has room on its disk.
 //! Never     takes part in an election, so any voter can still win one.
 
 use super::full_disk::voters_with_space;
@@ -50,6 +50,7 @@ async fn better_leader(membership: &MembershipHandler, committed: u64) -> Option
         |id: &u64| cluster.peers.connected_since(*id).is_some_and(|since| since.elapsed() >= CONNECTED_MIN);
     let mut voters = cluster.view().members.voters_and_learners().0;
     voters.retain(|id| priority(id) > options.flags.leader_priority && is_steady(id));
+    voters.retain(|id| !cluster.raft.poor_successors.lock().contains(id));
     if voters.is_empty() {
         return None;
     }

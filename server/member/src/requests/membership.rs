@@ -346,17 +346,19 @@ impl MembershipHandler {
     }
 
     /// Returns the one of these voters that should lead after this member: the highest priority wins, and then the
-    /// oldest connection. A voter that lags far behind comes last, because writes wait until it has caught up.
+    /// oldest connection. A voter that is unhealthy or lags far behind comes last, because writes would wait for it.
     pub async fn successor(&self, voters: &[u64]) -> Option<MemberId> {
         let peers = &self.cluster.peers;
         let committed = self.cluster.raft.committed.load(Ordering::Acquire);
         // Without the progress, all voters count as lagging.
         let progress = self.progress().await.unwrap_or_default();
+        let poor_successors = self.cluster.raft.poor_successors.lock().clone();
         let rank = |id: &u64| {
             let connected_since = peers.connected_since(*id)?;
             let is_near = |matched: u64| committed.saturating_sub(matched) <= SUCCESSOR_LAG_MAX;
             let keeps_up = progress.iter().any(|(peer, matched)| peer == id && is_near(*matched));
-            Some((keeps_up, peers.leader_priority(*id), Reverse(connected_since), MemberId(*id)))
+            let is_healthy = !poor_successors.contains(id);
+            Some((is_healthy, keeps_up, peers.leader_priority(*id), Reverse(connected_since), MemberId(*id)))
         };
         voters.iter().filter_map(rank).max().map(|(.., id)| id)
     }

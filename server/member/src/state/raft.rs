@@ -27,6 +27,8 @@ pub(crate) struct RaftStatus {
     pub election_due_ms: AtomicU64,
     pub health: watch::Sender<Health>,
     pub leads: AtomicBool,
+    /// On the leader, the peers that were silent, unhealthy or badly connected at the last tick.
+    pub poor_successors: Mutex<Vec<u64>>,
     /// This member is a learner.
     pub learns: AtomicBool,
     pub committed: AtomicU64,

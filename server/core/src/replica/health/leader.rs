@@ -13,6 +13,9 @@ const COMMITS_STALLED_AFTER: u64 = 3;
 /// By then, the transfer for a slow disk has failed or had to wait.
 const DISK_HUNG_AFTER: u64 = 2;
 
+/// A voter that has missed more heartbeats than this gets the lead only if no other can.
+const SILENT_TICKS: u64 = 4;
+
 /// Why a leader hands over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HandoverReason {
@@ -66,7 +69,7 @@ pub(super) struct LeaderEvidence {
     /// For this many ticks, a follower has reached more voters.
     outreached_ticks: u64,
     committed: u64,
-    /// For this many ticks, no entry after `committed` was committed although one was synced here.
+    /// For this many ticks, no entry after `committed` was committed although the log has one.
     stalled_ticks: u64,
 }
 
@@ -102,7 +105,7 @@ impl LeaderEvidence {
         };
         let is_outreached = self.now > self.election_ticks && self.better_connected(others).is_some();
         self.outreached_ticks = if is_outreached { self.outreached_ticks + 1 } else { 0 };
-        if log.committed == self.committed && log.committed < log.persisted {
+        if log.committed == self.committed && log.committed < log.last {
             self.stalled_ticks += 1;
         } else {
             self.committed = log.committed;
@@ -143,6 +146,14 @@ impl LeaderEvidence {
             return None;
         };
         Some(Handover { to: to?, reason })
+    }
+
+    /// A member that reports nothing is judged only by its silence.
+    pub fn is_poor_successor(&self, peer: u64, own_connected_voters: usize) -> bool {
+        let FollowerEvidence { heard_at, report, .. } = self.follower(peer);
+        let is_silent = self.now - heard_at.unwrap_or(0) > SILENT_TICKS;
+        is_silent
+            || report.connected_voters.is_some_and(|count| !report.is_fit || count < own_connected_voters)
     }
 
     fn follower(&self, peer: u64) -> FollowerEvidence {

@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides whether a member makes progress, and whether another one would lead better.
 //!
-//! A disk is slow only in comparison: a quorum has synced an entry, and this member needs several times as long. So
-//! disks that are all slow make no member unhealthy.
-//!
 //! Owns      the evidence about this member's disk, its CPU time, its apply and its contact with the cluster.
 //! Holds     it counts ticks, so a pause of this process is no evidence against its disk or its peers.
 //! Never     affects safety: a wrong result costs an election, or a client's retry.
 
+mod disk;
 mod leader;
 mod report;
 
@@ -15,18 +13,15 @@ pub(super) use leader::Handover;
 pub use leader::HandoverReason;
 pub(super) use report::HealthReport;
 
+use disk::DiskEvidence;
 use leader::{LeaderEvidence, OwnSymptoms};
 
-/// A disk is behind once it has taken this many times as long as the quorum.
-const SLOWER_TIMES: u64 = 3;
 /// These times are in election timeouts.
 const PARTITIONED_AFTER: u64 = 2;
 const ENTRIES_MISSING_AFTER: u64 = 2;
 const APPLY_STALLED_AFTER: u64 = 2;
 /// A disk that has stalled tends to stall again, so it must keep up for this long before it counts as sound.
 const RECOVERED_AFTER: u64 = 5;
-/// A disk is also behind this long after the quorum, however long that has taken.
-const TOLERANCE_MAX: u64 = 3;
 /// A voter without a leader requests a pre-vote at least this often.
 const PRE_VOTE_INTERVAL: u64 = 2;
 /// The pause after a handover doubles with each one, until twice the longest has passed without any.
@@ -101,22 +96,6 @@ pub(super) struct LogPosition {
     pub lacks_term: bool,
 }
 
-/// One entry whose sync is timed here and at the quorum.
-struct SyncSample {
-    index: u64,
-    own_ticks: u64,
-    quorum_ticks: u64,
-}
-
-impl SyncSample {
-    fn ticks_behind(&self, election_ticks: u64) -> u64 {
-        // The quorum's time includes that in which it lacked a member, which says nothing about its disks.
-        let allowed =
-            (SLOWER_TIMES * self.quorum_ticks).min(self.quorum_ticks + TOLERANCE_MAX * election_ticks);
-        self.own_ticks.saturating_sub(allowed)
-    }
-}
-
 #[derive(Default)]
 pub(super) struct HealthMonitor {
     election_ticks: u64,
@@ -124,7 +103,7 @@ pub(super) struct HealthMonitor {
     host: HostStatus,
     /// The tick of the last contact with a leader, or with a quorum.
     contact_at: u64,
-    sample: Option<SyncSample>,
+    disk: DiskEvidence,
     /// From this tick on, the disk counts as sound again.
     recovered_at: u64,
     late_weight: u64,
@@ -135,6 +114,8 @@ pub(super) struct HealthMonitor {
     last: u64,
     expected: u64,
     missing_ticks: u64,
+    /// A leader that has handed over for lost entries expects none before this tick.
+    distrusts_links_until: u64,
     /// The tick at which another voter last requested a pre-vote although this member had a leader.
     pre_vote_at: Option<u64>,
     leading: Option<LeaderEvidence>,
@@ -145,14 +126,15 @@ pub(super) struct HealthMonitor {
 
 impl HealthMonitor {
     pub fn new(election_ticks: usize) -> HealthMonitor {
-        HealthMonitor { election_ticks: election_ticks as u64, ..HealthMonitor::default() }
+        let election_ticks = election_ticks as u64;
+        HealthMonitor { election_ticks, disk: DiskEvidence::new(election_ticks), ..HealthMonitor::default() }
     }
 
     /// `persisted` is the last entry that is synced now, so a recovery shows before the next tick.
     #[inline]
     pub fn health(&self, persisted: u64) -> Health {
         let silent_ticks = self.now - self.contact_at;
-        let ticks_behind = self.ticks_behind(persisted);
+        let ticks_behind = self.disk.ticks_behind(persisted);
         if silent_ticks > PARTITIONED_AFTER * self.election_ticks {
             Health::Partitioned
         } else if ticks_behind >= self.election_ticks {
@@ -161,7 +143,9 @@ impl HealthMonitor {
             Health::Disconnected
         } else if ticks_behind > 0 {
             Health::DiskBehind
-        } else if self.missing_ticks >= ENTRIES_MISSING_AFTER * self.election_ticks {
+        } else if self.missing_ticks >= ENTRIES_MISSING_AFTER * self.election_ticks
+            || self.now < self.distrusts_links_until
+        {
             Health::EntriesMissing
         } else if self.unapplied_ticks >= self.election_ticks {
             Health::ApplyStalled
@@ -178,15 +162,27 @@ impl HealthMonitor {
         // A connection outlives a partition by seconds. Only a pre-vote shows that the voter is really there.
         let hears_leaderless_voter = self.pre_vote_at.is_some_and(is_recent);
         HealthReport {
-            is_fit: self.ticks_behind(persisted) == 0 && self.late_weight == 0 && self.unapplied_ticks <= 1,
+            is_fit: self.health(persisted) == Health::Healthy
+                && self.late_weight == 0
+                && self.unapplied_ticks <= 1,
+            connected_voters: Some(self.host.connected_voters),
             reached_voters: if hears_leaderless_voter { self.host.connected_voters } else { 0 },
         }
+    }
+
+    /// Returns whether this member leads, and has evidence that the peer would lead badly.
+    pub fn is_poor_successor(&self, peer: u64) -> bool {
+        self.leading
+            .as_ref()
+            .is_some_and(|leading| leading.is_poor_successor(peer, self.host.connected_voters))
     }
 
     pub fn on_leadership(&mut self, leads: bool) {
         self.leading = leads.then(|| LeaderEvidence::new(self.election_ticks));
         self.pre_vote_at = None;
         if leads {
+            self.distrusts_links_until = 0;
+            self.expected = 0;
             self.on_contact();
         }
     }
@@ -230,26 +226,19 @@ impl HealthMonitor {
         self.unapplied_ticks = if is_stuck { self.unapplied_ticks + 1 } else { 0 };
         self.applied = log.applied;
         // The leader sends nothing more to a member that has not synced what it has.
-        let is_missing = log.last == self.last && log.last == log.persisted && log.last < self.expected;
+        let is_missing = log.last == self.last && log.last == log.persisted && log.committed < self.expected;
         self.missing_ticks = if is_missing { self.missing_ticks + 1 } else { 0 };
         self.last = log.last;
-        match &mut self.sample {
-            Some(sample) if log.persisted < sample.index && sample.index <= log.last => {
-                let has_quorum = log.committed >= sample.index || log.lacks_term;
-                sample.own_ticks += 1;
-                sample.quorum_ticks += u64::from(!has_quorum);
-            }
-            _ => self.sample = Some(SyncSample { index: log.last, own_ticks: 0, quorum_ticks: 0 }),
-        }
-        if self.ticks_behind(log.persisted) > 0 {
+        self.disk.tick(log, self.expected, self.late_weight > 0);
+        if self.disk.ticks_behind(log.persisted) > 0 {
             self.recovered_at = self.now + RECOVERED_AFTER * self.election_ticks;
         }
     }
 
-    /// Follows [`HealthMonitor::tick`] on the leader. `others` are the other voters, those with the longest logs first.
+    /// Follows [`HealthMonitor::tick`] on the leader. `others` are the other voters, the best successor first.
     pub fn tick_as_leader(&mut self, log: LogPosition, others: &[u64]) -> Option<Handover> {
         let symptoms = OwnSymptoms {
-            ticks_behind: self.ticks_behind(log.persisted),
+            ticks_behind: self.disk.ticks_behind(log.persisted),
             is_starved: self.late_weight == STARVED_WEIGHT,
             is_apply_stalled: self.unapplied_ticks >= APPLY_STALLED_AFTER * self.election_ticks,
         };
@@ -265,13 +254,10 @@ impl HealthMonitor {
         let doubled = if timeouts_since > 2 * HANDOVER_PAUSE_MAX { 0 } else { 2 * self.handover_pause };
         self.handover_pause = doubled.clamp(HANDOVER_PAUSE_MIN, HANDOVER_PAUSE_MAX);
         self.handover_at = self.now;
+        if handover.reason == HandoverReason::EntriesLost {
+            // By then, the new leader's heartbeats have shown whether entries are missing.
+            self.distrusts_links_until = self.now + 2 * ENTRIES_MISSING_AFTER * self.election_ticks;
+        }
         Some(handover)
-    }
-
-    fn ticks_behind(&self, persisted: u64) -> u64 {
-        self.sample
-            .as_ref()
-            .filter(|sample| persisted < sample.index)
-            .map_or(0, |sample| sample.ticks_behind(self.election_ticks))
     }
 }

@@ -11,17 +11,24 @@ pub(in crate::replica) struct HealthReport {
     pub is_fit: bool,
     /// The other voters that it reaches, if one of them lacks a leader. Otherwise 0.
     pub reached_voters: usize,
+    /// The other voters with which it has connections. `None` from a member that reports nothing.
+    pub connected_voters: Option<usize>,
 }
 
 impl HealthReport {
     pub fn encode(self) -> u64 {
-        let reached_voters = u8::try_from(self.reached_voters).unwrap_or(u8::MAX);
-        u16::from_le_bytes([self.is_fit.into(), reached_voters]).into()
+        let byte = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
+        let connected_voters = self.connected_voters.map_or(0, |count| byte(count + 1));
+        u32::from_le_bytes([self.is_fit.into(), byte(self.reached_voters), connected_voters, 0]).into()
     }
 
     /// Ignores the bits that a later version may use.
     pub fn decode(index: u64) -> HealthReport {
-        let [flags, reached_voters, ..] = index.to_le_bytes();
-        HealthReport { is_fit: flags & 1 != 0, reached_voters: reached_voters.into() }
+        let [flags, reached_voters, connected_voters, ..] = index.to_le_bytes();
+        HealthReport {
+            is_fit: flags & 1 != 0,
+            reached_voters: reached_voters.into(),
+            connected_voters: usize::from(connected_voters).checked_sub(1),
+        }
     }
 }
