@@ -10,6 +10,7 @@ mod bare;
 mod cluster;
 mod fairness;
 mod forced;
+mod gray;
 mod leases;
 mod seeds;
 

@@ -97,11 +97,21 @@ impl MemLog {
 
     /// Makes everything durable, and returns the number of the newest batch.
     pub fn sync(&self) -> u64 {
-        let mut inner = self.inner();
-        while let Some((entries, promise)) = inner.pending.pop_front() {
-            inner.durable.append(&entries, promise);
+        let batch = self.newest_batch();
+        self.sync_up_to(batch);
+        batch
+    }
+
+    pub fn sync_up_to(&self, batch: u64) {
+        let MemLogState { durable, pending, batches, .. } = &mut *self.inner();
+        let later = (*batches - batch) as usize;
+        for (entries, promise) in pending.drain(..pending.len() - later) {
+            durable.append(&entries, promise);
         }
-        inner.batches
+    }
+
+    pub fn newest_batch(&self) -> u64 {
+        self.inner().batches
     }
 
     /// Returns the log as it is after a crash.

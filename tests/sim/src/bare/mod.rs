@@ -8,6 +8,7 @@
 //!           4. without faults, the cluster reaches a state with one leader, one log and no waiting requests.
 //! Never     uses random numbers that do not come from its seed.
 
+pub mod gray;
 mod log;
 mod promises;
 
@@ -112,6 +113,8 @@ struct BarePeer {
     durable: Option<u64>,
     /// Until this time, the disk does nothing.
     hung_until_ms: u64,
+    /// The number of its reads that have got their index.
+    reads: usize,
     gone: bool,
 }
 
@@ -204,6 +207,7 @@ impl BarePeer {
             saved: AppliedState::default(),
             durable: None,
             hung_until_ms: 0,
+            reads: 0,
             gone: false,
         }
     }
@@ -213,6 +217,10 @@ impl BareCluster {
     fn new(seed: u64) -> BareCluster {
         let mut rng = SplitMix::new(seed);
         let founders = [3, 3, 3, 5, 1, 1, 2, 4][rng.index(8)];
+        BareCluster::with_founders(rng, founders)
+    }
+
+    fn with_founders(mut rng: SplitMix, founders: u64) -> BareCluster {
         let changes: Vec<_> = (1..=founders).map(|id| change_of(ChangeKind::AddVoter, id, 0)).collect();
         let (entries, promise) = bootstrap_entries(&changes);
         let peers = (1..=founders).map(|id| BarePeer::new(id, MemLog::new(&entries, promise))).collect();
@@ -455,6 +463,7 @@ impl BareCluster {
             if let Some(needed) = reads.iter().find(|needed| **needed > index) {
                 return broken!("{id} reads at {index}, and {needed} was answered before");
             }
+            peer.reads += reads.len();
             self.stats.reads += reads.len() as u64;
         }
         let removed = std::mem::take(&mut effects.removed);
