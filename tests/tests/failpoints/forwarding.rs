@@ -120,6 +120,9 @@ async fn calls_are_served_and_the_health_check_fails() {
         600
     );
     assert!(timeout(Duration::from_secs(1), client.kv.range(get("health"))).await.is_err());
+    let http = Failpoints { port: trio.servers[trio.sick].client_port() };
+    assert!(http.ask("GET", "/health", "").await.expect("a page").body.contains("disk-hung"));
+    assert_eq!(http.ask("GET", "/livez", "").await.expect("a page").body.trim(), "ok");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

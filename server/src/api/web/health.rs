@@ -14,6 +14,8 @@ use crate::{
     telemetry::health::{self, HealthProbe},
 };
 use bytes::Bytes;
+use cairn_core::internal::Health;
+use cairn_member::internal::member_health;
 use cairn_proto::{
     errors::WireError,
     etcdserverpb::{AlarmType, RangeRequest},
@@ -41,6 +43,8 @@ enum ProbeError {
     Read(#[from] WireError),
     #[error("{0}")]
     HungWrite(HungWrite),
+    #[error("the member's state of health is {}", .0.name())]
+    Unhealthy(Health),
     #[error("not supported for learner")]
     Learner,
     #[error("alarm activated: CORRUPT")]
@@ -108,6 +112,11 @@ async fn health_reason(api: &ApiState, member: &Member, query: &str) -> Option<S
 
 /// Reads at most one key, without its value.
 async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
+    // A short stall only delays the read. Without a leader it waits too, as in etcd.
+    let health = member_health(member);
+    if !serializable && matches!(health, Health::DiskHung | Health::EntriesMissing) {
+        return Err(ProbeError::Unhealthy(health));
+    }
     let zero = Bytes::from_static(b"\0");
     let request = RangeRequest {
         key: zero.clone(),
