@@ -10,6 +10,7 @@ mod auth;
 mod backups;
 mod bench;
 mod cairnctl;
+mod callbacks;
 mod clients;
 mod comfort;
 mod compression;

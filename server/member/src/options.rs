@@ -7,7 +7,7 @@
 
 use crate::{
     flags::{DEFAULT_LEASE_CHECKPOINTS, FlagValues, default_of},
-    transport::{dialer::PeerDialer, timeouts::PeerTimeouts},
+    transport::{callback::CallbackQueue, dialer::PeerDialer, timeouts::PeerTimeouts},
     types::{AuthConfig, CompareConfig},
 };
 use cairn_core::{
@@ -58,6 +58,8 @@ pub struct MemberOptions {
     pub names: BTreeMap<String, String>,
     /// How this member reaches the others.
     pub reach: PeerDialer,
+    /// Without it, this member opens no connection for a peer that cannot dial it.
+    pub callbacks: Option<CallbackQueue>,
     pub max_request_bytes: usize,
     pub max_txn_ops: usize,
     /// The memory that one request may take for the keys and old values that it finds in the store.
@@ -106,6 +108,7 @@ impl MemberOptions {
             named_peers: Vec::new(),
             names: BTreeMap::new(),
             reach: PeerDialer::default(),
+            callbacks: None,
             max_request_bytes: default_of("max-request-bytes"),
             max_txn_ops: default_of("max-txn-ops"),
             request_memory_bytes_max: u64::MAX,

@@ -89,6 +89,8 @@ pub(super) async fn start(
     }
     let bound = listen::bind_listeners(&options)
         .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;
+    let (callback_listener, callbacks) = listen::callback_listener(&options).unzip();
+    options.member.callbacks = callbacks;
     let audit = audit_log::open(&options.flags).map_err(refused)?;
     convert_if_restored(&options)?;
     if !(options.flags.take_over_etcd && data_dirs(&options).is_of_etcd()) {
@@ -141,6 +143,7 @@ pub(super) async fn start(
     }
     // The member needs its peers before it is ready: for an election, and for a store if its own is damaged.
     listeners.start(early);
+    listeners.start(Vec::from_iter(callback_listener));
     let mut tasks = JoinSet::new();
     let receiver = api.clone();
     let extending = tasks.spawn(systemd::extend_start(move || receiver.is_getting_store()));

@@ -137,6 +137,20 @@ pub(super) fn forwarding(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
     })
 }
 
+/// This is only a notice too: it is usual for a while after a pod has moved.
+pub(super) fn not_dialable(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
+    facts.members.iter().filter_map(|member| {
+        let name = &member.name;
+        let dialers = facts.members.iter().filter(|other| other.callback_peer_ids.contains(&member.id));
+        let dialers = Vec::from_iter(dialers.map(|other| other.name.as_str())).join(", ");
+        (!dialers.is_empty()).then(|| {
+            Finding::new("peer-url-unreachable", Severity::Healthy, format!("{name} is not reachable at its peer URL."))
+                .measured(format!("it opens the connections for {dialers}"))
+                .then("If that lasts, check that URL, its DNS record and the firewall. Two such members cannot reach each other.")
+        })
+    })
+}
+
 pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let members =
         facts.members.iter().filter(|member| member.presence() == Presence::Up && facts.leader().is_some());

@@ -127,6 +127,7 @@ impl Diagnosis {
         findings.extend(clients::flood(facts, is_held_up));
         findings.extend(members::lagging(facts));
         findings.extend(members::forwarding(facts));
+        findings.extend(members::not_dialable(facts));
         findings.extend(members::starting(facts));
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));

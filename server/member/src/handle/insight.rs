@@ -108,7 +108,8 @@ impl Member {
         self.shared().reads.read(self.client.id, true, read).await
     }
 
-    /// Sends a GET to the peer port of another member. All of its URLs together get `timeout`.
+    /// Sends a GET to the peer port of another member. It takes Raft's connection, or else dials. All attempts together get
+    /// `timeout`.
     pub async fn request_peer(
         &self,
         id: MemberId,
@@ -117,6 +118,16 @@ impl Member {
         timeout: Duration,
     ) -> Result<PeerResponse, ConnectError> {
         let cluster = &self.shared().cluster;
+        let deadline = tokio::time::Instant::now() + timeout;
+        if let Some(connection) = cluster.peers.connection_to(id.0) {
+            let request = connection.call(Method::GET, path, cluster.identity_for(id), body.clone());
+            if let Ok(response) =
+                tokio::time::timeout_at(deadline, request).await.map_err(|_| ConnectError::Late)?
+            {
+                return Ok(response);
+            }
+        }
+        let timeout = deadline - tokio::time::Instant::now();
         let dialer = &self.shared().options.reach;
         let peers = other_members(&cluster.view(), cluster.member_id.0);
         let headers = cluster.identity_for(id).headers();

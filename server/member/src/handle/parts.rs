@@ -208,7 +208,7 @@ fn build_shared(
     let raft = Arc::new(RaftStatus::default());
     raft.set_applied(state.last_applied());
     let peers = Peers::new(Handle::current(), options.known_peers.clone(), options.named_peers.clone());
-    let peers = Arc::new(peers.with_timeouts(options.peer_timeouts()));
+    let peers = Arc::new(peers);
     let settings = Arc::new(LiveSettings::new(options.clone()));
     let cluster = Arc::new(ClusterState::new(member_id, cluster_id, raft.clone(), peers.clone(), settings.clone()));
     let life = Arc::new(Lifecycle::new(cluster.clone(), admission.clone(), queues.clone()));

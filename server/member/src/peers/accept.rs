@@ -24,11 +24,13 @@ use crate::{
     transport::{
         handshake::{HELLO_BYTES_MAX, PeerRejection, REMOVED, check_addressed, frame_response, read_hello},
         headers::{
-            KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF,
+            CALLS_BACK, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY,
+            NAMES_ITSELF,
         },
         wire::{FrameError, FrameReader, Hello, MessageBatch, RESEND, SNAPSHOT, TALK, frame},
     },
 };
+use bytes::Bytes;
 use cairn_core::MemberId;
 use cairn_host::net::{
     dormant::Dormant,
@@ -55,6 +57,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let knows_history = request.headers().contains_key(KNOWS_HISTORY);
     let knows_registry = request.headers().contains_key(KNOWS_REGISTRY);
     let knows_compression = request.headers().contains_key(KNOWS_COMPRESSION);
+    let calls_back = request.headers().get(CALLS_BACK).is_some_and(|value| value == "true");
     let priority = request.headers().get(LEADER_PRIORITY).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
@@ -81,7 +84,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
         TALK => {
             shared.peers.features.set_leader_priority(hello.from, priority.unwrap_or_default());
             shared.peers.note_own_urls(&hello);
-            serve_stream(shared, hello, frames).await
+            serve_stream(shared, hello, calls_back, frames).await
         }
         RESEND => repair::serve_request(shared, &hello).await,
         _ => snapshot::receive(shared, &hello, frames).await,
@@ -101,6 +104,7 @@ async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> Resul
 async fn serve_stream(
     shared: &Arc<SharedState>,
     hello: Hello,
+    calls_back: bool,
     mut frames: FrameReader<IncomingBody>,
 ) -> Response<ResponseBody> {
     let (responses, out) = mpsc::channel(1);
@@ -114,6 +118,7 @@ async fn serve_stream(
         }
         tokio::select! {
             () = read(&shared, &hello, &mut frames) => {}
+            () = Dormant::new(Box::pin(request_callbacks(&shared, &hello, &responses))), if calls_back => {}
             () = Dormant::new(Box::pin(line.is_cut())) => {}
             _ = Dormant::new(Box::pin(shared.life.wait_ended())) => {}
         }
@@ -123,6 +128,19 @@ async fn serve_stream(
     // The caller's next connection must count as newer than this one.
     listed.recv().await;
     frame_response(out)
+}
+
+/// Sends this member's requests for callbacks. Returns only if the connection has ended.
+async fn request_callbacks(shared: &SharedState, hello: &Hello, responses: &mpsc::Sender<Bytes>) {
+    if let Some(mut requests) = shared.peers.get(hello.from).map(|peer| peer.callbacks.accept_offer()) {
+        while let Some(request) = requests.recv().await {
+            if responses.send(request).await.is_err() {
+                return;
+            }
+        }
+    }
+    // A newer connection carries the requests now.
+    std::future::pending().await
 }
 
 /// Reads until the connection ends, or until the peer sends something that no member sends.

@@ -5,19 +5,22 @@
 //! Holds     a connection is used only after the peer has answered with the expected cluster id and member id.
 //! Never     keeps a message of a broken connection.
 
-use super::{greeting::hello, limit_filter::LimitFilter, removal};
+use super::{callbacks, greeting::hello, limit_filter::LimitFilter, removal};
 use crate::{
     config::{EndReason, PeerTime},
     shared::SharedState,
     state::peers::{Lane, Peer},
     transport::{
         connection::{DialError, PeerConnection, read_welcome},
-        wire::{MessageBatch, TALK, frame},
+        dialer::DialRoute,
+        wire::{FrameReader, MessageBatch, TALK, frame},
     },
 };
 use bytes::Bytes;
 use cairn_core::internal::Input;
 use cairn_host::net::{dormant::Dormant, inline::return_to_runtime};
+use http::Method;
+use hyper::body::Incoming;
 use std::{
     convert::Infallible,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -37,6 +40,14 @@ const RETRY_LASTING: Duration = Duration::from_secs(1);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// Frames between the queue and the connection.
 const FRAMES_AHEAD: usize = 2;
+
+/// A connection whose peer has answered the handshake.
+struct OpenLane {
+    connection: Arc<PeerConnection>,
+    frames: mpsc::Sender<Bytes>,
+    responses: FrameReader<Incoming>,
+    protocol: u32,
+}
 
 /// Keeps one connection to a peer open until this member ends.
 pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
@@ -108,6 +119,53 @@ fn report_if_gone(shared: &SharedState, peer: &Peer) {
     shared.queues.replica.push(Input::PeerGone { peer: peer.id.0, round_trip_ms }.into()).ok();
 }
 
+/// Dials the peer, or else lets it call back. The error is that of the dial.
+async fn connect(shared: &SharedState, peer: &Peer, lane: Lane, url: &str) -> Result<OpenLane, DialError> {
+    // A dial that began before the peer ran says nothing about its URL.
+    let was_offered = peer.callbacks.is_offered();
+    let error = match open_lane(shared, peer, lane, url, DialRoute::LastGood).await {
+        Ok(open) => {
+            callbacks::note_dialled(peer, url);
+            return Ok(open);
+        }
+        Err(error) => error,
+    };
+    if !was_offered || error.is_removal() || !callbacks::may_request(shared, peer) {
+        return Err(error);
+    }
+    return_to_runtime().await;
+    let route = DialRoute::Callback(peer.callbacks.clone());
+    let Ok(open) = open_lane(shared, peer, lane, url, route).await else { return Err(error) };
+    callbacks::note_needed(peer, url, &error);
+    Ok(open)
+}
+
+async fn open_lane(
+    shared: &SharedState,
+    peer: &Peer,
+    lane: Lane,
+    url: &str,
+    route: DialRoute,
+) -> Result<OpenLane, DialError> {
+    let (frames, out) = mpsc::channel(FRAMES_AHEAD);
+    let timeouts = shared.options.peer_timeouts();
+    let opening = async {
+        let mut connection = PeerConnection::open_by(&shared.options.reach, url, route, timeouts).await?;
+        connection.leader_priority = shared.options.flags.leader_priority;
+        connection.offers_callbacks = lane == Lane::Urgent && shared.options.callbacks.is_some();
+        // The channel has room for the first frame.
+        frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
+        let response = connection.request(TALK, out).await?;
+        let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
+        Ok(OpenLane { connection: Arc::new(connection), frames, responses, protocol: welcome.protocol })
+    };
+    tokio::select! {
+        opened = timeout(timeouts.handshake(), opening) => opened.unwrap_or(Err(DialError::Late)),
+        // A member that starts knows the URLs of its last checkpoint. An address that was given up may stay silent.
+        () = peer.wait_until_left(url) => Err(DialError::Late),
+    }
+}
+
 async fn stream_messages(
     shared: &Arc<SharedState>,
     peer: &Peer,
@@ -115,33 +173,18 @@ async fn stream_messages(
     url: &str,
     filter: &mut LimitFilter,
 ) -> Result<Infallible, DialError> {
-    let (frames, out) = mpsc::channel(FRAMES_AHEAD);
-    let timeouts = shared.options.peer_timeouts();
-    let opening = async {
-        let mut connection = PeerConnection::open(&shared.options.reach, url, timeouts).await?;
-        connection.leader_priority = shared.options.flags.leader_priority;
-        // The channel has room for the first frame.
-        frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
-        let response = connection.request(TALK, out).await?;
-        let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
-        Ok::<_, DialError>((connection, responses, welcome.protocol))
-    };
-    let (connection, mut responses, protocol) = tokio::select! {
-        opened = timeout(timeouts.handshake(), opening) => opened.unwrap_or(Err(DialError::Late))?,
-        // A member that starts knows the URLs of its last checkpoint. An address that was given up may stay silent.
-        () = peer.wait_until_left(url) => return Err(DialError::Late),
-    };
+    let OpenLane { connection, frames, responses, protocol } = connect(shared, peer, lane, url).await?;
     let outbox = peer.outbox(lane);
     outbox.set_open(true);
     if lane == Lane::Urgent {
+        *peer.connection.lock() = Arc::downgrade(&connection);
         info!("remote-peer-id" = %peer.id, url, protocol, "established connection to a peer");
     } else {
         // Start scripts for etcd wait for these words.
         info!("remote-peer-id" = %peer.id, "established TCP streaming connection with remote peer");
     }
-    let mut probes = Dormant::new(Box::pin(probe(shared, peer, &connection)));
-    // The peer sends nothing after its welcome, so anything that comes is the end.
-    let mut end = Dormant::new(Box::pin(responses.next()));
+    let mut probes = Dormant::new(Box::pin(probe(shared, peer, url, &connection)));
+    let mut end = Dormant::new(Box::pin(callbacks::answer(shared, url, responses)));
     loop {
         tokio::select! {
             never = &mut probes, if lane == Lane::Urgent => match never {},
@@ -162,14 +205,17 @@ async fn stream_messages(
 }
 
 /// Measures round trips. Any answer counts, so it asks for a path that costs the peer nothing, whatever its version.
-async fn probe(shared: &SharedState, peer: &Peer, connection: &PeerConnection) -> Infallible {
+async fn probe(shared: &SharedState, peer: &Peer, url: &str, connection: &PeerConnection) -> Infallible {
     loop {
         let identity = shared.cluster.identity_for(peer.id);
         let since = std::time::Instant::now();
-        if connection.call("/raft/probing", identity, Bytes::new()).await.is_ok() {
+        if connection.call(Method::POST, "/raft/probing", identity, Bytes::new()).await.is_ok() {
             let round_trip = since.elapsed();
             *peer.round_trip.lock() = round_trip;
             shared.observer.peer_timed(peer.id.0, PeerTime::RoundTrip, round_trip.as_secs_f64());
+        }
+        if peer.needs_callbacks() {
+            callbacks::try_dialling(shared, peer, url).await;
         }
         tokio::time::sleep(PROBE_EVERY).await;
     }

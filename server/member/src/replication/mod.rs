@@ -4,6 +4,7 @@
 //! Owns      the outgoing streams, both ends of a snapshot, and the repair of a damaged store.
 //! Never     serves a client, or routes a request of the peer port.
 
+mod callbacks;
 mod dial;
 pub(crate) mod greeting;
 mod limit_filter;

@@ -76,6 +76,7 @@ pub(crate) fn own_facts(shared: &SharedState) -> MemberFacts {
         events: shared.journal.events(),
         health: raft.health().name().into(),
         forwards_to_id: upstream.map(|upstream| upstream.peer.to_string()).unwrap_or_default(),
+        callback_peer_ids: shared.peers.calling_back().iter().map(MemberId::to_string).collect(),
         store_damage: printable(damage.unwrap_or_default()),
         uptime_s: shared.now_ms() / 1000,
         has_served_snapshot: shared.journal.has_served_snapshot.load(Ordering::Relaxed),

@@ -2,18 +2,19 @@
 //! Passes lease requests on to the leader. Only the leader knows when a lease expires (RT-11).
 //!
 //! Owns      the two paths of the peer port for these requests, and the calls to them.
-//! Holds     a request does not wait for a leader that has been replaced.
+//! Holds     a request opens no connection, and does not wait for a leader that has been replaced.
 //! Never     measures the time of a lease.
 
-use crate::{options::MemberOptions, state::ClusterState};
+use crate::{options::MemberOptions, state::ClusterState, transport::dialer::ConnectError};
 use cairn_core::MemberId;
 use cairn_proto::{etcdserverpb as pb, leasepb};
-use http::StatusCode;
+use http::{Method, StatusCode};
 use prost::Message;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
+use tokio::time::timeout;
 use tracing::debug;
 
 pub(crate) const RENEW: &str = "/leases";
@@ -56,24 +57,22 @@ impl LeaseForwarder {
 
     async fn call_leader(&self, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
         let leader = self.cluster.raft.leader.load(Ordering::Acquire);
-        let body = bytes::Bytes::from(body);
-        for url in self.cluster.peers.urls_of(leader) {
-            let dialer = &self.options.reach;
-            let connection = &self.cluster.peers.to_leader;
+        if let Some(connection) = self.cluster.peers.connection_to(leader) {
             let identity = self.cluster.identity_for(MemberId(leader));
+            let request = connection.call(Method::POST, path, identity, body.into());
             // The leader asks a quorum before it responds.
-            let timeout = self.options.peer_timeouts().handshake();
+            let limit = self.options.peer_timeouts().handshake();
             let response = tokio::select! {
-                response = connection.call(dialer, &url, path, identity, body.clone(), timeout) => response,
+                response = timeout(limit, request) => response.unwrap_or(Err(ConnectError::Late)),
                 () = self.wait_for_other_leader(leader) => return None,
             };
             match response {
                 Ok(response) if response.status == StatusCode::OK => return Some(Some(response.body)),
                 Ok(response) if response.status == StatusCode::NOT_FOUND => return Some(None),
                 Ok(response) => {
-                    debug!(url, status = response.status.as_u16(), "the leader refused a lease request")
+                    debug!(status = response.status.as_u16(), "the leader refused a lease request")
                 }
-                Err(error) => debug!(url, %error, "failed to forward a lease request to the leader"),
+                Err(error) => debug!(%error, "failed to forward a lease request to the leader"),
             }
         }
         tokio::time::sleep(RETRY).await;

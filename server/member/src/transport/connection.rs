@@ -6,11 +6,11 @@
 //! Never     retries.
 
 use super::{
-    dialer::{ConnectError, PeerDialer, PeerSocket, TlsFailure},
+    dialer::{ConnectError, DialRoute, PeerDialer, PeerSocket, TlsFailure},
     handshake::REMOVED,
     headers::{
-        KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF,
-        PeerIdentity,
+        CALLS_BACK, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY,
+        NAMES_ITSELF, PeerIdentity,
     },
     http::PeerResponse,
     timeouts::{PING_AFTER, PeerTimeouts},
@@ -19,7 +19,7 @@ use super::{
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};
 use cairn_host::net::inline::InlineExecutor;
-use http::{Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::{
     body::Incoming,
@@ -89,6 +89,7 @@ pub(crate) struct PeerConnection {
     driver: JoinHandle<()>,
     /// This member's. A peer reads it only from the request for messages.
     pub leader_priority: i64,
+    pub offers_callbacks: bool,
 }
 
 impl Drop for PeerConnection {
@@ -103,19 +104,28 @@ impl PeerConnection {
         url: &str,
         timeouts: PeerTimeouts,
     ) -> Result<PeerConnection, ConnectError> {
-        PeerConnection::open_with_windows(dialer, url, timeouts, WINDOW_BYTES, WINDOW_BYTES).await
+        PeerConnection::open_by(dialer, url, DialRoute::LastGood.or_callback(url), timeouts).await
+    }
+
+    pub async fn open_by(
+        dialer: &PeerDialer,
+        url: &str,
+        route: DialRoute,
+        timeouts: PeerTimeouts,
+    ) -> Result<PeerConnection, ConnectError> {
+        PeerConnection::open_with_windows(dialer, url, route, timeouts, WINDOW_BYTES, WINDOW_BYTES).await
     }
 
     /// Opens a connection with these HTTP/2 windows for responses.
     pub(super) async fn open_with_windows(
         dialer: &PeerDialer,
         url: &str,
+        route: DialRoute,
         timeouts: PeerTimeouts,
         stream_bytes: u32,
         connection_bytes: u32,
     ) -> Result<PeerConnection, ConnectError> {
-        let PeerSocket { mut stream, authority, said: tls_failure } =
-            dialer.connect_to_member(url, "h2").await?;
+        let PeerSocket { mut stream, authority, said: tls_failure } = dialer.open(url, route, "h2").await?;
         stream.limit_silence(timeouts.silence());
         let (send, driven) = Builder::new(InlineExecutor)
             .timer(TokioTimer::new())
@@ -129,7 +139,14 @@ impl PeerConnection {
             .map_err(|error| tls_failure.explain(ConnectError::Http(error)))?;
         // Each request on the connection gets the connection's error as its own.
         let driver = tokio::spawn(async move { drop(driven.await) });
-        Ok(PeerConnection { send, authority, tls_failure, driver, leader_priority: 0 })
+        Ok(PeerConnection {
+            send,
+            authority,
+            tls_failure,
+            driver,
+            leader_priority: 0,
+            offers_callbacks: false,
+        })
     }
 
     /// Returns whether the connection is open, as far as this end knows.
@@ -140,22 +157,26 @@ impl PeerConnection {
     /// Sends a message and returns the answer. Any number of calls can share the connection.
     pub async fn call(
         &self,
+        method: Method,
         path: &str,
         identity: PeerIdentity,
         body: Bytes,
     ) -> Result<PeerResponse, ConnectError> {
-        let response = self.post(path, &identity.headers(), Full::new(body).boxed_unsync()).await?;
+        let response = self.send(method, path, &identity.headers(), Full::new(body).boxed_unsync()).await?;
         PeerResponse::read(response).await.map_err(|error| self.tls_failure.explain(error))
     }
 
     /// Sends a request, and returns the response without reading its body.
-    pub(super) async fn post(
+    pub(super) async fn send(
         &self,
+        method: Method,
         path: &str,
         headers: &[(&'static str, String)],
         body: RequestBody,
     ) -> Result<Response<Incoming>, ConnectError> {
-        let request = Request::post(format!("http://{}{path}", self.authority))
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("http://{}{path}", self.authority))
             .header(header::CONTENT_TYPE, "application/protobuf");
         let request = headers
             .iter()
@@ -185,6 +206,7 @@ impl PeerConnection {
             .header(KNOWS_REGISTRY, "true")
             .header(KNOWS_COMPRESSION, "true")
             .header(LEADER_PRIORITY, self.leader_priority)
+            .header(CALLS_BACK, self.offers_callbacks.to_string())
             .body(body(frames).boxed_unsync())
             .map_err(|error| ConnectError::Io(io::Error::other(error)))?;
         let response = self.send.send_request(request).await;

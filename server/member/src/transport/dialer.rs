@@ -6,7 +6,7 @@
 //! Holds     a member that announces https is reached over TLS or not at all.
 //! Never     looks at the data, or tries again.
 
-use super::{resolver, silence::SilenceTimer};
+use super::{callback::CallbackRequester, resolver, silence::SilenceTimer};
 use cairn_client::{Dialer, Endpoint, Io, internal::connect_resolved, race};
 use cairn_host::{
     net::stream::{MaybeTlsStream, RawSocket},
@@ -66,12 +66,31 @@ impl fmt::Debug for PeerDialer {
 }
 
 /// How a connection finds its address.
-#[derive(Clone, Copy)]
-enum Route {
+#[derive(Clone)]
+pub(crate) enum DialRoute {
     Address(SocketAddr),
     Lookup,
-    /// A lookup, or else the result of an earlier one.
+    /// A lookup, or else the result of an earlier one. The caller must check who answers.
     LastGood,
+    Callback(CallbackRequester),
+}
+
+impl DialRoute {
+    /// Takes callbacks instead if Raft's connections to this URL have needed them.
+    pub(super) fn or_callback(self, url: &str) -> DialRoute {
+        CallbackRequester::for_url(url).map_or(self, DialRoute::Callback)
+    }
+
+    pub async fn connect(&self, authority: &str) -> io::Result<TcpStream> {
+        let stream = match self {
+            DialRoute::Address(address) => TcpStream::connect(address).await?,
+            DialRoute::Lookup => race::connect(authority).await?,
+            DialRoute::LastGood => connect_resolved(resolver::PEERS.resolve(authority).await?).await?,
+            DialRoute::Callback(requester) => requester.connect().await?,
+        };
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
 }
 
 /// Why a member cannot be reached.
@@ -107,32 +126,20 @@ impl PeerDialer {
         address: Option<SocketAddr>,
         protocol: &str,
     ) -> Result<PeerSocket, ConnectError> {
-        self.open(url, address.map_or(Route::Lookup, Route::Address), protocol).await
+        self.open(url, address.map_or(DialRoute::Lookup, DialRoute::Address), protocol).await
     }
 
-    /// Like [`PeerDialer::connect`], but takes the last good address if DNS fails. The caller must check who answers.
-    pub(super) async fn connect_to_member(
+    pub(super) async fn open(
         &self,
         url: &str,
+        route: DialRoute,
         protocol: &str,
     ) -> Result<PeerSocket, ConnectError> {
-        self.open(url, Route::LastGood, protocol).await
-    }
-
-    async fn open(&self, url: &str, route: Route, protocol: &str) -> Result<PeerSocket, ConnectError> {
         let PeerUrl { authority, host, file, secure } =
             PeerUrl::try_from(url).map_err(|error| ConnectError::Url(error.to_string()))?;
         let socket = match file {
             Some(file) => RawSocket::Unix(UnixStream::connect(file).await?),
-            None => {
-                let stream = match route {
-                    Route::Address(address) => TcpStream::connect(address).await?,
-                    Route::Lookup => race::connect(authority).await?,
-                    Route::LastGood => connect_resolved(resolver::PEERS.resolve(authority).await?).await?,
-                };
-                stream.set_nodelay(true)?;
-                RawSocket::Tcp(stream)
-            }
+            None => RawSocket::Tcp(route.connect(authority).await?),
         };
         let stream = if secure {
             let tls = self.tls.as_ref().ok_or_else(|| ConnectError::Untrusted(url.to_owned()))?;

@@ -8,7 +8,7 @@
 
 use super::{
     connection::{PeerConnection, RequestBody},
-    dialer::{ConnectError, PeerDialer},
+    dialer::{ConnectError, DialRoute, PeerDialer},
     headers::{PeerIdentity, REVOCATIONS},
     timeouts::PeerTimeouts,
     wire::{FrameReader, body, frame},
@@ -16,7 +16,7 @@ use super::{
 use bytes::Bytes;
 use cairn_core::{MemberId, internal::MovedStream};
 use cairn_proto::{etcdserverpb::WatchRequest, serve::WatchResponse};
-use http::{Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use prost::Message;
@@ -137,7 +137,15 @@ impl Upstream {
     ) -> Result<Upstream, ConnectError> {
         let stream_bytes = FORWARD_WINDOW_BYTES as u32;
         let open = || {
-            PeerConnection::open_with_windows(dialer, url, timeouts, stream_bytes, CONNECTION_WINDOW_BYTES)
+            let route = DialRoute::LastGood.or_callback(url);
+            PeerConnection::open_with_windows(
+                dialer,
+                url,
+                route,
+                timeouts,
+                stream_bytes,
+                CONNECTION_WINDOW_BYTES,
+            )
         };
         let (calls, watches) = tokio::try_join!(open(), open())?;
         let mut headers = identity.headers().to_vec();
@@ -184,7 +192,7 @@ impl Upstream {
         if !connection.is_open() {
             return Err(ForwardError::NotExecuted);
         }
-        match connection.post(path, &self.headers, body).await {
+        match connection.send(Method::POST, path, &self.headers, body).await {
             Ok(response) if response.status() == StatusCode::OK => Ok(response),
             Ok(_) => Err(ForwardError::NotExecuted),
             Err(_) => Err(ForwardError::ConnectionLost),

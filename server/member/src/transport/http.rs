@@ -5,7 +5,7 @@
 //! Holds     an answer is bounded in size and time.
 //! Never     tries again.
 
-use super::dialer::{ConnectError, PeerDialer, PeerSocket};
+use super::dialer::{ConnectError, DialRoute, PeerDialer, PeerSocket};
 use super::headers::TO;
 use bytes::Bytes;
 use cairn_host::net::transport::body::ResponseBody;
@@ -78,11 +78,8 @@ async fn send(
     mut request: Request<Full<Bytes>>,
 ) -> Result<PeerResponse, ConnectError> {
     // An old address may belong to another member by now, which refuses only a request that names its receiver.
-    let socket = if request.headers().contains_key(TO) {
-        dialer.connect_to_member(url, "http/1.1").await?
-    } else {
-        dialer.connect(url, "http/1.1").await?
-    };
+    let route = if request.headers().contains_key(TO) { DialRoute::LastGood } else { DialRoute::Lookup };
+    let socket = dialer.open(url, route.or_callback(url), "http/1.1").await?;
     let PeerSocket { stream, authority, said: tls_failure } = socket;
     let host = HeaderValue::try_from(authority).map_err(io::Error::other)?;
     request.headers_mut().insert(header::HOST, host);

@@ -5,6 +5,7 @@
 //! Holds     all of it works without a running member, as a repair needs.
 //! Never     knows who is a member, or what a message means.
 
+pub(crate) mod callback;
 pub(crate) mod connection;
 pub(crate) mod dialer;
 pub(crate) mod forwarding;
@@ -15,5 +16,4 @@ mod resolver;
 mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod timeouts;
-pub(crate) mod to_leader;
 pub(crate) mod wire;

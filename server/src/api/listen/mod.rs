@@ -27,12 +27,16 @@ use crate::security::tls::accept;
 use crate::security::tls::accept::{AcceptedTls, HANDSHAKE_LIMIT};
 use crate::security::tls::gather::BatchingTlsStream;
 use crate::security::tls::handshake_error::HandshakeError;
-use crate::{api::Router, config::DaemonOptions};
+use crate::{
+    api::Router,
+    config::{CONCURRENT_STREAMS_DEFAULT, DaemonOptions},
+};
 use cairn_host::internal::Http2Acceptor;
 use cairn_host::net::dormant::Dormant;
 use cairn_http2::budget::ListenerDebt;
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
 use cairn_insight::{ShownCertificate, message};
+use cairn_member::internal::{CALLBACK_PREFACE, CallbackQueue, accept_callback};
 use futures_util::future::{BoxFuture, OptionFuture};
 use rustix::{io::Errno, net::sockopt};
 use std::{
@@ -46,7 +50,7 @@ use std::{
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream},
     runtime::Handle,
-    sync::watch,
+    sync::{Mutex, mpsc, watch},
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -92,7 +96,12 @@ pub enum ListenerSecurity {
 
 enum ListenSocket {
     Tcp(TcpListener),
-    Unix { listener: UnixListener, _file: UnixFile },
+    Unix {
+        listener: UnixListener,
+        _file: UnixFile,
+    },
+    /// The connections that this member has opened for peers that cannot dial it.
+    Callbacks(Mutex<mpsc::Receiver<std::net::TcpStream>>),
 }
 
 /// The file of a socket, removed when this is dropped.
@@ -139,6 +148,24 @@ pub(crate) fn bind_listeners(options: &DaemonOptions) -> Result<Vec<Listener>, L
         }
     }
     Ok(listeners)
+}
+
+/// Returns the listener for callbacks, which is as strict as the strictest peer port. Returns `None` if another program
+/// guards that port, because a callback would bypass it.
+pub(crate) fn callback_listener(options: &DaemonOptions) -> Option<(Listener, CallbackQueue)> {
+    let is_secure = options.listen_peer.iter().any(|url| url.secure);
+    if !is_secure && options.peer_urls.iter().any(|url| !url.starts_with("http://")) {
+        return None;
+    }
+    let (queue, sockets) = CallbackQueue::channel();
+    let listener = Listener {
+        role: ListenerRole::Peer,
+        address: "callbacks".to_owned(),
+        socket: ListenSocket::Callbacks(Mutex::new(sockets)),
+        protection: if is_secure { ListenerSecurity::Tls } else { ListenerSecurity::Plain },
+        debts: Arc::default(),
+    };
+    Some((listener, queue))
 }
 
 /// Returns true if two URLs with a fixed port share one socket. All addresses of IPv4 and all of IPv6 are the same
@@ -304,9 +331,14 @@ impl Listener {
         match &self.socket {
             ListenSocket::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                // A socket for both families shows an IPv4 client as `::ffff:10.0.0.1`.
-                let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-                Ok(AcceptedSocket::Tcp(stream.into_std()?, remote.to_string().into()))
+                Ok(AcceptedSocket::tcp(stream.into_std()?, remote))
+            }
+            ListenSocket::Callbacks(sockets) => {
+                let Some(stream) = sockets.lock().await.recv().await else {
+                    return std::future::pending().await;
+                };
+                let remote = stream.peer_addr()?;
+                Ok(AcceptedSocket::tcp(stream, remote))
             }
             ListenSocket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
@@ -323,6 +355,12 @@ enum AcceptedSocket {
 }
 
 impl AcceptedSocket {
+    fn tcp(stream: std::net::TcpStream, remote: SocketAddr) -> AcceptedSocket {
+        // A socket for both families shows an IPv4 client as `::ffff:10.0.0.1`.
+        let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+        AcceptedSocket::Tcp(stream, remote.to_string().into())
+    }
+
     async fn serve(
         self,
         api: Arc<ApiState>,
@@ -371,7 +409,7 @@ struct NegotiatedStream {
 }
 
 /// Waits for the first byte, and does the TLS handshake if the connection needs one. Returns `None` if that fails or
-/// takes too long; a log line says why.
+/// takes too long, and for a callback, whose client is this member.
 async fn negotiate(
     socket: RawSocket,
     address: Arc<str>,
@@ -385,6 +423,14 @@ async fn negotiate(
     };
     let first =
         first.inspect_err(|error| debug!(remote = %address, %error, "a connection ended early")).ok()??;
+    if role == ListenerRole::Peer && first == CALLBACK_PREFACE[0] {
+        if let RawSocket::Tcp(stream) = socket
+            && let Ok(Err(error)) = timeout(HANDSHAKE_LIMIT, accept_callback(stream)).await
+        {
+            debug!(remote = %address, %error, "a connection ended early");
+        }
+        return None;
+    }
     let plain = match protection {
         ListenerSecurity::Plain => true,
         ListenerSecurity::Tls => false,
@@ -566,7 +612,11 @@ async fn serve_http(
 
 fn settings(options: &DaemonOptions, role: ListenerRole, is_secure: bool) -> Settings {
     Settings {
-        streams_max: options.max_concurrent_streams,
+        // A peer's heartbeats take one stream for good, and its renewals need others.
+        streams_max: match role {
+            ListenerRole::Peer => options.max_concurrent_streams.max(CONCURRENT_STREAMS_DEFAULT),
+            _ => options.max_concurrent_streams,
+        },
         pings: match role {
             ListenerRole::Peer => PingPolicy::Counted(PEER_PINGS_MAX),
             // etcd serves these through Go's HTTP server, which has no policy for pings. The budget slows a flood.

@@ -9,9 +9,16 @@ use super::{
     outbox::{Lane, PeerOutbox},
     stats::PeerCounters,
 };
+use crate::transport::{
+    callback::{CallbackRequester, CallbackRoute},
+    connection::PeerConnection,
+};
 use cairn_core::MemberId;
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::{sync::Notify, task::JoinHandle};
 
 /// One other member.
@@ -23,6 +30,10 @@ pub(crate) struct Peer {
     urls_changed: Notify,
     data: PeerOutbox,
     pub(super) urgent: PeerOutbox,
+    /// The connection of the urgent lane.
+    pub connection: Mutex<Weak<PeerConnection>>,
+    pub callbacks: CallbackRequester,
+    callback_route: Mutex<Option<CallbackRoute>>,
     /// The last measured round trip, or zero.
     pub round_trip: Mutex<Duration>,
     pub counters: Arc<PeerCounters>,
@@ -38,6 +49,9 @@ impl Peer {
             urls_changed: Notify::new(),
             data: PeerOutbox::default(),
             urgent: PeerOutbox::default(),
+            connection: Mutex::default(),
+            callbacks: CallbackRequester::default(),
+            callback_route: Mutex::default(),
             round_trip: Mutex::default(),
             counters,
             tasks: Mutex::default(),
@@ -69,6 +83,19 @@ impl Peer {
         let mut urls = self.urls();
         urls.extend_from_slice(&self.moved_to.lock());
         urls
+    }
+
+    /// Sets the URL that needs callbacks. Returns whether one has needed them before.
+    pub fn set_callback_url(&self, url: Option<&str>) -> bool {
+        let mut route = self.callback_route.lock();
+        // The old route ends first, because it may have the same URL.
+        let was_set = route.take().is_some();
+        *route = url.map(|url| self.callbacks.route(url));
+        was_set
+    }
+
+    pub fn needs_callbacks(&self) -> bool {
+        self.callback_route.lock().is_some() && self.callbacks.is_offered()
     }
 
     pub fn outbox(&self, lane: Lane) -> &PeerOutbox {

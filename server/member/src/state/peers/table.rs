@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     state::queues::ReplicaMessage,
-    transport::{snapshot::inbox::StoreInbox, timeouts::PeerTimeouts, to_leader::LeaderConnection, wire},
+    transport::{connection::PeerConnection, snapshot::inbox::StoreInbox, wire},
     types::PeerStats,
 };
 use cairn_core::{
@@ -46,8 +46,6 @@ pub struct Peers {
     table: RwLock<BTreeMap<u64, Arc<Peer>>>,
     /// The counts of every peer that was ever in the table.
     counters: Mutex<BTreeMap<u64, Arc<PeerCounters>>>,
-    /// The connection for questions to the leader.
-    pub(crate) to_leader: LeaderConnection,
     refused_handshakes: RejectionCounter,
     refused_messages: RejectionCounter,
     pub(crate) inbound: InboundConnections,
@@ -69,7 +67,6 @@ impl Peers {
             pending: PendingPeers::new(known, named),
             table: RwLock::default(),
             counters: Mutex::default(),
-            to_leader: LeaderConnection::default(),
             refused_handshakes: RejectionCounter::default(),
             refused_messages: RejectionCounter::default(),
             inbound: InboundConnections::default(),
@@ -80,10 +77,6 @@ impl Peers {
             holds: Default::default(),
             repairing: Mutex::default(),
         }
-    }
-
-    pub(crate) fn with_timeouts(self, timeouts: PeerTimeouts) -> Peers {
-        Peers { to_leader: LeaderConnection::new(timeouts), ..self }
     }
 
     /// Brings the table up to date with the `wanted` peers, and runs `dial` for each lane of a new one. The connections
@@ -218,6 +211,17 @@ impl Peers {
     /// Returns when the current connection to a peer was made (SR-2).
     pub fn connected_since(&self, id: u64) -> Option<Instant> {
         self.get(id)?.urgent.queue().open
+    }
+
+    /// Returns the connection that carries heartbeats to a peer. Small requests share it, so they work whenever Raft does.
+    pub(crate) fn connection_to(&self, id: u64) -> Option<Arc<PeerConnection>> {
+        self.connected_since(id)?;
+        self.get(id)?.connection.lock().upgrade()
+    }
+
+    /// Returns the peers that this member reaches only by callbacks.
+    pub(crate) fn calling_back(&self) -> Vec<MemberId> {
+        self.table.read().values().filter(|peer| peer.needs_callbacks()).map(|peer| peer.id).collect()
     }
 
     /// Returns the longest round trip to a peer that is connected, as last measured.
