@@ -15,7 +15,9 @@ use futures_util::stream;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Duration, Instant, sleep, timeout};
+
+const SEVERAL_ELECTIONS: Duration = Duration::from_secs(5);
 
 /// The port that a member's peers dial. Connections that have passed it outlive it.
 struct Doorway {
@@ -147,4 +149,17 @@ async fn renewals_and_status_need_no_new_connection() {
         (0..3).all(|number| facts["cluster"]["members"][number]["version"] == env!("CARGO_PKG_VERSION"))
     };
     wait_for_report(&members[0], "status", has_all_facts).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_at_another_address_completes_no_quorum() {
+    let (mut members, mut doorways) = start_cluster("http").await;
+    members.iter_mut().for_each(Server::kill);
+    doorways[1].close().await;
+    members[0].begin();
+    members[1].begin();
+    let elected = timeout(SEVERAL_ELECTIONS, leader(&members[..2])).await;
+    assert!(elected.is_err(), "it may be an old copy that lacks committed entries");
+    doorways[1].open().await;
+    leader(&members[..2]).await;
 }

@@ -110,13 +110,19 @@ pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
 }
 
 pub(super) fn no_leader(facts: &ClusterFacts) -> Option<Finding> {
-    (facts.spare_voters >= 0 && facts.leader().is_none()).then(|| {
-        Finding::new("no-leader", Severity::Critical, "no member leads, so writes wait.")
+    // The leader's facts may be lost on a link that passes its heartbeats.
+    let hears_leader = |member: &MemberFacts| {
+        !member.leader_id.is_empty() && ["healthy", "entries-missing"].contains(&member.health.as_str())
+    };
+    (facts.spare_voters >= 0 && facts.leader().is_none() && !facts.members.iter().any(hears_leader)).then(
+        || {
+            Finding::new("no-leader", Severity::Critical, "no member leads, so writes wait.")
             .measured("a majority of the voters answers")
             .then(
                 "Ask again in a few seconds. If no election succeeds, check the network between the members.",
             )
-    })
+        },
+    )
 }
 
 /// This is only a notice: clients are served, and a lasting cause has a finding of its own.
@@ -146,7 +152,7 @@ pub(super) fn not_dialable(facts: &ClusterFacts) -> impl Iterator<Item = Finding
         (!dialers.is_empty()).then(|| {
             Finding::new("peer-url-unreachable", Severity::Healthy, format!("{name} is not reachable at its peer URL."))
                 .measured(format!("it opens the connections for {dialers}"))
-                .then("If that lasts, check that URL, its DNS record and the firewall. Two such members cannot reach each other.")
+                .then("If that lasts, check that URL, its DNS record and the firewall. After a move, set the new address with `cairn join --address` or `cairnctl member update`.")
         })
     })
 }

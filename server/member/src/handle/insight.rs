@@ -10,6 +10,7 @@ use crate::{
     peer_client::hashes::other_members,
     requests::{base::BaseMessages, facts, registry_facts},
     state::LeaseListener,
+    state::peers::Lane,
     transport::{
         dialer::ConnectError,
         http::{PeerResponse, request_peer},
@@ -24,6 +25,7 @@ use cairn_insight::{
 };
 use cairn_mvcc::{OpError, Reader};
 use http::Method;
+use std::pin::pin;
 use std::time::Duration;
 
 impl Member {
@@ -108,8 +110,8 @@ impl Member {
         self.shared().reads.read(self.client.id, true, read).await
     }
 
-    /// Sends a GET to the peer port of another member. It takes Raft's connection, or else dials. All attempts together get
-    /// `timeout`.
+    /// Sends a GET to the peer port of another member. If a new connection fails or is slow, it also takes that of
+    /// Raft. All attempts together get `timeout`.
     pub async fn request_peer(
         &self,
         id: MemberId,
@@ -118,16 +120,34 @@ impl Member {
         timeout: Duration,
     ) -> Result<PeerResponse, ConnectError> {
         let cluster = &self.shared().cluster;
-        let deadline = tokio::time::Instant::now() + timeout;
-        if let Some(connection) = cluster.peers.connection_to(id.0) {
+        let mut dialled = pin!(self.dial_peer(id, path, &body, timeout));
+        let early_error = match tokio::time::timeout(timeout / 2, &mut dialled).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(error)) => Some(error),
+            Err(_) => None,
+        };
+        let over_raft = async {
+            let connection = cluster.peers.connection_to(id.0, Lane::Data)?;
             let request = connection.call(Method::GET, path, cluster.identity_for(id), body.clone());
-            if let Ok(response) =
-                tokio::time::timeout_at(deadline, request).await.map_err(|_| ConnectError::Late)?
-            {
-                return Ok(response);
-            }
+            tokio::time::timeout(timeout / 2, request).await.ok()?.ok()
+        };
+        match early_error {
+            Some(error) => over_raft.await.ok_or(error),
+            None => tokio::select! {
+                Some(response) = over_raft => Ok(response),
+                response = dialled => response,
+            },
         }
-        let timeout = deadline - tokio::time::Instant::now();
+    }
+
+    async fn dial_peer(
+        &self,
+        id: MemberId,
+        path: &str,
+        body: &Bytes,
+        timeout: Duration,
+    ) -> Result<PeerResponse, ConnectError> {
+        let cluster = &self.shared().cluster;
         let dialer = &self.shared().options.reach;
         let peers = other_members(&cluster.view(), cluster.member_id.0);
         let headers = cluster.identity_for(id).headers();

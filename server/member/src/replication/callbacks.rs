@@ -2,8 +2,11 @@
 //! When a member requests callbacks of a peer, and how it answers such requests.
 //!
 //! Owns      the conditions for both, and the return to dialling.
-//! Holds     only voters use callbacks. So a learner with a wrong URL or a closed port is never promoted.
-//! Never     closes a connection that works.
+//! Holds     1. only voters use callbacks. So a learner with a wrong URL or a closed port is never promoted;
+//!           2. only a member that has a leader begins to use them. The caller may be an old copy of a voter, which has
+//!              forgotten entries. It must not complete a quorum, and a leader either finds the loss or repairs it;
+//!           3. they end once the peer answers at its URL, so such a copy does not keep the real member out.
+//! Never     opens a connection for Raft's messages.
 
 use crate::{
     peer_client::disk_space::DISK_SPACE,
@@ -17,15 +20,28 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use cairn_core::internal::Health;
 use cairn_host::net::{inline::return_to_runtime, urls::PeerUrl};
 use http::{Method, StatusCode};
 use hyper::body::Incoming;
-use tokio::{task::JoinSet, time::timeout};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 use tracing::{debug, info, warn};
+
+/// A peer that calls back is dialled this often.
+const DIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn may_request(shared: &SharedState, peer: &Peer) -> bool {
     let (voters, _) = shared.cluster.view().members.voters_and_learners();
-    peer.callbacks.is_offered() && voters.contains(&peer.id.0) && voters.contains(&shared.member_id.0)
+    let has_leader = shared.raft.leader.load(Relaxed) != 0
+        && !matches!(shared.raft.health(), Health::Disconnected | Health::Partitioned);
+    has_leader
+        && peer.callbacks.is_offered()
+        && voters.contains(&peer.id.0)
+        && voters.contains(&shared.member_id.0)
 }
 
 pub(super) fn note_needed(peer: &Peer, url: &str, error: &DialError) {
@@ -40,8 +56,16 @@ pub(super) fn note_dialled(peer: &Peer, url: &str) {
     }
 }
 
-/// Ends the callbacks for new connections if the peer answers at its URL.
-pub(super) async fn try_dialling(shared: &SharedState, peer: &Peer, url: &str) {
+pub(super) async fn wait_until_dialable(shared: &SharedState, peer: &Peer, url: &str) {
+    loop {
+        sleep(DIAL_INTERVAL).await;
+        if answers_at(shared, peer, url).await {
+            return;
+        }
+    }
+}
+
+async fn answers_at(shared: &SharedState, peer: &Peer, url: &str) -> bool {
     // The replica may be polling this task, and must not read certificates.
     return_to_runtime().await;
     let timeouts = shared.options.peer_timeouts();
@@ -51,11 +75,7 @@ pub(super) async fn try_dialling(shared: &SharedState, peer: &Peer, url: &str) {
         // This path costs little, and any other member refuses it for the wrong receiver.
         connection.call(Method::GET, DISK_SPACE, shared.cluster.identity_for(peer.id), Bytes::new()).await
     };
-    if let Ok(Ok(response)) = timeout(timeouts.request(), request).await
-        && response.status == StatusCode::OK
-    {
-        note_dialled(peer, url);
-    }
+    matches!(timeout(timeouts.request(), request).await, Ok(Ok(response)) if response.status == StatusCode::OK)
 }
 
 /// Opens a connection to `url` for each request of the peer there. Returns when the peer's response ends.

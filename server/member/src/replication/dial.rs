@@ -47,6 +47,7 @@ struct OpenLane {
     frames: mpsc::Sender<Bytes>,
     responses: FrameReader<Incoming>,
     protocol: u32,
+    is_callback: bool,
 }
 
 /// Keeps one connection to a peer open until this member ends.
@@ -149,6 +150,7 @@ async fn open_lane(
 ) -> Result<OpenLane, DialError> {
     let (frames, out) = mpsc::channel(FRAMES_AHEAD);
     let timeouts = shared.options.peer_timeouts();
+    let is_callback = matches!(route, DialRoute::Callback(_));
     let opening = async {
         let mut connection = PeerConnection::open_by(&shared.options.reach, url, route, timeouts).await?;
         connection.leader_priority = shared.options.flags.leader_priority;
@@ -157,7 +159,13 @@ async fn open_lane(
         frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
         let response = connection.request(TALK, out).await?;
         let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
-        Ok(OpenLane { connection: Arc::new(connection), frames, responses, protocol: welcome.protocol })
+        Ok(OpenLane {
+            connection: Arc::new(connection),
+            frames,
+            responses,
+            protocol: welcome.protocol,
+            is_callback,
+        })
     };
     tokio::select! {
         opened = timeout(timeouts.handshake(), opening) => opened.unwrap_or(Err(DialError::Late)),
@@ -173,18 +181,24 @@ async fn stream_messages(
     url: &str,
     filter: &mut LimitFilter,
 ) -> Result<Infallible, DialError> {
-    let OpenLane { connection, frames, responses, protocol } = connect(shared, peer, lane, url).await?;
+    let OpenLane { connection, frames, responses, protocol, is_callback } =
+        connect(shared, peer, lane, url).await?;
     let outbox = peer.outbox(lane);
     outbox.set_open(true);
+    outbox.queue().connection = Arc::downgrade(&connection);
     if lane == Lane::Urgent {
-        *peer.connection.lock() = Arc::downgrade(&connection);
         info!("remote-peer-id" = %peer.id, url, protocol, "established connection to a peer");
     } else {
         // Start scripts for etcd wait for these words.
         info!("remote-peer-id" = %peer.id, "established TCP streaming connection with remote peer");
     }
-    let mut probes = Dormant::new(Box::pin(probe(shared, peer, url, &connection)));
-    let mut end = Dormant::new(Box::pin(callbacks::answer(shared, url, responses)));
+    let mut probes = Dormant::new(Box::pin(probe(shared, peer, &connection)));
+    let mut end = Dormant::new(Box::pin(async {
+        tokio::select! {
+            ended = callbacks::answer(shared, url, responses) => ended,
+            () = callbacks::wait_until_dialable(shared, peer, url), if is_callback => Ok(()),
+        }
+    }));
     loop {
         tokio::select! {
             never = &mut probes, if lane == Lane::Urgent => match never {},
@@ -205,7 +219,7 @@ async fn stream_messages(
 }
 
 /// Measures round trips. Any answer counts, so it asks for a path that costs the peer nothing, whatever its version.
-async fn probe(shared: &SharedState, peer: &Peer, url: &str, connection: &PeerConnection) -> Infallible {
+async fn probe(shared: &SharedState, peer: &Peer, connection: &PeerConnection) -> Infallible {
     loop {
         let identity = shared.cluster.identity_for(peer.id);
         let since = std::time::Instant::now();
@@ -213,9 +227,6 @@ async fn probe(shared: &SharedState, peer: &Peer, url: &str, connection: &PeerCo
             let round_trip = since.elapsed();
             *peer.round_trip.lock() = round_trip;
             shared.observer.peer_timed(peer.id.0, PeerTime::RoundTrip, round_trip.as_secs_f64());
-        }
-        if peer.needs_callbacks() {
-            callbacks::try_dialling(shared, peer, url).await;
         }
         tokio::time::sleep(PROBE_EVERY).await;
     }

@@ -5,7 +5,11 @@
 //! Holds     a request opens no connection, and does not wait for a leader that has been replaced.
 //! Never     measures the time of a lease.
 
-use crate::{options::MemberOptions, state::ClusterState, transport::dialer::ConnectError};
+use crate::{
+    options::MemberOptions,
+    state::{ClusterState, peers::Lane},
+    transport::dialer::ConnectError,
+};
 use cairn_core::MemberId;
 use cairn_proto::{etcdserverpb as pb, leasepb};
 use http::{Method, StatusCode};
@@ -33,7 +37,7 @@ impl LeaseForwarder {
     /// `None` without an answer. Another leader may answer soon.
     pub async fn renew_at_leader(&self, id: i64) -> Option<i64> {
         let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
-        match self.call_leader(RENEW, body).await? {
+        match self.call_leader(Lane::Urgent, RENEW, body).await? {
             None => Some(0),
             Some(response) => Some(pb::LeaseKeepAliveResponse::decode(&response[..]).ok()?.ttl),
         }
@@ -45,8 +49,9 @@ impl LeaseForwarder {
         &self,
         ttl_request: pb::LeaseTimeToLiveRequest,
     ) -> Option<Option<pb::LeaseTimeToLiveResponse>> {
+        let lane = if ttl_request.keys { Lane::Data } else { Lane::Urgent };
         let request = leasepb::LeaseInternalRequest { lease_time_to_live_request: Some(ttl_request) };
-        match self.call_leader(TIME_LEFT, request.encode_to_vec()).await? {
+        match self.call_leader(lane, TIME_LEFT, request.encode_to_vec()).await? {
             None => Some(None),
             Some(response) => {
                 let response = leasepb::LeaseInternalResponse::decode(&response[..]).ok()?;
@@ -55,9 +60,9 @@ impl LeaseForwarder {
         }
     }
 
-    async fn call_leader(&self, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
+    async fn call_leader(&self, lane: Lane, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
         let leader = self.cluster.raft.leader.load(Ordering::Acquire);
-        if let Some(connection) = self.cluster.peers.connection_to(leader) {
+        if let Some(connection) = self.cluster.peers.connection_to(leader, lane) {
             let identity = self.cluster.identity_for(MemberId(leader));
             let request = connection.call(Method::POST, path, identity, body.into());
             // The leader asks a quorum before it responds.

@@ -5,11 +5,11 @@
 //! Holds     a message is sent at most once: a broken connection loses its messages, and Raft sends them again.
 //! Never     makes a sender wait: a full queue returns the message.
 
-use crate::transport::wire;
+use crate::transport::{connection::PeerConnection, wire};
 use cairn_core::replica::message::{MessageKind, PeerMessage};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
-use std::{collections::VecDeque, time::Instant};
+use std::{collections::VecDeque, sync::Weak, time::Instant};
 use tokio::sync::Notify;
 
 /// Most bytes that wait for one connection. Messages beyond that are dropped.
@@ -37,6 +37,7 @@ pub(crate) struct OutboxQueue {
     bytes: usize,
     /// When the connection was made; `None` without a connection.
     pub open: Option<Instant>,
+    pub connection: Weak<PeerConnection>,
 }
 
 impl OutboxQueue {

@@ -9,16 +9,10 @@ use super::{
     outbox::{Lane, PeerOutbox},
     stats::PeerCounters,
 };
-use crate::transport::{
-    callback::{CallbackRequester, CallbackRoute},
-    connection::PeerConnection,
-};
+use crate::transport::callback::{CallbackRequester, CallbackRoute};
 use cairn_core::MemberId;
 use parking_lot::Mutex;
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::{sync::Notify, task::JoinHandle};
 
 /// One other member.
@@ -30,8 +24,6 @@ pub(crate) struct Peer {
     urls_changed: Notify,
     data: PeerOutbox,
     pub(super) urgent: PeerOutbox,
-    /// The connection of the urgent lane.
-    pub connection: Mutex<Weak<PeerConnection>>,
     pub callbacks: CallbackRequester,
     callback_route: Mutex<Option<CallbackRoute>>,
     /// The last measured round trip, or zero.
@@ -49,7 +41,6 @@ impl Peer {
             urls_changed: Notify::new(),
             data: PeerOutbox::default(),
             urgent: PeerOutbox::default(),
-            connection: Mutex::default(),
             callbacks: CallbackRequester::default(),
             callback_route: Mutex::default(),
             round_trip: Mutex::default(),

@@ -213,10 +213,10 @@ impl Peers {
         self.get(id)?.urgent.queue().open
     }
 
-    /// Returns the connection that carries heartbeats to a peer. Small requests share it, so they work whenever Raft does.
-    pub(crate) fn connection_to(&self, id: u64) -> Option<Arc<PeerConnection>> {
-        self.connected_since(id)?;
-        self.get(id)?.connection.lock().upgrade()
+    /// Returns one of Raft's connections, for a request that must work whenever Raft does. A large response needs the
+    /// data lane: on a link with a wrong MTU, it blocks all behind it.
+    pub(crate) fn connection_to(&self, id: u64, lane: Lane) -> Option<Arc<PeerConnection>> {
+        self.get(id)?.outbox(lane).queue().connection.upgrade()
     }
 
     /// Returns the peers that this member reaches only by callbacks.
