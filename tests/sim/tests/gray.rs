@@ -9,7 +9,10 @@ const SEEDS_FULL: u64 = 20_000;
 
 #[test]
 fn rare_combinations_of_faults_stop_no_progress() {
-    for seed in [1_034, 5_338, 7_623, 10_367, 10_539, 14_744, 15_655, 17_319, 18_327, 18_751] {
+    for seed in [
+        1_034, 1_894, 9_157, 9_699, 17_783, 5_338, 7_623, 10_367, 10_539, 14_744, 15_655, 17_319, 18_327,
+        18_751,
+    ] {
         gray::run(seed).unwrap_or_else(|what| panic!("{what}"));
     }
 }

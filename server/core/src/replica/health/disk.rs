@@ -8,7 +8,7 @@
 use super::LogPosition;
 
 /// A disk is behind once it lags the quorum by this many times the quorum's own time.
-const SLOWER_TIMES: u64 = 3;
+const SLOWER_TIMES: u64 = 5;
 /// It is also behind this many election timeouts after the quorum, however long that has taken.
 const TOLERANCE_MAX: u64 = 3;
 /// The quorum counts as slow for this many election timeouts after its last slow sync.
