@@ -14,6 +14,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use super::{mounts, unmount_lazily};
@@ -69,6 +70,7 @@ impl fmt::Display for FileSystem {
 pub(super) struct Disk {
     cache: LoopMount,
     data: LoopMount,
+    is_hung: AtomicBool,
 }
 
 /// A file system in an image. The kernel frees the loop device together with the mount.
@@ -103,7 +105,7 @@ impl Disk {
             mount_point: mount_point.to_owned(),
             options: "loop",
         };
-        let disk = Disk { cache, data };
+        let disk = Disk { cache, data, is_hung: AtomicBool::new(false) };
         disk.cache.format(2 * mib + CACHE_EXTRA_MIB)?;
         disk.cache.mount()?;
         disk.data.format(mib)?;
@@ -112,7 +114,19 @@ impl Disk {
         Ok(disk)
     }
 
+    /// Makes all writes to the disk wait, or lets them go on.
+    pub(super) fn set_hung(&self, is_hung: bool) {
+        if self.is_hung.swap(is_hung, Relaxed) != is_hung {
+            self.cache.control(if is_hung { "freeze" } else { "thaw" }).expect("the cache is ours");
+        }
+    }
+
     pub(super) fn cut_power(&self) {
+        if self.is_hung.load(Relaxed) {
+            // The writes that wait must fail, and not finish.
+            self.cache.control("shutdown").expect("the cache is ours");
+            self.set_hung(false);
+        }
         // The cache goes first, because a file system may flush its disk while it shuts down.
         self.cache.shut_down();
         self.data.shut_down();
@@ -132,6 +146,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
+        self.set_hung(false);
         unmount_lazily(&self.data.mount_point);
         unmount_lazily(&self.cache.mount_point);
     }
@@ -151,11 +166,15 @@ impl LoopMount {
         run(Command::new("mount").args(flags).arg(&self.image).arg(&self.mount_point)).map(drop)
     }
 
-    /// Stops all writes to the image. The file system writes neither its log nor its data first.
-    fn shut_down(&self) {
+    fn control(&self, command: &str) -> Result<String, SetupError> {
         // Without the mount, the ioctl would stop the file system of the machine.
         assert!(self.is_mounted(), "{} is not mounted from our image", self.mount_point.display());
-        let shutdown = run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mount_point));
+        run(Command::new("xfs_io").args(["-x", "-r", "-c", command]).arg(&self.mount_point))
+    }
+
+    /// Stops all writes to the image. The file system writes neither its log nor its data first.
+    fn shut_down(&self) {
+        let shutdown = self.control("shutdown");
         // Only the effect counts. XFS shuts itself down once its disk is gone, and `xfs_io` then fails.
         let is_writable = File::create(self.mount_point.join("probe")).is_ok();
         assert!(!is_writable, "this kernel does not shut down {}: {shutdown:?}", self.file_system);

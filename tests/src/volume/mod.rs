@@ -118,6 +118,14 @@ impl Volume {
         write_back_parts(self.disk().image(), rng);
     }
 
+    /// Makes all writes to the disk wait, or lets them go on. A process that waits cannot be killed.
+    ///
+    /// # Panics
+    /// If the volume is a tmpfs.
+    pub fn set_hung(&self, is_hung: bool) {
+        self.disk().set_hung(is_hung);
+    }
+
     /// Loses what no sync has made durable. A process that still runs gets errors from then on.
     ///
     /// # Panics

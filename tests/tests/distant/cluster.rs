@@ -23,6 +23,8 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 pub const VOTERS: usize = 3;
 /// etcd's default. Nearer members keep it.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
+/// The longest test takes an hour.
+const LIFE: Duration = Duration::from_mins(90);
 const LEASE_TTL_S: u64 = 10;
 /// Clients renew a lease three times in its TTL, so this many renewals outlast it.
 const RENEWALS: usize = 5;
@@ -67,6 +69,7 @@ impl DistantCluster {
         let distant_port = self.net.expose_to(OUTSIDE, number, port).expect("the loopback has ports");
         let url = format!("https://127.0.0.1:{distant_port}");
         let mut member = Server::idle(self.program.clone());
+        member.set_life(LIFE);
         member.give([
             format!("--listen-peer-urls=https://127.0.0.1:{port}"),
             format!("--initial-advertise-peer-urls={url}"),

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod comparison;
+mod false_alarms;
 
 use cairn_proto::etcdserverpb::{DefragmentRequest, StatusRequest};
 use cairn_tests::cluster::accepted;

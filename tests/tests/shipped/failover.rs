@@ -7,7 +7,7 @@
 //! Never     fails for a time. It fails for a missed watch event, and for a lease that a working member could have kept.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_tests::{scale, tools};
 
@@ -15,7 +15,7 @@ use super::{fixture_of_row, has_packages, output_of, runs};
 
 const SETUPS: [&str; 4] = ["three-members", "mtls-and-auth", "five-members", "one-endpoint"];
 /// With each, whether a client that knows only the sick member can still be served.
-const FAULTS: [(&str, bool); 11] = [
+const FAULTS: [(&str, bool); 13] = [
     ("leader-killed", false),
     ("leader-disk-hangs", true),
     ("follower-disk-hangs", true),
@@ -27,20 +27,45 @@ const FAULTS: [(&str, bool); 11] = [
     ("leader-cut-off", false),
     ("leader-wrong-mtu", false),
     ("all-disks-stall", true),
+    ("leader-log-unread", true),
+    ("follower-name-server-dead", false),
 ];
 const LOST_LEASES: &str = "lost leases";
 const COLUMNS: [&str; 5] = ["failed %", "slow %", "pause s", "silence s", LOST_LEASES];
 const RUNS: usize = 5;
 /// A run needs under half a core.
 const LANES: usize = 2;
+/// These runs are nearly idle, and need about 600 MB each.
+const APP_LANES: usize = 7;
 
 type Figures = BTreeMap<String, f64>;
 
+/// Runs a program of `tests/shipped` that builds on `faults.py`, and returns its JSON.
+fn play(program: &str, server: &Path, setup: &str, fault: &str, fixtures: &[&str]) -> String {
+    let mut arguments =
+        vec![server.to_owned(), tools::cairn(), tools::cairnctl(), setup.into(), fault.into()];
+    arguments.extend(fixtures.iter().map(|name| fixture_of_row(name)));
+    let output = output_of(program, &Vec::from_iter(arguments.iter().map(PathBuf::as_path)));
+    println!("{setup}/{fault} {}: {}", server.display(), output.trim());
+    output
+}
+
 fn measure(server: &Path, setup: &str, fault: &str) -> Figures {
-    let client = fixture_of_row("failover-client");
-    let arguments: [&Path; _] =
-        [server, &tools::cairn(), &tools::cairnctl(), &client, setup.as_ref(), fault.as_ref()];
-    serde_json::from_str(&output_of("failover.py", &arguments)).expect("the client prints JSON")
+    serde_json::from_str(&play("failover.py", server, setup, fault, &["failover-client"])).expect("JSON")
+}
+
+/// Returns Cairn and etcd, or `None` after counting a skip.
+fn servers() -> Option<[PathBuf; 2]> {
+    let etcd = tools::etcd_3_7()?;
+    (runs() && has_packages("type nft", "nftables")).then(|| [tools::cairn(), etcd])
+}
+
+fn selected_rows(setups: &[&'static str]) -> Vec<(&'static str, (&'static str, bool))> {
+    let only = std::env::var("CAIRN_ONLY").unwrap_or_default();
+    let mut rows = Vec::from_iter(setups.iter().flat_map(|setup| FAULTS.map(|fault| (*setup, fault))));
+    rows.retain(|(setup, (fault, _))| format!("{setup}/{fault}").contains(&only));
+    assert!(!rows.is_empty(), "no row has {only:?} in its name");
+    rows
 }
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {
@@ -52,16 +77,9 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 #[test]
 #[ignore = "only `cargo xtask full` runs it"]
 fn a_sick_member_costs_no_lease_and_no_watch_event() {
-    let Some(etcd) = tools::etcd_3_7() else { return };
-    if !runs() || !has_packages("type nft", "nftables") {
-        return;
-    }
-    let servers = [tools::cairn(), etcd];
+    let Some(servers) = servers() else { return };
     let run_count = std::env::var("CAIRN_RUNS").map_or(RUNS, |text| text.parse().expect("a number"));
-    let only = std::env::var("CAIRN_ONLY").unwrap_or_default();
-    let mut rows = Vec::from_iter(SETUPS.into_iter().flat_map(|setup| FAULTS.map(|fault| (setup, fault))));
-    rows.retain(|(setup, (fault, _))| format!("{setup}/{fault}").contains(&only));
-    assert!(!rows.is_empty(), "no row has {only:?} in its name");
+    let rows = selected_rows(&SETUPS);
     let results = scale::in_lanes(LANES, rows.len() * run_count, async |job| {
         let row @ (setup, (fault, _)) = rows[job % rows.len()];
         (row, servers.each_ref().map(|server| measure(server, setup, fault)))
@@ -80,4 +98,27 @@ fn a_sick_member_costs_no_lease_and_no_watch_event() {
         cairn[LOST_LEASES] > 0.0 && (*serves_alone || *setup != "one-endpoint")
     }));
     assert!(losses.is_empty(), "{losses:?}");
+}
+
+#[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn real_leaders_keep_their_roles_through_five_minutes_of_each_fault() {
+    let Some(servers) = servers() else { return };
+    let rows = selected_rows(&SETUPS[..1]);
+    let mut results = scale::in_lanes(APP_LANES, rows.len(), async |job| {
+        let (setup, (fault, _)) = rows[job];
+        let misses = servers.each_ref().map(|server| {
+            let output = play("failover_apps.py", server, setup, fault, &["kubernetes", "patroni"]);
+            let goals: BTreeMap<String, bool> = serde_json::from_str(&output).expect("JSON");
+            Vec::from_iter(goals.into_iter().filter_map(|(goal, is_met)| (!is_met).then_some(goal)))
+                .join("; ")
+        });
+        (fault, misses)
+    });
+    results.sort();
+    println!("| fault | missed with Cairn | missed with etcd |");
+    for (fault, [cairn, etcd]) in &results {
+        println!("| {fault} | {cairn} | {etcd} |");
+    }
+    assert!(results.iter().all(|(_, [cairn, _])| cairn.is_empty()));
 }

@@ -20,6 +20,7 @@ use cairn_tests::process::cluster_flags;
 use cairn_tests::proxy::{Direction, Link, Net, Way};
 use cairn_tests::request::{get, range};
 use cairn_tests::server::{Program, Server};
+use cairn_tests::volume::{FileSystem, Volume};
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -46,6 +47,7 @@ const FLAGS: [&str; 4] = [
 const CLOCK_ERRORS_S: [i64; 3] = [30, 12 * 3600, 10 * 365 * 24 * 3600];
 /// The number of new revisions that clients must see in each part of a fault, and after it.
 const REVISIONS: i64 = 30;
+const DISK_MIB: u32 = 512;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The key of the lease that must expire. The clients do not touch it.
 const EXPIRING_KEY: &str = "expiring";
@@ -59,9 +61,16 @@ pub enum Fault {
     Kill,
     SlowLinks,
     Resets,
+    /// Only the link to the next voter.
+    LinkCut,
+    DiskHang,
+    /// The disk hangs, and the power fails while the member forwards.
+    PowerFailure,
 }
 
 pub struct Cluster {
+    /// The disks of the voters, if any. They are dropped first, because a member cannot end while its disk hangs.
+    volumes: Vec<Volume>,
     members: Vec<Server>,
     clocks: Vec<WallClock>,
     net: Net,
@@ -74,7 +83,17 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the members and their clients. `None` after counting a skip.
-    pub async fn start(mut rng: ChaCha8Rng) -> Option<Cluster> {
+    pub async fn start(rng: ChaCha8Rng) -> Option<Cluster> {
+        Cluster::start_on(rng, Vec::new()).await
+    }
+
+    /// Also gives each voter a disk that can hang and lose its power.
+    pub async fn start_with_disks(rng: ChaCha8Rng) -> Option<Cluster> {
+        let volumes = (0..VOTERS).map(|_| Volume::format(FileSystem::Ext4, DISK_MIB));
+        Cluster::start_on(rng, volumes.collect::<Option<_>>()?).await
+    }
+
+    async fn start_on(mut rng: ChaCha8Rng, volumes: Vec<Volume>) -> Option<Cluster> {
         let clocks = (0..MEMBERS).map(|_| WallClock::new(draw_offset_s(&mut rng)));
         let clocks: Vec<WallClock> = clocks.collect::<Option<_>>()?;
         let net = Net::with_seed(rng.random());
@@ -83,6 +102,9 @@ impl Cluster {
         for (number, clock) in clocks.iter().enumerate() {
             let mut member = Server::idle_behind(program.clone(), &net, number).await;
             member.set_clock(clock);
+            if let Some(volume) = volumes.get(number) {
+                member.store_on(volume);
+            }
             members.push(member);
         }
         Server::found_cluster(&mut members[..VOTERS]).await;
@@ -98,22 +120,30 @@ impl Cluster {
             clients.spawn(run_client(workload.clone(), session(number), ChaCha8Rng::from_rng(&mut rng)));
         }
         let sessions = (CLIENTS..CLIENTS + MEMBERS).map(session).collect();
-        let cluster = Cluster { members, clocks, net, sessions, workload, clients, rng };
+        let cluster = Cluster { volumes, members, clocks, net, sessions, workload, clients, rng };
         cluster.attach_expiring_key().await;
         Some(cluster)
     }
 
     /// Runs one fault from its cause to its end. The clocks step at both.
     pub async fn suffer(&mut self, fault: Fault) {
+        let keeps_serving = matches!(fault, Fault::LinkCut | Fault::DiskHang | Fault::PowerFailure);
         let hits_leader = self.rng.random_ratio(2, 3);
         let member = if hits_leader {
             leader(&self.members[..VOTERS]).await
         } else {
-            self.rng.random_range(0..MEMBERS)
+            self.rng.random_range(0..if keeps_serving { VOTERS } else { MEMBERS })
         };
         self.step_clocks();
         self.cause(fault, member);
         self.wait_for_revisions().await;
+        if keeps_serving {
+            // The sick voter has not applied the last writes, so it must forward, or get another leader.
+            for voter in 0..VOTERS {
+                self.call_until_answered(voter, || Request::Single(RequestRange(range("a", "z")))).await;
+                self.call_until_answered(voter, || Request::Single(self.workload.unique_put("k0", 0))).await;
+            }
+        }
         self.step_clocks();
         self.probe_members().await;
         self.heal(fault, member).await;
@@ -157,6 +187,11 @@ impl Cluster {
             Fault::CutInbound => self.net.set(inbound, Way::Held),
             Fault::CutOutbound => self.net.set(outbound, Way::Held),
             Fault::Kill => self.members[member].kill(),
+            Fault::LinkCut => {
+                let other = (member + 1) % VOTERS;
+                self.net.set([(member, other), (other, member)], Way::Held);
+            }
+            Fault::DiskHang | Fault::PowerFailure => self.volumes[member].set_hung(true),
             Fault::SlowLinks => {
                 let round_trip = Duration::from_millis(self.rng.random_range(10..150));
                 let link = Link::with_round_trip(round_trip).with_jitter(round_trip / 4);
@@ -171,7 +206,15 @@ impl Cluster {
     async fn heal(&mut self, fault: Fault, member: usize) {
         match fault {
             Fault::Pause => self.members[member].signal(Signal::CONT),
-            Fault::Cut | Fault::CutInbound | Fault::CutOutbound => self.net.heal(),
+            Fault::Cut | Fault::CutInbound | Fault::CutOutbound | Fault::LinkCut => self.net.heal(),
+            Fault::DiskHang => self.volumes[member].set_hung(false),
+            Fault::PowerFailure => {
+                self.members[member].signal(Signal::KILL);
+                self.volumes[member].cut_power();
+                self.members[member].kill();
+                self.volumes[member].restore_power();
+                self.members[member].restart().await;
+            }
             Fault::Kill => self.members[member].restart().await,
             Fault::SlowLinks => self.net.set_all_links(Link::default()),
             Fault::Resets => {}

@@ -2,7 +2,7 @@
 //! Porcupine, a checker that others wrote, decides whether the histories of real clusters are linearizable.
 //!
 //! Owns      the faults of each history, the runs of the program in `tests/porcupine`, and the controls.
-//! Holds     1. each history has a pause, a cut, one further fault, and steps of all clocks;
+//! Holds     1. each history has three faults, and steps of all clocks;
 //!           2. only "Ok" passes. A search that Porcupine gives up fails the test.
 //! Never     uses Cairn's own checker of histories.
 
@@ -93,6 +93,32 @@ fn porcupine_accepts_the_histories_of_clusters_under_pauses_cuts_and_clock_steps
         score("writes without a response", total(|op| op.response.is_none()), wanted),
     ];
     assert!(shown.iter().all(|ok| *ok), "the load lost its weight");
+}
+
+#[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn histories_of_members_that_forward_and_lose_their_power_are_linearizable() {
+    let Some(checker) = checker() else { return };
+    let wanted = count(6, 200);
+    let first_seed = seed();
+    let operations = in_lanes(LANES, wanted, async |number| {
+        let seed = first_seed + number as u64;
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let gray = [Fault::DiskHang, Fault::LinkCut][seed as usize % 2];
+        let plain = [Fault::Kill, Fault::Cut, Fault::Pause][seed as usize % 3];
+        let mut faults = [Fault::PowerFailure, gray, plain];
+        faults.shuffle(&mut rng);
+        println!("history of CAIRN_SEED={seed}: {faults:?}");
+        let mut cluster = Cluster::start_with_disks(rng).await?;
+        for fault in faults {
+            cluster.suffer(fault).await;
+        }
+        let history = cluster.finish().await;
+        assert_result(checker, &history, "Ok", &format!("the history of CAIRN_SEED={seed}"));
+        Some(history.operations.len())
+    });
+    let Some(operations) = operations.into_iter().sum() else { return };
+    assert!(score(&format!("operations in {wanted} histories"), operations, wanted * 300));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
