@@ -7,6 +7,7 @@ use cairn_proto::etcdserverpb::{
     DefragmentRequest, LeaseGrantRequest, LeaseKeepAliveRequest, MoveLeaderRequest,
 };
 use cairn_tests::cluster::{HUNG, RETRY, accepted, leader};
+use cairn_tests::failpoints::Failpoints;
 use cairn_tests::process::{cluster_flags, free_port};
 use cairn_tests::request::{get, put};
 use cairn_tests::server::{Program, Server};
@@ -72,6 +73,13 @@ async fn start_cluster(scheme: &str) -> (Vec<Server>, [Doorway; 3]) {
     (members, doorways)
 }
 
+async fn lead_from(members: &[Server], number: usize) {
+    let read = accepted(async || members[number].client().await.kv.range(get("k")).await).await;
+    let transfer = MoveLeaderRequest { target_id: read.into_inner().header.expect("a header").member_id };
+    accepted(async || members[leader(members).await].client().await.maintenance.move_leader(transfer).await)
+        .await;
+}
+
 async fn renew_at_each(members: &[Server]) {
     for member in members {
         let client = member.client().await;
@@ -117,11 +125,7 @@ async fn a_member_that_cannot_be_dialled_catches_up_leads_and_is_reported() {
         let read =
             accepted(async || members[moved].client().await.kv.range(get("missed")).await).await.into_inner();
         assert_eq!(read.count, 1);
-        let transfer = MoveLeaderRequest { target_id: read.header.expect("a header").member_id };
-        accepted(async || {
-            members[leader(&members).await].client().await.maintenance.move_leader(transfer).await
-        })
-        .await;
+        lead_from(&members, moved).await;
         renew_at_each(&members).await;
 
         let finding = "peer-url-unreachable";
@@ -162,4 +166,31 @@ async fn a_member_at_another_address_completes_no_quorum() {
     assert!(elected.is_err(), "it may be an old copy that lacks committed entries");
     doorways[1].open().await;
     leader(&members[..2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_member_that_moves_serves_but_is_not_ready() {
+    let (mut members, mut doorways) = start_cluster("http").await;
+    for (moved, readiness) in [(2, "ok\n"), (1, "has no link to the voter")] {
+        members[moved].stop().await;
+        doorways[moved].close().await;
+        members[moved].restart().await;
+        let http = Failpoints { port: members[moved].client_port() };
+        let deadline = Instant::now() + HUNG;
+        while !http
+            .ask("GET", "/readyz/linearizable_read", "")
+            .await
+            .expect("a page")
+            .body
+            .contains(readiness)
+        {
+            assert!(Instant::now() < deadline, "m{moved} does not say {readiness}");
+            sleep(RETRY).await;
+        }
+        // The next stop must find all connections of this member open.
+        for other in (0..3).filter(|other| moved == 2 && *other != moved) {
+            lead_from(&members, other).await;
+            renew_at_each(&members).await;
+        }
+    }
 }

@@ -16,7 +16,7 @@ pub use crate::flags::{
 pub use crate::forwarding::watch::{MovableWatch, WatchEvent};
 pub use crate::handle::{
     Forwarder, current_settings, erase_member, member_health, offline, open_member, publish_member,
-    redirect_if_unhealthy,
+    redirect_if_unhealthy, unlinked_voter,
 };
 pub use crate::options::MemberOptions;
 pub use crate::peers::forwarded::accept_forwarded_call;

@@ -143,16 +143,15 @@ pub(super) fn forwarding(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
     })
 }
 
-/// This is only a notice too: it is usual for a while after a pod has moved.
 pub(super) fn not_dialable(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     facts.members.iter().filter_map(|member| {
         let name = &member.name;
         let dialers = facts.members.iter().filter(|other| other.callback_peer_ids.contains(&member.id));
         let dialers = Vec::from_iter(dialers.map(|other| other.name.as_str())).join(", ");
         (!dialers.is_empty()).then(|| {
-            Finding::new("peer-url-unreachable", Severity::Healthy, format!("{name} is not reachable at its peer URL."))
+            Finding::new("peer-url-unreachable", Severity::Warning, format!("{name} is not reachable at its peer URL."))
                 .measured(format!("it opens the connections for {dialers}"))
-                .then("If that lasts, check that URL, its DNS record and the firewall. After a move, set the new address with `cairn join --address` or `cairnctl member update`.")
+                .then("Keep the other voters running, and check that URL, its DNS record and the firewall. After a move, set the new address with `cairn join --address` or `cairnctl member update`.")
         })
     })
 }

@@ -5,10 +5,23 @@
 //! Never     decides whether the member is healthy: the core does.
 
 use super::Member;
-use cairn_core::{RpcError, internal::Health};
+use cairn_core::{MemberId, RpcError, internal::Health};
+use std::sync::atomic::Ordering::Relaxed;
 
 pub fn member_health(member: &Member) -> Health {
     member.shared().raft.health()
+}
+
+/// Returns a voter without a link to this member, while others reach it only by callbacks. Both may have moved, and
+/// a rollout that moved one more would end the quorum.
+pub fn unlinked_voter(member: &Member) -> Option<MemberId> {
+    let peers = &member.shared().peers;
+    let (voters, _) = member.shared().cluster.view().members.voters_and_learners();
+    let others = voters.into_iter().filter_map(|id| peers.get(id));
+    let (linked, unlinked): (Vec<_>, Vec<_>) =
+        others.partition(|peer| peers.connected_since(peer.id.0).is_some());
+    let calls_back = linked.iter().any(|peer| peer.cannot_dial.load(Relaxed));
+    unlinked.first().filter(|_| calls_back).map(|peer| peer.id)
 }
 
 /// Comes before a request that needs consensus, if its client retries at other members.

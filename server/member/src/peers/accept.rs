@@ -24,8 +24,8 @@ use crate::{
     transport::{
         handshake::{HELLO_BYTES_MAX, PeerRejection, REMOVED, check_addressed, frame_response, read_hello},
         headers::{
-            CALLS_BACK, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY,
-            NAMES_ITSELF,
+            CALLS_BACK, IS_CALLBACK, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY,
+            LEADER_PRIORITY, NAMES_ITSELF,
         },
         wire::{FrameError, FrameReader, Hello, MessageBatch, RESEND, SNAPSHOT, TALK, frame},
     },
@@ -58,6 +58,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let knows_registry = request.headers().contains_key(KNOWS_REGISTRY);
     let knows_compression = request.headers().contains_key(KNOWS_COMPRESSION);
     let calls_back = request.headers().get(CALLS_BACK).is_some_and(|value| value == "true");
+    let is_callback = request.headers().get(IS_CALLBACK).is_some_and(|value| value == "true");
     let priority = request.headers().get(LEADER_PRIORITY).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
@@ -84,6 +85,9 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
         TALK => {
             shared.peers.features.set_leader_priority(hello.from, priority.unwrap_or_default());
             shared.peers.note_own_urls(&hello);
+            if let Some(peer) = shared.peers.get(hello.from) {
+                peer.cannot_dial.store(is_callback, Relaxed);
+            }
             serve_stream(shared, hello, calls_back, frames).await
         }
         RESEND => repair::serve_request(shared, &hello).await,

@@ -2,7 +2,8 @@
 //! The sending end of a connection to a peer.
 //!
 //! Owns      the task that empties an outbox, the probes of the round trip, and the time of the next try.
-//! Holds     a connection is used only after the peer has answered with the expected cluster id and member id.
+//! Holds     1. a connection is used only after the peer has answered with the expected cluster id and member id;
+//!           2. a callback ends once the peer answers at its URL, so a copy of a member does not keep the real one out.
 //! Never     keeps a message of a broken connection.
 
 use super::{callbacks, greeting::hello, limit_filter::LimitFilter, removal};
@@ -47,7 +48,6 @@ struct OpenLane {
     frames: mpsc::Sender<Bytes>,
     responses: FrameReader<Incoming>,
     protocol: u32,
-    is_callback: bool,
 }
 
 /// Keeps one connection to a peer open until this member ends.
@@ -155,17 +155,12 @@ async fn open_lane(
         let mut connection = PeerConnection::open_by(&shared.options.reach, url, route, timeouts).await?;
         connection.leader_priority = shared.options.flags.leader_priority;
         connection.offers_callbacks = lane == Lane::Urgent && shared.options.callbacks.is_some();
+        connection.is_callback = is_callback;
         // The channel has room for the first frame.
         frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
         let response = connection.request(TALK, out).await?;
         let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
-        Ok(OpenLane {
-            connection: Arc::new(connection),
-            frames,
-            responses,
-            protocol: welcome.protocol,
-            is_callback,
-        })
+        Ok(OpenLane { connection: Arc::new(connection), frames, responses, protocol: welcome.protocol })
     };
     tokio::select! {
         opened = timeout(timeouts.handshake(), opening) => opened.unwrap_or(Err(DialError::Late)),
@@ -181,27 +176,53 @@ async fn stream_messages(
     url: &str,
     filter: &mut LimitFilter,
 ) -> Result<Infallible, DialError> {
-    let OpenLane { connection, frames, responses, protocol, is_callback } =
-        connect(shared, peer, lane, url).await?;
-    let outbox = peer.outbox(lane);
-    outbox.set_open(true);
-    outbox.queue().connection = Arc::downgrade(&connection);
+    let mut open = connect(shared, peer, lane, url).await?;
+    peer.outbox(lane).set_open(true);
     if lane == Lane::Urgent {
-        info!("remote-peer-id" = %peer.id, url, protocol, "established connection to a peer");
+        info!("remote-peer-id" = %peer.id, url, protocol = open.protocol, "established connection to a peer");
     } else {
         // Start scripts for etcd wait for these words.
         info!("remote-peer-id" = %peer.id, "established TCP streaming connection with remote peer");
     }
-    let mut probes = Dormant::new(Box::pin(probe(shared, peer, &connection)));
-    let mut end = Dormant::new(Box::pin(async {
-        tokio::select! {
-            ended = callbacks::answer(shared, url, responses) => ended,
-            () = callbacks::wait_until_dialable(shared, peer, url), if is_callback => Ok(()),
+    loop {
+        open = send_until_replaced(shared, peer, lane, url, filter, open).await?;
+        callbacks::note_dialled(peer, url);
+    }
+}
+
+async fn dial_until_answered(shared: &SharedState, peer: &Peer, lane: Lane, url: &str) -> OpenLane {
+    loop {
+        tokio::time::sleep(RETRY_LASTING).await;
+        return_to_runtime().await;
+        if let Ok(open) = open_lane(shared, peer, lane, url, DialRoute::LastGood).await {
+            return open;
         }
-    }));
+    }
+}
+
+/// Returns the dialled connection that replaces a callback. No message is lost between the two.
+async fn send_until_replaced(
+    shared: &Arc<SharedState>,
+    peer: &Peer,
+    lane: Lane,
+    url: &str,
+    filter: &mut LimitFilter,
+    OpenLane { connection, frames, responses, .. }: OpenLane,
+) -> Result<OpenLane, DialError> {
+    let outbox = peer.outbox(lane);
+    outbox.queue().connection = Arc::downgrade(&connection);
+    let mut probes = Dormant::new(Box::pin(probe(shared, peer, &connection)));
+    let mut end = Dormant::new(Box::pin(callbacks::answer(shared, url, responses)));
+    let mut dialled = Dormant::new(Box::pin(dial_until_answered(shared, peer, lane, url)));
     loop {
         tokio::select! {
             never = &mut probes, if lane == Lane::Urgent => match never {},
+            next = &mut dialled, if connection.is_callback => {
+                // The peer ends its response once it has read all frames.
+                drop(frames);
+                timeout(shared.options.peer_timeouts().election(), end).await.unwrap_or(Err(DialError::Late))?;
+                return Ok(next);
+            }
             mut messages = outbox.next() => {
                 if lane == Lane::Data {
                     filter.apply(shared, peer.id, &mut messages);

@@ -259,8 +259,12 @@ impl MembershipHandler {
             return Ok(());
         }
         let now = Instant::now();
-        let connected_ms = |id| {
-            let since = self.cluster.peers.connected_since(id)?;
+        let connected_ms = |peer| {
+            // A voter that cannot be dialled completes no quorum after a restart.
+            if kind == ChangeKind::Remove && peer != id.0 && self.cluster.peers.get(peer)?.needs_callbacks() {
+                return None;
+            }
+            let since = self.cluster.peers.connected_since(peer)?;
             Some(now.saturating_duration_since(since).as_millis() as u64)
         };
         let cluster = self.cluster.view();

@@ -221,7 +221,9 @@ impl ReplicaStage {
             step(Input::HostStatus(host_status(&self.parts, now - self.next_tick)));
             step(Input::Tick);
             self.parts.disk.detect_hung_write();
-            *self.parts.raft.poor_successors.lock() = self.replica.poor_successors();
+            let mut poor_successors = self.replica.poor_successors();
+            poor_successors.extend(self.parts.peers.calling_back().iter().map(|id| id.0));
+            *self.parts.raft.poor_successors.lock() = poor_successors;
             if let Some(reason) = self.replica.take_handover() {
                 warn!(%reason, "the leader hands over to another voter");
             }

@@ -9,8 +9,8 @@ use super::{
     dialer::{ConnectError, DialRoute, PeerDialer, PeerSocket, TlsFailure},
     handshake::REMOVED,
     headers::{
-        CALLS_BACK, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY, LEADER_PRIORITY,
-        NAMES_ITSELF, PeerIdentity,
+        CALLS_BACK, IS_CALLBACK, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY,
+        LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity,
     },
     http::PeerResponse,
     timeouts::{PING_AFTER, PeerTimeouts},
@@ -90,6 +90,7 @@ pub(crate) struct PeerConnection {
     /// This member's. A peer reads it only from the request for messages.
     pub leader_priority: i64,
     pub offers_callbacks: bool,
+    pub is_callback: bool,
 }
 
 impl Drop for PeerConnection {
@@ -146,6 +147,7 @@ impl PeerConnection {
             driver,
             leader_priority: 0,
             offers_callbacks: false,
+            is_callback: false,
         })
     }
 
@@ -207,6 +209,7 @@ impl PeerConnection {
             .header(KNOWS_COMPRESSION, "true")
             .header(LEADER_PRIORITY, self.leader_priority)
             .header(CALLS_BACK, self.offers_callbacks.to_string())
+            .header(IS_CALLBACK, self.is_callback.to_string())
             .body(body(frames).boxed_unsync())
             .map_err(|error| ConnectError::Io(io::Error::other(error)))?;
         let response = self.send.send_request(request).await;

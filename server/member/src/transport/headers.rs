@@ -25,6 +25,8 @@ pub(crate) const KNOWS_COMPRESSION: &str = "x-cairn-knows-compression";
 pub(crate) const LEADER_PRIORITY: &str = "x-cairn-leader-priority";
 /// A header of the handshake. It says that the sender answers requests for callbacks in the response.
 pub(crate) const CALLS_BACK: &str = "x-cairn-calls-back";
+/// A header of the handshake. It says that the sender could not dial, and the receiver has opened this connection.
+pub(crate) const IS_CALLBACK: &str = "x-cairn-is-callback";
 /// A header of forwarded requests, with a digest of the revocations that the sender has applied.
 pub(crate) const REVOCATIONS: &str = "x-cairn-revocations";
 

@@ -9,13 +9,13 @@ use super::{NOSNIFF, TEXT, error, text_response};
 pub use crate::telemetry::health::HealthCheck;
 use crate::{
     api::ApiState,
-    member::{Caller, DiskShortage, HungWrite, Member},
+    member::{Caller, DiskShortage, HungWrite, Member, MemberId},
     net::transport::body::ResponseBody,
     telemetry::health::{self, HealthProbe},
 };
 use bytes::Bytes;
 use cairn_core::internal::Health;
-use cairn_member::internal::member_health;
+use cairn_member::internal::{member_health, unlinked_voter};
 use cairn_proto::{
     errors::WireError,
     etcdserverpb::{AlarmType, RangeRequest},
@@ -45,6 +45,8 @@ enum ProbeError {
     HungWrite(HungWrite),
     #[error("the member's state of health is {}", .0.name())]
     Unhealthy(Health),
+    #[error("the member is not reachable at its peer URL, and has no link to the voter {0}")]
+    Unlinked(MemberId),
     #[error("not supported for learner")]
     Learner,
     #[error("alarm activated: CORRUPT")]
@@ -116,6 +118,9 @@ async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
     let health = member_health(member);
     if !serializable && matches!(health, Health::DiskHung | Health::EntriesMissing) {
         return Err(ProbeError::Unhealthy(health));
+    }
+    if !serializable && let Some(voter) = unlinked_voter(member) {
+        return Err(ProbeError::Unlinked(voter));
     }
     let zero = Bytes::from_static(b"\0");
     let request = RangeRequest {

@@ -12,7 +12,10 @@ use super::{
 use crate::transport::callback::{CallbackRequester, CallbackRoute};
 use cairn_core::MemberId;
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 use tokio::{sync::Notify, task::JoinHandle};
 
 /// One other member.
@@ -26,6 +29,8 @@ pub(crate) struct Peer {
     pub(super) urgent: PeerOutbox,
     pub callbacks: CallbackRequester,
     callback_route: Mutex<Option<CallbackRoute>>,
+    /// Its newest connection for messages to this member is a callback.
+    pub cannot_dial: AtomicBool,
     /// The last measured round trip, or zero.
     pub round_trip: Mutex<Duration>,
     pub counters: Arc<PeerCounters>,
@@ -43,6 +48,7 @@ impl Peer {
             urgent: PeerOutbox::default(),
             callbacks: CallbackRequester::default(),
             callback_route: Mutex::default(),
+            cannot_dial: AtomicBool::new(false),
             round_trip: Mutex::default(),
             counters,
             tasks: Mutex::default(),
