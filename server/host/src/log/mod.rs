@@ -31,7 +31,7 @@ pub use throttle::LogThrottle;
 use cairn_syntax::UnknownName;
 use parking_lot::Mutex;
 use queue::LineQueue;
-use sampler::LogSampler;
+use sampler::{LogSampler, Sampled};
 use sink::LogSink;
 use std::{
     io,
@@ -205,7 +205,8 @@ impl Log {
             format(now, LogLevel::Warn, &line::caller(file!(), line!()), message, &[("lines", lines.into())])
         };
         let mut sampler = self.shared.sampler.lock();
-        if !sampler.admits(level, message, now) {
+        let sampled = sampler.sample(level, message, now);
+        if sampled == Sampled::Dropped {
             return;
         }
         for output in &self.shared.outputs {
@@ -215,11 +216,12 @@ impl Log {
             }
         }
         drop(sampler);
-        self.queues().for_each(if level == LogLevel::Fatal {
-            LineQueue::flush
-        } else {
-            LineQueue::wait_if_quick
-        });
+        if level == LogLevel::Fatal {
+            self.queues().for_each(LineQueue::flush);
+        } else if sampled == Sampled::Rare {
+            // On a busy machine this wait takes milliseconds. One for each slow request would make the next ones slow.
+            self.queues().for_each(LineQueue::wait_if_quick);
+        }
     }
 
     fn queues(&self) -> impl Iterator<Item = &LineQueue> {

@@ -2,7 +2,7 @@
 //! The way of a line to one output, which may hang: a pipe that nobody reads, or a file on a stalled disk.
 //!
 //! Owns      the thread that writes, its queue, and the count of dropped lines.
-//! Holds     1. while the output is quick, a line is written when its call returns, so a crash loses none;
+//! Holds     1. while the output is quick, a caller can wait for its line, so that a crash does not lose it;
 //!           2. once the output is slow, no caller waits for it, and at most [`QUEUED_BYTES_MAX`] wait in memory;
 //!           3. lines keep their order.
 //! Never     formats a line.

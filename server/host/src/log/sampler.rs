@@ -13,6 +13,15 @@ use std::{
 const COUNTERS: usize = 1024;
 const FIRST: u64 = 100;
 const THEREAFTER: u64 = 100;
+/// A message that comes more often than this in a second is frequent.
+const RARE_MAX: u64 = 5;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Sampled {
+    Rare,
+    Frequent,
+    Dropped,
+}
 
 pub struct LogSampler {
     counters: Box<[MessageCounter]>,
@@ -22,6 +31,7 @@ pub struct LogSampler {
 struct MessageCounter {
     second: u64,
     count: u64,
+    count_before: u64,
 }
 
 impl Default for LogSampler {
@@ -31,17 +41,24 @@ impl Default for LogSampler {
 }
 
 impl LogSampler {
-    /// Counts this message. Returns true if it should be written.
-    pub fn admits(&mut self, level: LogLevel, message: &str, now: SystemTime) -> bool {
+    /// Counts this message.
+    pub fn sample(&mut self, level: LogLevel, message: &str, now: SystemTime) -> Sampled {
         let mut hasher = DefaultHasher::new();
         (level as u8, message).hash(&mut hasher);
         let counter = &mut self.counters[hasher.finish() as usize % COUNTERS];
         let second = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         if counter.second != second {
-            *counter = MessageCounter { second, count: 0 };
+            let count_before = if counter.second + 1 == second { counter.count } else { 0 };
+            *counter = MessageCounter { second, count: 0, count_before };
         }
         counter.count += 1;
-        counter.count <= FIRST || (counter.count - FIRST).is_multiple_of(THEREAFTER)
+        if counter.count.max(counter.count_before) <= RARE_MAX {
+            Sampled::Rare
+        } else if counter.count <= FIRST || (counter.count - FIRST).is_multiple_of(THEREAFTER) {
+            Sampled::Frequent
+        } else {
+            Sampled::Dropped
+        }
     }
 }
 
@@ -55,9 +72,16 @@ mod tests {
     fn a_hundred_pass_and_then_one_of_a_hundred() {
         let mut sampler = LogSampler::default();
         let now = UNIX_EPOCH + Duration::from_secs(1_000_000);
-        let passed = (0..500).filter(|_| sampler.admits(LogLevel::Info, "again", now)).count();
+        let passed =
+            (0..500).filter(|_| sampler.sample(LogLevel::Info, "again", now) != Sampled::Dropped).count();
         assert_eq!(passed, 104);
-        assert!(sampler.admits(LogLevel::Warn, "again", now), "another level has its own count");
-        assert!(sampler.admits(LogLevel::Info, "again", now + Duration::from_secs(1)), "a new second");
+        assert_eq!(
+            sampler.sample(LogLevel::Warn, "again", now),
+            Sampled::Rare,
+            "another level has its own count"
+        );
+        let later =
+            [1, 2].map(|seconds| sampler.sample(LogLevel::Info, "again", now + Duration::from_secs(seconds)));
+        assert_eq!(later, [Sampled::Frequent, Sampled::Rare]);
     }
 }

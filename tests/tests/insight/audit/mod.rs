@@ -272,9 +272,8 @@ async fn the_levels_follow_the_prefixes_and_no_level_has_a_secret() {
     assert!(
         !["secret-", "-password"].iter().any(|secret| (log_of(&server) + &server.log()).contains(secret))
     );
-    assert!(
-        server.log().lines().any(|line| line.contains("request stats") && line.contains(r#""user":"root""#))
-    );
+    let names_user = |line: &str| line.contains("request stats") && line.contains(r#""user":"root""#);
+    until("a slow request with its user", || server.log().lines().any(names_user)).await;
 }
 
 /// Writes this many lines of over 1 KB. The member's queue holds fewer than 4,000.
