@@ -49,8 +49,8 @@ class Member:
         sh(f"ip link add {name} master lan up type veth peer name eth0 netns ./{name}.net")
         for words in f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up":
             sh(f"{self.enter} ip {words}")
-        sh(f"truncate -s 1G {name}.image; mkfs.ext4 -q -E lazy_journal_init=1 {name}.image")
-        sh(f"mkdir {name}; mount -o loop,noinit_itable {name}.image {name}")
+        sh(f"truncate -s 1G disks/{name}; mkfs.ext4 -q -E lazy_journal_init=1 disks/{name}")
+        sh(f"mkdir {name}; mount -o loop,noinit_itable disks/{name} {name}")
         sh(f"mkfifo {name}.pipe")
         self.log_reader = start(f"cat <>{name}.pipe", name)
         self.process = self.launch()
@@ -166,6 +166,8 @@ def suffer(sick: Member, leader: Member, observer: "subprocess.Popen[str]") -> N
     observer.wait(FAULT_MAX_S)
 
 
+# On one real disk, all members would stall together whenever another program syncs.
+sh("mkdir disks; mount -t tmpfs tmpfs disks")
 sh("ip link add lan up address 02:00:00:00:00:01 type bridge")
 sh(f"ip address add {OWN_ADDRESS}/24 dev lan; ip address add {DEAD_NAME_SERVER}/24 dev lan")
 sh(f"echo nameserver {OWN_ADDRESS} >resolv.conf; mount --bind resolv.conf /etc/resolv.conf")
