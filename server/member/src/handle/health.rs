@@ -5,6 +5,7 @@
 //! Never     decides whether the member is healthy: the core does.
 
 use super::Member;
+use crate::state::peers::Peer;
 use cairn_core::{MemberId, RpcError, internal::Health};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,11 +18,11 @@ pub fn member_health(member: &Member) -> Health {
 pub fn unlinked_voter(member: &Member) -> Option<MemberId> {
     let peers = &member.shared().peers;
     let (voters, _) = member.shared().cluster.view().members.voters_and_learners();
-    let others = voters.into_iter().filter_map(|id| peers.get(id));
-    let (linked, unlinked): (Vec<_>, Vec<_>) =
-        others.partition(|peer| peers.connected_since(peer.id.0).is_some());
-    let calls_back = linked.iter().any(|peer| peer.cannot_dial.load(Relaxed));
-    unlinked.first().filter(|_| calls_back).map(|peer| peer.id)
+    let mut others = voters.into_iter().filter_map(|id| peers.get(id));
+    let has_inbound = |peer: &Peer| peers.inbound.is_connected(peer.id);
+    let calls_back = others.clone().any(|peer| has_inbound(&peer) && peer.cannot_dial.load(Relaxed));
+    let unlinked = others.find(|peer| !has_inbound(peer) || peers.connected_since(peer.id.0).is_none())?;
+    calls_back.then_some(unlinked.id)
 }
 
 /// Comes before a request that needs consensus, if its client retries at other members.

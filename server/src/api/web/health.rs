@@ -119,9 +119,6 @@ async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
     if !serializable && matches!(health, Health::DiskHung | Health::EntriesMissing) {
         return Err(ProbeError::Unhealthy(health));
     }
-    if !serializable && let Some(voter) = unlinked_voter(member) {
-        return Err(ProbeError::Unlinked(voter));
-    }
     let zero = Bytes::from_static(b"\0");
     let request = RangeRequest {
         key: zero.clone(),
@@ -193,6 +190,9 @@ async fn probe(member: &Member, probe: HealthProbe) -> Result<(), ProbeError> {
     match probe {
         HealthProbe::SerializableRead => read(member, true).await,
         HealthProbe::LinearizableRead => {
+            if let Some(voter) = unlinked_voter(member) {
+                return Err(ProbeError::Unlinked(voter));
+            }
             // A single member can serve this read without its disk, even if the disk hangs. So a hanging write fails
             // the check.
             let hung = member.hung_write().borrow().clone();
