@@ -120,11 +120,17 @@ async fn serve_stream(
         if responses.send(frame(&make_welcome(&shared, &hello))).await.is_err() {
             return;
         }
+        let ended = async {
+            tokio::select! {
+                () = request_callbacks(&shared, &hello, &responses), if calls_back => {}
+                () = line.is_cut() => {}
+                _ = shared.life.wait_ended() => {}
+            }
+        };
         tokio::select! {
+            biased;
+            () = Dormant::new(Box::pin(ended)) => {}
             () = read(&shared, &hello, &mut frames) => {}
-            () = Dormant::new(Box::pin(request_callbacks(&shared, &hello, &responses))), if calls_back => {}
-            () = Dormant::new(Box::pin(line.is_cut())) => {}
-            _ = Dormant::new(Box::pin(shared.life.wait_ended())) => {}
         }
         // Dropping the sender ends the answer.
         drop(responses);

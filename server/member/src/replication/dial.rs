@@ -216,6 +216,11 @@ async fn send_until_replaced(
     let mut dialled = Dormant::new(Box::pin(dial_until_answered(shared, peer, lane, url)));
     loop {
         tokio::select! {
+            biased;
+            response = &mut end => {
+                response?;
+                return Err(DialError::Ended);
+            }
             never = &mut probes, if lane == Lane::Urgent => match never {},
             next = &mut dialled, if connection.is_callback => {
                 // The peer ends its response once it has read all frames.
@@ -230,10 +235,6 @@ async fn send_until_replaced(
                 let batch = frame(&MessageBatch { messages });
                 peer.counters.sent_bytes.fetch_add(batch.len() as u64, Relaxed);
                 frames.send(batch).await.map_err(|_| DialError::Ended)?;
-            }
-            response = &mut end => {
-                response?;
-                return Err(DialError::Ended);
             }
         }
     }

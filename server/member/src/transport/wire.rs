@@ -210,14 +210,15 @@ pub fn raw_frame(piece: &[u8]) -> Bytes {
 }
 
 /// Writes the checksum of the content into the head.
-fn summed(mut frame: BytesMut) -> Bytes {
+fn summed(mut frame: Vec<u8>) -> Bytes {
     let sum = crc32fast::hash(&frame[HEAD_BYTES..]);
     frame[SUM_AT..HEAD_BYTES].copy_from_slice(&sum.to_be_bytes());
-    frame.freeze()
+    frame.into()
 }
 
-fn headed(bytes: usize) -> BytesMut {
-    let mut out = BytesMut::with_capacity(HEAD_BYTES + bytes);
+/// A `Vec` takes single bytes with fewer instructions than a `BytesMut`.
+fn headed(bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEAD_BYTES + bytes);
     out.put_u8(0);
     out.put_u32(u32::try_from(bytes).expect("messages and pieces are bounded far below"));
     out.put_u32(0);

@@ -33,7 +33,8 @@ pub(crate) struct PeerOutbox {
 
 #[derive(Default)]
 pub(crate) struct OutboxQueue {
-    messages: VecDeque<PeerMessage>,
+    /// Each with its encoded size.
+    messages: VecDeque<(PeerMessage, usize)>,
     bytes: usize,
     /// When the connection was made; `None` without a connection.
     pub open: Option<Instant>,
@@ -46,10 +47,9 @@ impl OutboxQueue {
         let mut batch = Vec::new();
         let mut bytes_left = BATCH_BYTES;
         while batch.len() < wire::MESSAGES_MAX {
-            let Some(message) = self.messages.pop_front() else { break };
-            let bytes = message.encoded_len();
+            let Some((message, bytes)) = self.messages.pop_front() else { break };
             if bytes > bytes_left && !batch.is_empty() {
-                self.messages.push_front(message);
+                self.messages.push_front((message, bytes));
                 break;
             }
             self.bytes -= bytes;
@@ -76,13 +76,13 @@ impl PeerOutbox {
         if queue.bytes + bytes > OUTBOX_BYTES_MAX && !queue.messages.is_empty() {
             if message.kind() == Some(MessageKind::Append) {
                 // Raft now sends everything again that is not acknowledged. The copies must not wait behind these.
-                queue.messages.retain(|waiting| waiting.kind() != Some(MessageKind::Append));
-                queue.bytes = queue.messages.iter().map(PeerMessage::encoded_len).sum();
+                queue.messages.retain(|(waiting, _)| waiting.kind() != Some(MessageKind::Append));
+                queue.bytes = queue.messages.iter().map(|(_, bytes)| bytes).sum();
             }
             return Some(message);
         }
         queue.bytes += bytes;
-        queue.messages.push_back(message);
+        queue.messages.push_back((message, bytes));
         drop(queue);
         self.filled.notify_one();
         None
