@@ -20,6 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_insight::{AuditQuery, AuditResult, AuditResults, ClusterFacts, MemberFacts, Presence, message};
+use cairn_member::internal::member_health;
 use cairn_proto::errors;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use http::{Request, Response, StatusCode};
@@ -64,6 +65,10 @@ impl Insight {
             let mut facts = member.shared_facts();
             facts.members =
                 join_all(facts.members.iter().map(|outline| self.member_facts(member, outline))).await;
+            // After the wait for silent peers, this says whether their heartbeats have stopped too.
+            if let Some(own) = facts.members.iter_mut().find(|facts| id_of(facts) == member.member_id()) {
+                own.health = member_health(member).name().into();
+            }
             facts.derive_from_members();
             facts.time_ms = unix_ms();
             *newest = Some((Instant::now(), facts));

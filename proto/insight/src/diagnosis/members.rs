@@ -24,12 +24,28 @@ fn names(members: &[&MemberFacts]) -> String {
     listed(&Vec::from_iter(members.iter().map(|member| member.name.as_str())))
 }
 
+/// Facts may be lost on a link that passes heartbeats. A leader keeps sending those only while it has a quorum.
+fn hears_leader(facts: &ClusterFacts) -> bool {
+    let is_in_contact =
+        |member: &MemberFacts| ["healthy", "entries-missing"].contains(&member.health.as_str());
+    let reporter = facts.members.iter().find(|member| member.name == facts.reported_by);
+    reporter.is_some_and(|member| !member.leader_id.is_empty() && is_in_contact(member))
+}
+
 pub(super) fn lost_quorum(facts: &ClusterFacts) -> Option<Finding> {
     if facts.spare_voters >= 0 {
         return None;
     }
     let is_missing = |member: &&MemberFacts| !member.answers() && member.role() != Role::Learner;
     let missing: Vec<_> = facts.members.iter().filter(is_missing).collect();
+    if hears_leader(facts) && missing.iter().all(|member| member.presence() != Presence::Down) {
+        let cause = format!("{} gets heartbeats, but no facts from {}.", facts.reported_by, names(&missing));
+        let finding =
+            Finding::new("facts-lost", Severity::Critical, cause).measured("Raft still has a leader");
+        return Some(
+            finding.then("Ask another member. Check the MTU of the links, and the load of the machines."),
+        );
+    }
     let voters = facts.voters as usize;
     let needed = facts.voters / 2 + 1;
     let cause = format!(
@@ -110,19 +126,13 @@ pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
 }
 
 pub(super) fn no_leader(facts: &ClusterFacts) -> Option<Finding> {
-    // The leader's facts may be lost on a link that passes its heartbeats.
-    let hears_leader = |member: &MemberFacts| {
-        !member.leader_id.is_empty() && ["healthy", "entries-missing"].contains(&member.health.as_str())
-    };
-    (facts.spare_voters >= 0 && facts.leader().is_none() && !facts.members.iter().any(hears_leader)).then(
-        || {
-            Finding::new("no-leader", Severity::Critical, "no member leads, so writes wait.")
+    (facts.spare_voters >= 0 && facts.leader().is_none() && !hears_leader(facts)).then(|| {
+        Finding::new("no-leader", Severity::Critical, "no member leads, so writes wait.")
             .measured("a majority of the voters answers")
             .then(
                 "Ask again in a few seconds. If no election succeeds, check the network between the members.",
             )
-        },
-    )
+    })
 }
 
 /// This is only a notice: clients are served, and a lasting cause has a finding of its own.

@@ -51,6 +51,18 @@ fn a_missing_learner_costs_no_quorum() {
 }
 
 #[test]
+fn silent_members_are_no_lost_quorum_while_heartbeats_arrive() {
+    for (health, finding) in [("healthy", "facts-lost"), ("disconnected", "no-quorum")] {
+        let found = ids(|facts| {
+            facts.reported_by = "c".into();
+            facts.members[2].health = health.into();
+            facts.members[..2].iter_mut().for_each(|member| member.set_presence(Presence::Silent));
+        });
+        assert_eq!(found, [finding]);
+    }
+}
+
+#[test]
 fn a_cluster_is_not_healthy_while_a_member_that_follows_the_leader_serves_no_clients() {
     assert_eq!(ids(|facts| facts.members[2].is_starting = true), ["member-starting"]);
     let without_leader = |facts: &mut ClusterFacts| {
