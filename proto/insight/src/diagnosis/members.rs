@@ -159,9 +159,9 @@ pub(super) fn not_dialable(facts: &ClusterFacts) -> impl Iterator<Item = Finding
         let dialers = facts.members.iter().filter(|other| other.callback_peer_ids.contains(&member.id));
         let dialers = Vec::from_iter(dialers.map(|other| other.name.as_str())).join(", ");
         (!dialers.is_empty()).then(|| {
-            Finding::new("peer-url-unreachable", Severity::Warning, format!("{name} is not reachable at its peer URL."))
-                .measured(format!("it opens the connections for {dialers}"))
-                .then("Keep the other voters running, and check that URL, its DNS record and the firewall. After a move, set the new address with `cairn join --address` or `cairnctl member update`.")
+            Finding::new("peer-url-unreachable", Severity::Warning, format!("{dialers} cannot dial {name} at its peer URL."))
+                .measured(format!("{name} opens the connections instead"))
+                .then("Keep the other voters running, and check that URL, and DNS and the firewall at both ends. After a move, set the new address with `cairn join --address` or `cairnctl member update`.")
         })
     })
 }

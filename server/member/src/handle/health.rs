@@ -18,11 +18,17 @@ pub fn member_health(member: &Member) -> Health {
 pub fn unlinked_voter(member: &Member) -> Option<MemberId> {
     let peers = &member.shared().peers;
     let (voters, _) = member.shared().cluster.view().members.voters_and_learners();
+    let half = voters.len() / 2;
     let mut others = voters.into_iter().filter_map(|id| peers.get(id));
     let has_inbound = |peer: &Peer| peers.inbound.is_connected(peer.id);
-    let calls_back = others.clone().any(|peer| has_inbound(&peer) && peer.cannot_dial.load(Relaxed));
+    let (called_back, dialling): (Vec<_>, Vec<_>) =
+        others.clone().filter(|peer| has_inbound(peer)).partition(|peer| peer.cannot_dial.load(Relaxed));
+    // If a quorum can dial this member, the fault is with the voter that cannot.
+    if called_back.is_empty() || dialling.len() >= half {
+        return None;
+    }
     let unlinked = others.find(|peer| !has_inbound(peer) || peers.connected_since(peer.id.0).is_none())?;
-    calls_back.then_some(unlinked.id)
+    Some(unlinked.id)
 }
 
 /// Comes before a request that needs consensus, if its client retries at other members.

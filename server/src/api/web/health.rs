@@ -45,7 +45,7 @@ enum ProbeError {
     HungWrite(HungWrite),
     #[error("the member's state of health is {}", .0.name())]
     Unhealthy(Health),
-    #[error("the member is not reachable at its peer URL, and has no link to the voter {0}")]
+    #[error("a peer cannot dial this member, which also has no link to the voter {0}")]
     Unlinked(MemberId),
     #[error("not supported for learner")]
     Learner,
