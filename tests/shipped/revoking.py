@@ -45,6 +45,23 @@ def a_deleted_user_stays_out_when_its_name_returns() -> None:
     until("the deletion", lambda: is_shut_out(bob, members))
 
 
+def a_revoked_certificate_writes_nothing_through_a_member_whose_disk_hangs() -> None:
+    dan = first.add_user("dan")
+    sick, sound = sorted(members, key=Machine.leads)[:2]
+    at_sick = f"cairnctl {dan} --endpoints={sick.address}:2379 --command-timeout=2s"
+    until("the new user", lambda: sh(f"{at_sick} put k v", None) == "OK")
+    key_id = keys_of("dan")[0]["id"]
+    pid = int((sick.dir / "member.pid").read_text())
+    hang = start(f"strace -f -p {pid} -e trace=fdatasync -e inject=fdatasync:delay_enter=600s", "hang")
+    until("strace", lambda: "attached" in Path("hang.log").read_text())
+    until("the hang", lambda: sound.ctl("put k v") and "disk-hung" in sound.ctl("status --json", None))
+    sound.ctl(f"certificate revoke {key_id}")
+    sh(f"{at_sick} role add late", None)
+    hang.kill()
+    until("the recovery", lambda: sick.ctl("role add after-the-hang", None).endswith(("created", "exists")))
+    assert "late" not in sound.ctl("role list").split()
+
+
 def an_ending_certificate_is_found_and_the_advice_works() -> None:
     first.add_user("eve", "--certificate-ttl=2d")
     step = first.findings()["client-certificate-ends"]["next_step"]
@@ -122,5 +139,6 @@ an_ending_certificate_is_found_and_the_advice_works()
 passwords_are_set_or_refused()
 tokens_are_listed_and_withdrawn()
 the_console_opens_only_at_its_address()
+a_revoked_certificate_writes_nothing_through_a_member_whose_disk_hangs()
 a_removed_machine_is_root_no_more()
 a_saved_authority_is_used()

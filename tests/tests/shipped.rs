@@ -147,7 +147,7 @@ fn settings_addresses_and_clocks_of_a_cluster_can_change() {
 
 #[test]
 fn certificates_and_tokens_can_be_listed_and_revoked() {
-    if runs() && has_packages("type openssl", "openssl") {
+    if runs() && has_packages("type openssl; type strace", "openssl and strace") {
         check("revoking.py", &[&tools::cairn(), &tools::cairnctl()]);
     }
 }

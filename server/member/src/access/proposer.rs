@@ -25,7 +25,7 @@ use cairn_core::{
     command::CommandKind,
     convert,
     ids::RequestIds,
-    internal::Input,
+    internal::{Health, Input},
     registry::{MEMBER_TOO_OLD, RegistryChange},
     replica::{Proposal, conf::ConfChange, log::EntryKind},
     state::{ApplyResult, ProposalContext},
@@ -112,6 +112,9 @@ impl Proposer {
         change: ConfChange,
     ) -> Result<ApplyResult, RpcError> {
         self.check_running()?;
+        if self.may_lack_revocations(client) {
+            self.wait_for_revocations().await?;
+        }
         let id = change.request_id;
         let data = self.check_size(change.encode())?;
         let permit = self.admission.enter(client, data.len(), 0).await?;
@@ -151,6 +154,21 @@ impl Proposer {
         Ok((id, self.check_size(command.encode_by(id, by))?))
     }
 
+    /// Only this member checks its clients' certificates, and its proposals reach the leader even if its disk hangs.
+    fn may_lack_revocations(&self, client: ClientId) -> bool {
+        self.cluster.raft.health() != Health::Healthy
+            && client != ClientId::default()
+            && self.cluster.registry().authority.is_some()
+    }
+
+    /// Catches up. If that revokes any certificate, the client must show its own again.
+    async fn wait_for_revocations(&self) -> Result<(), RpcError> {
+        let revocations = || self.cluster.revocations.load(Ordering::Acquire);
+        let before = revocations();
+        self.linearizer.catch_up().await?;
+        if revocations() == before { Ok(()) } else { Err(RETRY_ELSEWHERE) }
+    }
+
     fn check_running(&self) -> Result<(), RpcError> {
         if self.life.stopping.load(Ordering::Acquire) { Err(RETRY_ELSEWHERE) } else { Ok(()) }
     }
@@ -172,6 +190,9 @@ impl Proposer {
     ) -> Result<ApplyResult, RpcError> {
         let started = Instant::now();
         let deadline = started + self.options.request_timeout();
+        if self.may_lack_revocations(client) {
+            Box::pin(self.wait_for_revocations()).await?;
+        }
         let bytes = data.len() + self.reused_value_bytes(command.as_ref());
         let permit = self.wait_for_admission(client, bytes, started, deadline).await?;
         let kind = RequestKind::Proposal(command.as_ref().map_or(CommandKind::Unknown, Command::kind));
