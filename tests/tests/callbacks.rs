@@ -169,28 +169,24 @@ async fn a_member_at_another_address_completes_no_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_member_that_moves_serves_but_is_not_ready() {
+async fn a_member_that_has_moved_serves_but_only_the_others_are_ready() {
     let (mut members, mut doorways) = start_cluster("http").await;
-    for (moved, readiness) in [(2, "ok\n"), (1, "has no link to the voter")] {
-        members[moved].stop().await;
-        doorways[moved].close().await;
-        members[moved].restart().await;
-        let http = Failpoints { port: members[moved].client_port() };
-        let deadline = Instant::now() + HUNG;
-        while !http
-            .ask("GET", "/readyz/linearizable_read", "")
-            .await
-            .expect("a page")
-            .body
-            .contains(readiness)
-        {
-            assert!(Instant::now() < deadline, "m{moved} does not say {readiness}");
-            sleep(RETRY).await;
-        }
-        // The next stop must find all connections of this member open.
-        for other in (0..3).filter(|other| moved == 2 && *other != moved) {
-            lead_from(&members, other).await;
-            renew_at_each(&members).await;
-        }
+    members[2].stop().await;
+    doorways[2].close().await;
+    members[2].restart().await;
+    renew_at_each(&members).await;
+    wait_for_readiness(&members[2], "cannot dial each other").await;
+    wait_for_readiness(&members[0], "ok\n").await;
+    wait_for_readiness(&members[1], "ok\n").await;
+    doorways[2].open().await;
+    wait_for_readiness(&members[2], "ok\n").await;
+}
+
+async fn wait_for_readiness(member: &Server, text: &str) {
+    let http = Failpoints { port: member.client_port() };
+    let deadline = Instant::now() + HUNG;
+    while !http.ask("GET", "/readyz/linearizable_read", "").await.expect("a page").body.contains(text) {
+        assert!(Instant::now() < deadline, "{} does not say {text}", member.url());
+        sleep(RETRY).await;
     }
 }

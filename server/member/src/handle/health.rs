@@ -5,30 +5,22 @@
 //! Never     decides whether the member is healthy: the core does.
 
 use super::Member;
-use crate::state::peers::Peer;
 use cairn_core::{MemberId, RpcError, internal::Health};
-use std::sync::atomic::Ordering::Relaxed;
 
 pub fn member_health(member: &Member) -> Health {
     member.shared().raft.health()
 }
 
-/// Returns a voter without a link to this member, while others reach it only by callbacks. Both may have moved, and
-/// a rollout that moved one more would end the quorum.
-pub fn unlinked_voter(member: &Member) -> Option<MemberId> {
+/// Returns whether this member has a quorum only by callbacks. Those need a leader to begin, so a rollout that went on
+/// could end the quorum for good.
+pub fn depends_on_callbacks(member: &Member) -> bool {
     let peers = &member.shared().peers;
     let (voters, _) = member.shared().cluster.view().members.voters_and_learners();
-    let half = voters.len() / 2;
-    let mut others = voters.into_iter().filter_map(|id| peers.get(id));
-    let has_inbound = |peer: &Peer| peers.inbound.is_connected(peer.id);
-    let (called_back, dialling): (Vec<_>, Vec<_>) =
-        others.clone().filter(|peer| has_inbound(peer)).partition(|peer| peer.cannot_dial.load(Relaxed));
-    // If a quorum can dial this member, the fault is with the voter that cannot.
-    if called_back.is_empty() || dialling.len() >= half {
-        return None;
-    }
-    let unlinked = others.find(|peer| !has_inbound(peer) || peers.connected_since(peer.id.0).is_none())?;
-    Some(unlinked.id)
+    let is_linked =
+        |id: &&u64| peers.connected_since(**id).is_some() && peers.inbound.is_connected(MemberId(**id));
+    let linked = voters.iter().filter(is_linked).filter_map(|id| peers.get(*id));
+    let (by_callbacks, dialled): (Vec<_>, Vec<_>) = linked.partition(|peer| peer.uses_callbacks());
+    !by_callbacks.is_empty() && dialled.len() < voters.len() / 2
 }
 
 /// Comes before a request that needs consensus, if its client retries at other members.

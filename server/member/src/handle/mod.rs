@@ -14,7 +14,7 @@ mod parts;
 mod registry;
 
 pub use forwarding::Forwarder;
-pub use health::{member_health, redirect_if_unhealthy, unlinked_voter};
+pub use health::{depends_on_callbacks, member_health, redirect_if_unhealthy};
 pub use registry::current_settings;
 
 use crate::types::ErasureError;

@@ -260,8 +260,8 @@ impl MembershipHandler {
         }
         let now = Instant::now();
         let connected_ms = |peer| {
-            // A voter that cannot be dialled completes no quorum after a restart.
-            if kind == ChangeKind::Remove && peer != id.0 && self.cluster.peers.get(peer)?.needs_callbacks() {
+            // A link that needs callbacks completes no quorum after a restart.
+            if kind == ChangeKind::Remove && peer != id.0 && self.cluster.peers.get(peer)?.uses_callbacks() {
                 return None;
             }
             let since = self.cluster.peers.connected_since(peer)?;

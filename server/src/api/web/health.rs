@@ -9,13 +9,13 @@ use super::{NOSNIFF, TEXT, error, text_response};
 pub use crate::telemetry::health::HealthCheck;
 use crate::{
     api::ApiState,
-    member::{Caller, DiskShortage, HungWrite, Member, MemberId},
+    member::{Caller, DiskShortage, HungWrite, Member},
     net::transport::body::ResponseBody,
     telemetry::health::{self, HealthProbe},
 };
 use bytes::Bytes;
 use cairn_core::internal::Health;
-use cairn_member::internal::{member_health, unlinked_voter};
+use cairn_member::internal::{depends_on_callbacks, member_health};
 use cairn_proto::{
     errors::WireError,
     etcdserverpb::{AlarmType, RangeRequest},
@@ -45,8 +45,8 @@ enum ProbeError {
     HungWrite(HungWrite),
     #[error("the member's state of health is {}", .0.name())]
     Unhealthy(Health),
-    #[error("a peer cannot dial this member, which also has no link to the voter {0}")]
-    Unlinked(MemberId),
+    #[error("this member and a quorum cannot dial each other: check the peer URLs, DNS and the firewall")]
+    NotDialable,
     #[error("not supported for learner")]
     Learner,
     #[error("alarm activated: CORRUPT")]
@@ -190,8 +190,8 @@ async fn probe(member: &Member, probe: HealthProbe) -> Result<(), ProbeError> {
     match probe {
         HealthProbe::SerializableRead => read(member, true).await,
         HealthProbe::LinearizableRead => {
-            if let Some(voter) = unlinked_voter(member) {
-                return Err(ProbeError::Unlinked(voter));
+            if depends_on_callbacks(member) {
+                return Err(ProbeError::NotDialable);
             }
             // A single member can serve this read without its disk, even if the disk hangs. So a hanging write fails
             // the check.

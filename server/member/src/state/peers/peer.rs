@@ -13,7 +13,10 @@ use crate::transport::callback::{CallbackRequester, CallbackRoute};
 use cairn_core::MemberId;
 use parking_lot::Mutex;
 use std::{
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 use tokio::{sync::Notify, task::JoinHandle};
@@ -93,6 +96,11 @@ impl Peer {
 
     pub fn needs_callbacks(&self) -> bool {
         self.callback_route.lock().is_some() && self.callbacks.is_offered()
+    }
+
+    /// Returns whether either end cannot dial the other.
+    pub fn uses_callbacks(&self) -> bool {
+        self.needs_callbacks() || self.cannot_dial.load(Relaxed)
     }
 
     pub fn outbox(&self, lane: Lane) -> &PeerOutbox {
