@@ -4,7 +4,7 @@
 //! Owns      the kinds with their names in metrics, and the place of the header in an `InternalRaftRequest`.
 //! Never     knows the content of a command.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cairn_proto::etcdserverpb as pb;
 use prost::{Message, encoding};
 
@@ -104,14 +104,14 @@ pub(crate) fn write<M: Message>(tag: u32, message: &M, header: &pb::RequestHeade
     let len = |tag, len: usize| encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len;
     let message_len = message.encoded_len();
     let header_len = header.encoded_len();
-    let mut out = BytesMut::with_capacity(len(tag, message_len) + len(HEADER_FIELD, header_len));
-    let mut part = |tag: u32, len: usize, write: &dyn Fn(&mut BytesMut)| {
+    let mut out = Vec::with_capacity(len(tag, message_len) + len(HEADER_FIELD, header_len));
+    let mut part = |tag: u32, len: usize, write: &dyn Fn(&mut Vec<u8>)| {
         encoding::encode_key(tag, encoding::WireType::LengthDelimited, &mut out);
         encoding::encode_varint(len as u64, &mut out);
         write(&mut out);
     };
-    let write_message = |out: &mut BytesMut| message.encode_raw(out);
-    let write_header = |out: &mut BytesMut| header.encode_raw(out);
+    let write_message = |out: &mut Vec<u8>| message.encode_raw(out);
+    let write_header = |out: &mut Vec<u8>| header.encode_raw(out);
     if tag < HEADER_FIELD {
         part(tag, message_len, &write_message);
         part(HEADER_FIELD, header_len, &write_header);
@@ -119,5 +119,5 @@ pub(crate) fn write<M: Message>(tag: u32, message: &M, header: &pb::RequestHeade
         part(HEADER_FIELD, header_len, &write_header);
         part(tag, message_len, &write_message);
     }
-    out.freeze()
+    out.into()
 }

@@ -6,7 +6,7 @@
 //!           2. the ring provides the old value of an event if it still has it.
 //! Never     reads the store: the caller provides old values that the ring does not have.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use cairn_mvcc::{Event, EventKind, RevisionEvents};
 use prost::encoding::{encode_varint, encoded_len_varint};
 use std::{
@@ -109,7 +109,7 @@ impl Drop for EncodedRevision {
 /// Encodes an `mvccpb.Event` from the stored bytes of its pairs: `type = 1`, `kv = 2`, `prev_kv = 3`.
 fn encode(event: &Event, before: Option<&Bytes>) -> Bytes {
     let field = |kv: &Bytes| 1 + encoded_len_varint(kv.len() as u64) + kv.len();
-    let mut out = BytesMut::with_capacity(2 + field(&event.kv) + before.map_or(0, field));
+    let mut out = Vec::with_capacity(2 + field(&event.kv) + before.map_or(0, field));
     if event.kind == EventKind::Delete {
         out.put_slice(&[0x08, 1]);
     }
@@ -120,7 +120,7 @@ fn encode(event: &Event, before: Option<&Bytes>) -> Bytes {
             out.put_slice(kv);
         }
     }
-    out.freeze()
+    out.into()
 }
 
 /// Returns the old value of an event of revision `main`, if one of `revisions` wrote it. They are sorted.
