@@ -39,6 +39,10 @@ pub enum Input<W, R> {
     Unreachable {
         peer: u64,
     },
+    /// The connection for entries to this peer is open, but has stopped carrying bytes.
+    LinkBlocked {
+        peer: u64,
+    },
     /// This peer refuses connections, and has none to this member. `round_trip_ms` is the longest to the other peers.
     PeerGone {
         peer: u64,
@@ -112,9 +116,10 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
                     self.leader_unreachable = true;
                     self.proposals.doubt_forwarded();
                 }
-                self.health.on_connection_lost(peer);
+                self.health.on_link_failure(peer);
                 self.node.report_unreachable(peer);
             }
+            Input::LinkBlocked { peer } => self.health.on_link_failure(peer),
             Input::PeerGone { peer, round_trip_ms } => self.on_peer_gone(now_ms, peer, round_trip_ms),
             Input::NotSent(message) => self.on_not_sent(now_ms, *message),
             Input::SnapshotEnded { peer, installed } => self.on_snapshot_ended(peer, installed),

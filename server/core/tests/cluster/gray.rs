@@ -272,6 +272,20 @@ fn a_leader_whose_entries_do_not_arrive_hands_over_once_its_connections_break() 
 }
 
 #[test]
+fn a_leader_whose_links_are_blocked_hands_over_after_two_election_timeouts() {
+    for (blocked_peers, hands_over) in [(&[2][..], false), (&[2, 3], true)] {
+        let mut timed = TimedCluster::new(&[0; 3]);
+        timed.loses_entries = Some(1);
+        timed.run(1_500);
+        for &peer in blocked_peers {
+            timed.input(1, internal::Input::LinkBlocked { peer });
+        }
+        assert_eq!((timed.run(300), timed.leader()), (0, Some(1)));
+        assert_eq!(timed.run(800) > 0, hands_over, "with {blocked_peers:?} blocked");
+    }
+}
+
+#[test]
 fn a_follower_that_gets_only_heartbeats_knows_it_after_two_election_timeouts() {
     let mut timed = TimedCluster::new(&[0; 3]);
     timed.loses_entries = Some(2);

@@ -212,6 +212,7 @@ async fn send_until_replaced(
     let outbox = peer.outbox(lane);
     outbox.queue().connection = Arc::downgrade(&connection);
     let mut probes = Dormant::new(Box::pin(probe(shared, peer, &connection)));
+    let mut reports = Dormant::new(Box::pin(report_blockages(shared, peer, &connection)));
     let mut end = Dormant::new(Box::pin(callbacks::answer(shared, url, responses)));
     let mut dialled = Dormant::new(Box::pin(dial_until_answered(shared, peer, lane, url)));
     loop {
@@ -222,6 +223,7 @@ async fn send_until_replaced(
                 return Err(DialError::Ended);
             }
             never = &mut probes, if lane == Lane::Urgent => match never {},
+            never = &mut reports, if lane == Lane::Data => match never {},
             next = &mut dialled, if connection.is_callback => {
                 // The peer ends its response once it has read all frames.
                 drop(frames);
@@ -237,6 +239,16 @@ async fn send_until_replaced(
                 frames.send(batch).await.map_err(|_| DialError::Ended)?;
             }
         }
+    }
+}
+
+/// Lets a leader whose entries do not arrive hand over before the connection times out.
+async fn report_blockages(shared: &SharedState, peer: &Peer, connection: &PeerConnection) -> Infallible {
+    loop {
+        connection.wait_until_blocked().await;
+        return_to_runtime().await;
+        // A closed queue means that the member ends.
+        shared.queues.replica.push(Input::LinkBlocked { peer: peer.id.0 }.into()).ok();
     }
 }
 

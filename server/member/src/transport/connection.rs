@@ -13,6 +13,7 @@ use super::{
         LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity,
     },
     http::PeerResponse,
+    silence::SilenceTimer,
     timeouts::{PING_AFTER, PeerTimeouts},
     wire::{FrameError, FrameReader, PROTOCOLS, Welcome, body},
 };
@@ -26,8 +27,11 @@ use hyper::{
     client::conn::http2::{Builder, SendRequest},
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use std::{convert::Infallible, io, time::Duration};
-use tokio::{sync::mpsc, task::JoinHandle};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Notify, mpsc},
+    task::JoinHandle,
+};
 
 /// The time for the response to a ping. It is never reached, because the connection has a limit of silence.
 const PING_TIMEOUT: Duration = Duration::from_hours(24);
@@ -87,6 +91,7 @@ pub(crate) struct PeerConnection {
     authority: String,
     tls_failure: TlsFailure,
     driver: JoinHandle<()>,
+    on_blocked: Arc<Notify>,
     /// This member's. A peer reads it only from the request for messages.
     pub leader_priority: i64,
     pub offers_callbacks: bool,
@@ -127,7 +132,8 @@ impl PeerConnection {
         connection_bytes: u32,
     ) -> Result<PeerConnection, ConnectError> {
         let PeerSocket { mut stream, authority, said: tls_failure } = dialer.open(url, route, "h2").await?;
-        stream.limit_silence(timeouts.silence());
+        let on_blocked = Arc::new(Notify::new());
+        stream.limit_silence(SilenceTimer::new(timeouts.silence(), on_blocked.clone()));
         let (send, driven) = Builder::new(InlineExecutor)
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_AFTER)
@@ -145,6 +151,7 @@ impl PeerConnection {
             authority,
             tls_failure,
             driver,
+            on_blocked,
             leader_priority: 0,
             offers_callbacks: false,
             is_callback: false,
@@ -154,6 +161,11 @@ impl PeerConnection {
     /// Returns whether the connection is open, as far as this end knows.
     pub fn is_open(&self) -> bool {
         !self.send.is_closed()
+    }
+
+    /// Returns at the next check that finds the peer's bytes overdue.
+    pub async fn wait_until_blocked(&self) {
+        self.on_blocked.notified().await;
     }
 
     /// Sends a message and returns the answer. Any number of calls can share the connection.

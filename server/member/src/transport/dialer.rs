@@ -25,7 +25,6 @@ use std::{
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
-    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -182,9 +181,8 @@ pub struct PeerStream {
 }
 
 impl PeerStream {
-    /// Makes a read fail once nothing has arrived for this long.
-    pub(super) fn limit_silence(&mut self, limit: Duration) {
-        self.silence = Some(SilenceTimer::new(limit));
+    pub(super) fn limit_silence(&mut self, timer: SilenceTimer) {
+        self.silence = Some(timer);
     }
 }
 

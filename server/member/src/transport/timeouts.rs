@@ -15,7 +15,7 @@ const ELECTION_MIN: Duration = Duration::from_secs(1);
 /// The time for a busy peer to look at a request.
 const WORK: Duration = Duration::from_secs(1);
 /// A member pings a peer that has been silent for this long.
-pub(super) const PING_AFTER: Duration = Duration::from_secs(2);
+pub(super) const PING_AFTER: Duration = Duration::from_secs(1);
 /// The most round trips of a request on a new connection.
 pub const REQUEST_ROUND_TRIPS: u32 = 4;
 
@@ -47,7 +47,7 @@ impl PeerTimeouts {
 
     /// A peer that sends nothing for this long is gone: 5 s. Also a request whose failure is costly.
     pub fn silence(self) -> Duration {
-        PING_AFTER + self.handshake()
+        PING_AFTER + WORK + self.handshake()
     }
 }
 

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 const STEP_MS: u64 = 20;
 const WARM_UP_MS: u64 = 5_000;
-/// The time for each fault until the checks begin. Lost entries take longest: connections must break first.
+/// The time for each fault until the checks begin. A one-way cut takes longest: connections must break first.
 const GRACE_MS: u64 = 10_000;
 const CHECKED_MS: u64 = 10_000;
 const REQUEST_INTERVAL_MS: u64 = 500;
@@ -33,6 +33,8 @@ const LATENCY_MAX_MS: u64 = 500;
 const LATENCY_MAX_SYNCS: u64 = 4;
 /// The daemon gives up a connection this long after it has begun to lose bytes.
 const SILENCE_MS: u64 = 5_000;
+/// It reports the connection as blocked after this time.
+const BLOCKED_MS: u64 = 2_000;
 const HANGS_MS: u64 = u64::MAX / 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -226,11 +228,22 @@ impl GrayRun {
         for _ in 0..ms / STEP_MS {
             self.cluster.now_ms += STEP_MS;
             for at in 0..self.hosts.len() {
+                self.report_blocked_links(at)?;
                 self.run_host(at)?;
                 self.carry_messages()?;
                 if self.is_checking {
                     self.check_progress(at)?;
                 }
+            }
+        }
+        Ok(())
+    }
+
+    fn report_blocked_links(&mut self, from: usize) -> Result<(), RuleError> {
+        let break_ms = self.cluster.now_ms + SILENCE_MS - BLOCKED_MS;
+        for to in 0..self.hosts.len() {
+            if self.breaks.get(&(from, to)) == Some(&break_ms) {
+                self.cluster.step(from, Input::LinkBlocked { peer: self.cluster.peers[to].id })?;
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use super::{HealthReport, LogPosition};
 use std::collections::BTreeMap;
 
 /// In election timeouts.
-const COMMITS_STALLED_AFTER: u64 = 3;
+const COMMITS_STALLED_AFTER: u64 = 2;
 /// By then, the transfer for a slow disk has failed or had to wait.
 const DISK_HUNG_AFTER: u64 = 2;
 
@@ -54,8 +54,8 @@ struct FollowerEvidence {
     report: HealthReport,
     /// The last tick at which it was not fit.
     unfit_at: u64,
-    /// A connection to it has broken while commits were stalled.
-    has_lost_connection: bool,
+    /// A connection to it broke or was blocked while commits were stalled.
+    has_link_failed: bool,
 }
 
 #[derive(Default)]
@@ -92,8 +92,8 @@ impl LeaderEvidence {
         }
     }
 
-    pub fn on_connection_lost(&mut self, peer: u64) {
-        self.followers.entry(peer).or_default().has_lost_connection = true;
+    pub fn on_link_failure(&mut self, peer: u64) {
+        self.followers.entry(peer).or_default().has_link_failed = true;
     }
 
     pub fn tick(&mut self, log: LogPosition, symptoms: OwnSymptoms, others: &[u64]) {
@@ -110,7 +110,7 @@ impl LeaderEvidence {
         } else {
             self.committed = log.committed;
             self.stalled_ticks = 0;
-            self.followers.values_mut().for_each(|follower| follower.has_lost_connection = false);
+            self.followers.values_mut().for_each(|follower| follower.has_link_failed = false);
         }
     }
 
@@ -126,8 +126,8 @@ impl LeaderEvidence {
         let has_quorum_without_self = self.responsive(others).count() > needed(others);
         let any_voter = self.responsive(others).next();
         let fit_voter = self.responsive(others).find(|peer| self.is_fit(*peer));
-        // A slow link or a slow follower stalls commits too, but breaks no connection.
-        let connected = others.iter().filter(|peer| !self.follower(**peer).has_lost_connection).count();
+        // A slow link or a slow follower stalls commits too, but its connection still carries bytes.
+        let connected = others.iter().filter(|peer| !self.follower(**peer).has_link_failed).count();
         let is_stalled = self.stalled_ticks >= COMMITS_STALLED_AFTER * self.election_ticks;
         let (reason, to) = if is_stalled && connected < needed(others) && has_quorum_without_self {
             (HandoverReason::EntriesLost, any_voter)

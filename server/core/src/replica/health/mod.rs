@@ -209,9 +209,9 @@ impl HealthMonitor {
         }
     }
 
-    pub fn on_connection_lost(&mut self, peer: u64) {
+    pub fn on_link_failure(&mut self, peer: u64) {
         if let Some(leading) = &mut self.leading {
-            leading.on_connection_lost(peer);
+            leading.on_link_failure(peer);
         }
     }
 
