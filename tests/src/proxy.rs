@@ -44,8 +44,20 @@ pub enum Way {
     Open,
     /// Nothing arrives, not even the end of a connection.
     Held,
+    /// A part of more than this many bytes is held, and so is all that follows it in its connection.
+    Narrow(usize),
     /// Everything arrives later by this time.
     Slow(Duration),
+}
+
+impl Way {
+    fn holds(self, part_bytes: usize) -> bool {
+        match self {
+            Way::Open | Way::Slow(_) => false,
+            Way::Held => true,
+            Way::Narrow(bytes_max) => part_bytes > bytes_max,
+        }
+    }
 }
 
 /// A direction: the number of the sending member, then of the receiving one.

@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::proxy::link::PART_BYTES_MAX;
-use crate::proxy::{Direction, Shared, Way};
+use crate::proxy::{Direction, Shared};
 
 /// Linux lets the window of a sender grow to this size.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -49,8 +49,8 @@ pub(super) async fn forward(
     let (target_in, target_out) = target.split();
     let carry_both = async {
         // The kernel has accepted the connection at once. TCP's handshake needs both directions for a round trip.
-        wait_until_open(shared, (from, to)).await;
-        wait_until_open(shared, (to, from)).await;
+        wait_until_open(shared, (from, to), 0).await;
+        wait_until_open(shared, (to, from), 0).await;
         wait_until(dialled_at + round_trip).await;
         tokio::select! {
             () = carry(shared, dialler_in, target_out, (from, to)) => {}
@@ -77,7 +77,7 @@ async fn carry(shared: &Shared, mut sender: ReadHalf<'_>, mut receiver: WriteHal
             let part_bytes = shared.state().link(direction).part_bytes();
             // An error ends the stream as a close does.
             let len = sender.read(&mut buffer[..part_bytes]).await.unwrap_or(0);
-            wait_until_open(shared, direction).await;
+            wait_until_open(shared, direction, len).await;
             window.acquire_many(len as u32).await.expect("the window is never closed").forget();
             let passage = {
                 let mut state = shared.state();
@@ -95,7 +95,7 @@ async fn carry(shared: &Shared, mut sender: ReadHalf<'_>, mut receiver: WriteHal
     let deliver = async {
         while let Some(mut part) = arrivals.recv().await {
             wait_until(part.arrives_at).await;
-            wait_until_open(shared, direction).await;
+            wait_until_open(shared, direction, part.bytes.len()).await;
             if part.bytes.is_empty() {
                 return;
             }
@@ -117,9 +117,9 @@ async fn wait_until(time: Instant) {
     }
 }
 
-async fn wait_until_open(shared: &Shared, direction: Direction) {
+async fn wait_until_open(shared: &Shared, direction: Direction, part_bytes: usize) {
     let mut changes = shared.ways_changed.subscribe();
-    while shared.state().way(direction) == Way::Held {
+    while shared.state().way(direction).holds(part_bytes) {
         changes.changed().await.expect("the sender is a part of `shared`");
     }
 }

@@ -47,6 +47,11 @@ const FLAGS: [&str; 4] = [
 const CLOCK_ERRORS_S: [i64; 3] = [30, 12 * 3600, 10 * 365 * 24 * 3600];
 /// The number of new revisions that clients must see in each part of a fault, and after it.
 const REVISIONS: i64 = 30;
+/// A fault that comes and goes does so this often, and each time lets the member work for a moment.
+const STALLS: usize = 4;
+const STALL: Duration = Duration::from_millis(300);
+const RELIEF: Duration = Duration::from_millis(30);
+const NARROW_BYTES_MAX: usize = 150;
 const DISK_MIB: u32 = 512;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The key of the lease that must expire. The clients do not touch it.
@@ -64,6 +69,11 @@ pub enum Fault {
     /// Only the link to the next voter.
     LinkCut,
     DiskHang,
+    DiskStalls,
+    /// The process gets a tenth of the time to run.
+    Throttling,
+    /// Heartbeats pass, and larger messages do not.
+    WrongMtu,
     /// The disk hangs, and the power fails while the member forwards.
     PowerFailure,
 }
@@ -127,7 +137,8 @@ impl Cluster {
 
     /// Runs one fault from its cause to its end. The clocks step at both.
     pub async fn suffer(&mut self, fault: Fault) {
-        let keeps_serving = matches!(fault, Fault::LinkCut | Fault::DiskHang | Fault::PowerFailure);
+        let keeps_serving =
+            matches!(fault, Fault::LinkCut | Fault::DiskHang | Fault::DiskStalls | Fault::PowerFailure);
         let hits_leader = self.rng.random_ratio(2, 3);
         let member = if hits_leader {
             leader(&self.members[..VOTERS]).await
@@ -136,6 +147,14 @@ impl Cluster {
         };
         self.step_clocks();
         self.cause(fault, member);
+        if matches!(fault, Fault::DiskStalls | Fault::Throttling) {
+            for _ in 0..STALLS {
+                tokio::time::sleep(STALL).await;
+                self.heal(fault, member).await;
+                tokio::time::sleep(RELIEF).await;
+                self.cause(fault, member);
+            }
+        }
         self.wait_for_revisions().await;
         if keeps_serving {
             // The sick voter has not applied the last writes, so it must forward, or get another leader.
@@ -182,7 +201,8 @@ impl Cluster {
         let inbound: Vec<Direction> = others.clone().map(|other| (other, member)).collect();
         let outbound: Vec<Direction> = others.map(|other| (member, other)).collect();
         match fault {
-            Fault::Pause => self.members[member].signal(Signal::STOP),
+            Fault::Pause | Fault::Throttling => self.members[member].signal(Signal::STOP),
+            Fault::WrongMtu => self.net.set([inbound, outbound].concat(), Way::Narrow(NARROW_BYTES_MAX)),
             Fault::Cut => self.net.set([inbound, outbound].concat(), Way::Held),
             Fault::CutInbound => self.net.set(inbound, Way::Held),
             Fault::CutOutbound => self.net.set(outbound, Way::Held),
@@ -191,7 +211,7 @@ impl Cluster {
                 let other = (member + 1) % VOTERS;
                 self.net.set([(member, other), (other, member)], Way::Held);
             }
-            Fault::DiskHang | Fault::PowerFailure => self.volumes[member].set_hung(true),
+            Fault::DiskHang | Fault::DiskStalls | Fault::PowerFailure => self.volumes[member].set_hung(true),
             Fault::SlowLinks => {
                 let round_trip = Duration::from_millis(self.rng.random_range(10..150));
                 let link = Link::with_round_trip(round_trip).with_jitter(round_trip / 4);
@@ -205,9 +225,11 @@ impl Cluster {
 
     async fn heal(&mut self, fault: Fault, member: usize) {
         match fault {
-            Fault::Pause => self.members[member].signal(Signal::CONT),
-            Fault::Cut | Fault::CutInbound | Fault::CutOutbound | Fault::LinkCut => self.net.heal(),
-            Fault::DiskHang => self.volumes[member].set_hung(false),
+            Fault::Pause | Fault::Throttling => self.members[member].signal(Signal::CONT),
+            Fault::Cut | Fault::CutInbound | Fault::CutOutbound | Fault::LinkCut | Fault::WrongMtu => {
+                self.net.heal()
+            }
+            Fault::DiskHang | Fault::DiskStalls => self.volumes[member].set_hung(false),
             Fault::PowerFailure => {
                 self.members[member].signal(Signal::KILL);
                 self.volumes[member].cut_power();

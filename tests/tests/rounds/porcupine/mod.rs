@@ -29,6 +29,8 @@ use record::{History, Operation, Request, Response};
 const LANES: usize = 3;
 const CUTS: [Fault; 3] = [Fault::Cut, Fault::CutInbound, Fault::CutOutbound];
 const FURTHER_FAULTS: [Fault; 3] = [Fault::Kill, Fault::SlowLinks, Fault::Resets];
+const GRAY_FAULTS: [Fault; 5] =
+    [Fault::DiskHang, Fault::LinkCut, Fault::DiskStalls, Fault::Throttling, Fault::WrongMtu];
 
 /// Returns the program in `tests/porcupine`. `None` after counting a skip.
 pub fn checker() -> Option<&'static Path> {
@@ -104,7 +106,7 @@ fn histories_of_members_that_forward_and_lose_their_power_are_linearizable() {
     let operations = in_lanes(LANES, wanted, async |number| {
         let seed = first_seed + number as u64;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let gray = [Fault::DiskHang, Fault::LinkCut][seed as usize % 2];
+        let gray = GRAY_FAULTS[seed as usize % GRAY_FAULTS.len()];
         let plain = [Fault::Kill, Fault::Cut, Fault::Pause][seed as usize % 3];
         let mut faults = [Fault::PowerFailure, gray, plain];
         faults.shuffle(&mut rng);
