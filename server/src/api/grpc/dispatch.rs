@@ -30,6 +30,8 @@ use cairn_proto::{
     errors, etcdserverpb as pb,
     policy::{Learner, Rpc},
 };
+use std::pin::pin;
+use tokio::time::Instant;
 
 impl GrpcCall {
     /// Serves a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
@@ -117,11 +119,14 @@ impl GrpcCall {
     }
 
     async fn forward_range_stream(&self, upload: IncomingBody) -> Result<ResponseBody, RpcStatus> {
-        let (message, reservation) = self.reader(upload).only().await?;
-        if let Some(result) = self.forward(&message).await {
-            return result;
+        let since = Instant::now();
+        let mut reader = self.reader(upload);
+        let (message, reservation) = self.with_deadline(since, pin!(reader.only())).await?;
+        let forwarded = async { self.forward(&message).await.transpose() };
+        if let Some(body) = self.with_deadline(since, pin!(forwarded)).await? {
+            return Ok(body);
         }
-        drop(reservation);
+        drop((reader, reservation));
         self.stream_here(body_of(&message)).await
     }
 

@@ -63,7 +63,7 @@ pub enum UnaryResponse<M> {
 }
 
 /// The response of a call, by the member that has executed it.
-enum Executed {
+enum UnaryOutcome {
     Here(FramedResponse),
     AtPeer(Result<ResponseBody, RpcStatus>),
 }
@@ -198,8 +198,8 @@ impl GrpcCall {
     pub(super) async fn unary(&self, upload: IncomingBody) -> Result<ServiceResponse, RpcStatus> {
         let mut recorder = self.start_recorder();
         match self.run_timed(upload, &mut recorder).await {
-            Ok(Executed::Here(response)) => self.reply_with(response, recorder),
-            Ok(Executed::AtPeer(result)) => {
+            Ok(UnaryOutcome::Here(response)) => self.reply_with(response, recorder),
+            Ok(UnaryOutcome::AtPeer(result)) => {
                 recorder.finish(result.as_ref().map_or_else(|status| status.code, |_| 0));
                 result.map(ServiceResponse::Messages)
             }
@@ -216,7 +216,7 @@ impl GrpcCall {
         &self,
         mut upload: IncomingBody,
         recorder: &mut CallRecorder,
-    ) -> Result<Executed, RpcStatus> {
+    ) -> Result<UnaryOutcome, RpcStatus> {
         let since = Instant::from_std(recorder.since);
         let (message, mut reservation, arrived) = match upload
             .whole()
@@ -248,8 +248,8 @@ impl GrpcCall {
         let result = self.with_deadline(since, pin!(self.execute_anywhere(&mut request, &stopwatch))).await;
         let spent = stopwatch.stop(Instant::now().into_std());
         let outcome = match &result {
-            Ok(Executed::Here(response)) => Ok(response.message_bytes()),
-            Ok(Executed::AtPeer(_)) => {
+            Ok(UnaryOutcome::Here(response)) => Ok(response.message_bytes()),
+            Ok(UnaryOutcome::AtPeer(_)) => {
                 pending.discard();
                 return result;
             }
@@ -291,20 +291,20 @@ impl GrpcCall {
         &self,
         request: &mut UnaryRequest,
         stopwatch: &Stopwatch,
-    ) -> Result<Executed, RpcStatus> {
+    ) -> Result<UnaryOutcome, RpcStatus> {
         if self.should_forward()
             && let Some(result) = Box::pin(self.forward(&request.message)).await
         {
-            return Ok(Executed::AtPeer(result));
+            return Ok(UnaryOutcome::AtPeer(result));
         }
         // A read that arrived just before the disk was found to hang need not wait for it.
         let read = (self.route.rpc == Rpc::Range).then(|| request.message.clone());
         let mut local = pin!(self.execute(request, stopwatch));
-        let Some(read) = &read else { return local.await.map(Executed::Here) };
+        let Some(read) = &read else { return local.await.map(UnaryOutcome::Here) };
         tokio::select! {
             biased;
-            response = &mut local => response.map(Executed::Here),
-            Some(result) = self.forward_later(read) => Ok(Executed::AtPeer(result)),
+            response = &mut local => response.map(UnaryOutcome::Here),
+            Some(result) = self.forward_later(read) => Ok(UnaryOutcome::AtPeer(result)),
         }
     }
 
@@ -359,7 +359,7 @@ impl GrpcCall {
         .await
     }
 
-    async fn with_deadline<T>(
+    pub(super) async fn with_deadline<T>(
         &self,
         since: Instant,
         future: Pin<&mut impl Future<Output = Result<T, RpcStatus>>>,
