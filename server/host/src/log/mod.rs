@@ -31,7 +31,7 @@ pub use throttle::LogThrottle;
 use cairn_syntax::UnknownName;
 use parking_lot::Mutex;
 use queue::LineQueue;
-use sampler::{LogSampler, Sampled};
+use sampler::{LogSampler, SamplingDecision};
 use sink::LogSink;
 use std::{
     io,
@@ -205,8 +205,8 @@ impl Log {
             format(now, LogLevel::Warn, &line::caller(file!(), line!()), message, &[("lines", lines.into())])
         };
         let mut sampler = self.shared.sampler.lock();
-        let sampled = sampler.sample(level, message, now);
-        if sampled == Sampled::Dropped {
+        let decision = sampler.sample(level, message, now);
+        if decision == SamplingDecision::Dropped {
             return;
         }
         for output in &self.shared.outputs {
@@ -218,7 +218,7 @@ impl Log {
         drop(sampler);
         if level == LogLevel::Fatal {
             self.queues().for_each(LineQueue::flush);
-        } else if sampled == Sampled::Rare {
+        } else if decision == SamplingDecision::Rare {
             // On a busy machine this wait takes milliseconds. One for each slow request would make the next ones slow.
             self.queues().for_each(LineQueue::wait_if_quick);
         }

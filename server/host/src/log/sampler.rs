@@ -17,7 +17,7 @@ const THEREAFTER: u64 = 100;
 const RARE_MAX: u64 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sampled {
+pub enum SamplingDecision {
     Rare,
     Frequent,
     Dropped,
@@ -42,7 +42,7 @@ impl Default for LogSampler {
 
 impl LogSampler {
     /// Counts this message.
-    pub fn sample(&mut self, level: LogLevel, message: &str, now: SystemTime) -> Sampled {
+    pub fn sample(&mut self, level: LogLevel, message: &str, now: SystemTime) -> SamplingDecision {
         let mut hasher = DefaultHasher::new();
         (level as u8, message).hash(&mut hasher);
         let counter = &mut self.counters[hasher.finish() as usize % COUNTERS];
@@ -53,11 +53,11 @@ impl LogSampler {
         }
         counter.count += 1;
         if counter.count.max(counter.count_before) <= RARE_MAX {
-            Sampled::Rare
+            SamplingDecision::Rare
         } else if counter.count <= FIRST || (counter.count - FIRST).is_multiple_of(THEREAFTER) {
-            Sampled::Frequent
+            SamplingDecision::Frequent
         } else {
-            Sampled::Dropped
+            SamplingDecision::Dropped
         }
     }
 }
@@ -72,16 +72,17 @@ mod tests {
     fn a_hundred_pass_and_then_one_of_a_hundred() {
         let mut sampler = LogSampler::default();
         let now = UNIX_EPOCH + Duration::from_secs(1_000_000);
-        let passed =
-            (0..500).filter(|_| sampler.sample(LogLevel::Info, "again", now) != Sampled::Dropped).count();
+        let passed = (0..500)
+            .filter(|_| sampler.sample(LogLevel::Info, "again", now) != SamplingDecision::Dropped)
+            .count();
         assert_eq!(passed, 104);
         assert_eq!(
             sampler.sample(LogLevel::Warn, "again", now),
-            Sampled::Rare,
+            SamplingDecision::Rare,
             "another level has its own count"
         );
         let later =
             [1, 2].map(|seconds| sampler.sample(LogLevel::Info, "again", now + Duration::from_secs(seconds)));
-        assert_eq!(later, [Sampled::Frequent, Sampled::Rare]);
+        assert_eq!(later, [SamplingDecision::Frequent, SamplingDecision::Rare]);
     }
 }
