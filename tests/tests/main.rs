@@ -30,6 +30,7 @@ mod insight;
 mod kill;
 mod large;
 mod moving;
+mod narrow_links;
 mod partitions;
 mod reference;
 mod release;

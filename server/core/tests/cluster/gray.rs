@@ -111,7 +111,10 @@ impl TimedCluster {
         let is_late = self.starved.contains(&id) && (now_ms / TICK_MS).is_multiple_of(2);
         // The worst case: no connection has noticed a cut link yet.
         let connected_voters = self.cluster.members.len() - 1;
-        self.input(id, internal::Input::HostStatus(HostStatus { is_late, connected_voters }));
+        self.input(
+            id,
+            internal::Input::HostStatus(HostStatus { is_late, connected_voters, is_receiving: false }),
+        );
         if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
             self.cluster.step(id, Input::Tick);
         }

@@ -154,7 +154,7 @@ impl MemberParts {
         let quota = part!(QuotaEnforcer: options, cluster, life, queues, proposer, disk);
         let memory = part!(WriteMemoryGuard: options, auth, reads);
         let lease_memory = Arc::new(LeaseMemoryGuard::new(options.request_memory_bytes_max, auth.clone(), reads.clone()));
-        let forwarder = part!(LeaseForwarder: options, cluster);
+        let forwarder = Arc::new(LeaseForwarder::new(options.clone(), cluster.clone()));
         let limiter = part!(LimitHandler: clock, cluster, linearizer, auth, proposer, limits);
         let membership = part!(MembershipHandler: options, cluster, life, queues, linearizer, auth, proposer);
         let key_lists = KeyListPermits::default();

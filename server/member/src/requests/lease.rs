@@ -124,7 +124,11 @@ impl LeaseHandler {
         id: i64,
     ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
         let header = self.reads.header();
-        self.check_attached(client, id).await?;
+        tokio::select! {
+            biased;
+            checked = self.check_attached(client, id) => checked?,
+            () = self.wait_until_stuck() => return Err(RETRY_ELSEWHERE),
+        }
         let timeout = self.options.request_timeout();
         let ttl = tokio::select! {
             ttl = tokio::time::timeout(timeout, self.renew(client, id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
@@ -132,6 +136,19 @@ impl LeaseHandler {
             _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })
+    }
+
+    /// The check of a new token waits for the entry of its login, which such a member may never apply.
+    async fn wait_until_stuck(&self) {
+        tokio::time::sleep(self.options.peer_timeouts().election() / 2).await;
+        let is_stuck = |health: &Health| {
+            matches!(
+                health,
+                Health::EntriesMissing | Health::DiskHung | Health::ApplyStalled | Health::Partitioned
+            )
+        };
+        // The sender lives as long as the member.
+        drop(self.cluster.raft.health.subscribe().wait_for(is_stuck).await);
     }
 
     /// Returns the error that makes the holder of a lease renew it at another member, while there is still time.

@@ -2,7 +2,8 @@
 //! Passes lease requests on to the leader. Only the leader knows when a lease expires (RT-11).
 //!
 //! Owns      the two paths of the peer port for these requests, and the calls to them.
-//! Holds     a request opens no connection, and does not wait for a leader that has been replaced.
+//! Holds     1. a request opens no connection, and does not wait for a leader that has been replaced;
+//!           2. the requests on the urgent lane never fill a packet. With a wrong MTU, that would block the heartbeats.
 //! Never     measures the time of a lease.
 
 use crate::{
@@ -18,26 +19,32 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, time::timeout};
 use tracing::debug;
 
 pub(crate) const RENEW: &str = "/leases";
 pub(crate) const TIME_LEFT: &str = "/leases/internal";
 /// The pause between two tries, and between two looks at who leads.
 const RETRY: Duration = Duration::from_millis(50);
+const URGENT_REQUESTS_MAX: usize = 3;
 
 /// Passes requests about leases on to the leader.
 pub(crate) struct LeaseForwarder {
-    pub options: Arc<MemberOptions>,
-    pub cluster: Arc<ClusterState>,
+    options: Arc<MemberOptions>,
+    cluster: Arc<ClusterState>,
+    urgent_requests: Semaphore,
 }
 
 impl LeaseForwarder {
+    pub fn new(options: Arc<MemberOptions>, cluster: Arc<ClusterState>) -> LeaseForwarder {
+        LeaseForwarder { options, cluster, urgent_requests: Semaphore::new(URGENT_REQUESTS_MAX) }
+    }
+
     /// Asks the leader to renew a lease, and returns the new TTL, or 0 if the leader does not know the lease. Returns
     /// `None` without an answer. Another leader may answer soon.
     pub async fn renew_at_leader(&self, id: i64) -> Option<i64> {
         let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
-        match self.call_leader(Lane::Urgent, RENEW, body).await? {
+        match self.call_urgently(RENEW, body).await? {
             None => Some(0),
             Some(response) => Some(pb::LeaseKeepAliveResponse::decode(&response[..]).ok()?.ttl),
         }
@@ -49,15 +56,47 @@ impl LeaseForwarder {
         &self,
         ttl_request: pb::LeaseTimeToLiveRequest,
     ) -> Option<Option<pb::LeaseTimeToLiveResponse>> {
-        let lane = if ttl_request.keys { Lane::Data } else { Lane::Urgent };
+        let is_large = ttl_request.keys;
         let request = leasepb::LeaseInternalRequest { lease_time_to_live_request: Some(ttl_request) };
-        match self.call_leader(lane, TIME_LEFT, request.encode_to_vec()).await? {
+        let body = request.encode_to_vec();
+        let response = if is_large {
+            self.call_leader(Lane::Data, TIME_LEFT, body).await
+        } else {
+            self.call_urgently(TIME_LEFT, body).await
+        };
+        match response? {
             None => Some(None),
             Some(response) => {
                 let response = leasepb::LeaseInternalResponse::decode(&response[..]).ok()?;
                 Some(Some(response.lease_time_to_live_response?))
             }
         }
+    }
+
+    /// If the urgent lane is full, a request takes the data lane. If that is slow, it also queues for the urgent one.
+    async fn call_urgently(&self, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
+        if let Ok(_permit) = self.urgent_requests.try_acquire() {
+            return self.call_leader(Lane::Urgent, path, body).await;
+        }
+        let urgent = async {
+            tokio::time::sleep(self.options.peer_timeouts().election() / 4).await;
+            let _permit = self.urgent_requests.acquire().await;
+            self.call_leader(Lane::Urgent, path, body.clone()).await
+        };
+        tokio::select! {
+            response = Box::pin(urgent) => response,
+            response = self.call_until_answered(Lane::Data, path, &body) => response,
+        }
+    }
+
+    /// Gives up only once this member leads, and serves the request itself.
+    async fn call_until_answered(&self, lane: Lane, path: &str, body: &[u8]) -> Option<Option<bytes::Bytes>> {
+        while !self.cluster.leads() {
+            if let Some(response) = self.call_leader(lane, path, body.to_vec()).await {
+                return Some(response);
+            }
+        }
+        None
     }
 
     async fn call_leader(&self, lane: Lane, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {

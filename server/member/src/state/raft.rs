@@ -26,6 +26,8 @@ pub(crate) struct RaftStatus {
     /// The election that replaces the last leader should be over by this time of the member's clock.
     pub election_due_ms: AtomicU64,
     pub health: watch::Sender<Health>,
+    /// A part of a large message has arrived since the last tick.
+    pub has_received_part: AtomicBool,
     pub leads: AtomicBool,
     /// On the leader, the peers that were silent, unhealthy or badly connected at the last tick.
     pub poor_successors: Mutex<Vec<u64>>,

@@ -309,6 +309,7 @@ fn host_status(parts: &ReplicaParts, tick_delay: Duration) -> HostStatus {
     };
     HostStatus {
         is_late: tick_delay >= LATE_TICK,
+        is_receiving: parts.cluster.raft.has_received_part.swap(false, Ordering::Relaxed),
         connected_voters: voters.into_iter().filter(is_connected).count(),
     }
 }

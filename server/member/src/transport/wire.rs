@@ -278,9 +278,20 @@ where
     /// # Errors
     /// If the stream broke off, or does not consist of frames.
     pub async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
+        self.next_with_progress(|| {}).await
+    }
+
+    /// As [`FrameReader::next`], and calls `on_part` whenever bytes have arrived that leave the frame incomplete.
+    pub(crate) async fn next_with_progress(
+        &mut self,
+        on_part: impl Fn(),
+    ) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(whole) = self.take()? {
                 return Ok(Some(whole));
+            }
+            if !self.buffer.is_empty() {
+                on_part();
             }
             match self.body.frame().await {
                 Some(Ok(part)) => {

@@ -255,7 +255,8 @@ impl GrayRun {
         if own_ms.is_multiple_of(TICK_MS) {
             let others = (0..self.hosts.len()).filter(|other| *other != at);
             let connected_voters = others.filter(|other| self.is_connected(at, *other)).count();
-            self.cluster.take_in(at, Input::HostStatus(HostStatus { is_late: false, connected_voters }))?;
+            self.cluster
+                .take_in(at, Input::HostStatus(HostStatus { connected_voters, ..HostStatus::default() }))?;
             self.cluster.step(at, Input::Tick)?;
         }
         if own_ms.is_multiple_of(REQUEST_INTERVAL_MS) {

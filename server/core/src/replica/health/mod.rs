@@ -81,6 +81,8 @@ impl Health {
 pub struct HostStatus {
     /// The process did not run when the tick was due, and for long enough that clients notice.
     pub is_late: bool,
+    /// A large message is arriving, as over a slow link.
+    pub is_receiving: bool,
     /// The other voters with which this member has a connection in each direction.
     pub connected_voters: usize,
 }
@@ -227,7 +229,7 @@ impl HealthMonitor {
         self.applied = log.applied;
         // The leader sends nothing more to a member that has not synced what it has.
         let is_missing = log.last == self.last && log.last == log.persisted && log.committed < self.expected;
-        self.missing_ticks = if is_missing { self.missing_ticks + 1 } else { 0 };
+        self.missing_ticks = if is_missing && !self.host.is_receiving { self.missing_ticks + 1 } else { 0 };
         self.last = log.last;
         self.disk.tick(log, self.expected, self.late_weight > 0);
         if self.disk.ticks_behind(log.persisted) > 0 {
