@@ -73,3 +73,32 @@ async fn with_a_wrong_mtu_a_burst_of_renewals_passes_and_a_new_login_is_sent_els
         async { sick.lease.lease_keep_alive(renewals(&new_token, 1)).await?.into_inner().message().await };
     assert_eq!(renewal.await.expect_err("it lacks the login").message(), "there is no connection available");
 }
+
+#[tokio::test]
+async fn requests_for_a_ttl_are_answered_by_the_member_that_becomes_the_leader_meanwhile() {
+    let net = Net::default();
+    let (mut members, _) = start_cluster(&net).await;
+    members[2]
+        .client()
+        .await
+        .lease
+        .lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 600 })
+        .await
+        .expect("a lease");
+    net.set_all_links(Link::with_round_trip(std::time::Duration::from_millis(20)));
+    let clients = [members[0].client().await, members[1].client().await];
+    let request = async |number: usize| {
+        let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
+        clients[number % 2].lease.clone().lease_time_to_live(request).await
+    };
+    let mut responses = stream::iter(0..600).map(request).buffer_unordered(48).enumerate();
+    while let Some((count, response)) = timeout(HUNG, responses.next()).await.expect("no thread spins") {
+        match response {
+            Ok(response) => assert!(response.into_inner().ttl > 0),
+            Err(status) => assert_eq!(status.message(), "etcdserver: leader changed"),
+        }
+        if count == 200 {
+            members[2].kill();
+        }
+    }
+}

@@ -237,21 +237,25 @@ impl LeaseHandler {
     ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
         self.auth.check_known(client).await?;
         self.linearizer.catch_up().await?;
-        if self.cluster.leads() || !self.cluster.has_peers() {
-            pass!("beforeLookupWhenLeaseTimeToLive");
-            return self.time_to_live_here(client, request).await;
-        }
         let timeout = self.options.request_timeout();
         let forwarding = async {
-            loop {
+            // This member may win an election meanwhile.
+            while !self.cluster.leads() && self.cluster.has_peers() {
                 if let Some(response) = self.forwarder.time_left_at_leader(request).await {
-                    return response;
+                    return Ok(Some(response));
                 }
+                // A new leader knows the times of leases only once it has applied an entry of its term.
+                self.linearizer.catch_up().await?;
             }
+            Ok::<_, RpcError>(None)
         };
-        let response = tokio::select! {
-            response = tokio::time::timeout(timeout, forwarding) => response.map_err(|_| errors::TIMEOUT)?,
+        let forwarded = tokio::select! {
+            response = tokio::time::timeout(timeout, forwarding) => response.unwrap_or(Err(errors::TIMEOUT))?,
             _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
+        };
+        let Some(response) = forwarded else {
+            pass!("beforeLookupWhenLeaseTimeToLive");
+            return self.time_to_live_here(client, request).await;
         };
         let none = || pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
         let response = response.unwrap_or_else(none);

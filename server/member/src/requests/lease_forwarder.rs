@@ -91,14 +91,15 @@ impl LeaseForwarder {
 
     /// Gives up only once this member leads, and serves the request itself.
     async fn call_until_answered(&self, lane: Lane, path: &str, body: &[u8]) -> Option<Option<bytes::Bytes>> {
-        while !self.cluster.leads() {
-            if let Some(response) = self.call_leader(lane, path, body.to_vec()).await {
-                return Some(response);
+        loop {
+            let response = self.call_leader(lane, path, body.to_vec()).await;
+            if response.is_some() || self.cluster.leads() {
+                return response;
             }
         }
-        None
     }
 
+    /// Pauses before it returns `None`, unless the leader has changed. So a caller can retry at once.
     async fn call_leader(&self, lane: Lane, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
         let leader = self.cluster.raft.leader.load(Ordering::Acquire);
         if let Some(connection) = self.cluster.peers.connection_to(leader, lane) {
