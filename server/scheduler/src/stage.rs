@@ -136,8 +136,12 @@ impl PoolState {
 
     /// Returns a thread to wake, if a stage has work or a timer that no thread would see in time.
     fn take_sleeper(&mut self) -> Option<usize> {
-        let stages_waiting = self.slots.iter().filter(|slot| slot.stage.is_some() && slot.has_work).count();
-        let threads_coming = self.seekers + self.slots.iter().filter(|slot| slot.ends_soon).count();
+        let mut stages_waiting = 0;
+        let mut threads_coming = self.seekers;
+        for slot in &self.slots {
+            stages_waiting += usize::from(slot.has_work && slot.stage.is_some());
+            threads_coming += usize::from(slot.ends_soon);
+        }
         let lacks_runner = stages_waiting > threads_coming;
         // A thread that is coming looks at the timers before it sleeps or begins a turn.
         let lacks_timekeeper = threads_coming == 0 && self.has_unwatched_timer();

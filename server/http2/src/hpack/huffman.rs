@@ -76,11 +76,26 @@ pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
     let mut bits = 0u64;
     let mut count = 0;
     loop {
-        while count < LONGEST
+        while count <= 56
             && let Some(&byte) = coded.next()
         {
             count += 8;
             bits |= u64::from(byte) << (64 - count);
+        }
+        // Short codes need no further check while eight bits are left.
+        let mut run = [0; 16];
+        let mut run_len = 0;
+        while count >= 8
+            && let (len @ 1.., byte) = SHORT_CODES[(bits >> 56) as usize]
+        {
+            run[run_len] = byte;
+            run_len += 1;
+            bits <<= len;
+            count -= usize::from(len);
+        }
+        if run_len > 0 {
+            out.extend_from_slice(&run[..run_len]);
+            continue;
         }
         let Some((len, byte)) = first_code(bits).filter(|(len, _)| *len <= count) else {
             // Only ones may fill the last byte.

@@ -18,10 +18,11 @@ pub struct GrpcRoute {
     pub policy: &'static RpcPolicy,
 }
 
-static ROUTES: LazyLock<HashMap<&'static str, GrpcRoute>> = LazyLock::new(|| {
-    let route = |&rpc: &Rpc| GrpcRoute { rpc, method: rpc.method(), policy: rpc.policy() };
-    Rpc::ALL.iter().map(route).map(|route| (route.method.path, route)).collect()
-});
+static ROUTES: LazyLock<HashMap<&'static str, GrpcRoute, foldhash::fast::RandomState>> =
+    LazyLock::new(|| {
+        let route = |&rpc: &Rpc| GrpcRoute { rpc, method: rpc.method(), policy: rpc.policy() };
+        Rpc::ALL.iter().map(route).map(|route| (route.method.path, route)).collect()
+    });
 
 /// Finds the route of a path.
 pub fn find(path: &str) -> Option<&'static GrpcRoute> {

@@ -75,6 +75,16 @@ enum StreamStage<F> {
     Done,
 }
 
+/// A future takes several kilobytes. As a function of its own, this builds it inside the result, which saves a copy.
+#[inline(never)]
+fn call_handler<F>(
+    handler: impl FnOnce(&RequestHead, IncomingBody) -> F,
+    head: &RequestHead,
+    upload: IncomingBody,
+) -> Option<F> {
+    Some(handler(head, upload))
+}
+
 impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceResponse>> StreamSet<H, F> {
     pub fn new(handler: H, has_budget: bool) -> StreamSet<H, F> {
         let whole_bytes_max = if has_budget { THROTTLED_WINDOW_BYTES } else { usize::MAX };
@@ -223,7 +233,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
                 upload
             };
             let mut slot = self.free_slots.pop().unwrap_or_else(|| Box::pin(None));
-            slot.set(Some((self.handler)(head, upload)));
+            slot.set(call_handler(&mut self.handler, head, upload));
             let arrived = std::mem::replace(&mut stream.stage, StreamStage::Responding(slot));
             if let StreamStage::Arriving { head, .. } = arrived {
                 machine.recycle(head);
