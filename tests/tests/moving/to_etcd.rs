@@ -114,6 +114,11 @@ async fn users_come_along_beside_a_frozen_member_and_a_second_run_finds_its_fenc
             serde_json::from_str(&cairnctl(&format!("{line}/second --json"))).expect("JSON");
         assert_eq!(output["members"][2]["directory"], format!("{}/second/m2", new.path().display()));
         servers[follower].signal(Signal::CONT);
+        assert_eq!(
+            etcdctl(&servers[2], "alarm list").matches("CORRUPT").count(),
+            2,
+            "each run has its own fence"
+        );
 
         swap_back(&mut servers, &new.path().join("second"), &program).await;
         content.is_served_by(&servers[follower]);
@@ -131,6 +136,7 @@ async fn a_run_that_makes_no_directories_leaves_cairn_as_it_was() {
     let files_before = list();
 
     refused(&format!("{line} {dir}"), 128, "exists: name a new directory");
+    refused(&format!("{line} {}/back", server.data_dir().display()), 128, "will be replaced");
     refused(&format!("{line} {dir}/missing/dirs"), 6, "Cairn is not fenced");
     // The volume has room for the snapshot, but not for its copy.
     refused(&format!("{line} {dir}/dirs"), 6, "No directories were made, and Cairn is not fenced");

@@ -74,6 +74,10 @@ impl Fence {
         self.await_request().await
     }
 
+    pub fn has_raised(&self, id: u64) -> bool {
+        self.raised.contains(&id)
+    }
+
     /// Waits for the answer to a request that raises the alarm, if one is under way.
     pub async fn await_request(&mut self) -> Outcome {
         let Some(request) = &mut self.request else { return Ok(()) };

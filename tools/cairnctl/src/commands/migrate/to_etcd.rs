@@ -4,7 +4,7 @@
 //! Owns      the order of the steps, and the names of the directories.
 //! Holds     1. the fence stands from before the snapshot, so the directories have each write that Cairn ever takes;
 //!           2. the directories get their name together, once all are durable;
-//!           3. a run that makes no directories lifts the fence that it has raised.
+//!           3. each run has a fence of its own, and lifts only that one, if it makes no directories.
 //! Never     stops a member, or touches its files.
 
 use super::{
@@ -22,7 +22,7 @@ use crate::{
     table,
 };
 use cairn_core::{
-    etcd::{EtcdDatabase, RestartFiles},
+    etcd::{EtcdDatabase, RestartFiles, log::sequence_of},
     quota::exceeded_quota,
     state::members::Members,
 };
@@ -40,6 +40,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The random bits in the id of a fence.
+const RUN_BITS: u32 = 20;
 const DIR_MODE: u32 = 0o700;
 const NEXT_STEPS: &str = "Cairn takes no more writes. Stop its members, put each directory in the place\n\
                           of that member's data directory, and start etcd at the same addresses.\n\
@@ -66,6 +68,13 @@ pub async fn to_etcd(call: Invocation) -> Outcome {
     if dir.symlink_metadata().is_ok() {
         return Err(Failure::arguments(format!("{} exists: name a new directory", dir.display())));
     }
+    if let Some(data_dir) = enclosing_member_dir(dir) {
+        let text = format!(
+            "{} has a member's files, and will be replaced: name a directory outside it",
+            data_dir.display()
+        );
+        return Err(Failure::arguments(text));
+    }
     let report = EventReporter::new(&call.values)?;
     let connector = Connector::new(&call.values)?;
     let (client, header) = any_member(&connector).await?;
@@ -89,6 +98,21 @@ pub async fn to_etcd(call: Invocation) -> Outcome {
     }
 }
 
+/// Returns the data directory or WAL directory that contains `dir`.
+fn enclosing_member_dir(dir: &Path) -> Option<PathBuf> {
+    let has_member_files = |dir: &&Path| {
+        let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let has_segment = names.any(|name| name.to_str().and_then(sequence_of).is_some());
+        has_segment || ["member/CAIRN", "member/snap/db", "CAIRN"].iter().any(|name| dir.join(name).is_file())
+    };
+    image::dir_of(dir).canonicalize().ok()?.ancestors().find(has_member_files).map(Path::to_owned)
+}
+
+/// The fences of this command share their high bits, which tells them from that of a migration to another cluster.
+fn is_own_kind_of_fence(id: u64, cluster_id: u64) -> bool {
+    id >> RUN_BITS == fence::fence_id(cluster_id) >> RUN_BITS
+}
+
 /// Refuses a cluster whose data may not be the right ones.
 async fn check_cluster(client: &Client, facts: &ClusterFacts, cluster_id: u64) -> Outcome {
     if matches!(facts.takeover(), TakeoverPhase::Following | TakeoverPhase::Agreeing) {
@@ -100,7 +124,7 @@ async fn check_cluster(client: &Client, facts: &ClusterFacts, cluster_id: u64) -
         return Err(Failure::error("a migration still fills this cluster: stay with its source"));
     }
     let mut alarm_ids = fence::corrupt_ids(client).await?;
-    alarm_ids.remove(&fence::fence_id(cluster_id));
+    alarm_ids.retain(|id| !is_own_kind_of_fence(*id, cluster_id));
     if !alarm_ids.is_empty() {
         return Err(Failure::error("the alarm CORRUPT is on: see `cairnctl doctor` first"));
     }
@@ -121,7 +145,8 @@ async fn fence_and_write(
     let snapshot = tempfile::tempfile_in(parent).map_err(failed)?;
 
     // The member that has refused the probe of the fence has applied every write before it.
-    fence.raise(client, fence::fence_id(cluster_id)).await?;
+    let fence_id = fence::fence_id(cluster_id ^ fastrand::u64(1..1 << RUN_BITS));
+    fence.raise(client, fence_id).await?;
     image::fetch(client, &snapshot).await?;
     let database = EtcdDatabase::open(&snapshot)?;
     let revision = database.revision()?;
@@ -135,7 +160,7 @@ async fn fence_and_write(
         // A signal gets its turn here.
         tokio::task::yield_now().await;
     }
-    check_unchanged(client, revision).await?;
+    check_unchanged(client, fence, cluster_id, revision).await?;
 
     sync_dir(unfinished.path()).map_err(failed)?;
     fs::rename(unfinished.path(), dir).map_err(failed)?;
@@ -149,10 +174,13 @@ async fn fence_and_write(
 }
 
 /// Fails if somebody has lifted the fence, or a member has raised a real alarm meanwhile.
-async fn check_unchanged(client: &Client, revision: i64) -> Outcome {
-    let alarm_count = fence::corrupt_ids(client).await?.len();
+async fn check_unchanged(client: &Client, fence: &Fence, cluster_id: u64, revision: i64) -> Outcome {
+    let alarm_ids = fence::corrupt_ids(client).await?;
+    let is_fenced = alarm_ids.iter().any(|id| fence.has_raised(*id));
+    let has_real_alarm =
+        alarm_ids.iter().any(|id| !fence.has_raised(*id) && !is_own_kind_of_fence(*id, cluster_id));
     let revision_now = client.now().await?.revision;
-    if alarm_count != 1 || revision_now != revision {
+    if !is_fenced || has_real_alarm || revision_now != revision {
         return Err(Failure::error("the alarms or the keys have changed meanwhile: see `cairnctl status`"));
     }
     Ok(())
