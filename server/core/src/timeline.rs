@@ -192,6 +192,14 @@ impl Timeline {
         Ok(())
     }
 
+    /// Leaves all revisions so far without a time. The newest mark remains, for the next ones.
+    pub(crate) fn forget_past(&mut self, batch: &mut Batch<'_>) -> Result<(), OpError> {
+        let record_count = self.marks.len().div_ceil(MARKS_PER_RECORD);
+        let newest = self.marks.back().map(|newest| TimeMark { revision: batch.revision(), ..*newest });
+        self.marks = VecDeque::from_iter(newest);
+        (0..record_count).try_for_each(|number| self.store(number, batch))
+    }
+
     /// Takes note of a stamp that follows `revision`, in memory alone. It is for models of a cluster.
     pub fn note_stamp(&mut self, second: i64, revision: i64) {
         self.apply(Some(second), revision);

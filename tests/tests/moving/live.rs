@@ -262,3 +262,17 @@ async fn verify_names_the_first_differences_and_a_cluster_with_data_is_no_target
     refused(&format!("migrate live {}", sides(&old, &new)), 1, "needs a new, empty cluster");
     refused(&format!("migrate live --from={} --to={}", new[0].url(), old.url()), 1, "--to must name Cairn");
 }
+
+#[tokio::test]
+async fn a_copied_revision_has_no_time_and_the_next_write_has_one() {
+    let Some(etcd) = tools::etcd() else { return };
+    let old = Server::start(Program::etcd(&etcd)).await;
+    let new = [Server::start(Program::cairn()).await];
+    etcdctl(&old, "put copied v");
+    cairnctl(&format!("migrate live {} --cut-over", sides(&old, &new)));
+    etcdctl(&new[0], "put own v");
+    let has_time = |key| {
+        cairnctl(&format!("--endpoints={} history {key} --json", new[0].url())).contains("\"time\":\"2")
+    };
+    assert_eq!(["copied", "own"].map(has_time), [false, true]);
+}

@@ -34,6 +34,7 @@ impl BatchApplier<'_, '_> {
         self.index = entry.index;
         self.term = entry.term;
         let before = self.versions();
+        let was_mirror = self.cluster.mirror.is_active();
         match entry.kind {
             EntryKind::Normal if entry.data.is_empty() => timeline.begin_term(entry.term, self.batch)?,
             EntryKind::Normal if LimitEntry::is_in(&entry.data) => {
@@ -62,6 +63,10 @@ impl BatchApplier<'_, '_> {
                 failpoint("beforeApplyOneConfChange");
                 self.apply_membership_entry(entry, context, history, outcome)?;
             }
+        }
+        if was_mirror {
+            // The source wrote these revisions, at times that it has not recorded.
+            timeline.forget_past(self.batch)?;
         }
         Ok(self.track(before, history, timeline)?)
     }
