@@ -6,11 +6,14 @@
 
 pub use crate::boot::error::BootError;
 pub use crate::boot::open::{boot, derive_founders, first_log};
+pub use crate::etcd::hash::{DatabaseHashes, hash_change, hash_database, hash_revisions};
+pub use crate::etcd::preflight::EtcdTables;
 pub use crate::lessor::ext::LessorExt;
 pub use crate::peer_record::{ForeignPeer, PeerRecord};
 pub use crate::replica::health::{HandoverReason, Health, HostStatus};
 pub use crate::replica::input::{Input, ReplicaExt};
 pub use crate::state::bounded::StateExt;
+pub use crate::state::entries::is_housekeeping;
 pub use crate::watch::ext::HubExt;
 pub use crate::watch::moving::MovedStream;
 

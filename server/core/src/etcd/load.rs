@@ -324,7 +324,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
         value.try_into().map(u64::from_be_bytes).map_err(|_| bad(bucket, key, "it is no number"))
     }
 
-    fn value(&self, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>> {
+    pub(super) fn value(&self, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.database.bucket(bucket)? {
             Some(bucket) => Ok(bucket.get(key)?),
             None => Ok(None),
@@ -371,6 +371,6 @@ pub(super) fn bad(bucket: &[u8], key: &[u8], what: &'static str) -> LoadError {
     LoadError::Record { bucket, key: key.escape_ascii().to_string(), what }
 }
 
-fn decode<M: Message + Default>(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<M> {
+pub(super) fn decode<M: Message + Default>(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<M> {
     M::decode(value).map_err(|_| bad(bucket, key, "its record cannot be read"))
 }

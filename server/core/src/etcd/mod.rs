@@ -5,11 +5,13 @@
 //! Holds     revisions, versions, leases, users and roles are the same on both sides.
 //! Never     knows the layout of the file: `cairn_bbolt` does.
 
+pub(crate) mod hash;
 mod load;
 pub mod log;
 pub mod membership;
 mod older;
 mod parts;
+pub(crate) mod preflight;
 mod release;
 mod requests;
 mod restart;

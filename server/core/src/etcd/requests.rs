@@ -309,7 +309,7 @@ fn checked_part(release: Release, txn: &pb::TxnRequest) -> pb::TxnRequest {
 
 /// Why an entry has no request that can be replayed.
 #[derive(Debug, thiserror::Error)]
-enum RequestError {
+pub(super) enum RequestError {
     #[error(transparent)]
     Decode(#[from] BadCommand),
     #[error("its password cannot be hashed")]
@@ -319,7 +319,7 @@ enum RequestError {
 }
 
 /// Decodes the request of an entry, and its sender. Returns `None` if it changes no data.
-fn request(
+pub(super) fn request(
     entry: &EtcdEntry,
     hash: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Option<(Command, Option<Identity>)>, RequestError> {

@@ -9,6 +9,7 @@ use super::{ApplyResult, BatchOutcome, FatalError, ProposalContext, applying::Ba
 use crate::{
     Command,
     auth::Identity,
+    auth::command::AuthCommand,
     command::CommandKind,
     history::{History, HistoryEntry},
     limits::entry::LimitEntry,
@@ -18,7 +19,29 @@ use crate::{
 };
 use cairn_engine::failpoints::failpoint;
 use cairn_mvcc::internal::BatchExt as _;
+use cairn_proto::etcdserverpb::alarm_request::AlarmAction;
 use std::sync::Mutex;
+
+/// Returns whether a WAL entry changes nothing that a client has stored or may rely on.
+pub fn is_housekeeping(entry: &cairn_engine::wal::Entry) -> bool {
+    let data = &entry.data;
+    if entry.kind != EntryKind::Normal as u8
+        || LimitEntry::is_in(data)
+        || RegistryChange::of_entry(data).is_some()
+    {
+        return false;
+    }
+    if data.is_empty() || HistoryEntry::decode(data).is_some() {
+        return true;
+    }
+    Command::decode_by(data.clone()).is_ok_and(|(command, _)| match command {
+        Command::MemberAttributes(_) | Command::ClusterVersion(_) => true,
+        Command::LeaseCheckpoint(_) | Command::NoRoom { .. } => true,
+        Command::Alarm(alarm) => alarm.action() == AlarmAction::Get,
+        Command::Auth(command) => matches!(*command, AuthCommand::Authenticate(_)),
+        _ => false,
+    })
+}
 
 impl BatchApplier<'_, '_> {
     /// Applies one entry. `context` is set if this member proposed it.

@@ -13,7 +13,7 @@
 pub mod alarms;
 mod applying;
 pub(crate) mod bounded;
-mod entries;
+pub(crate) mod entries;
 mod limiting;
 pub mod members;
 mod merged_users;
