@@ -1,58 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The names in a data directory during a takeover, the seal, and the swap of etcd's files for Cairn's.
-//!
-//! The seal is a file named `proxy`. Every etcd from 3.4 on refuses a directory that has this name beside `member`.
+//! The swap of etcd's files for Cairn's in a data directory.
 //!
 //! Owns      the order of the writes and renames.
-//! Holds     1. a promise and the seal become durable in one rename;
-//!           2. no file of etcd moves before the seal names the origin;
-//!           3. after a crash at any point, the next start finds etcd's files whole, or Cairn's.
+//! Holds     1. no file of etcd moves before the seal names the origin;
+//!           2. after a crash at any point, the next start finds etcd's files whole, or Cairn's.
 //! Never     removes a file of etcd.
 
 use crate::{
-    EtcdFiles, FinishedStore, Result, TakeoverError,
-    agreement::{Acceptor, Origin},
+    EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
+    agreement::Origin,
     files::list_files,
+    layout::{Layout, SharedLogDir},
+    seal::Seal,
     store::{self, WITNESS_MARK, remove_dir},
 };
 use cairn_core::repair::store_file;
 use cairn_engine::{
     InstallId, Options,
     inspect::with_store,
-    internal::{FileAccess, ReplaceOptions, TempName, replace_file},
+    internal::parent_of,
     wal::{HardState, LogBase, LogPart, WalOptions},
 };
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
-use prost::Message;
 use std::{
     fs::{self, File},
     io::ErrorKind,
     path::{Path, PathBuf},
 };
 
-/// The seal begins with this line, for the person who finds it.
-const SEAL_HEAD: &[u8] =
-    b"Cairn takes this cluster over from etcd. This file keeps etcd out: do not remove it.\n";
-
-/// The content of the seal.
-#[derive(Clone, PartialEq, Message)]
-pub struct TakeoverRecord {
-    #[prost(uint64, tag = "1")]
-    pub member_id: u64,
-    #[prost(uint64, tag = "2")]
-    pub cluster_id: u64,
-    #[prost(message, required, tag = "3")]
-    pub acceptor: Acceptor,
-    /// The decision, once this member knows it.
-    #[prost(message, optional, tag = "4")]
-    pub origin: Option<Origin>,
-    /// Cairn's files have taken the place of etcd's.
-    #[prost(bool, tag = "5")]
-    pub is_installed: bool,
-    /// The other members that were seen with a store of Cairn, or have left.
-    #[prost(uint64, repeated, tag = "6")]
-    pub arrived_ids: Vec<u64>,
-}
+/// The empty file that makes `member` a directory of Cairn.
+pub(crate) const MARK: &str = "CAIRN";
 
 /// `--data-dir` and `--wal-dir`.
 #[derive(Clone, Debug)]
@@ -74,21 +51,12 @@ impl DataDirs {
 
     /// The directory of the history's copy. No later process uses it.
     pub fn copy(&self) -> PathBuf {
-        self.data.join("member.copy")
+        Layout::of(self).base.join("member.copy")
     }
 
     /// Cairn's directory `member`, before the swap.
-    fn staging(&self) -> PathBuf {
-        self.data.join("member.converting")
-    }
-
-    fn seal(&self) -> PathBuf {
-        self.data.join("proxy")
-    }
-
-    /// With `--wal-dir`: where etcd's log is after the swap, and where its segments gather on the way.
-    fn etcd_log_dirs(&self) -> Option<[PathBuf; 2]> {
-        self.wal.as_ref().map(|wal| [wal.join("wal.etcd"), wal.join("wal.etcd.partial")])
+    pub(crate) fn staging(&self) -> PathBuf {
+        Layout::of(self).base.join("member.converting")
     }
 
     /// Returns whether `member` is etcd's. etcd adds a database to Cairn's directory before it gives up there.
@@ -97,7 +65,7 @@ impl DataDirs {
     }
 
     pub fn is_of_cairn(&self) -> bool {
-        self.member().join("CAIRN").exists()
+        self.member().join(MARK).exists()
     }
 
     /// Completes a swap that a crash has cut.
@@ -108,6 +76,15 @@ impl DataDirs {
         // The new files were whole and synced before `member` got its other name.
         if !self.member().exists() && self.etcd_member().exists() && self.staging().exists() {
             rename(&self.staging(), &self.member())?;
+        }
+        // 0.3.0 carried a `--wal-dir` inside `member` away with that rename, together with the new WAL.
+        if let Some(wal) = &self.wal
+            && let Ok(inner) = wal.strip_prefix(self.member())
+            && self.etcd_member().join(inner).join("wal.etcd").exists()
+            && self.is_of_cairn()
+            && list_files(wal)?.is_empty()
+        {
+            rename(&self.etcd_member().join(inner), wal)?;
         }
         Ok(())
     }
@@ -123,7 +100,8 @@ impl DataDirs {
     /// # Errors
     /// [`TakeoverError::InTheWay`].
     pub fn check_names_are_free(&self) -> Result<()> {
-        let mut names = [self.etcd_member()].into_iter().chain(self.etcd_log_dirs().into_iter().flatten());
+        let log_names = Layout::of(self).shared_log.into_iter().flat_map(|log| [log.etcd, log.partial]);
+        let mut names = [self.etcd_member()].into_iter().chain(log_names);
         names.find(|name| name.exists()).map(TakeoverError::InTheWay).map_or(Ok(()), Err)
     }
 
@@ -132,29 +110,21 @@ impl DataDirs {
     /// # Errors
     /// As [`EtcdFiles::open`].
     pub fn open_etcd_files(&self) -> Result<EtcdFiles> {
-        let member = if self.is_of_cairn() { self.etcd_member() } else { self.member() };
-        let log_dirs = match self.wal.clone().zip(self.etcd_log_dirs()) {
-            None => vec![member.join("wal")],
-            Some((_, [etcd_log, _])) if etcd_log.exists() => vec![etcd_log],
-            Some((wal, [_, partial])) => vec![wal, partial],
-        };
-        EtcdFiles::open(&member, &log_dirs)
+        let layout = Layout::of(self);
+        let member =
+            if self.is_of_cairn() && !layout.is_in_place { self.etcd_member() } else { self.member() };
+        EtcdFiles::open(&member, &layout.etcd_log_dirs(&member))
     }
 
     /// Returns the content of the seal, or `None` if the directory is not sealed.
     ///
     /// # Errors
-    /// If the seal cannot be read.
+    /// If the seal cannot be read, or the takeover is being undone.
     pub fn read_seal(&self) -> Result<Option<TakeoverRecord>> {
-        let path = self.seal();
-        let bytes = match fs::read(&path) {
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                return Ok(None);
-            }
-            bytes => bytes.map_err(TakeoverError::io(&path))?,
-        };
-        let record = bytes.strip_prefix(SEAL_HEAD).and_then(|record| TakeoverRecord::decode(record).ok());
-        record.map(Some).ok_or_else(|| TakeoverError::damaged(&path, "it is no seal of Cairn"))
+        match Seal::read(self)? {
+            Some(seal) if seal.is_aborted => Err(TakeoverError::Aborted),
+            seal => Ok(seal.map(|seal| seal.record)),
+        }
     }
 
     /// Seals the directory, or replaces the content of its seal.
@@ -162,14 +132,8 @@ impl DataDirs {
     /// # Errors
     /// If the disk fails. The seal is then the old one or the new one.
     pub fn write_seal(&self, record: &TakeoverRecord) -> Result<()> {
-        let path = self.seal();
-        let content = [SEAL_HEAD, &record.encode_to_vec()].concat();
-        let options = ReplaceOptions {
-            access: FileAccess::Shared,
-            temp_name: TempName::Extension("tmp"),
-            ..Default::default()
-        };
-        replace_file(&path, &content, options).map_err(TakeoverError::io(&path))
+        let attempt = Seal::read(self).ok().flatten().map(|seal| seal.attempt).unwrap_or_default();
+        Seal { record: record.clone(), attempt, is_aborted: false }.write(self)
     }
 
     /// Returns whether Cairn's directory has the store of a witness. A start reports a store that cannot be read.
@@ -199,31 +163,31 @@ impl DataDirs {
             Some(FinishedStore(file)) => rename(&file, &store_file(&staging))?,
             None => drop(store::for_witness(&staging, member_id, origin, &self.options)?),
         }
-        let mark = staging.join("CAIRN");
-        File::create(&mark).and_then(|mark| mark.sync_all()).map_err(TakeoverError::io(&mark))?;
-        self.move_etcd_log()?;
-        let log_dir = self.wal.clone().unwrap_or_else(|| staging.join("wal"));
+        let layout = Layout::of(self);
+        if let Some(log) = &layout.shared_log {
+            self.move_etcd_log(log)?;
+        }
+        let log_dir = layout.shared_log.map_or_else(|| staging.join("wal"), |log| log.dir);
         self.make_log(&log_dir, member_id, origin, salt)?;
-        sync_dir(&staging)?;
+        if layout.is_in_place {
+            rename(&store_file(&staging), &store_file(&self.member()))?;
+            remove_dir(&staging)?;
+            return create_mark(&self.member());
+        }
+        create_mark(&staging)?;
         rename(&self.member(), &self.etcd_member())?;
         rename(&staging, &self.member())
     }
 
-    /// Empties `--wal-dir`. Both programs give their segments the same kind of name, so etcd's all leave first.
-    fn move_etcd_log(&self) -> Result<()> {
-        let Some((wal, [etcd_log, partial])) = self.wal.as_ref().zip(self.etcd_log_dirs()) else {
-            return Ok(());
-        };
-        if etcd_log.exists() {
+    /// Empties the directory. Both programs give their segments the same kind of name, so etcd's all leave first.
+    fn move_etcd_log(&self, log: &SharedLogDir) -> Result<()> {
+        if log.etcd.exists() {
             // These are of a log that an earlier try has begun.
-            let remove = |file: &PathBuf| fs::remove_file(file).map_err(TakeoverError::io(file));
-            return list_files(wal)?.iter().try_for_each(remove);
+            return list_files(&log.dir)?.iter().try_for_each(|file| remove_file(file));
         }
-        self.options.vfs.create_dir(&partial).map_err(TakeoverError::io(&partial))?;
-        for file in list_files(wal)? {
-            rename(&file, &partial.join(file.file_name().expect("a listed file has a name")))?;
-        }
-        rename(&partial, &etcd_log)
+        self.options.vfs.create_dir(&log.partial).map_err(TakeoverError::io(&log.partial))?;
+        move_files(&log.dir, &log.partial)?;
+        rename(&log.partial, &log.etcd)
     }
 
     fn make_log(&self, dir: &Path, member_id: u64, origin: &Origin, salt: u64) -> Result<()> {
@@ -246,12 +210,33 @@ impl DataDirs {
     }
 }
 
+fn create_mark(dir: &Path) -> Result<()> {
+    let mark = dir.join(MARK);
+    File::create(&mark).and_then(|mark| mark.sync_all()).map_err(TakeoverError::io(&mark))?;
+    sync_dir(dir)
+}
+
+pub(crate) fn move_files(from: &Path, to: &Path) -> Result<()> {
+    for file in list_files(from)? {
+        rename(&file, &to.join(file.file_name().expect("a listed file has a name")))?;
+    }
+    Ok(())
+}
+
+/// Removes a file durably, if it exists.
+pub(crate) fn remove_file(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(TakeoverError::io(path)(error)),
+        _ => sync_dir(parent_of(path)),
+    }
+}
+
 /// Renames a file or a directory, durably.
-fn rename(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(TakeoverError::io(from))?;
     sync_dir(to.parent().expect("a name is in a directory"))
 }
 
-fn sync_dir(dir: &Path) -> Result<()> {
+pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(TakeoverError::io(dir))
 }

@@ -54,14 +54,39 @@ pub enum TakeoverError {
     NoMember,
     #[error("this member's copy of the history does not lead to the newest log")]
     Misfit,
-    #[error(
-        "{0}: name the release of etcd to `cairnctl migrate from-data-dir`, with every member's directory"
-    )]
+    #[error("{0}: {advice}", advice = replay_advice(.0))]
     Replay(#[from] ReplayError),
     #[error("cannot convert etcd's database: {0}")]
     Load(#[from] LoadError),
     #[error("cannot write the new store: {0}")]
     Store(#[from] FatalError),
+    #[error(
+        "{0} is a link or a mount point, so Cairn's store would leave that volume: link or mount all of `member` instead"
+    )]
+    SplitLayout(PathBuf),
+    /// The size of the store and the quota, in bytes.
+    #[error(
+        "the data take {0} bytes in Cairn, which is more than in etcd, and over 90 % of the quota of {1}: raise --quota-backend-bytes on all members"
+    )]
+    OverQuota(u64, u64),
+    /// At this revision.
+    #[error(
+        "the converted store does not have etcd's hash at revision {0}: check this machine's disk and memory"
+    )]
+    WrongHash(i64),
+    #[error("the undo of this takeover is not finished: run `cairn takeover undo` again, on all members")]
+    Aborted,
+    #[error("the takeover cannot be undone: {0}")]
+    CannotUndo(String),
+}
+
+fn replay_advice(error: &ReplayError) -> &'static str {
+    match error {
+        ReplayError::ReleaseNeeded { .. } | ReplayError::WrongRelease { .. } => {
+            "set --etcd-version to what `etcd --version` prints"
+        }
+        _ => "put etcd back, disarm its alarms, and write one key, so that its database has this request",
+    }
 }
 
 impl TakeoverError {

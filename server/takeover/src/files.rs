@@ -2,29 +2,33 @@
 //! The files of a stopped member of etcd.
 //!
 //! Owns      the lock on them, the choice of the database (DD-7), and the members that they name.
-//! Holds     1. etcd cannot run on the files while they are open here;
+//! Holds     1. etcd cannot run on a database that is open here;
 //!           2. opening reads the end of the log, and only searches the rest. The cluster may be waiting.
 //! Never     writes to them.
 
 use crate::{
-    Result, TakeoverError,
+    DataDirs, Result, TakeoverError,
     agreement::{LogSummary, VoterSet},
+    layout::Layout,
+    proof::{DatabasePosition, HashScope},
 };
 use bytes::Bytes;
 use cairn_core::{
     etcd::{
-        EtcdDatabase,
+        EtcdDatabase, Release,
         log::{EtcdEntry, LogError, LogReader, LogTail, sequence_of},
         membership,
         v2::{self, V2Snapshot},
     },
+    internal::{DatabaseHashes, EtcdTables, hash_database, hash_revisions},
     mirror::MirrorChange,
     state::members::Members,
 };
+use parking_lot::Mutex;
 use prost::Message;
 use std::{
     fs::{self, File, TryLockError},
-    io::{BufReader, ErrorKind},
+    io::{self, BufReader, ErrorKind},
     path::{Path, PathBuf},
 };
 
@@ -37,7 +41,11 @@ pub struct EtcdFiles {
     pub has_v2_keys: bool,
     /// The entries after the database.
     entries: Vec<EtcdEntry>,
-    _lock: File,
+    position: DatabasePosition,
+    tables: EtcdTables,
+    /// Most members ask for the same scope. The lock also lets only one scan run at a time.
+    last_whole_hash: Mutex<Option<(HashScope, DatabaseHashes)>>,
+    _lock: Option<File>,
 }
 
 /// A part of what a copy lacks of the newest log.
@@ -67,8 +75,19 @@ impl EtcdFiles {
     pub fn open(member: &Path, log_dirs: &[PathBuf]) -> Result<EtcdFiles> {
         let snap = member.join("snap");
         let lock = lock(&snap.join("db"))?;
+        EtcdFiles::read(&snap, &snap.join("db"), log_dirs, Some(lock))
+    }
+
+    fn read(snap: &Path, database: &Path, log_dirs: &[PathBuf], lock: Option<File>) -> Result<EtcdFiles> {
         let segments = list_segments(log_dirs)?;
-        let (mut database, mut reader) = read_after(&snap.join("db"), &segments)?;
+        if segments.is_empty() {
+            let cause = io::Error::new(
+                ErrorKind::NotFound,
+                "it has no WAL of etcd: give etcd's own --wal-dir, if it had one",
+            );
+            return Err(TakeoverError::io(&log_dirs[0])(cause));
+        }
+        let (mut database, mut reader) = read_after(database, &segments)?;
         // etcd may have stopped after it received a database from its leader, and before it renamed that file.
         let received = snap.join(format!("{:016x}.snap.db", reader.snapshot_index()));
         if reader.snapshot_index() > database.consistent_index()? && received.is_file() {
@@ -77,7 +96,7 @@ impl EtcdFiles {
         let last = reader.last_entry();
         let tail = reader.finish().map_err(|error| TakeoverError::damaged(&log_dirs[0], error))?;
         let committed = database.consistent_index()?.max(tail.hard_state.commit);
-        let found = members_at(&snap, &segments, &database, &tail)?;
+        let found = members_at(snap, &segments, &database, &tail)?;
         let summary = LogSummary {
             member_id: tail.owner.member_id,
             cluster_id: tail.owner.cluster_id,
@@ -89,7 +108,15 @@ impl EtcdFiles {
             members: found.members.iter().cloned().collect(),
             removed_ids: found.members.removed().collect(),
         };
+        let position = DatabasePosition {
+            revision: database.revision()?,
+            compact_revision: database.compact_revision(),
+            index: database.consistent_index()?,
+        };
         Ok(EtcdFiles {
+            position,
+            tables: EtcdTables::read(&database)?,
+            last_whole_hash: Mutex::default(),
             database,
             summary,
             has_v2_keys: found.has_v2_keys,
@@ -130,6 +157,57 @@ impl EtcdFiles {
         }
         page.is_last = true;
         Ok(page)
+    }
+}
+
+/// Reads the log of a running etcd. A snapshot stands in for its database, which keeps changing.
+///
+/// # Errors
+/// If the files are damaged. A write of etcd during the reading can look like that.
+pub fn open_with_snapshot(dirs: &DataDirs, snapshot: &Path) -> Result<EtcdFiles> {
+    let member = dirs.member();
+    EtcdFiles::read(&member.join("snap"), snapshot, &Layout::of(dirs).etcd_log_dirs(&member), None)
+}
+
+/// What the checks of a takeover need from etcd's files.
+pub trait EtcdFilesExt {
+    fn position(&self) -> DatabasePosition;
+    fn tables(&self) -> EtcdTables;
+    /// Returns whether only a trial shows that the log can be replayed.
+    fn needs_trial_replay(&self, release: Option<Release>) -> bool;
+    /// Returns `None` unless the database covers the scope.
+    ///
+    /// # Errors
+    /// If the database is damaged.
+    fn hash(&self, scope: HashScope) -> Result<Option<DatabaseHashes>>;
+}
+
+impl EtcdFilesExt for EtcdFiles {
+    fn position(&self) -> DatabasePosition {
+        self.position
+    }
+
+    fn tables(&self) -> EtcdTables {
+        self.tables
+    }
+
+    fn needs_trial_replay(&self, release: Option<Release>) -> bool {
+        self.tables.needs_trial_replay(&self.entries, release)
+    }
+
+    fn hash(&self, scope: HashScope) -> Result<Option<DatabaseHashes>> {
+        if !self.position.covers(scope) {
+            return Ok(None);
+        }
+        if !scope.is_whole {
+            let hash = hash_revisions(&self.database, scope.floor, scope.revision)?;
+            return Ok(Some(DatabaseHashes { of_etcd: hash, of_store: hash }));
+        }
+        let mut last = self.last_whole_hash.lock();
+        if last.is_none_or(|(last_scope, _)| last_scope != scope) {
+            *last = Some((scope, hash_database(&self.database, scope.revision, scope.floor)?));
+        }
+        Ok(last.map(|(_, hashes)| hashes))
     }
 }
 

@@ -11,13 +11,22 @@ pub mod agreement;
 mod dirs;
 mod error;
 mod files;
+#[doc(hidden)]
+pub mod internal;
+mod layout;
 #[cfg(test)]
 mod model;
+mod proof;
 mod restored;
+mod seal;
 mod store;
+mod undo;
+#[cfg(test)]
+mod undo_model;
 
-pub use dirs::{DataDirs, TakeoverRecord};
+pub use dirs::DataDirs;
 pub use error::{Result, TakeoverError};
 pub use files::{EtcdFiles, SourcePage, list_segments, members_at};
 pub use restored::convert_if_restored;
+pub use seal::TakeoverRecord;
 pub use store::{FinishedStore, HistoryCopy, check_space};

@@ -3,35 +3,56 @@
 //!
 //! Owns      the test that no etcd has run on it.
 //! Holds     all members of such a cluster have the same data. So each converts its own, and none needs a seal.
-//! Never     converts a member with `--wal-dir`: moving its log needs the seal, so that one takes the usual way.
+//! Never     converts a member that has promised something for these very files.
 
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{LogSummary, Origin},
-    list_segments, store,
+    layout::{Layout, check_layout},
+    list_segments,
+    seal::Seal,
+    store,
 };
 use cairn_core::etcd::{
     EtcdDatabase,
     log::{LogReader, LogTail},
     membership,
 };
-use std::{fs::File, io::BufReader, path::Path};
+use std::{
+    fs::File,
+    io::BufReader,
+    path::{Path, PathBuf},
+};
 
 /// The only segment of a log that a restore made (EX-4).
-const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
+const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
 /// Converts the directory if a restore made it, and calls `begins` before. Does nothing to any other directory.
 ///
 /// # Errors
 /// If the files are damaged, or the disk fails.
 pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) -> Result<()> {
-    if dirs.wal.is_some() {
+    if !dirs.is_of_etcd() {
         return Ok(());
     }
-    let Some((source, tail)) = open_unused(&dirs.member()) else {
+    let Some((source, tail)) = open_unused(&dirs.member(), &Layout::of(dirs).etcd_log_dirs(&dirs.member()))
+    else {
         return Ok(());
     };
-    dirs.check_names_are_free()?;
+    let seal = Seal::read(dirs)?;
+    if Layout::of(dirs).shared_log.is_some()
+        && seal.as_ref().is_some_and(|seal| !is_of_earlier_cluster(seal, &tail))
+    {
+        return Ok(());
+    }
+    // An interrupted conversion may have moved the segments already.
+    let was_interrupted = dirs.copy().exists() || dirs.staging().exists();
+    if seal.is_some() || !was_interrupted || dirs.etcd_member().exists() {
+        check_layout(dirs)?;
+    }
+    if seal.is_some() {
+        Seal::remove(dirs)?;
+    }
     begins();
     // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.
     let members = membership::founders(&tail.entries);
@@ -50,16 +71,25 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     dirs.remove_copy()
 }
 
+/// Returns whether the seal cannot be that of an unfinished takeover of these restored files.
+fn is_of_earlier_cluster(seal: &Seal, tail: &LogTail) -> bool {
+    let record = &seal.record;
+    let has_other_ids =
+        (record.member_id, record.cluster_id) != (tail.owner.member_id, tail.owner.cluster_id);
+    record.is_installed || has_other_ids || seal.attempt.etcd_term > tail.hard_state.term
+}
+
 /// Opens and locks etcd's database, if a restore made it and no election has followed.
-fn open_unused(member: &Path) -> Option<(EtcdDatabase<File>, LogTail)> {
+fn open_unused(member: &Path, log_dirs: &[PathBuf]) -> Option<(EtcdDatabase<File>, LogTail)> {
     let file = File::open(member.join("snap/db")).ok()?;
     file.try_lock().ok()?;
     // This spares a member that has run the reading of a whole segment.
-    if list_segments(&[member.join("wal")]).ok()?.len() > 1 {
+    let [segment]: [PathBuf; 1] = list_segments(log_dirs).ok()?.try_into().ok()?;
+    if !segment.ends_with(SEGMENT) {
         return None;
     }
     let mut reader = LogReader::after(0);
-    reader.segment(BufReader::new(File::open(member.join(SEGMENT)).ok()?), false).ok()?;
+    reader.segment(BufReader::new(File::open(segment).ok()?), false).ok()?;
     let snapshot_index = reader.snapshot_index();
     let tail = reader.finish().ok()?;
     // A restore writes term 1, and a snapshot that covers all its entries. An election would raise the term.

@@ -6,12 +6,18 @@
 //!           2. each checkpoint of a finished store has the whole state.
 //! Never     continues a copy that an earlier process has left.
 
-use crate::{Result, SourcePage, TakeoverError, agreement::Origin};
+use crate::{
+    DataDirs, Result, SourcePage, TakeoverError,
+    agreement::Origin,
+    layout::Layout,
+    proof::{HashScope, ScopedHash},
+};
 use bytes::Bytes;
 use cairn_core::{
     ClusterId,
-    etcd::{EtcdDatabase, LogReplayer},
+    etcd::{EtcdDatabase, LogReplayer, Release},
     founders::Founders,
+    internal::hash_change,
     mirror::MirrorChange,
     repair::store_file,
     replay::replay,
@@ -31,9 +37,12 @@ const CHECKPOINTS: u32 = 4;
 /// A copy that follows etcd keeps at most this much outside its file. Clients wait while the last of it is written.
 const FOLLOWING_OVERLAY_BYTES: u64 = 4 << 20;
 const PURGE_STEP: PurgeBudget = PurgeBudget { entries: 10_000, break_holds: false };
-/// A store needs this many percent of its source's bytes, and these bytes for its log and its reserves.
+/// A store needs this many percent of its source's bytes.
 const SPACE_PERCENT: u64 = 130;
-const SPACE_BYTES_MIN: u64 = 32 << 20;
+/// A member takes writes only while this part of its disk is free, within these bounds. The WAL needs a share of it.
+const HEADROOM_DIVISOR: u64 = 6;
+const HEADROOM_BYTES: (u64, u64) = (32 << 20, 150 << 20);
+const WAL_HEADROOM_PERCENT: u64 = 60;
 /// etcd's default.
 const BCRYPT_COST: u32 = 10;
 
@@ -49,6 +58,11 @@ pub struct HistoryCopy {
     /// It exists once the copy has the whole database of the source.
     replayer: Option<LogReplayer>,
     entry_count: usize,
+    /// The changes since the copy last had etcd's hash. It is `None` before the first proof.
+    unproven: Option<ScopedHash>,
+    unproven_bytes: usize,
+    source_release: Option<Release>,
+    source_hash: Option<ScopedHash>,
 }
 
 /// Refuses a conversion for which the disk is too small.
@@ -57,7 +71,7 @@ pub struct HistoryCopy {
 /// [`TakeoverError::NoSpace`], or if the database is damaged.
 pub fn check_space(dir: &Path, database: &EtcdDatabase<File>, options: &Options) -> Result<()> {
     let Some(space) = options.vfs.room(dir).map_err(TakeoverError::io(dir))? else { return Ok(()) };
-    let needed_for = |bytes: u64| bytes / 100 * SPACE_PERCENT + SPACE_BYTES_MIN;
+    let needed_for = |bytes: u64| bytes / 100 * SPACE_PERCENT + headroom_bytes(space.total_bytes);
     if needed_for(database.bytes()) <= space.free_bytes {
         return Ok(());
     }
@@ -67,6 +81,26 @@ pub fn check_space(dir: &Path, database: &EtcdDatabase<File>, options: &Options)
         return Ok(());
     }
     Err(TakeoverError::NoSpace { dir: dir.to_path_buf(), needed_bytes, free_bytes: space.free_bytes })
+}
+
+/// Refuses a conversion after which a WAL on a volume of its own would take no write.
+///
+/// # Errors
+/// [`TakeoverError::NoSpace`].
+pub fn check_wal_space(dirs: &DataDirs) -> Result<()> {
+    let Layout { base, shared_log: Some(log), .. } = Layout::of(dirs) else { return Ok(()) };
+    let room = |dir: &Path| dirs.options.vfs.room(dir).map_err(TakeoverError::io(dir));
+    let Some((data, wal)) = room(&base)?.zip(room(&log.dir)?) else { return Ok(()) };
+    // The size of a segment follows the volume of the data.
+    let needed_bytes = headroom_bytes(data.total_bytes) / 100 * WAL_HEADROOM_PERCENT;
+    if needed_bytes > wal.free_bytes {
+        return Err(TakeoverError::NoSpace { dir: log.dir, needed_bytes, free_bytes: wal.free_bytes });
+    }
+    Ok(())
+}
+
+fn headroom_bytes(total_bytes: u64) -> u64 {
+    (total_bytes / HEADROOM_DIVISOR).clamp(HEADROOM_BYTES.0, HEADROOM_BYTES.1)
 }
 
 /// Makes an empty store in a new `dir`. Its number is that of a member's first store.
@@ -144,7 +178,17 @@ impl HistoryCopy {
         })?;
         fold(&db)?;
         let store = Store::open(db.clone())?;
-        Ok(HistoryCopy { dir: dir.to_path_buf(), db, store, replayer: None, entry_count: 0 })
+        Ok(HistoryCopy {
+            dir: dir.to_path_buf(),
+            db,
+            store,
+            replayer: None,
+            entry_count: 0,
+            unproven: None,
+            unproven_bytes: 0,
+            source_release: None,
+            source_hash: None,
+        })
     }
 
     /// Returns the revision and the compact revision of the history.
@@ -171,6 +215,11 @@ impl HistoryCopy {
             return Err(TakeoverError::Misfit);
         }
         batch.commit(0, 0)?;
+        if let Some(unproven) = &mut self.unproven {
+            unproven.scope.revision = self.store.revision()?;
+            unproven.hash = changes.iter().fold(unproven.hash, hash_change);
+            self.unproven_bytes += changes.iter().map(prost::Message::encoded_len).sum::<usize>();
+        }
         Ok(fold_if_above(&self.db, FOLLOWING_OVERLAY_BYTES)?)
     }
 
@@ -231,8 +280,11 @@ impl HistoryCopy {
             return Err(TakeoverError::Misfit);
         }
         self.compact(page.compact_revision)?;
+        if let Some(expected) = self.source_hash {
+            self.prove(expected)?;
+        }
         EtcdDatabase::open(&rest[..])?.load_rest(&self.db)?;
-        self.replayer = Some(LogReplayer::new(&self.db, None)?);
+        self.replayer = Some(LogReplayer::new(&self.db, self.source_release)?);
         Ok(())
     }
 
@@ -245,5 +297,58 @@ impl HistoryCopy {
         assert!(replayer.is_some(), "the copy has the whole database of the source");
         drop((store, replayer));
         found(db, &dir, origin)
+    }
+}
+
+/// The proof of a copy. One whole hash is made ahead, so that clients wait only for that of the later changes.
+pub trait HistoryCopyExt {
+    /// Compares the copy, at its present revision, with a hash of etcd's data.
+    ///
+    /// # Errors
+    /// [`TakeoverError::WrongHash`], or if the disk fails.
+    fn prove(&mut self, expected: ScopedHash) -> Result<()>;
+    /// Returns the hash of the changes since the last proof.
+    fn unproven(&self) -> Option<ScopedHash>;
+    fn unproven_bytes(&self) -> usize;
+    /// Makes the copy prove itself once it has the source's database, and replay the log by the rules of a release.
+    fn expect_source(&mut self, hash: Option<ScopedHash>, release: Option<Release>);
+    /// Returns the bytes that count against the quota.
+    fn held_bytes(&self) -> u64;
+}
+
+impl HistoryCopyExt for HistoryCopy {
+    fn prove(&mut self, expected: ScopedHash) -> Result<()> {
+        let (revision, floor) = self.revisions()?;
+        let actual = if expected.scope.is_whole {
+            let hash = self.store.reader().hash_kv_anew(revision)?.hash;
+            Some(ScopedHash { scope: HashScope { revision, floor, is_whole: true }, hash })
+        } else {
+            self.unproven
+        };
+        if actual != Some(expected) {
+            return Err(TakeoverError::WrongHash(revision));
+        }
+        self.unproven =
+            Some(ScopedHash { scope: HashScope { revision, floor: revision, is_whole: false }, hash: 0 });
+        self.unproven_bytes = 0;
+        Ok(())
+    }
+
+    fn unproven(&self) -> Option<ScopedHash> {
+        self.unproven
+    }
+
+    fn unproven_bytes(&self) -> usize {
+        self.unproven_bytes
+    }
+
+    fn expect_source(&mut self, hash: Option<ScopedHash>, release: Option<Release>) {
+        self.source_hash = hash;
+        self.source_release = release;
+    }
+
+    fn held_bytes(&self) -> u64 {
+        self.db.raise_size();
+        self.db.held_bytes()
     }
 }

@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Shared between Cairn's crates, not offered to other programs, and may change in any release.
+//!
+//! Owns      only re-exports.
+//! Never     appears in the signature of an offered item.
+
+pub use crate::files::{EtcdFilesExt, open_with_snapshot};
+pub use crate::layout::{Layout, check_layout};
+pub use crate::proof::{DatabasePosition, HashScope, ScopedHash};
+pub use crate::seal::{Attempt, Seal};
+pub use crate::store::{HistoryCopyExt, check_wal_space};
+pub use crate::undo::{UndoState, UndoStep, UndoVote, check_undo, next_undo_step, restore_etcd_files};

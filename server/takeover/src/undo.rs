@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Gives a sealed directory back to etcd, if Cairn has taken no write.
+//!
+//! Owns      the rule of the two phases, which `undo_model.rs` checks, and the reverse of the swap.
+//! Holds     1. a member aborts only if its WAL has no client write, and it has seen that all others could abort too;
+//!           2. a seal goes only after a moment at which no member had one that was not aborted;
+//!           3. the seal goes last, and each step before can be repeated.
+//! Never     sends a message, or changes a byte of etcd's files.
+
+use crate::{
+    DataDirs, Result, TakeoverError,
+    dirs::{MARK, move_files, remove_file, rename, sync_dir},
+    files::list_files,
+    layout::{Layout, SharedLogDir, is_inside},
+    seal::Seal,
+    store::remove_dir,
+};
+use cairn_core::{internal::is_housekeeping, repair::store_file};
+use cairn_engine::{
+    inspect::with_store,
+    wal::{LogInspector, LogRecord},
+};
+use cairn_mvcc::SCHEMA;
+use prost::{Enumeration, Message};
+use std::fs;
+
+/// What a member keeps beside its store. Any other file there may be the operator's.
+const SIDE_FILES: [&str; 3] = ["LOCK", "peers", "reserve"];
+
+/// The state of a member on which no daemon of Cairn runs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Enumeration)]
+#[repr(i32)]
+pub enum UndoState {
+    /// It has passed [`check_undo`], but could still go on with the takeover.
+    Clean = 0,
+    Aborted = 1,
+    Unsealed = 2,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
+pub struct UndoVote {
+    #[prost(enumeration = "UndoState", tag = "1")]
+    pub state: i32,
+    #[prost(uint64, tag = "2")]
+    pub attempt_id: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UndoStep {
+    Abort,
+    Unseal,
+}
+
+/// Returns what a member may do after two rounds of questions to all others. The answers of one round come at
+/// different times, and a takeover could move from member to member between them. Two equal rounds rule that out.
+pub fn next_undo_step(
+    own: UndoState,
+    earlier: &[Option<UndoVote>],
+    later: &[Option<UndoVote>],
+) -> Option<UndoStep> {
+    let has_left = |vote: &Option<UndoVote>| vote.is_some_and(|vote| vote.state() != UndoState::Clean);
+    match own {
+        UndoState::Clean if later.iter().all(Option::is_some) => Some(UndoStep::Abort),
+        UndoState::Aborted if earlier == later && later.iter().all(has_left) => Some(UndoStep::Unseal),
+        _ => None,
+    }
+}
+
+/// Checks that etcd's files are whole, and that Cairn's have nothing that they lack.
+///
+/// # Errors
+/// [`TakeoverError::CannotUndo`], also if the files do not show that.
+pub fn check_undo(dirs: &DataDirs, seal: &Seal) -> Result<()> {
+    let refusal = |cause: &str| Err(TakeoverError::CannotUndo(cause.to_owned()));
+    if !Layout::of(dirs).is_in_place && dirs.wal.as_ref().is_some_and(|wal| is_inside(wal, &dirs.member())) {
+        return refusal("0.3.0 has left etcd's WAL inside Cairn's directory `member`");
+    }
+    let checked = dirs.open_etcd_files().and_then(|_| match &seal.record.origin {
+        Some(origin) if dirs.is_of_cairn() => check_log(dirs, origin.index()),
+        _ if seal.record.is_installed || dirs.is_of_cairn() => {
+            refusal("the WAL with which Cairn began is gone")
+        }
+        _ => Ok(()),
+    });
+    match checked {
+        Err(TakeoverError::Damaged { path, damage }) => refusal(&format!("{}: {damage}", path.display())),
+        Err(TakeoverError::Store(error)) => refusal(&error.to_string()),
+        other => other,
+    }
+}
+
+fn check_log(dirs: &DataDirs, origin_index: u64) -> Result<()> {
+    let vfs = &dirs.options.vfs;
+    let dir = dirs.wal.clone().unwrap_or_else(|| dirs.member().join("wal"));
+    let log = LogInspector::open(&**vfs, &dir, || Ok(None))?;
+    let applied = with_store(vfs, &dirs.member(), SCHEMA, |store| Ok(store.slot().meta.applied_index))?;
+    if log.first_index != origin_index + 1 || log.last_index < applied {
+        return Err(TakeoverError::CannotUndo(
+            "this member's WAL no longer has all entries since then".to_owned(),
+        ));
+    }
+    log.batches(|_, batch| {
+        for record in &batch.records {
+            if let LogRecord::Entry(entry) = record
+                && !is_housekeeping(entry)
+            {
+                let cause = format!("Cairn has taken a write or ended a lease, at index {}", entry.index);
+                return Err(TakeoverError::CannotUndo(cause));
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Deletes Cairn's files, puts etcd's back, and removes the seal.
+///
+/// # Errors
+/// If the disk fails, or etcd's files cannot be opened in their places. The seal then stays.
+pub fn restore_etcd_files(dirs: &DataDirs) -> Result<()> {
+    assert!(Seal::read(dirs)?.is_some_and(|seal| seal.is_aborted), "the first phase comes first");
+    let layout = Layout::of(dirs);
+    let member = dirs.member();
+    let staging = dirs.staging();
+    if layout.is_in_place {
+        remove_file(&member.join(MARK))?;
+        remove_file(&store_file(&member))?;
+        SIDE_FILES.iter().try_for_each(|name| remove_file(&member.join(name)))?;
+    } else if dirs.is_of_cairn() {
+        remove_dir(&staging)?;
+        // After a crash between these two, `DataDirs::recover` takes the first one back.
+        rename(&member, &staging)?;
+        rename(&dirs.etcd_member(), &member)?;
+    }
+    if let Some(log) = &layout.shared_log {
+        restore_log(log)?;
+    }
+    remove_dir(&staging)?;
+    dirs.remove_copy()?;
+    dirs.open_etcd_files()?;
+    Seal::remove(dirs)
+}
+
+fn restore_log(log: &SharedLogDir) -> Result<()> {
+    if log.etcd.exists() {
+        list_files(&log.dir)?.iter().try_for_each(|file| remove_file(file))?;
+        rename(&log.etcd, &log.partial)?;
+    }
+    if log.partial.exists() {
+        move_files(&log.partial, &log.dir)?;
+        fs::remove_dir(&log.partial).map_err(TakeoverError::io(&log.partial))?;
+    }
+    sync_dir(&log.dir)
+}
