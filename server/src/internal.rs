@@ -6,3 +6,4 @@
 
 pub use crate::daemon::forced::spent_force_variable;
 pub use crate::daemon::launch::launch;
+pub use crate::daemon::takeover_command::run_takeover_command;

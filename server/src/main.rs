@@ -12,7 +12,7 @@ use cairn::{
     },
     daemon::DaemonExit,
     daemon::failure::report_failure,
-    internal::{launch, spent_force_variable},
+    internal::{launch, run_takeover_command, spent_force_variable},
     log::Log,
     process::exit::ExitStatus,
     process::signals,
@@ -31,6 +31,9 @@ fn main() {
     }
     if arguments.first().is_some_and(|first| setup::is_command(first)) {
         std::process::exit(setup::run(&arguments) as i32);
+    }
+    if arguments.first().is_some_and(|first| first == "takeover") {
+        std::process::exit(run_takeover_command(&arguments) as i32);
     }
     if let Err(error) = signals::end_while_starting() {
         eprintln!("cannot handle signals: {error}");

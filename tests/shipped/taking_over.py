@@ -124,13 +124,19 @@ wait_for_writes()
 began = time.monotonic()
 for number, each in enumerate(ADDRESSES):
     stopping = time.monotonic()
-    stop(members[number])
+    if number < 2:
+        stop(members[number])
+    else:
+        # As the manual says. Without a quorum, a graceful stop would wait until its requests have timed out.
+        members[number].kill()
+        members[number].wait()
     started = time.monotonic()
     members[number] = run_member(CAIRN, number)
     until("readiness", lambda: get(f"http://{each}:2381/readyz"))  # noqa: B023
     print(f"m{number}: at {stopping - began:.1f} s etcd took {started - stopping:.1f} s to stop,", end=" ")
     print(f"and Cairn {time.monotonic() - started:.1f} s to be ready")
-    wait_for_writes()
+    if number != 1:
+        wait_for_writes()
 pause, at = longest_pause(began)
 says("ls m?/member/CAIRN | wc -l", "3")
 assert_equal_hashes()

@@ -416,22 +416,28 @@ impl Server {
         self.dir.path().join("log")
     }
 
-    fn spawn(&mut self) {
+    /// Returns the command line of the next start.
+    pub fn flags(&self) -> Vec<String> {
         let mut client = self.url();
         let peer = self.peer_url();
         let listen = format!("http://{}:{}", self.host, self.peer_port);
         if self.program.secure {
             client = format!("{client},{}", self.secure_url());
         }
+        let mut flags = Vec::from_iter(cluster_flags("test", &[format!("test={peer}")]));
+        flags.push(format!("--data-dir={}", self.data_dir().display()));
+        flags.extend(url_flags(&client, &peer, &listen));
+        flags.extend(self.program.args.clone());
+        flags
+    }
+
+    fn spawn(&mut self) {
         let mut command = bounded_command(self.life_s);
         command
             .args(&self.within)
             .args(self.clock.iter().flat_map(WallClock::prefix))
             .arg(&self.program.path)
-            .args(cluster_flags("test", &[format!("test={peer}")]))
-            .arg(format!("--data-dir={}", self.data_dir().display()))
-            .args(url_flags(&client, &peer, &listen))
-            .args(&self.program.args)
+            .args(self.flags())
             .envs(self.program.env.iter().map(|(k, v)| (k, v)))
             .current_dir(self.dir.path())
             .stdout(append_to(&self.log_path()));

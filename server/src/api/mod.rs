@@ -26,7 +26,7 @@ use crate::net::transport::response_memory::Room;
 pub use crate::net::transport::{buckets, connection};
 use crate::security::pki::PkiDir;
 use crate::security::tls::ListenerTls;
-use crate::takeover::Takeover;
+use crate::takeover::{Takeover, undo::Undo};
 use crate::telemetry::metrics::Metrics;
 use cairn_core::internal::Health;
 use cairn_member::internal::member_health;
@@ -121,6 +121,7 @@ pub struct ApiState {
     gate: Option<CertificateGate>,
     /// Set if the data directory is etcd's, or has been. `converts` says that it has no store with data at the start.
     takeover: Option<Arc<Takeover>>,
+    undo: Option<Arc<Undo>>,
     converts: bool,
     /// `None` without `--members-file`.
     pub(crate) members_file: Option<MembersFile>,
@@ -174,6 +175,7 @@ impl ApiState {
             join: None,
             gate: None,
             takeover: None,
+            undo: None,
             converts: false,
             members_file: None,
             config: Config::from_options(options.clone()),
@@ -222,6 +224,10 @@ impl ApiState {
 
     pub(crate) fn with_takeover(self, takeover: Option<Arc<Takeover>>, converts: bool) -> ApiState {
         ApiState { takeover, converts, ..self }
+    }
+
+    pub(crate) fn with_undo(self, undo: Arc<Undo>) -> ApiState {
+        ApiState { undo: Some(undo), ..self }
     }
 
     pub(crate) fn with_members_file(self, members_file: Option<MembersFile>) -> ApiState {

@@ -89,6 +89,11 @@ impl Router {
             && let Some(takeover) = api.takeover.clone()
         {
             Box::pin(async move { takeover.serve_peer(request).await })
+        } else if role == ListenerRole::Peer
+            && path == takeover::undo::UNDO_PATH
+            && let Some(undo) = &api.undo
+        {
+            Box::pin(ready(undo.serve_peer()))
         } else if role == ListenerRole::Peer && path == ADMISSION_PATH && api.members_file.is_some() {
             Box::pin(async move {
                 let file = api.members_file.as_ref().expect("it was just checked");

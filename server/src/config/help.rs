@@ -21,6 +21,7 @@ pub fn help() -> String {
          cairn join ADDRESS --token T    add this machine to it\n       \
          cairn token                     print such a line for one more machine\n       \
          cairn dev [--members 3]         a cluster to try things on\n       \
+         cairn takeover COMMAND          rehearse or undo a takeover from etcd, see cairn takeover --help\n       \
          cairn cert COMMAND              init, issue, rotate or revoke certificates, see cairn cert --help\n       \
          cairn gateway start             one TCP address for a cluster, see cairn gateway --help\n       \
          cairn grpc-proxy start          a proxy that shares watches, see cairn grpc-proxy --help\n\n\

@@ -8,6 +8,7 @@
 //!           3. nothing new begins if the member was meant to continue with its data (FN-1).
 //! Never     runs for a member that has its store: its log has its identity (BO-1).
 
+use crate::takeover::runs_etcd;
 use crate::{
     config::{DaemonOptions, same_url},
     member::{
@@ -75,6 +76,10 @@ pub enum BootstrapError {
     OtherVersion { url: String, version: Version },
     #[error("incompatible with current running cluster: no member reported its version")]
     NoVersion,
+    #[error(
+        "{0} runs etcd, and Cairn cannot join etcd: let this member join with etcd, and then swap all members in place"
+    )]
+    JoinsEtcd(String),
 }
 
 impl BootstrapError {
@@ -206,6 +211,9 @@ async fn find_cluster(
             }
         };
         match find_own_record(options, &members) {
+            Ok(_) if runs_etcd(dialer, url, timeout).await => {
+                other = Some(BootstrapError::JoinsEtcd((*url).clone()))
+            }
             // A new member publishes its name while its first snapshot is still on the way. If it stops then, it
             // joins again with its own files, which have its votes.
             Ok(own) if own.name.is_empty() || options.has_member() => {

@@ -21,6 +21,7 @@ mod serve;
 mod start;
 mod stop;
 mod takeover;
+pub(crate) mod takeover_command;
 mod tls;
 
 pub use crate::compat::entry_points::{run, run_with};

@@ -35,7 +35,7 @@ use crate::{
     process::exit::{DaemonExit, ExitStatus},
     process::systemd,
     security::pki::PkiDir,
-    takeover::{Stage, Takeover, data_dirs},
+    takeover::{Stage, Takeover, data_dirs, kept_dirs},
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
@@ -87,6 +87,7 @@ pub(super) async fn start(
     {
         return Err(refused("--enable-console needs the path /console: choose another --rest-prefix"));
     }
+    takeover::check_flags(&options).map_err(refused)?;
     let bound = listen::bind_listeners(&options)
         .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;
     let (callback_listener, callbacks) = listen::callback_listener(&options).unzip();
@@ -100,7 +101,8 @@ pub(super) async fn start(
     let pki = options.flags.pki_dir.clone().map(PkiDir);
     let renewal = pki.as_ref().map(|pki| renew(pki, &options)).transpose().map_err(refused)?;
     let (secure, dialer) = open_tls(&options).map_err(refused)?;
-    let takeover = Takeover::open(&options, &dialer)?.map(Arc::new);
+    let explain = |error| StartAbort::from(error).with_way_out(&data_dirs(&options));
+    let takeover = Takeover::open(&options, &dialer).map_err(explain)?.map(Arc::new);
     let converts = takeover.as_ref().is_some_and(|takeover| takeover.stage() != Stage::Open);
     let options = data_dir_owner::check_owner(options, &dialer).await.map_err(refused)?;
     let members_file =
@@ -319,7 +321,7 @@ async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Re
 fn convert_if_restored(options: &DaemonOptions) -> Result<(), StartAbort> {
     let dirs = data_dirs(options);
     dirs.recover()?;
-    let begins = || info!("kept-as" = %dirs.etcd_member().display(), "converting a data directory that etcdutl restored");
+    let begins = || info!("kept-as" = kept_dirs(&dirs), "converting a data directory that etcdutl restored");
     Ok(cairn_takeover::convert_if_restored(&dirs, seed(), begins)?)
 }
 

@@ -9,6 +9,7 @@
 use super::{start::StartAbort, stop::exit_after_member};
 use crate::{
     api::ApiState,
+    config::DaemonOptions,
     member::{AtStart, Member, Observer},
     process::{
         exit::{DaemonExit, ExitStatus},
@@ -16,8 +17,9 @@ use crate::{
     },
     takeover::{CallRoute, Stage, Takeover},
 };
+use cairn_core::etcd::Release;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member};
-use cairn_takeover::{FinishedStore, TakeoverError};
+use cairn_takeover::{DataDirs, FinishedStore, TakeoverError};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
     fs::{self, File},
@@ -53,6 +55,31 @@ impl From<TakeoverError> for StartAbort {
     }
 }
 
+impl StartAbort {
+    /// Adds how an operator gets a serving cluster again.
+    pub(super) fn with_way_out(self, dirs: &DataDirs) -> StartAbort {
+        let StartAbort::Failed(status, text) = self else { return self };
+        let way_out = match dirs.read_seal() {
+            Ok(None) if dirs.is_of_etcd() => ". Nothing is sealed here, so etcd can start on this directory",
+            Ok(Some(record)) if record.is_installed && dirs.is_of_etcd() => "",
+            Ok(Some(_)) => {
+                ". This directory is sealed: fix that and start again, or go back with `cairn takeover undo`"
+            }
+            _ => "",
+        };
+        StartAbort::Failed(status, text + way_out)
+    }
+}
+
+pub(super) fn check_flags(options: &DaemonOptions) -> Result<(), String> {
+    match options.flags.etcd_version.as_str() {
+        "" => Ok(()),
+        text => {
+            text.parse::<Release>().map(drop).map_err(|error| format!("--etcd-version is {text}: {error}"))
+        }
+    }
+}
+
 /// What it takes to open this member.
 pub(super) struct MemberSetup {
     pub options: MemberOptions,
@@ -67,7 +94,7 @@ pub(super) async fn run(
     setup: MemberSetup,
 ) -> Result<bool, StartAbort> {
     let campaigns = tokio::select! {
-        result = take_over(api, takeover, setup) => result?,
+        result = take_over(api, takeover, setup) => result.map_err(|abort| abort.with_way_out(&takeover.dirs))?,
         () = notify_when_ready(takeover) => unreachable!("it never ends"),
     };
     takeover.dirs.remove_copy()?;
@@ -115,7 +142,8 @@ async fn take_over(api: &ApiState, takeover: &Arc<Takeover>, setup: MemberSetup)
             Some(Ok(store)) => {
                 return takeover.install(Some(store)).await.map(|()| campaigns).map_err(Into::into);
             }
-            Some(failed) => building = std::future::ready(failed).boxed(),
+            Some(misfit @ Err(TakeoverError::Misfit)) => building = std::future::ready(misfit).boxed(),
+            Some(Err(error)) => return Err(error.into()),
             None => {}
         }
         takeover.install(None).await?;
@@ -206,10 +234,13 @@ pub(super) async fn hurry_election(member: Member) {
 
 /// Runs what a takeover needs in the background. It returns when every member has a store of Cairn.
 pub(super) async fn accompany(api: Arc<ApiState>, takeover: Arc<Takeover>) {
+    let converts = api.forwarding().is_some();
     let finished = async {
         let mut routes = takeover.forwarder.routes();
         drop(routes.wait_for(|route| *route == CallRoute::Local).await);
-        takeover.await_members(api.member().expect("calls are served here once the member is ready")).await;
+        takeover
+            .await_members(api.member().expect("calls are served here once the member is ready"), converts)
+            .await;
     };
     tokio::select! {
         () = finished => {}

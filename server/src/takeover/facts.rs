@@ -7,16 +7,19 @@
 
 use super::{
     Takeover,
-    survey::ClusterSurvey,
-    wire::{CallError, Stage},
+    survey::{ClusterSurvey, name_of},
+    wire::{CallError, Report, Stage},
 };
 use crate::member::{ClusterId, MemberId, printable};
+use bytes::Bytes;
+use cairn_core::Version;
 use cairn_insight::{
     ClusterFacts, MemberFacts, Presence, Role, Standby, TakeoverPhase,
     diagnosis::{Finding, takeover_finding},
     message,
 };
 use cairn_proto::etcdserverpb as pb;
+use cairn_takeover::internal::EtcdFilesExt as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -28,15 +31,58 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 impl Takeover {
     /// Returns why a member that does not serve by itself is not ready, or `None` if it is.
     pub fn unreadiness(&self) -> Option<String> {
-        let cause = match self.stage() {
-            Stage::Copying | Stage::Ready if self.origin().is_none() => self.forwarder.failure(),
-            _ => None,
-        };
-        match cause {
-            Some(cause) => Some(format!("it cannot pass clients on to etcd: {cause}")),
-            None if self.stage() == Stage::Ready && self.origin().is_none() => None,
-            None => Some("it converts the data of etcd".to_owned()),
+        let is_decided = self.origin().is_some();
+        let is_alone = self.origin_if_alone().is_some();
+        let obstacle = self.obstacle();
+        let failure = self.forwarder.failure();
+        let survey = self.survey.borrow();
+        let converting = || "it converts the data of etcd".to_owned();
+        if is_decided || is_alone {
+            // An etcd that is left only holds up its clients, so its swap must not wait for this member's store.
+            let frees_clients = self.stage() == Stage::Witness && survey.etcd_members().next().is_some();
+            return (!frees_clients || failure.is_some()).then(converting);
         }
+        if obstacle.is_some() || self.needs_next_swap(&survey) {
+            return obstacle;
+        }
+        match failure {
+            Some(cause) => Some(format!("it cannot pass clients on to etcd: {cause}")),
+            None if self.stage() != Stage::Ready => Some(converting()),
+            None => (!survey.has_compared_all()).then(|| "it compares the members of etcd".to_owned()),
+        }
+    }
+
+    /// Returns what an operator must fix before the next swap.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        if self.origin().is_some() {
+            return None;
+        }
+        let survey = self.survey.borrow();
+        survey
+            .version_obstacle()
+            .or_else(|| survey.comparison_obstacle())
+            .or_else(|| self.forwarder.obstacle(self.member_id))
+    }
+
+    /// With an even number of voters, or a dead one, etcd loses its quorum one swap before Cairn has one.
+    fn needs_next_swap(&self, survey: &ClusterSurvey) -> bool {
+        let is_swapped = |member: &pb::Member| self.stage_of(survey, member).is_some();
+        let has_no_quorum = survey.spare_voters(is_swapped) < 0 && survey.spare_voters_of_etcd() < 0;
+        let can_get_one = survey.spare_voters(|member| is_swapped(member) || survey.runs_etcd(member)) >= 0;
+        let has_compared = |(_, report): (_, &Report)| report.position.is_some() && !report.is_comparing;
+        let is_checked =
+            self.is_log_checked() && (survey.has_compared_all() || survey.reports().any(has_compared));
+        survey.is_complete(self.member_id) && has_no_quorum && can_get_one && is_checked
+    }
+
+    /// Returns etcd's own response to `/version`, while etcd serves.
+    pub fn etcd_version(&self) -> Option<Bytes> {
+        let json = self.survey.borrow().versions.values().next()?.json.clone();
+        self.origin().is_none().then_some(json)
+    }
+
+    pub fn cluster_version(&self) -> Option<Version> {
+        self.files()?.tables().cluster_version
     }
 
     fn stage_of(&self, survey: &ClusterSurvey, member: &pb::Member) -> Option<Stage> {
@@ -45,13 +91,14 @@ impl Takeover {
 
     /// Returns the facts of a member that has no store to tell of.
     pub fn facts(&self) -> ClusterFacts {
+        let own = self.report();
         let survey = self.survey.borrow();
         let record = self.record.borrow().clone();
         let is_open = survey.members.iter().any(|member| self.stage_of(&survey, member) == Some(Stage::Open));
         let takes_part = |member: &pb::Member| {
             matches!(self.stage_of(&survey, member), Some(Stage::Witness | Stage::Open))
         };
-        let of_etcd = survey.spare_voters(|member| survey.runs_etcd(member));
+        let of_etcd = survey.spare_voters_of_etcd();
         let (phase, spare_voters) = match record {
             None => (TakeoverPhase::Following, of_etcd),
             Some(record) if record.origin.is_none() => (TakeoverPhase::Agreeing, of_etcd),
@@ -59,7 +106,7 @@ impl Takeover {
             Some(_) => (TakeoverPhase::Agreeing, -1),
         };
         let mut members =
-            Vec::from_iter(survey.members.iter().map(|member| self.member_facts(&survey, member)));
+            Vec::from_iter(survey.members.iter().map(|member| self.member_facts(&survey, &own, member)));
         members.sort_by(|one, other| one.name.cmp(&other.name));
         message!(ClusterFacts {
             cluster_id: ClusterId(self.cluster_id).to_string(),
@@ -72,10 +119,16 @@ impl Takeover {
         })
     }
 
-    fn member_facts(&self, survey: &ClusterSurvey, member: &pb::Member) -> MemberFacts {
+    fn member_facts(&self, survey: &ClusterSurvey, own: &Report, member: &pb::Member) -> MemberFacts {
+        let report = if member.id == self.member_id {
+            Some(own)
+        } else {
+            survey.answer_of(member).and_then(|answer| answer.as_ref().ok())
+        };
         let has_arrived = self.origin().is_some() && !self.awaited_ids().contains(&member.id);
         let standby = match self.stage_of(survey, member) {
             Some(Stage::Copying) => Standby::Copying,
+            Some(Stage::Ready) if report.is_some_and(|report| report.is_comparing) => Standby::Copying,
             Some(Stage::Ready) => Standby::Ready,
             Some(Stage::Witness) => Standby::Witness,
             None if !has_arrived => Standby::Etcd,
@@ -84,11 +137,11 @@ impl Takeover {
         let (presence, error) = match survey.answer_of(member) {
             Some(Err(CallError::Failed(error))) => (Presence::Down, error.clone()),
             None if member.id != self.member_id => (Presence::Silent, "no answer yet".to_owned()),
-            _ => (Presence::Older, String::new()),
+            _ => (Presence::Older, report.map(|report| report.obstacle.clone()).unwrap_or_default()),
         };
         let id = MemberId(member.id).to_string();
         message!(MemberFacts {
-            name: if member.name.is_empty() { id.clone() } else { printable(member.name.as_bytes()) },
+            name: name_of(member),
             role: if member.is_learner { Role::Learner } else { Role::Follower }.into(),
             client_urls: member.client_urls.iter().map(|url| printable(url.as_bytes())).collect(),
             presence: presence.into(),

@@ -2,26 +2,32 @@
 //! The way from a member that cannot serve yet to the members that can: first etcd's, and later Cairn's.
 //!
 //! Owns      the channel, the certificate that it shows, and whether the members behind it work.
-//! Holds     a client never gets the rights of this member's certificate.
-//! Never     reads a call: `api::grpc::forwarded` does.
+//! Holds     1. a client never gets the rights of this member's certificate;
+//!           2. no call goes to a URL before that has answered with this cluster's id.
+//! Never     reads a call: `api::grpc::takeover` does.
 
 use crate::{
     config::DaemonOptions,
-    member::peers::dialer::PeerDialer,
+    member::peers::{dialer::PeerDialer, http::request_peer},
     security::tls::{
         DialTls,
         settings::{AllowedSubjects, DialTlsSettings, ServerTrust},
     },
 };
-use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io, TransportError};
+use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io};
 use cairn_proto::{
     errors,
-    etcdserverpb::{self as pb, auth_client::AuthClient, kv_client::KvClient},
+    etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion},
 };
-use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue};
+use futures_util::{
+    StreamExt as _,
+    future::{BoxFuture, join_all},
+    stream,
+};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use std::{
+    collections::BTreeMap,
     io,
     net::SocketAddr,
     sync::{
@@ -34,11 +40,11 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use tonic::{Code, Status};
+use tonic::{Extensions, Request, Status, metadata::MetadataMap};
 
 /// Cairn takes no user from the certificate of a call with this header, and does not pass the call on again.
 pub(crate) const FORWARDED_HEADER: &str = "cairn-forwarded";
-/// etcd takes none from that of a call with this one. It logs a warning each time, so it is sent only if needed.
+/// etcd takes none from that of a call with this one. Each call has it, because authentication can begin at any time.
 const GATEWAY_HEADER: &str = "grpcgateway-accept";
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_RETRY: Duration = Duration::from_millis(200);
@@ -64,6 +70,11 @@ pub(crate) struct Forwarder {
     /// It changes when the calls under way must end, because their members will never answer or are not needed.
     epoch: watch::Sender<()>,
     auth_enabled: AtomicBool,
+    cluster_id: u64,
+    /// The client URLs of the members that can serve.
+    candidates: watch::Sender<Vec<String>>,
+    /// For each candidate that was tried: the id of the member that answers there, or why it is unusable.
+    identities: Mutex<BTreeMap<String, Result<u64, String>>>,
     /// Why the last probe has failed.
     failure: Mutex<Option<String>>,
 }
@@ -74,14 +85,24 @@ struct ClientDialer {
     chosen: AtomicUsize,
 }
 
+impl ClientDialer {
+    fn current(&self) -> &PeerDialer {
+        &self.dialers[self.chosen.load(Relaxed) % self.dialers.len()]
+    }
+}
+
 impl Dialer for ClientDialer {
     fn dial<'a>(
         &'a self,
         endpoint: &'a Endpoint,
         address: Option<SocketAddr>,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        self.dialers[self.chosen.load(Relaxed) % self.dialers.len()].dial(endpoint, address)
+        self.current().dial(endpoint, address)
     }
+}
+
+pub(super) fn client_dialers(options: &DaemonOptions, peers: &PeerDialer) -> Vec<PeerDialer> {
+    own_certificate_dialer(options).into_iter().chain([peers.clone()]).collect()
 }
 
 fn own_certificate_dialer(options: &DaemonOptions) -> Option<PeerDialer> {
@@ -96,8 +117,13 @@ fn own_certificate_dialer(options: &DaemonOptions) -> Option<PeerDialer> {
 }
 
 impl Forwarder {
-    pub(super) fn new(options: &DaemonOptions, peers: &PeerDialer, auth_enabled: bool) -> Forwarder {
-        let dialers = own_certificate_dialer(options).into_iter().chain([peers.clone()]).collect();
+    pub(super) fn new(
+        options: &DaemonOptions,
+        peers: &PeerDialer,
+        cluster_id: u64,
+        auth_enabled: bool,
+    ) -> Forwarder {
+        let dialers = client_dialers(options, peers);
         let dialer = Arc::new(ClientDialer { dialers, chosen: AtomicUsize::new(0) });
         let mut connection_options = ConnectionOptions::default();
         connection_options.keep_alive_interval = Some(PING_INTERVAL);
@@ -112,6 +138,9 @@ impl Forwarder {
             route: watch::Sender::new(CallRoute::Hold),
             epoch: watch::Sender::new(()),
             auth_enabled: AtomicBool::new(auth_enabled),
+            cluster_id,
+            candidates: watch::Sender::default(),
+            identities: Mutex::default(),
             failure: Mutex::new(Some(NO_UPSTREAM.to_owned())),
         }
     }
@@ -135,9 +164,13 @@ impl Forwarder {
     /// Marks the headers of a client's call as passed on.
     pub fn mark(&self, headers: &mut HeaderMap) {
         headers.insert(FORWARDED_HEADER, HeaderValue::from_static("true"));
-        if self.auth_enabled() {
-            headers.insert(GATEWAY_HEADER, HeaderValue::from_static("*/*"));
-        }
+        headers.insert(GATEWAY_HEADER, HeaderValue::from_static("*/*"));
+    }
+
+    fn marked<M>(&self, message: M) -> Request<M> {
+        let mut headers = HeaderMap::new();
+        self.mark(&mut headers);
+        Request::from_parts(MetadataMap::from_headers(headers), Extensions::new(), message)
     }
 
     pub(super) fn is_holding(&self) -> bool {
@@ -149,7 +182,65 @@ impl Forwarder {
         if self.is_holding() { Some(NO_UPSTREAM.to_owned()) } else { self.failure.lock().clone() }
     }
 
+    /// Returns whether a member other than this one answers at a client URL.
+    pub(super) fn reaches_other_than(&self, own_id: u64) -> bool {
+        self.identities.lock().values().flatten().any(|id| *id != own_id)
+    }
+
+    /// Describes the candidates if all were tried, and none leads to another member.
+    pub(super) fn obstacle(&self, own_id: u64) -> Option<String> {
+        let candidates = self.candidates.borrow().clone();
+        let identities = self.identities.lock();
+        let describe = |url: &String| match identities.get(url)? {
+            Ok(id) => (*id == own_id).then(|| format!("{url}: it leads to this member")),
+            Err(cause) => Some(format!("{url}: {cause}")),
+        };
+        let causes: Vec<String> = candidates.iter().map(describe).collect::<Option<_>>()?;
+        (!causes.is_empty()).then(|| {
+            format!(
+                "it cannot pass clients on to etcd ({}): fix --advertise-client-urls or the certificates, or stop all \
+                 members and start Cairn on them",
+                causes.join("; ")
+            )
+        })
+    }
+
+    /// Returns why etcd fails `/health` with this query. Its HTTP may have a port of its own, so silence is no failure.
+    pub async fn etcd_health_reason(&self, query: &str) -> Option<String> {
+        let url = self.usable_urls().into_iter().next()?;
+        let path = format!("/health?{query}");
+        let request = request_peer(
+            self.dialer.current(),
+            &url,
+            Method::GET,
+            &path,
+            &[],
+            Default::default(),
+            PROBE_INTERVAL,
+        );
+        let response =
+            request.await.ok().filter(|response| response.status == StatusCode::SERVICE_UNAVAILABLE)?;
+        let health: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
+        Some(health["reason"].as_str().unwrap_or_default().to_owned())
+    }
+
     pub(super) fn set_upstreams(&self, urls: Vec<String>) {
+        if *self.candidates.borrow() == urls {
+            return;
+        }
+        self.identities.lock().retain(|url, _| urls.contains(url));
+        self.candidates.send_replace(urls);
+        self.update_route();
+    }
+
+    fn usable_urls(&self) -> Vec<String> {
+        let mut urls = self.candidates.borrow().clone();
+        urls.retain(|url| matches!(self.identities.lock().get(url), Some(Ok(_))));
+        urls
+    }
+
+    fn update_route(&self) {
+        let urls = self.usable_urls();
         let route = if urls.is_empty() { CallRoute::Hold } else { CallRoute::Forward };
         self.channel.set_endpoints(urls.iter().map(|url| Endpoint::new(url)).collect());
         self.route.send_if_modified(|current| {
@@ -174,36 +265,73 @@ impl Forwarder {
 
     /// Tries the way to the other members again and again, until the caller drops this future.
     pub async fn keep_probing(&self) {
+        tokio::join!(self.keep_identifying(), self.keep_reading());
+    }
+
+    async fn keep_identifying(&self) {
+        let mut candidates = self.candidates.subscribe();
         let mut has_connected = false;
+        while *self.route.borrow() != CallRoute::Local {
+            let mut urls = candidates.borrow_and_update().clone();
+            let usable = self.usable_urls();
+            urls.retain(|url| !usable.contains(url));
+            let round = async {
+                join_all(urls.iter().map(|url| self.identify(url))).await;
+                has_connected |= !self.usable_urls().is_empty();
+                if !has_connected && !urls.is_empty() {
+                    self.dialer.chosen.fetch_add(1, Relaxed);
+                }
+                sleep(if self.is_holding() { PROBE_RETRY } else { PROBE_INTERVAL }).await;
+            };
+            tokio::select! {
+                biased;
+                _ = candidates.changed() => {}
+                () = round => {}
+            }
+        }
+    }
+
+    async fn identify(&self, url: &str) {
+        let identity = match timeout(PROBE_TIMEOUT, self.fetch_header(url)).await {
+            Ok(Ok(header)) if header.cluster_id == self.cluster_id => Ok(header.member_id),
+            Ok(Ok(header)) => Err(format!("it is of cluster {:x}", header.cluster_id)),
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err("it does not answer in time".to_owned()),
+        };
+        self.identities.lock().insert(url.to_owned(), identity);
+        self.update_route();
+    }
+
+    /// Only a watch tells the ids to a caller without a user, in every version: its refusal has a header.
+    async fn fetch_header(&self, url: &str) -> Result<pb::ResponseHeader, Status> {
+        let create = pb::WatchCreateRequest { key: vec![0].into(), ..Default::default() };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = self.marked(stream::iter([request]).chain(stream::pending()));
+        let mut client = WatchClient::new(self.channel.to_endpoint(&Endpoint::new(url)));
+        let response = client.watch(requests).await?.into_inner().message().await?;
+        response.and_then(|response| response.header).ok_or_else(|| Status::unknown("it names no cluster"))
+    }
+
+    async fn keep_reading(&self) {
         loop {
             drop(self.routes().wait_for(|route| *route == CallRoute::Forward).await);
             let late = || Err(Status::deadline_exceeded("the other members do not answer in time"));
             let failure = timeout(PROBE_TIMEOUT, self.probe()).await.unwrap_or_else(|_| late()).err();
-            has_connected |= failure.as_ref().and_then(TransportError::from_status).is_none();
-            if !has_connected {
-                self.dialer.chosen.fetch_add(1, Relaxed);
-            }
             let pause = if failure.is_some() { PROBE_RETRY } else { PROBE_INTERVAL };
             *self.failure.lock() = failure.map(|status| status.message().to_owned());
             sleep(pause).await;
         }
     }
 
-    /// Makes a call that needs a quorum. A login without a name also shows when authentication is turned on.
+    /// Makes a read that needs a quorum. It has no user, so it also shows whether authentication is on.
     async fn probe(&self) -> Result<(), Status> {
-        if !self.auth_enabled() {
-            match AuthClient::new(self.channel()).authenticate(pb::AuthenticateRequest::default()).await {
-                Err(status) if status.message() == errors::AUTH_NOT_ENABLED.text => return Ok(()),
-                Err(status) if status.message() != errors::AUTH_FAILED.text => return Err(status),
-                _ => self.auth_enabled.store(true, Relaxed),
-            }
-        }
         let read = pb::RangeRequest { key: vec![0].into(), ..Default::default() };
-        match KvClient::new(self.channel()).range(read).await {
-            Err(status) if !matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
-                Err(status)
-            }
-            _ => Ok(()),
-        }
+        let auth_enabled = match KvClient::new(self.channel()).range(self.marked(read)).await {
+            Ok(_) => false,
+            Err(status) if status.message() == errors::USER_EMPTY.text => true,
+            Err(status) => return Err(status),
+        };
+        self.auth_enabled.store(auth_enabled, Relaxed);
+        Ok(())
     }
 }

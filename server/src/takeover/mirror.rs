@@ -1,20 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Keeps a copy close behind etcd until the decision, so that clients then wait for little.
 //!
-//! Owns      the watch, the compactions that it repeats, and the snapshot for a copy that is too far behind.
+//! Owns      the watch, the compactions that it repeats, the proofs on the way, and the snapshot for a copy that is too far behind.
 //! Holds     the copy stays some seconds behind the last event. The newest log can only be applied to a copy that is
 //!           not ahead of that member's database, and etcd writes its database late.
 //! Never     is needed for a correct takeover: a member without a mirror only takes longer.
 
 use super::{Takeover, in_thread, wire::Stage};
 use cairn_client::{Channel, ResumingWatcher};
-use cairn_core::{etcd::EtcdDatabase, mirror::MirrorChange};
+use cairn_core::{etcd::EtcdDatabase, internal::hash_database, mirror::MirrorChange};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, kv_client::KvClient, maintenance_client::MaintenanceClient},
     mvccpb::event::EventType,
 };
-use cairn_takeover::{HistoryCopy, Result, TakeoverError};
+use cairn_takeover::{
+    HistoryCopy, Result, TakeoverError,
+    internal::{HashScope, HistoryCopyExt as _, ScopedHash},
+};
 use prost::Message as _;
 use std::{collections::VecDeque, fs::File, io::Write as _, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -28,6 +31,9 @@ const DELAYED_BYTES_MAX: usize = 64 << 20;
 const APPLY_INTERVAL: Duration = Duration::from_millis(250);
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Clients wait while the source hashes the changes since the last proof.
+const UNPROVEN_BYTES_MAX: usize = 256 << 20;
+const PROOF_INTERVAL_MIN: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The changes of one response, and the compaction that was known by then.
@@ -55,6 +61,10 @@ struct Mirror<'a> {
     compact_revision: i64,
     compaction_asked: Instant,
     applied: Instant,
+    /// When a proof was last tried, and the copy's compact revision at the last one.
+    proof_tried: Instant,
+    proven_compaction: i64,
+    can_prove: bool,
 }
 
 impl Takeover {
@@ -103,12 +113,8 @@ impl Takeover {
     async fn download_snapshot(&self) -> Result<File, Status> {
         info!("etcd has compacted the revisions that this member lacks: fetching a snapshot");
         self.set_stage(Stage::Copying);
-        let mut file = tempfile::tempfile_in(&self.dirs.data)?;
-        let mut client = MaintenanceClient::new(self.forwarder.channel());
-        let mut responses = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
-        while let Some(response) = responses.message().await? {
-            file.write_all(&response.blob)?;
-        }
+        let file = tempfile::tempfile_in(self.dirs.copy())?;
+        save_snapshot(self.forwarder.channel(), &file).await?;
         Ok(file)
     }
 
@@ -117,10 +123,26 @@ impl Takeover {
         let member_id = self.member_id;
         drop(old);
         in_thread(move || {
-            HistoryCopy::load(&dirs.copy(), member_id, &EtcdDatabase::open(snapshot)?, &dirs.options, drop)
+            let database = EtcdDatabase::open(snapshot)?;
+            let mut copy = HistoryCopy::load(&dirs.copy(), member_id, &database, &dirs.options, drop)?;
+            let scope = HashScope {
+                revision: database.revision()?,
+                floor: database.compact_revision(),
+                is_whole: true,
+            };
+            let hash = hash_database(&database, scope.revision, scope.floor)?.of_store;
+            copy.prove(ScopedHash { scope, hash }).map(|()| copy)
         })
         .await
     }
+}
+
+pub(super) async fn save_snapshot(channel: Channel, mut file: &File) -> Result<(), Status> {
+    let mut responses = MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await?.into_inner();
+    while let Some(response) = responses.message().await? {
+        file.write_all(&response.blob)?;
+    }
+    Ok(())
 }
 
 impl<'a> Mirror<'a> {
@@ -134,6 +156,9 @@ impl<'a> Mirror<'a> {
             compact_revision,
             compaction_asked: Instant::now(),
             applied: Instant::now(),
+            proof_tried: Instant::now(),
+            proven_compaction: compact_revision,
+            can_prove: true,
         })
     }
 
@@ -161,10 +186,39 @@ impl<'a> Mirror<'a> {
             let ready_at = *ready_at.get_or_insert(response.header.unwrap_or_default().revision);
             self.receive(response).await;
             copy = self.apply_due(copy).await?;
+            copy = self.prove_if_due(copy).await?;
+            *self.takeover.followed.lock() = copy.unproven();
             if self.revision >= ready_at && self.takeover.stage() == Stage::Copying {
                 self.takeover.set_stage(Stage::Ready);
             }
         }
+    }
+
+    /// Keeps the last proof above etcd's next compaction. Without that, clients would wait for a whole hash.
+    async fn prove_if_due(&mut self, mut copy: HistoryCopy) -> Result<HistoryCopy> {
+        let takeover = self.takeover;
+        let (revision, compact_revision) = copy.revisions()?;
+        let is_due = compact_revision > self.proven_compaction || copy.unproven_bytes() > UNPROVEN_BYTES_MAX;
+        if !is_due || !self.can_prove || self.proof_tried.elapsed() < PROOF_INTERVAL_MIN {
+            return Ok(copy);
+        }
+        self.proof_tried = Instant::now();
+        let Some(url) = takeover.survey.borrow().etcd_members().next().map(|(_, url)| url.clone()) else {
+            return Ok(copy);
+        };
+        let expected = match takeover.unless_decided(takeover.fetch_etcd_hash(&url, revision)).await {
+            Some(Ok(expected)) if expected.scope.floor == compact_revision => expected,
+            _ => return Ok(copy),
+        };
+        let (proof, copy) = in_thread(move || (copy.prove(expected), copy)).await;
+        self.proven_compaction = compact_revision;
+        if let Err(TakeoverError::WrongHash(revision)) = proof {
+            // So it is after a restore with a bumped revision. The source's files decide, and no more hashes are asked.
+            warn!(revision, url, "the copy does not have etcd's hash: writes may pause longer for its proof");
+            self.can_prove = false;
+            return Ok(copy);
+        }
+        proof.map(|()| copy)
     }
 
     async fn receive(&mut self, response: pb::WatchResponse) {

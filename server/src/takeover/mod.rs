@@ -7,15 +7,21 @@
 //! Holds     no peer hears of a promise or a decision before the seal has it.
 //! Never     opens a member, or decides a rule of the agreement: `cairn_takeover` does.
 
+mod compare;
+mod etcd_peer;
 mod facts;
 mod forward;
 mod mirror;
 mod propose;
+pub(crate) mod rehearsal;
 mod serve;
 mod source;
 mod survey;
+mod swap_plan;
+pub(crate) mod undo;
 mod wire;
 
+pub(crate) use etcd_peer::runs_etcd;
 pub(crate) use forward::{CallRoute, FORWARDED_HEADER};
 pub(crate) use serve::is_peer_path;
 pub(crate) use wire::Stage;
@@ -31,10 +37,14 @@ use cairn_takeover::{
     DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
     agreement::{LogSummary, Origin},
     check_space,
+    internal::{Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space},
 };
 use forward::Forwarder;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 use survey::ClusterSurvey;
 use tokio::sync::{Notify, oneshot, watch};
 use tracing::{info, warn};
@@ -50,6 +60,11 @@ pub(crate) struct Takeover {
     /// `None` until the directory is sealed. The seal is written under `writing`.
     record: watch::Sender<Option<TakeoverRecord>>,
     writing: tokio::sync::Mutex<()>,
+    /// It becomes durable with the next change of `record`.
+    attempt: Mutex<Attempt>,
+    is_log_checked: AtomicBool,
+    /// The changes that the copy has taken from etcd since its last proof.
+    followed: Mutex<Option<ScopedHash>>,
     stage: watch::Sender<Stage>,
     survey: watch::Sender<ClusterSurvey>,
     /// Makes this member ask the others at once.
@@ -72,6 +87,11 @@ pub(crate) fn data_dirs(options: &DaemonOptions) -> DataDirs {
     }
 }
 
+/// Lists where etcd's files are after the swap.
+pub(crate) fn kept_dirs(dirs: &DataDirs) -> String {
+    Vec::from_iter(Layout::of(dirs).kept_dirs().iter().map(|dir| dir.to_string_lossy())).join(",")
+}
+
 impl Takeover {
     /// Looks at the data directory. Returns `None` if it has nothing to do with a takeover, or if the flags refuse one.
     pub fn open(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Option<Takeover>> {
@@ -88,17 +108,38 @@ impl Takeover {
             Some(record) => reopen(&dirs, record)?,
             None => return Ok(None),
         };
+        let seal = Seal::read(&dirs)?;
+        Ok(Some(Takeover::new(options, dialer, dirs, files, seal, stage)))
+    }
+
+    fn new(
+        options: &DaemonOptions,
+        dialer: &PeerDialer,
+        dirs: DataDirs,
+        files: Option<EtcdFiles>,
+        seal: Option<Seal>,
+        stage: Stage,
+    ) -> Takeover {
+        let (record, attempt) = seal.map(|seal| (seal.record, seal.attempt)).unzip();
         let log = files.as_ref().map(|files| &files.summary);
         let ids = record.as_ref().map(|record| (record.member_id, record.cluster_id));
         let (member_id, cluster_id) =
             ids.or(log.map(|log| (log.member_id, log.cluster_id))).expect("one exists");
         let origin = record.as_ref().and_then(|record| record.origin.as_ref());
         let members = origin.map(|origin| &origin.source).or(log).map(members_of).unwrap_or_default();
-        let auth_enabled =
-            files.as_ref().is_some_and(|files| files.database.users().is_ok_and(|users| users.enabled));
-        Ok(Some(Takeover {
+        let auth_enabled = files.as_ref().is_some_and(|files| files.tables().is_auth_enabled);
+        let etcd_term = log.map_or(0, |log| log.current_term);
+        let mut attempt =
+            attempt.unwrap_or_else(|| Attempt { id: fastrand::u64(1..), etcd_term, ..Attempt::default() });
+        if attempt.release.is_empty() {
+            attempt.release.clone_from(&options.flags.etcd_version);
+        }
+        Takeover {
             dirs,
-            forwarder: Forwarder::new(options, dialer, auth_enabled),
+            attempt: Mutex::new(attempt),
+            is_log_checked: AtomicBool::new(record.is_some()),
+            followed: Mutex::default(),
+            forwarder: Forwarder::new(options, dialer, cluster_id, auth_enabled),
             options: MemberOptions {
                 reach: dialer.clone(),
                 named_peers: options.others_named.clone(),
@@ -113,7 +154,28 @@ impl Takeover {
             survey: watch::Sender::new(ClusterSurvey::new(members)),
             survey_wanted: Notify::new(),
             witness: Mutex::default(),
-        }))
+        }
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        self.record.borrow().is_some()
+    }
+
+    fn is_log_checked(&self) -> bool {
+        self.is_log_checked.load(Ordering::Acquire)
+    }
+
+    fn log_completion(&self) {
+        if self.attempt.lock().is_proven {
+            info!(
+                "etcd-files" = kept_dirs(&self.dirs),
+                "takeover from etcd is complete: its files may be removed"
+            );
+        } else {
+            let advice =
+                "this member's store was not proven against them: keep them until you have checked the data";
+            info!("etcd-files" = kept_dirs(&self.dirs), advice, "takeover from etcd is complete");
+        }
     }
 
     pub fn stage(&self) -> Stage {
@@ -152,7 +214,7 @@ impl Takeover {
             Some(origin) => Some(origin)
                 .filter(|origin| origin.source.member_id == self.member_id && origin.source.is_alone()),
             None if self.options.force_new_cluster => Some(Origin::forced(log)),
-            None => log.is_alone().then(|| Origin { source: log.clone(), term: log.current_term + 1 }),
+            None => log.is_alone().then(|| own_origin(&files)),
         }
     }
 
@@ -168,7 +230,8 @@ impl Takeover {
             return Ok(result);
         }
         // No await follows, so a caller that is dropped cannot leave a write behind that races with the next one.
-        self.dirs.write_seal(&record)?;
+        let attempt = self.attempt.lock().clone();
+        Seal { record: record.clone(), attempt, is_aborted: false }.write(&self.dirs)?;
         if before.is_none() {
             warn!("data-dir" = %self.dirs.data.display(), "sealed etcd's files: etcd cannot start on them again");
         }
@@ -209,7 +272,7 @@ impl Takeover {
         let member_id = self.member_id;
         in_thread(move || dirs.install(member_id, &origin, store, fastrand::u64(..))).await?;
         self.update(|record| record.is_installed = true).await?;
-        info!("kept-as" = %self.dirs.etcd_member().display(), "took the data directory over from etcd");
+        info!("kept-as" = kept_dirs(&self.dirs), "took the data directory over from etcd");
         Ok(())
     }
 
@@ -236,7 +299,7 @@ fn open_for_conversion(
     flags: &FlagValues,
 ) -> Result<EtcdFiles> {
     match record {
-        None => dirs.check_names_are_free()?,
+        None => check_layout(dirs)?,
         Some(record) if record.is_installed => return Err(TakeoverError::RolledBack),
         Some(_) => {}
     }
@@ -245,13 +308,23 @@ fn open_for_conversion(
     if record.is_some_and(|record| (record.member_id, record.cluster_id) != ids) {
         return Err(TakeoverError::InTheWay(dirs.data.join("proxy")));
     }
+    dirs.remove_copy()?;
+    check_files(dirs, &files, flags)?;
+    Ok(files)
+}
+
+fn check_files(dirs: &DataDirs, files: &EtcdFiles, flags: &FlagValues) -> Result<()> {
     let drops_v2_keys = matches!(flags.v2_deprecation.as_str(), "write-only-drop-data" | "gone");
     if files.has_v2_keys && !drops_v2_keys {
         return Err(TakeoverError::V2Keys);
     }
-    dirs.remove_copy()?;
-    check_space(&dirs.data, &files.database, &dirs.options)?;
-    Ok(files)
+    check_wal_space(dirs)?;
+    check_space(&Layout::of(dirs).base, &files.database, &dirs.options)
+}
+
+/// Returns the origin that this member's own log would be.
+fn own_origin(files: &EtcdFiles) -> Origin {
+    Origin { source: files.summary.clone(), term: files.summary.current_term + 1 }
 }
 
 /// Continues in a directory that is Cairn's. The operator may have removed etcd's files.

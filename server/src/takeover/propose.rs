@@ -2,7 +2,7 @@
 //! The proposer's side of the agreement.
 //!
 //! Owns      when this member begins a ballot, and the rounds of one.
-//! Holds     1. it seals no member before it has just seen a quorum of swapped ones;
+//! Holds     1. it seals no member before it has just seen a quorum of swapped ones, and has compared each with itself;
 //!           2. a round ends with the first quorum, so a frozen member delays nothing.
 //! Never     chooses the origin: `cairn_takeover::agreement` does.
 
@@ -53,8 +53,9 @@ impl Takeover {
             }
             let wait_max = PROPOSER_ELECTIONS * Duration::from_millis(self.options.election_ms);
             let gives_way = promised_at.is_some_and(|since| since.elapsed() < wait_max);
-            let logs = [&own].into_iter().chain(&others).filter_map(|report| report.log.as_ref());
-            if newest_of_quorum(logs).is_some() && !gives_way {
+            let accepted = Vec::from_iter(others.iter().filter(|report| surveys.borrow().accepts(report)));
+            let logs = [&own].into_iter().chain(accepted).filter_map(|report| report.log.as_ref());
+            if own.log.is_some() && newest_of_quorum(logs).is_some() && !gives_way {
                 self.try_ballot().await?;
                 continue;
             }
@@ -142,13 +143,13 @@ impl Takeover {
         }
     }
 
-    /// Returns one URL of each other member that was last seen to run Cairn.
+    /// Returns one URL of each other member that was last seen to run Cairn, and has passed the comparison.
     fn swapped_urls(&self) -> Vec<String> {
         let mut seen = BTreeSet::from([self.member_id]);
         let survey = self.survey.borrow();
         survey
             .reports()
-            .filter(|(_, report)| seen.insert(report.member_id))
+            .filter(|(_, report)| survey.accepts(report) && seen.insert(report.member_id))
             .map(|(url, _)| url.clone())
             .collect()
     }

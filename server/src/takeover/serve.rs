@@ -3,22 +3,19 @@
 //!
 //! Owns      the acceptor's side of the agreement.
 //! Holds     1. only the source serves data, and only from the decision until every member has a store;
-//!           2. before the decision, no answer makes an etcd end.
+//!           2. no answer makes an etcd end. It would advise the deletion of its data, and may have a quorum again.
 //! Never     takes in a message of etcd's Raft.
 
 use super::{
     Takeover, in_thread,
-    wire::{CopyPosition, PeerRequest, Report, Step, TAKEOVER_PATH},
+    wire::{CopyPosition, HashResponse, PeerRequest, Report, Step, TAKEOVER_PATH},
 };
 use crate::{
     ETCD_VERSION,
-    member::{
-        ClusterId,
-        peers::{http::reply, members::CLUSTER_ID},
-    },
+    member::peers::http::reply,
     net::transport::{body::ResponseBody, upload::IncomingBody},
 };
-use cairn_takeover::Result;
+use cairn_takeover::{Result, internal::EtcdFilesExt as _};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use prost::Message as _;
@@ -34,7 +31,7 @@ pub(crate) fn is_peer_path(path: &str) -> bool {
 impl Takeover {
     pub async fn serve_peer(&self, request: Request<IncomingBody>) -> Response<ResponseBody> {
         if request.uri().path() != TAKEOVER_PATH {
-            return self.serve_etcd(&request);
+            return refuse_etcd();
         }
         let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;
         let Some(request) = body.ok().and_then(|body| PeerRequest::decode(body.to_bytes()).ok()) else {
@@ -43,26 +40,28 @@ impl Takeover {
         if request.cluster_id != self.cluster_id {
             return reply(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
         }
+        if let Some(id) = request.waiting_attempt_id {
+            self.note_waiting_caller(id);
+        }
+        let is_for_this_attempt = [0, self.attempt.lock().id].contains(&request.attempt_id);
         let encoded = match request.step {
             Some(Step::Fetch(position)) => return self.serve_page(position).await,
+            Some(Step::Hash(scope)) => self
+                .hash_files(scope)
+                .await
+                .map(|hashes| HashResponse { hash: hashes.map(|hashes| hashes.of_store) }.encode_to_vec()),
+            _ if !is_for_this_attempt => Ok(self.report().encode_to_vec()),
             step => self.take_step(step).await.map(|report| report.encode_to_vec()),
         };
         respond(encoded)
     }
 
-    /// Tells an etcd that it is out, once it can never have a quorum again. It then ends, and its clients move. They
-    /// would otherwise wait there, and their watches would stand still.
-    fn serve_etcd(&self, request: &Request<IncomingBody>) -> Response<ResponseBody> {
-        let own = ClusterId(self.cluster_id).to_string();
-        let is_of_cluster =
-            request.headers().get(CLUSTER_ID).is_some_and(|id| id.as_bytes() == own.as_bytes());
-        let mut response = match is_of_cluster && self.origin().is_some() {
-            true => reply(StatusCode::GONE, "Cairn has taken this cluster over: swap this member too\n"),
-            false => reply(StatusCode::SERVICE_UNAVAILABLE, "this member is a standby of Cairn\n"),
-        };
-        // etcd looks at no status of a peer that seems older.
-        response.headers_mut().insert("x-server-version", HeaderValue::from_static(ETCD_VERSION));
-        response
+    /// This member may be the only one that has compared the caller, so it must not wait for its next survey.
+    fn note_waiting_caller(&self, attempt_id: u64) {
+        let is_known = |(_, report): (_, &Report)| report.attempt_id == attempt_id && report.log.is_some();
+        if !self.survey.borrow().reports().any(is_known) {
+            self.survey_wanted.notify_one();
+        }
     }
 
     async fn serve_page(&self, position: CopyPosition) -> Response<ResponseBody> {
@@ -82,7 +81,8 @@ impl Takeover {
     pub(super) async fn take_step(&self, step: Option<Step>) -> Result<Report> {
         let is_granted = match step {
             _ if self.origin().is_some() => false,
-            None | Some(Step::Fetch(_)) => false,
+            None | Some(Step::Fetch(_) | Step::Hash(_)) => false,
+            Some(Step::Prepare(_) | Step::Accept(_)) if !self.is_log_checked() => false,
             Some(Step::Prepare(ballot)) => self.update(|record| record.acceptor.prepare(ballot)).await?,
             Some(Step::Accept(proposal)) => self.update(|record| record.acceptor.accept(&proposal)).await?,
             Some(Step::Decide(origin)) => self.decide(&origin).await.is_ok(),
@@ -92,16 +92,30 @@ impl Takeover {
 
     pub(super) fn report(&self) -> Report {
         let record = self.record.borrow().clone().unwrap_or_default();
+        let attempt = self.attempt.lock().clone();
+        let is_comparing = record.origin.is_none() && !self.survey.borrow().has_compared_all();
         Report {
+            attempt_id: attempt.id,
+            release: attempt.release,
+            position: self.files().map(|files| files.position()),
+            is_comparing,
+            obstacle: self.obstacle().unwrap_or_default(),
             member_id: self.member_id,
             stage: self.stage().into(),
-            log: self.files().map(|files| files.summary.clone()),
+            log: self.files().filter(|_| self.is_log_checked()).map(|files| files.summary.clone()),
             acceptor: record.acceptor,
             origin: record.origin,
             is_granted: false,
             client_urls: self.options.advertise_client.clone(),
         }
     }
+}
+
+fn refuse_etcd() -> Response<ResponseBody> {
+    let mut response = reply(StatusCode::SERVICE_UNAVAILABLE, "this member runs Cairn\n");
+    // etcd looks at no status of a peer that seems older.
+    response.headers_mut().insert("x-server-version", HeaderValue::from_static(ETCD_VERSION));
+    response
 }
 
 fn respond(encoded: Result<Vec<u8>>) -> Response<ResponseBody> {

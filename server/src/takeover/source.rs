@@ -2,22 +2,30 @@
 //! Builds this member's store: from its own database, then from etcd as it goes on, and last from the newest log.
 //!
 //! Owns      the order of those steps, and the requests to the member with the newest log.
-//! Holds     the member with the newest log needs no other one for its store.
+//! Holds     1. the member with the newest log needs no other one for its store;
+//!           2. a member promises nothing before it knows that its own log can be replayed;
+//!           3. a store has had the hash of the source's database before the log is applied to it.
 //! Never     puts the store into place.
 
 use super::{
-    Takeover, in_thread,
-    wire::{CallError, CopyPosition, Report, Stage, Step},
+    Takeover,
+    compare::Verdict,
+    in_thread, own_origin,
+    survey::ClusterSurvey,
+    wire::{CallError, CopyPosition, HashResponse, Report, Stage, Step},
 };
-use cairn_core::state::members::peer_urls_of;
+use cairn_core::{etcd::Release, quota::QuotaUsage, state::members::peer_urls_of};
 use cairn_takeover::{
-    EtcdFiles, FinishedStore, HistoryCopy, Result, SourcePage, TakeoverError, agreement::Origin,
+    EtcdFiles, FinishedStore, HistoryCopy, Result, SourcePage, TakeoverError,
+    agreement::Origin,
+    internal::{DatabasePosition, EtcdFilesExt as _, HashScope, HistoryCopyExt as _, ScopedHash},
 };
+use prost::Message;
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -26,6 +34,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(50);
 /// A member waits this long for the source, if another member could send it a whole store.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Once one member has named etcd's release, the others have this long to name another.
+const RELEASE_WAIT: Duration = Duration::from_millis(100);
 
 impl Takeover {
     /// Builds the store of a member that needs no other one.
@@ -37,24 +47,75 @@ impl Takeover {
     /// Builds the store while the members agree. [`TakeoverError::Misfit`] says that a peer must send one.
     pub async fn build(self: Arc<Takeover>) -> Result<FinishedStore> {
         let files = self.files().ok_or(TakeoverError::Misfit)?;
-        let mut copy = Some(self.load(files.clone()).await?);
-        if self.origin().is_none() {
-            copy = self.follow(copy.expect("it was just loaded")).await?;
-        }
+        self.check_own_log(&files).await?;
+        let copy = self.load(files.clone()).await?;
+        let copy = tokio::select! {
+            biased;
+            copy = self.follow_until_decided(copy) => copy?,
+            never = self.keep_comparing(files.position()) => match never {},
+        };
         let origin = self.wait_for_origin().await;
         let finished = match copy {
             Some(copy) => self.finish(copy, &origin).await,
             None => Err(TakeoverError::Misfit),
         };
+        if let Err(TakeoverError::WrongHash(revision)) = finished {
+            warn!(revision, "this member's copy differs from the database on which the members have agreed");
+        }
         match finished {
-            Err(TakeoverError::Misfit) if origin.source.member_id == self.member_id => {
+            Err(TakeoverError::Misfit | TakeoverError::WrongHash(_))
+                if origin.source.member_id == self.member_id =>
+            {
                 self.build_alone(&origin).await
             }
+            Err(TakeoverError::WrongHash(_)) => Err(TakeoverError::Misfit),
             finished => finished,
         }
     }
 
-    async fn load(&self, files: Arc<EtcdFiles>) -> Result<HistoryCopy> {
+    async fn follow_until_decided(&self, copy: HistoryCopy) -> Result<Option<HistoryCopy>> {
+        let copy = if self.origin().is_none() { self.follow(copy).await? } else { Some(copy) };
+        self.wait_for_origin().await;
+        Ok(copy)
+    }
+
+    /// Lets this member take part in the agreement, if its log could become the origin.
+    async fn check_own_log(&self, files: &Arc<EtcdFiles>) -> Result<()> {
+        if self.is_log_checked() {
+            return Ok(());
+        }
+        let release = self.learn_release().await;
+        if !self.is_decided_anywhere() && files.needs_trial_replay(release) {
+            info!("replaying etcd's log on trial, because its outcome may depend on the release of etcd");
+            let trial = self.replay(self.load(files.clone()).await?, &own_origin(files)).await;
+            if !self.is_decided_anywhere() {
+                trial?;
+            }
+        }
+        self.is_log_checked.store(true, Ordering::Release);
+        self.survey_wanted.notify_one();
+        Ok(())
+    }
+
+    fn is_decided_anywhere(&self) -> bool {
+        self.origin().is_some() || self.survey.borrow().reports().any(|(_, report)| report.origin.is_some())
+    }
+
+    /// Takes etcd's release from the other members, unless a flag has named it.
+    pub(super) async fn learn_release(&self) -> Option<Release> {
+        let mut surveys = self.survey.subscribe();
+        let is_complete = |survey: &ClusterSurvey| survey.is_complete(self.member_id);
+        drop(surveys.wait_for(|survey| is_complete(survey) || survey.release().is_some()).await);
+        drop(timeout(RELEASE_WAIT, surveys.wait_for(is_complete)).await);
+        let reported = surveys.borrow().release();
+        let mut attempt = self.attempt.lock();
+        let release = attempt.release.parse().ok().or(reported)?;
+        attempt.release = release.to_string();
+        Some(release)
+    }
+
+    /// Converts this member's own database, and proves the result.
+    pub(super) async fn load(&self, files: Arc<EtcdFiles>) -> Result<HistoryCopy> {
         let dirs = self.dirs.clone();
         let member_id = self.member_id;
         let bytes = files.database.bytes();
@@ -72,14 +133,50 @@ impl Takeover {
                 );
             }
         };
-        in_thread(move || {
-            HistoryCopy::load(&dirs.copy(), member_id, &files.database, &dirs.options, progress)
+        let copy = in_thread(move || {
+            let mut copy =
+                HistoryCopy::load(&dirs.copy(), member_id, &files.database, &dirs.options, progress)?;
+            let scope = files.position().whole_scope();
+            let hash = files.hash(scope)?.expect("a database covers its own scope").of_store;
+            copy.prove(ScopedHash { scope, hash }).map(|()| copy)
         })
-        .await
+        .await?;
+        self.check_quota(bytes, copy.held_bytes())?;
+        Ok(copy)
     }
 
-    /// Brings a copy to the end of the newest log.
-    async fn finish(&self, mut copy: HistoryCopy, origin: &Origin) -> Result<FinishedStore> {
+    /// After the seal, a store that refuses writes is better than none.
+    fn check_quota(&self, etcd_bytes: u64, store_bytes: u64) -> Result<()> {
+        let Ok(quota) = u64::try_from(self.options.effective_quota()) else { return Ok(()) };
+        let usage = QuotaUsage { held_bytes: store_bytes, quota_bytes: quota };
+        let is_overfilled = usage.is_full() && etcd_bytes < quota.min(store_bytes);
+        if is_overfilled && !self.is_sealed() && !self.is_decided_anywhere() {
+            return Err(TakeoverError::OverQuota(store_bytes, quota));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn finish(&self, copy: HistoryCopy, origin: &Origin) -> Result<FinishedStore> {
+        let (copy, is_proven) = self.replay(copy, origin).await?;
+        self.attempt.lock().is_proven = is_proven;
+        let origin = origin.clone();
+        in_thread(move || copy.finish(&origin)).await
+    }
+
+    /// Brings a copy to the end of the newest log. Also returns whether it was proven, which 0.3.0 does not allow.
+    async fn replay(&self, mut copy: HistoryCopy, origin: &Origin) -> Result<(HistoryCopy, bool)> {
+        let is_source = origin.source.member_id == self.member_id;
+        let source = if is_source { self.report() } else { self.call_source(origin, None).await? };
+        let hash = match source.position {
+            Some(database)
+                if !(database.compact_revision..=database.revision).contains(&copy.revisions()?.0) =>
+            {
+                return Err(TakeoverError::Misfit);
+            }
+            Some(database) => Some(self.fetch_source_hash(origin, database, copy.unproven()).await?),
+            None => None,
+        };
+        copy.expect_source(hash, source.release.parse().ok());
         let mut position = CopyPosition { revision: copy.revisions()?.0, entry_count: 0 };
         loop {
             let page = self.fetch(origin, position).await?;
@@ -88,10 +185,36 @@ impl Takeover {
             copy = in_thread(move || copy.take_in(&page).map(|()| copy)).await?;
             position.entry_count = copy.entry_count() as u64;
             if is_last {
-                let origin = origin.clone();
-                return in_thread(move || copy.finish(&origin)).await;
+                return Ok((copy, hash.is_some()));
             }
         }
+    }
+
+    /// Asks only for the changes since the copy's last proof, if that proof holds for the source too.
+    async fn fetch_source_hash(
+        &self,
+        origin: &Origin,
+        database: DatabasePosition,
+        unproven: Option<ScopedHash>,
+    ) -> Result<ScopedHash> {
+        let source_id = origin.source.member_id;
+        let own_revision = self.files().map_or(0, |files| files.position().revision);
+        let verdict = self.survey.borrow().verdict_on(source_id).cloned();
+        let holds_for_source = |recent: &HashScope| match verdict {
+            _ if source_id == self.member_id => recent.floor == own_revision,
+            Some(Verdict::Same) => true,
+            Some(Verdict::SameAsOthers) => recent.floor > own_revision,
+            _ => false,
+        };
+        let recent = unproven.map(|unproven| HashScope { revision: database.revision, ..unproven.scope });
+        let recent = recent.filter(|recent| database.covers(*recent) && holds_for_source(recent));
+        let scope = recent.unwrap_or(database.whole_scope());
+        let hash = if source_id == self.member_id {
+            self.hash_files(scope).await?.map(|hashes| hashes.of_store)
+        } else {
+            self.call_source::<HashResponse>(origin, Some(Step::Hash(scope))).await?.hash
+        };
+        Ok(ScopedHash { scope, hash: hash.ok_or(TakeoverError::Misfit)? })
     }
 
     async fn fetch(&self, origin: &Origin, position: CopyPosition) -> Result<SourcePage> {
@@ -100,6 +223,11 @@ impl Takeover {
             let files = self.files().ok_or(TakeoverError::Misfit)?;
             return in_thread(move || files.page(position.revision, position.entry_count as usize)).await;
         }
+        self.call_source(origin, Some(Step::Fetch(position))).await
+    }
+
+    async fn call_source<M: Message + Default>(&self, origin: &Origin, step: Option<Step>) -> Result<M> {
+        let source = &origin.source;
         let listed =
             source.members.iter().filter(|member| member.id == source.member_id).flat_map(peer_urls_of);
         let mut urls = Vec::from_iter(listed);
@@ -110,8 +238,8 @@ impl Takeover {
         let mut error = CallError::Failed("its URL is not known".to_owned());
         loop {
             for url in &urls {
-                match self.call(url, Some(Step::Fetch(position)), PAGE_TIMEOUT).await {
-                    Ok(page) => return Ok(page),
+                match self.call(url, step.clone(), PAGE_TIMEOUT).await {
+                    Ok(response) => return Ok(response),
                     Err(cause) => error = cause,
                 }
             }

@@ -6,10 +6,14 @@
 //! Never     seals a member, and no decision rests on its answers alone: they may be old.
 
 use super::{
-    Takeover, members_of,
+    Takeover,
+    compare::Comparison,
+    etcd_peer::{EtcdVersion, fetch_version, runs_etcd},
+    members_of,
     wire::{CallError, Report, Stage},
 };
-use crate::member::{Member, peers::members::fetch_members};
+use crate::member::{Member, MemberId, peers::members::fetch_members, printable};
+use cairn_core::etcd::Release;
 use cairn_proto::etcdserverpb as pb;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
@@ -18,7 +22,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep, sleep_until};
-use tracing::{info, warn};
+use tracing::warn;
 
 /// The time between two questions, and that time while clients wait.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -30,11 +34,24 @@ pub(super) struct ClusterSurvey {
     /// The newest list that is known.
     pub members: Vec<pb::Member>,
     pub answers: BTreeMap<String, Result<Report, CallError>>,
+    /// What etcd last reported at each URL.
+    pub versions: BTreeMap<String, EtcdVersion>,
+    pub comparisons: BTreeMap<u64, Comparison>,
+}
+
+/// A member that has never started has only an id.
+pub(super) fn name_of(member: &pb::Member) -> String {
+    if member.name.is_empty() { MemberId(member.id).to_string() } else { printable(member.name.as_bytes()) }
 }
 
 impl ClusterSurvey {
     pub fn new(members: Vec<pb::Member>) -> ClusterSurvey {
-        ClusterSurvey { members, answers: BTreeMap::new() }
+        ClusterSurvey {
+            members,
+            answers: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            comparisons: BTreeMap::new(),
+        }
     }
 
     /// Returns the best answer from any URL of a member, or `None` if none has come yet.
@@ -45,6 +62,37 @@ impl ClusterSurvey {
 
     pub fn runs_etcd(&self, member: &pb::Member) -> bool {
         matches!(self.answer_of(member), Some(Err(CallError::Etcd)))
+    }
+
+    pub fn is_up(&self, member: &pb::Member) -> bool {
+        matches!(self.answer_of(member), Some(Ok(_) | Err(CallError::Etcd)))
+    }
+
+    /// Returns whether each member but this one has answered, or has failed to.
+    pub fn is_complete(&self, own_id: u64) -> bool {
+        self.members.iter().all(|member| member.id == own_id || self.answer_of(member).is_some())
+    }
+
+    /// Returns the members that run etcd, each with a URL at which it answers.
+    pub fn etcd_members(&self) -> impl Iterator<Item = (&pb::Member, &String)> {
+        let runs_etcd = |url: &&String| matches!(self.answers.get(*url), Some(Err(CallError::Etcd)));
+        self.members.iter().filter_map(move |member| Some((member, member.peer_urls.iter().find(runs_etcd)?)))
+    }
+
+    /// Returns the release of etcd, if all members that name one agree.
+    pub fn release(&self) -> Option<Release> {
+        let reported = self.reports().filter_map(|(_, report)| report.release.parse().ok());
+        let mut releases = self.versions.values().filter_map(EtcdVersion::release).chain(reported);
+        let first = releases.next()?;
+        releases.all(|release| release == first).then_some(first)
+    }
+
+    pub fn version_obstacle(&self) -> Option<String> {
+        let (url, version) = self.versions.iter().find(|(_, version)| version.is_too_new())?;
+        Some(format!(
+            "{url} runs etcd {}, which is newer than this build knows: use a newer Cairn",
+            version.server
+        ))
     }
 
     pub fn stage_of(&self, member: &pb::Member) -> Option<Stage> {
@@ -65,6 +113,10 @@ impl ClusterSurvey {
         self.voters().filter(|member| counts(member)).count() as i32 - (self.voters().count() / 2 + 1) as i32
     }
 
+    pub fn spare_voters_of_etcd(&self) -> i32 {
+        self.spare_voters(|member| self.runs_etcd(member))
+    }
+
     /// Returns the client URLs of the voters that can serve a client.
     fn serving_urls(&self, is_decided: bool) -> Vec<String> {
         let is_open = |report: &&Report| report.stage() == Stage::Open;
@@ -72,7 +124,7 @@ impl ClusterSurvey {
             let open = self.reports().map(|(_, report)| report).filter(is_open);
             return open.flat_map(|report| report.client_urls.clone()).collect();
         }
-        let has_quorum = self.spare_voters(|member| self.runs_etcd(member)) >= 0;
+        let has_quorum = self.spare_voters_of_etcd() >= 0;
         let serving = self.voters().filter(|member| has_quorum && self.runs_etcd(member));
         serving.flat_map(|member| member.client_urls.clone()).collect()
     }
@@ -115,9 +167,22 @@ impl Takeover {
         let timeout = self.options.peer_timeouts().request();
         let mut answer = self.call(&url, None, timeout).await;
         let mut members = None;
+        let mut version = None;
         if matches!(answer, Err(CallError::Etcd)) {
-            match fetch_members(&self.options.reach, &url, timeout).await {
-                Ok((listed, cluster_id)) if cluster_id == self.cluster_id => members = Some(listed),
+            let dialer = &self.options.reach;
+            let (listed, reported, is_etcd) = tokio::join!(
+                fetch_members(dialer, &url, timeout),
+                fetch_version(dialer, &url, timeout),
+                runs_etcd(dialer, &url, timeout)
+            );
+            match listed {
+                Ok(_) if !is_etcd => {
+                    answer = Err(CallError::Failed("it runs Cairn, and has no seal".to_owned()))
+                }
+                Ok((listed, cluster_id)) if cluster_id == self.cluster_id => {
+                    members = Some(listed);
+                    version = reported;
+                }
                 Ok(_) => answer = Err(CallError::Failed("it is of another cluster".to_owned())),
                 Err(error) => answer = Err(CallError::Failed(error.to_string())),
             }
@@ -125,12 +190,28 @@ impl Takeover {
         let is_decided = self.origin().is_some();
         self.survey.send_modify(|survey| {
             survey.answers.insert(url.clone(), answer);
+            survey.versions.extend(version.map(|version| (url.clone(), version)));
             if let Some(members) = members.filter(|members| !is_decided && !members.is_empty()) {
                 survey.members = members;
             }
         });
         self.forwarder.set_upstreams(self.survey.borrow().serving_urls(is_decided));
         url
+    }
+
+    /// Gives up a long request once the survey gets no answer at its URL.
+    pub(super) async fn while_answering<T>(
+        &self,
+        url: &str,
+        request: impl Future<Output = T>,
+    ) -> Result<T, CallError> {
+        let is_silent =
+            |survey: &ClusterSurvey| matches!(survey.answers.get(url), Some(Err(CallError::Failed(_))));
+        let mut surveys = self.survey.subscribe();
+        tokio::select! {
+            response = request => Ok(response),
+            _ = surveys.wait_for(is_silent) => Err(CallError::Failed("it has stopped answering".to_owned())),
+        }
     }
 
     /// Waits until another member has a store of Cairn.
@@ -157,8 +238,8 @@ impl Takeover {
     }
 
     /// Notes the members that get a store or leave the cluster. Returns when none is left, and closes etcd's files.
-    pub async fn await_members(&self, member: &Member) {
-        let was_finished = self.awaited_ids().is_empty();
+    pub async fn await_members(&self, member: &Member, has_converted: bool) {
+        let was_finished = !has_converted && self.awaited_ids().is_empty();
         while member.cluster_id().0 == self.cluster_id && !self.awaited_ids().is_empty() {
             let cluster = member.cluster_view();
             let has_store = |id: u64| {
@@ -176,7 +257,7 @@ impl Takeover {
         }
         *self.files.lock() = None;
         if !was_finished {
-            info!("etcd-files" = %self.dirs.etcd_member().display(), "takeover from etcd is complete: its files may be removed");
+            self.log_completion();
         }
     }
 }

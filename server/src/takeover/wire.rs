@@ -7,6 +7,7 @@
 use super::Takeover;
 use crate::member::{peers::http::request_peer, printable};
 use cairn_takeover::agreement::{Acceptor, Ballot, LogSummary, Origin, Proposal};
+use cairn_takeover::internal::{DatabasePosition, HashScope};
 use http::{Method, StatusCode};
 use prost::{Enumeration, Message, Oneof};
 use std::time::Duration;
@@ -32,8 +33,14 @@ pub(super) struct PeerRequest {
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     /// Without a step the caller only asks for a report.
-    #[prost(oneof = "Step", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "Step", tags = "2, 3, 4, 5, 6")]
     pub step: Option<Step>,
+    /// The receiver's attempt, as the caller last saw it. 0.3.0 sends zero.
+    #[prost(uint64, tag = "7")]
+    pub attempt_id: u64,
+    /// The caller's attempt, while the caller waits for a ballot.
+    #[prost(uint64, optional, tag = "8")]
+    pub waiting_attempt_id: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -47,6 +54,16 @@ pub(super) enum Step {
     /// The answer is a page of the source, and no report.
     #[prost(message, tag = "5")]
     Fetch(CopyPosition),
+    /// The answer is a [`HashResponse`].
+    #[prost(message, tag = "6")]
+    Hash(HashScope),
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct HashResponse {
+    /// It is `None` if the database does not cover the scope. 0.3.0 answers with a report, which lacks this tag.
+    #[prost(uint32, optional, tag = "20")]
+    pub hash: Option<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -64,6 +81,7 @@ pub(super) struct Report {
     pub member_id: u64,
     #[prost(enumeration = "Stage", tag = "2")]
     pub stage: i32,
+    /// A member counts for no quorum until it has checked its log, and reports it here.
     #[prost(message, optional, tag = "3")]
     pub log: Option<LogSummary>,
     #[prost(message, required, tag = "4")]
@@ -75,6 +93,18 @@ pub(super) struct Report {
     pub is_granted: bool,
     #[prost(string, repeated, tag = "7")]
     pub client_urls: Vec<String>,
+    #[prost(uint64, tag = "8")]
+    pub attempt_id: u64,
+    #[prost(message, optional, tag = "9")]
+    pub position: Option<DatabasePosition>,
+    /// As in its seal.
+    #[prost(string, tag = "10")]
+    pub release: String,
+    #[prost(bool, tag = "11")]
+    pub is_comparing: bool,
+    /// What an operator must fix before the next swap, if anything.
+    #[prost(string, tag = "12")]
+    pub obstacle: String,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -93,7 +123,14 @@ impl Takeover {
         step: Option<Step>,
         timeout: Duration,
     ) -> Result<M, CallError> {
-        let body = PeerRequest { cluster_id: self.cluster_id, step }.encode_to_vec().into();
+        let attempt_id = match self.survey.borrow().answers.get(url) {
+            Some(Ok(report)) => report.attempt_id,
+            _ => u64::MAX,
+        };
+        let is_waiting = self.is_log_checked() && self.origin().is_none();
+        let waiting_attempt_id = is_waiting.then(|| self.attempt.lock().id);
+        let request = PeerRequest { cluster_id: self.cluster_id, step, attempt_id, waiting_attempt_id };
+        let body = request.encode_to_vec().into();
         let response =
             request_peer(&self.options.reach, url, Method::POST, TAKEOVER_PATH, &[], body, timeout).await;
         let response = response.map_err(|error| CallError::Failed(error.to_string()))?;

@@ -4,7 +4,7 @@
 //! Owns      the courses, the moments of kills, and the table of what the drills reached.
 //! Holds     1. only the program changes: flags, directory and addresses stay;
 //!           2. each member has clients from the first etcd to the last Cairn, so a write of both sides shows.
-//! Never     kills etcd 3.5.1, which can lose a write by that.
+//! Never     kills etcd 3.5.1 before Cairn serves, because it can lose a write by that.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -251,16 +251,11 @@ impl TakeoverDrill {
         }
     }
 
-    /// Waits until Cairn serves, and checks that no etcd is left to serve beside it, or can come back.
+    /// Waits until Cairn serves, and checks that etcd cannot come back to a sealed directory.
     async fn await_opening(&mut self, load: &Load) {
         self.wait_until("Cairn serves", |drill| drill.has_logged_by_cairn(STEPS[5])).await;
         load.advance().await;
-        for place in 0..self.members.len() {
-            let runs = |drill: &mut TakeoverDrill| {
-                drill.members[place].is_running() && drill.members[place].exit_status().is_none()
-            };
-            self.wait_until("the last etcd ends", |drill| !drill.runs_etcd(place) || !runs(drill)).await;
-        }
+        assert!(!self.has_logged("must be removed"), "no etcd advises the deletion of its data");
         if self.course == Course::PutBack {
             self.wait_until_ready(0).await;
             let member = &mut self.members[0];
@@ -278,8 +273,9 @@ impl TakeoverDrill {
     }
 
     async fn stop_etcd(&mut self, place: usize) {
+        let is_left_over = self.has_logged_by_cairn(STEPS[5]);
         let member = &mut self.members[place];
-        if self.may_kill_etcd && self.rng.random() {
+        if is_left_over || (self.may_kill_etcd && self.rng.random()) {
             member.kill();
         } else if member.is_running() && member.exit_status().is_none() {
             member.signal(rustix::process::Signal::TERM);

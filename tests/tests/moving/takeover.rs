@@ -1,19 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn starts on the directory of etcd: what it keeps, what it refuses, and what it tells meanwhile.
 
+mod cluster;
+mod drawn;
+mod standby;
+mod undo;
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_proto::etcdserverpb::{StatusRequest, request_op::Request::RequestPut};
 use cairn_tests::process::free_port;
+use cairn_tests::request::{put, txn};
 use cairn_tests::server::{Program, Server};
 use cairn_tests::volume::Volume;
 use cairn_tests::{scale, tools};
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::moving::support::{
-    Content, cairnctl, etcdctl, etcds, fill, join, members, must, protect, refused, run, swap_back, until,
-    write,
+    Content, cairnctl, etcdctl, etcds, fill, into, join, members, must, protect, refused, run, swap_back,
+    until, write,
 };
 
 fn checksums(dir: &Path) -> String {
@@ -33,6 +40,7 @@ async fn refusal(server: &mut Server, status: i32, words: &str) {
     assert_eq!(server.ended().await.code(), Some(status), "{}", server.log());
     assert!(server.log().contains(words), "{}", server.log());
     assert!(!server.data_dir().join("proxy").exists(), "a refusal seals nothing");
+    assert!(server.log().contains("etcd can start on this directory") || words == "made by etcd");
 }
 
 // rule: DD-3
@@ -143,11 +151,8 @@ async fn a_cluster_of_promoted_learners_is_taken_over_and_status_tells_each_phas
                 .iter()
                 .enumerate()
         {
-            if at == 2 {
-                assert!(servers[at].ended().await.success(), "the last etcd ends by itself");
-            } else {
-                servers[at].stop().await;
-            }
+            assert_eq!(servers[at].exit_status(), None, "no etcd ends by itself");
+            servers[at].stop().await;
             servers[at].become_another(&tools::cairn());
             servers[at].restart().await;
             until("it is ready", async || curl(&servers[at], "/readyz") == "ok\n").await;
@@ -196,4 +201,86 @@ async fn a_member_without_its_cluster_lives_is_not_ready_and_can_be_forced() {
     left.restart().await;
     content.is_served_by(left);
     assert_eq!(members(left).await.2.len(), 1);
+}
+
+#[tokio::test]
+async fn a_lone_member_is_refused_until_it_knows_the_release_on_which_its_log_depends() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut servers = cluster::found(&etcds(&etcd)[0], 1, cluster::Layout::Plain).await;
+    cluster::leave_release_dependent_write_in_log(&mut servers, 0).await;
+    let server = &mut servers[0];
+    refusal(server, 5, "set --etcd-version").await;
+    server.set_env("ETCD_ETCD_VERSION", Some("3.5.1"));
+    server.restart().await;
+    assert_eq!(etcdctl(server, "get k --print-value-only"), "legacy\n");
+}
+
+#[tokio::test]
+async fn a_restore_into_a_sealed_directory_starts() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut servers = cluster::found(&etcds(&etcd)[0], 1, cluster::Layout::WalDir).await;
+    let server = &mut servers[0];
+    let [snapshot, wal, restored] =
+        ["saved.db", "volume", "restored"].map(|name| server.data_dir().with_file_name(name));
+    etcdctl(server, "put k saved");
+    etcdctl(server, &format!("snapshot save {}", snapshot.display()));
+    cluster::swap(server).await.expect("a takeover");
+    etcdctl(server, "put k later");
+    server.kill();
+    for dir in [server.data_dir().join("member"), server.data_dir().join("member.etcd"), wal.clone()] {
+        fs::remove_dir_all(dir).expect("ours");
+    }
+    let target = format!("{} --data-dir={} --wal-dir={}", into(server), restored.display(), wal.display());
+    must(&etcd.etcdutl, &format!("snapshot restore {} {target}", snapshot.display()));
+    fs::rename(restored.join("member"), server.data_dir().join("member")).expect("ours");
+    server.restart().await;
+    assert_eq!(etcdctl(server, "get k --print-value-only"), "saved\n");
+}
+
+#[tokio::test]
+async fn a_store_that_outgrows_the_quota_is_refused_before_the_seal() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut server = Server::start(etcds(&etcd).remove(0)).await;
+    let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(0);
+    let mut kv = server.client().await.kv;
+    for _ in 0..40 {
+        let puts = (0..100).map(|_| RequestPut(put(rng.random::<[u8; 300]>(), "v")));
+        kv.txn(txn(puts)).await.expect("a write");
+    }
+    etcdctl(&server, "defrag");
+    let status = server.client().await.maintenance.status(StatusRequest {}).await.expect("a status");
+    server.stop().await;
+    server.give([format!("--quota-backend-bytes={}", status.into_inner().db_size * 11 / 10)]);
+    refusal(&mut server, 5, "raise --quota-backend-bytes").await;
+}
+
+#[tokio::test]
+async fn restored_members_with_different_layouts_all_vote() {
+    let Some(etcd) = tools::etcd() else { return };
+    let old = Server::start(Program::etcd(&etcd)).await;
+    let [snapshot, wal] =
+        ["saved.db", "wal"].map(|name| old.data_dir().with_file_name(name).display().to_string());
+    etcdctl(&old, &format!("snapshot save {snapshot}"));
+    let mut servers = [Program::cairn(), Program::cairn().arg(format!("--wal-dir={wal}"))].map(Server::idle);
+    let listed = format!("--initial-cluster=m0={},m1={}", servers[0].peer_url(), servers[1].peer_url());
+    for (at, server) in servers.iter().enumerate() {
+        let line = format!("snapshot restore {snapshot} {} --name=m{at} {listed}", into(server));
+        must(&etcd.etcdutl, &[vec![line], server.program().args.clone()].concat().join(" "));
+    }
+    Server::found_cluster(&mut servers).await;
+    etcdctl(&servers[1], "put k v");
+}
+
+#[tokio::test]
+async fn a_rehearsal_names_each_obstacle() {
+    let Some((etcd, volume)) = tools::etcd().zip(Volume::make(160)) else { return };
+    let mut servers = [(); 2].map(|()| Server::idle(Program::etcd(&etcd)));
+    servers[0].give([format!("--wal-dir={}/wal", volume.path().display())]);
+    Server::found_cluster(&mut servers).await;
+    servers[0].give(["--force-new-cluster".to_owned()]);
+    let (code, text) = cluster::takeover_command(&servers[0], "rehearse --json");
+    let report: serde_json::Value = serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
+    let failed = report["checks"].as_array().expect("checks").iter().filter(|check| check["passed"] == false);
+    assert_eq!(Vec::from_iter(failed.map(|check| &check["name"])), ["files", "flags"], "{text}");
+    assert!(code == 1 && text.contains("/wal, and"), "{text}");
 }

@@ -27,21 +27,31 @@ pub fn takeover_finding(facts: &ClusterFacts) -> Option<Finding> {
             ("2 of 3, the members agree on etcd's newest log", format!("If this lasts, swap {left} too."))
         }
         TakeoverPhase::Open if left.is_empty() => ("3 of 3, Cairn serves", String::new()),
-        TakeoverPhase::Open => ("3 of 3, Cairn serves", format!("Swap {left}.")),
+        TakeoverPhase::Open => {
+            ("3 of 3, Cairn serves", format!("Swap {left} now. If a StatefulSet waits, delete the pod."))
+        }
     };
     let (severity, spare) = match facts.spare_voters {
         ..0 => (Severity::Critical, "There is no quorum, so writes wait.".to_owned()),
         0 => (Severity::Warning, "NO VOTER MAY FAIL.".to_owned()),
         spare => (Severity::Warning, format!("{} may fail.", counted(spare as u64, "voter"))),
     };
-    let step = match unready.is_empty() || severity == Severity::Critical {
-        true => step,
-        false => format!("Wait until the data are copied on {}.", listed(&unready)),
+    let is_blocked = |member: &&MemberFacts| {
+        matches!(member.standby(), Standby::Copying | Standby::Ready) && !member.error.is_empty()
+    };
+    // An etcd that is left in phase 3 only holds up its clients.
+    let is_urgent =
+        severity == Severity::Critical || (facts.takeover() == TakeoverPhase::Open && !left.is_empty());
+    let step = match facts.members.iter().find(is_blocked) {
+        Some(member) => format!("{} cannot go on: {}.", member.name, member.error),
+        None if unready.is_empty() || is_urgent => step,
+        None => format!("Wait until the data are copied on {}.", listed(&unready)),
     };
     let finding = Finding::new("takeover", severity, format!("takeover from etcd, phase {phase}. {spare}"));
-    let measure = |finding: Finding, member: &MemberFacts| match member.error.is_empty() {
-        true => finding.measured(format!("{}: {}", member.name, member.state())),
-        false => finding.measured(format!("{}: {}: {}", member.name, member.state(), member.error)),
-    };
+    let measure =
+        |finding: Finding, member: &MemberFacts| match member.error.is_empty() || is_blocked(&member) {
+            true => finding.measured(format!("{}: {}", member.name, member.state())),
+            false => finding.measured(format!("{}: {}: {}", member.name, member.state(), member.error)),
+        };
     Some(facts.members.iter().fold(finding, measure).then(step))
 }

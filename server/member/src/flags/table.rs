@@ -148,6 +148,9 @@ flag_table! {
     flag("take-over-etcd", Member, Bool, "true", "take-over-etcd", Own,
         "convert a data directory of etcd, together with the other members as they are swapped; false refuses such a directory")
         => take_over_etcd: bool,
+    flag("etcd-version", Member, Text, "", "etcd-version", Own,
+        "release of the etcd that a takeover replaces, such as 3.5.21; needed only if no running etcd reports it and its log depends on it")
+        => etcd_version: String,
     flag("members-file", Member, Text, "", "members-file", Own,
         "file that lists the members as name=peer-URL; the members follow it, and one with an empty directory replaces itself")
         => members_file: Option<PathBuf>,

@@ -62,7 +62,10 @@ pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBod
         (Some(member), _) => health_reason(api, member, query).await,
         // Older manifests ask for liveness in this way.
         (None, Some(_)) if is_serializable(query) => None,
-        (None, Some(takeover)) => takeover.unreadiness().map(|cause| format!("TAKEOVER: {cause}")),
+        (None, Some(takeover)) => match takeover.unreadiness() {
+            Some(cause) => Some(format!("TAKEOVER: {cause}")),
+            None => takeover.forwarder.etcd_health_reason(query).await,
+        },
         (None, None) => Some("RAFT NO LEADER".to_owned()),
     };
     match reason {

@@ -173,12 +173,17 @@ fn wrong_method(allowed: &'static str) -> Response<ResponseBody> {
 
 /// Serves `/version` (VE-1, HT-7).
 fn version_of(api: &ApiState) -> Response<ResponseBody> {
+    let takeover = api.forwarding();
+    if let Some(json) = takeover.and_then(|takeover| takeover.etcd_version()) {
+        return text_response(StatusCode::OK, JSON, json);
+    }
     let status = api.running().map(|member| member.status());
+    let cluster_version = status.as_ref().and_then(|status| status.cluster_version);
     let format_version =
         |version: Option<Version>, none: &str| version.map_or(none.to_owned(), |v| v.to_string());
     let body = format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{}\",\"storage\":\"{}\"}}",
-        format_version(status.as_ref().and_then(|status| status.cluster_version), "not_decided"),
+        format_version(cluster_version.or_else(|| takeover?.cluster_version()), "not_decided"),
         format_version(status.as_ref().and_then(|status| status.storage_version), "unknown"),
     );
     text_response(StatusCode::OK, JSON, body)

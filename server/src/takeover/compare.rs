@@ -1,0 +1,312 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Compares this member's files of etcd with every other member, before any seal.
+//!
+//! Owns      the verdict on each member.
+//! Holds     1. a running etcd is compared ahead. After its swap only the later changes are, because clients wait then;
+//!           2. this member asks one etcd at a time for a hash, which holds up that etcd's writes.
+//! Never     decides which of two members is right.
+
+use super::{
+    Takeover,
+    etcd_peer::{HASH_TIMEOUT, HashError, fetch_hash},
+    in_thread,
+    survey::{ClusterSurvey, name_of},
+    wire::{HashResponse, Report, Step},
+};
+use cairn_core::internal::DatabaseHashes;
+use cairn_proto::etcdserverpb as pb;
+use cairn_takeover::internal::{DatabasePosition, EtcdFilesExt as _, HashScope, ScopedHash};
+use std::{convert::Infallible, time::Duration};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+const RETRY: Duration = Duration::from_secs(1);
+/// The operator may repair a member, and the hash of a store without keys differs during a compaction.
+const RECHECK_DIFFERENCE: Duration = Duration::from_secs(60);
+const CATCH_UP_POLL: Duration = Duration::from_millis(100);
+const CATCH_UP_POLLS_MAX: u32 = 20;
+
+/// A member, and a peer URL at which it answers.
+type EtcdMember = (pb::Member, String);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    /// It has the data of this member's files.
+    Same,
+    /// This member's files are too old, but all members of etcd have one hash.
+    SameAsOthers,
+    /// The two have no revision in common, or it computes no hash.
+    Incomparable,
+    Differs(String),
+    Failed(String),
+}
+
+#[derive(Clone)]
+pub(super) struct Comparison {
+    pub verdict: Verdict,
+    /// It is `None` for a running etcd.
+    position: Option<DatabasePosition>,
+    made_at: Instant,
+}
+
+impl Verdict {
+    fn passes(&self) -> bool {
+        !matches!(self, Verdict::Differs(_) | Verdict::Failed(_))
+    }
+
+    fn of_hashes(own: ScopedHash, other: u32, own_name: &str) -> Verdict {
+        if own.hash == other {
+            return Verdict::Same;
+        }
+        Verdict::Differs(format!(
+            "its hash at revision {} is {other}, and {own_name} has {}",
+            own.scope.revision, own.hash
+        ))
+    }
+}
+
+impl ClusterSurvey {
+    pub fn verdict_on(&self, id: u64) -> Option<&Verdict> {
+        self.comparisons.get(&id).map(|comparison| &comparison.verdict)
+    }
+
+    /// Returns whether this member may agree with a swapped one. 0.3.0 reports no position, and computes no hash.
+    pub fn accepts(&self, report: &Report) -> bool {
+        match self.comparisons.get(&report.member_id) {
+            Some(comparison) => comparison.position == report.position && comparison.verdict.passes(),
+            None => report.position.is_none(),
+        }
+    }
+
+    /// Returns whether each member that answers has passed.
+    pub fn has_compared_all(&self) -> bool {
+        let has_passed = |member: &pb::Member| self.verdict_on(member.id).is_some_and(Verdict::passes);
+        self.etcd_members().all(|(member, _)| has_passed(member))
+            && self.reports().all(|(_, report)| self.accepts(report))
+    }
+
+    /// Describes a member that answers and has not passed.
+    pub fn comparison_obstacle(&self) -> Option<String> {
+        let mut differences = Vec::new();
+        let mut failure = None;
+        for member in self.members.iter().filter(|member| self.is_up(member)) {
+            match self.verdict_on(member.id) {
+                Some(Verdict::Differs(how)) => {
+                    differences.push(format!("{} differs: {how}", name_of(member)))
+                }
+                Some(Verdict::Failed(cause)) => {
+                    failure = Some(format!("cannot compare {}: {cause}", name_of(member)))
+                }
+                _ => {}
+            }
+        }
+        if differences.is_empty() {
+            return failure;
+        }
+        Some(format!(
+            "etcd's members have diverged ({}): with etcd on all members, replace the one that `etcdctl endpoint \
+             hashkv --cluster` shows to be wrong",
+            differences.join("; ")
+        ))
+    }
+
+    fn is_comparison_due(&self, id: u64, position: Option<DatabasePosition>) -> bool {
+        self.comparisons.get(&id).is_none_or(|last| match last.verdict {
+            _ if last.position != position => true,
+            Verdict::Failed(_) => last.made_at.elapsed() > RETRY,
+            Verdict::Differs(_) => position.is_none() && last.made_at.elapsed() > RECHECK_DIFFERENCE,
+            _ => false,
+        })
+    }
+}
+
+impl Takeover {
+    /// Compares members as they appear, until the caller drops this future.
+    pub(super) async fn keep_comparing(&self, own: DatabasePosition) -> Infallible {
+        let with_etcd = async {
+            loop {
+                self.compare_etcd_members(own).await;
+                sleep(CATCH_UP_POLL).await;
+            }
+        };
+        let with_swapped = async {
+            let mut surveys = self.survey.subscribe();
+            loop {
+                self.compare_swapped_members(own).await;
+                surveys.changed().await.expect("the sender lives as long as `self`");
+            }
+        };
+        tokio::select! {
+            never = with_etcd => never,
+            never = with_swapped => never,
+        }
+    }
+
+    /// Returns `None` if this member's database does not cover the scope.
+    pub(super) async fn hash_files(
+        &self,
+        scope: HashScope,
+    ) -> cairn_takeover::Result<Option<DatabaseHashes>> {
+        let Some(files) = self.files() else { return Ok(None) };
+        in_thread(move || files.hash(scope)).await
+    }
+
+    async fn compare_etcd_members(&self, own: DatabasePosition) {
+        let members = Vec::from_iter(
+            self.survey.borrow().etcd_members().map(|(member, url)| (member.clone(), url.clone())),
+        );
+        for (member, url) in &members {
+            if !self.survey.borrow().is_comparison_due(member.id, None) {
+                continue;
+            }
+            let result = match self.compare_etcd(own, url).await {
+                Err(HashError::Compacted) => {
+                    let result = self.compare_with_each_other(&members).await;
+                    return members.iter().for_each(|(member, _)| self.record_etcd_verdict(member, &result));
+                }
+                result => result,
+            };
+            self.record_etcd_verdict(member, &result);
+        }
+    }
+
+    async fn compare_etcd(&self, own: DatabasePosition, url: &str) -> Result<Verdict, HashError> {
+        // At the revision of a compaction, etcd refuses, or returns the hash from before that compaction.
+        let revision = if own.revision == own.compact_revision { 0 } else { own.revision };
+        match self.compare_etcd_at(url, revision).await {
+            // A member that has skipped an entry never catches up.
+            Err(HashError::Behind) => difference_or_lag(self.compare_etcd_at(url, 0).await),
+            result => result,
+        }
+    }
+
+    async fn compare_etcd_at(&self, url: &str, revision: i64) -> Result<Verdict, HashError> {
+        let ScopedHash { scope, hash } = self.fetch_etcd_hash(url, revision).await?;
+        let hashes = self.hash_files(scope).await.map_err(|error| HashError::Failed(error.to_string()))?;
+        let own_hash = hashes.ok_or(HashError::Compacted)?.of_etcd;
+        Ok(Verdict::of_hashes(ScopedHash { scope, hash: own_hash }, hash, &self.options.name))
+    }
+
+    /// Returns one verdict for all, because nothing shows which of them is right.
+    async fn compare_with_each_other(&self, members: &[EtcdMember]) -> Result<Verdict, HashError> {
+        let (first, others) = members.split_first().expect("one of them was asked");
+        for other in others {
+            let verdict = match self.compare_pair(first, other).await {
+                Err(HashError::Behind) => difference_or_lag(self.compare_pair(other, first).await)?,
+                result => result?,
+            };
+            if !verdict.passes() {
+                return Ok(verdict);
+            }
+        }
+        Ok(Verdict::SameAsOthers)
+    }
+
+    /// Compares two members at the current revision of the first.
+    async fn compare_pair(
+        &self,
+        (one, url): &EtcdMember,
+        (other, other_url): &EtcdMember,
+    ) -> Result<Verdict, HashError> {
+        let expected = self.fetch_etcd_hash(url, 0).await?;
+        let HashScope { revision, floor, .. } = expected.scope;
+        let found = self.fetch_etcd_hash(other_url, if revision == floor { 0 } else { revision }).await?;
+        if found.scope != expected.scope {
+            return Err(HashError::Behind);
+        }
+        if found == expected {
+            return Ok(Verdict::SameAsOthers);
+        }
+        let [one, other] = [one, other].map(name_of);
+        Ok(Verdict::Differs(format!("{one} and {other} have different hashes at revision {revision}")))
+    }
+
+    /// Waits for a member that is a little behind, but not for one that has stopped answering.
+    pub(super) async fn fetch_etcd_hash(&self, url: &str, revision: i64) -> Result<ScopedHash, HashError> {
+        for _ in 0..CATCH_UP_POLLS_MAX {
+            match self.while_answering(url, fetch_hash(&self.options.reach, url, revision)).await {
+                Ok(Err(HashError::Behind)) => sleep(CATCH_UP_POLL).await,
+                result => return result.map_err(|error| HashError::Failed(error.to_string()))?,
+            }
+        }
+        Err(HashError::Behind)
+    }
+
+    fn record_etcd_verdict(&self, member: &pb::Member, result: &Result<Verdict, HashError>) {
+        let verdict = match result {
+            Ok(verdict) => verdict.clone(),
+            Err(HashError::Unsupported) => Verdict::Incomparable,
+            Err(error) => Verdict::Failed(error.to_string()),
+        };
+        if self.survey.borrow().runs_etcd(member) {
+            self.record_verdict(member.id, None, verdict);
+        }
+    }
+
+    async fn compare_swapped_members(&self, own: DatabasePosition) {
+        let reports =
+            Vec::from_iter(self.survey.borrow().reports().map(|(url, report)| (url.clone(), report.clone())));
+        for (url, Report { member_id, position, .. }) in reports {
+            let Some(other) = position else { continue };
+            if self.survey.borrow().is_comparison_due(member_id, position) {
+                let verdict = self.compare_files(own, member_id, &url, other).await;
+                self.record_verdict(member_id, position, verdict.unwrap_or_else(Verdict::Failed));
+            }
+        }
+    }
+
+    async fn compare_files(
+        &self,
+        own: DatabasePosition,
+        id: u64,
+        url: &str,
+        other: DatabasePosition,
+    ) -> Result<Verdict, String> {
+        let name = &self.options.name;
+        if own.has_skipped_entry_of(other) || other.has_skipped_entry_of(own) {
+            let [own, other] =
+                [own, other].map(|at| format!("revision {} at index {}", at.revision, at.index));
+            return Ok(Verdict::Differs(format!("it has {other}, and {name} has {own}")));
+        }
+        let earlier = self.survey.borrow().verdict_on(id).cloned();
+        if let Some(earlier @ (Verdict::Same | Verdict::SameAsOthers)) = earlier {
+            let followed = self.followed.lock().filter(|followed| other.covers(followed.scope));
+            let Some(followed) = followed else { return Ok(earlier) };
+            let verdict =
+                Verdict::of_hashes(followed, self.fetch_file_hash(url, followed.scope).await?, name);
+            return Ok(if verdict.passes() { earlier } else { verdict });
+        }
+        let Some(scope) = own.common_scope(other) else { return Ok(Verdict::Incomparable) };
+        let (hashes, other_hash) = tokio::join!(self.hash_files(scope), self.fetch_file_hash(url, scope));
+        let hash =
+            hashes.map_err(|error| error.to_string())?.ok_or("this member's files are closed")?.of_store;
+        Ok(Verdict::of_hashes(ScopedHash { scope, hash }, other_hash?, name))
+    }
+
+    async fn fetch_file_hash(&self, url: &str, scope: HashScope) -> Result<u32, String> {
+        let call = self.call::<HashResponse>(url, Some(Step::Hash(scope)), HASH_TIMEOUT);
+        let response = self.while_answering(url, call).await.flatten().map_err(|error| error.to_string())?;
+        response.hash.ok_or_else(|| "its files have changed".to_owned())
+    }
+
+    fn record_verdict(&self, id: u64, position: Option<DatabasePosition>, verdict: Verdict) {
+        let earlier = self.survey.borrow().verdict_on(id).cloned();
+        let verdict = match (verdict, earlier.clone()) {
+            // Only equal hashes end a difference.
+            (Verdict::Incomparable | Verdict::Failed(_), Some(difference @ Verdict::Differs(_))) => {
+                difference
+            }
+            (verdict, _) => verdict,
+        };
+        if earlier.as_ref() != Some(&verdict) {
+            info!("remote-peer-id" = %cairn_core::MemberId(id), ?verdict, "compared etcd's data with a member");
+        }
+        let comparison = Comparison { verdict, position, made_at: Instant::now() };
+        self.survey.send_modify(|survey| drop(survey.comparisons.insert(id, comparison)));
+    }
+}
+
+/// A member that is behind does not pass by an older revision, but it may fail by one.
+fn difference_or_lag(result: Result<Verdict, HashError>) -> Result<Verdict, HashError> {
+    result.ok().filter(|verdict| !verdict.passes()).ok_or(HashError::Behind)
+}

@@ -1,0 +1,292 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Makes the checks of a takeover, and a trial conversion, beside the running etcd.
+//!
+//! Owns      the order of the checks, and their results.
+//! Holds     each check is the code that a swapped member runs.
+//! Never     writes outside its scratch directory, listens, or takes part in an agreement.
+
+use super::{
+    Stage, Takeover, check_files,
+    compare::Verdict,
+    data_dirs,
+    forward::client_dialers,
+    mirror::save_snapshot,
+    own_origin,
+    survey::{ClusterSurvey, name_of},
+    swap_plan::{PlannedSwap, plan_swaps},
+};
+use crate::{config::DaemonOptions, member::peers::dialer::PeerDialer};
+use backon::{ConstantBuilder, Retryable as _};
+use cairn_client::{Channel, ConnectionOptions, Endpoint};
+use cairn_insight::text::counted;
+use cairn_takeover::{
+    DataDirs, EtcdFiles, TakeoverError,
+    internal::{EtcdFilesExt as _, HistoryCopyExt as _, check_layout, open_with_snapshot},
+};
+use serde::Serialize;
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::time::{sleep, timeout};
+
+const POLL: Duration = Duration::from_millis(100);
+/// A read of etcd's log fails if etcd appends to it at the wrong moment.
+const LOG_READS_MAX: usize = 20;
+/// An obstacle counts once it has lasted this long. That allows for a compaction, or a try with each certificate.
+const OBSTACLE_TIME: Duration = Duration::from_secs(7);
+
+/// What was found, or an obstacle with its remedy.
+type CheckResult = Result<String, String>;
+
+#[derive(Serialize)]
+pub(crate) struct Check {
+    pub name: &'static str,
+    pub passed: bool,
+    pub detail: String,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Estimate {
+    pub etcd_bytes: u64,
+    pub store_bytes: u64,
+    pub conversion_s: f64,
+    /// It leaves out the time that the operator's tool takes to restart a member.
+    pub write_pause_s: f64,
+}
+
+#[derive(Default, Serialize)]
+pub(crate) struct RehearsalReport {
+    pub go: bool,
+    pub checks: Vec<Check>,
+    pub estimate: Option<Estimate>,
+    pub swaps: Vec<PlannedSwap>,
+}
+
+pub(crate) struct Rehearsal<'a> {
+    pub options: &'a DaemonOptions,
+    pub dialer: &'a PeerDialer,
+    pub scratch: &'a Path,
+    pub snapshot: Option<PathBuf>,
+    pub on_check: &'a dyn Fn(&Check),
+    pub report: RehearsalReport,
+}
+
+impl Rehearsal<'_> {
+    pub async fn run(mut self) -> RehearsalReport {
+        let dirs = data_dirs(self.options);
+        match self.open_files(&dirs).await {
+            Ok(files) => self.check_member(dirs, files).await,
+            Err(obstacle) => self.record("files", Err(obstacle)),
+        }
+        self.report.go = self.report.checks.iter().all(|check| check.passed);
+        self.report
+    }
+
+    fn record(&mut self, name: &'static str, result: CheckResult) {
+        let check =
+            Check { name, passed: result.is_ok(), detail: result.unwrap_or_else(|obstacle| obstacle) };
+        (self.on_check)(&check);
+        self.report.checks.push(check);
+    }
+
+    async fn open_files(&self, dirs: &DataDirs) -> Result<EtcdFiles, String> {
+        let dir = dirs.data.display();
+        if dirs.is_of_cairn() {
+            return Err(format!("{dir} is Cairn's already"));
+        }
+        if !dirs.is_of_etcd() {
+            return Err(format!(
+                "{dir} has no files of etcd that this user can read: give etcd's own flags, as its user"
+            ));
+        }
+        if !matches!(dirs.read_seal(), Ok(None)) {
+            return Err(format!("{dir} is sealed: finish that takeover, or run `cairn takeover undo`"));
+        }
+        let snapshot = match &self.snapshot {
+            Some(snapshot) => snapshot.clone(),
+            None => self.download_snapshot().await?,
+        };
+        let open = async || open_with_snapshot(dirs, &snapshot);
+        let retries = ConstantBuilder::new().with_delay(POLL).with_max_times(LOG_READS_MAX);
+        open.retry(retries).sleep(sleep).await.map_err(|error| match error {
+            TakeoverError::Damaged { path, damage } => {
+                format!(
+                    "{}: {damage}: try a new snapshot of this member, and then replace the member",
+                    path.display()
+                )
+            }
+            error => error.to_string(),
+        })
+    }
+
+    async fn download_snapshot(&self) -> Result<PathBuf, String> {
+        let path = self.scratch.join("snapshot.db");
+        let listened = self.options.listen_client.iter().map(ToString::to_string);
+        let urls = Vec::from_iter(listened.chain(self.options.advertise_client.clone()));
+        let mut causes = Vec::new();
+        for dialer in client_dialers(self.options, self.dialer) {
+            for url in &urls {
+                let mut options = ConnectionOptions::default();
+                options.keep_alive_interval = Some(OBSTACLE_TIME);
+                let channel = Channel::new(vec![Endpoint::new(url)], Arc::new(dialer.clone()), options);
+                match async { save_snapshot(channel, &File::create(&path)?).await }.await {
+                    Ok(()) => return Ok(path),
+                    Err(status) => causes.push(status.message().to_owned()),
+                }
+            }
+        }
+        causes.dedup();
+        Err(format!(
+            "cannot get a snapshot from this member ({}): save one with `etcdctl snapshot save FILE`, and add \
+             --snapshot=FILE",
+            causes.join("; ")
+        ))
+    }
+
+    async fn check_member(&mut self, dirs: DataDirs, files: EtcdFiles) {
+        let checked = check_files(&dirs, &files, &self.options.flags);
+        self.record("files", described(checked, "tables and WAL are readable, and the disk has room"));
+        self.record("layout", described(check_layout(&dirs), "data and WAL stay on their volumes"));
+
+        if self.options.force_new_cluster && files.summary.members.len() > 1 {
+            self.record(
+                "flags",
+                Err("--force-new-cluster would split this member from the others: remove it".to_owned()),
+            );
+        }
+        if !self.options.flags.take_over_etcd {
+            self.record("flags", Err("--take-over-etcd=false refuses the directory: remove it".to_owned()));
+        }
+
+        let scratch = DataDirs { data: self.scratch.to_owned(), wal: None, ..dirs };
+        let mut takeover =
+            Takeover::new(self.options, self.dialer, scratch, Some(files), None, Stage::Copying);
+        // Here the member's own etcd runs too.
+        let members = takeover.survey.borrow().members.clone();
+        takeover.options.named_peers.extend(members.into_iter().flat_map(|member| member.peer_urls));
+        let takeover = Arc::new(takeover);
+        tokio::select! {
+            () = self.check_cluster(&takeover) => {}
+            () = takeover.clone().keep_surveying() => {}
+            () = takeover.forwarder.keep_probing() => {}
+        }
+    }
+
+    async fn check_cluster(&mut self, takeover: &Takeover) {
+        let files = takeover.files().expect("a rehearsal keeps them open");
+        let is_complete =
+            |survey: &ClusterSurvey| survey.members.iter().all(|member| survey.answer_of(member).is_some());
+        drop(takeover.survey.subscribe().wait_for(is_complete).await);
+        self.record("version", check_version(takeover, &files).await);
+        let voters = check_voters(&takeover.survey.borrow());
+        self.record("voters", voters);
+        let has_standby = takeover.survey.borrow().spare_voters_of_etcd() > 0;
+        if has_standby {
+            self.record("clients", check_client_port(takeover).await);
+        }
+        tokio::select! {
+            result = check_hashes(takeover) => self.record("hashes", result),
+            never = takeover.keep_comparing(files.position()) => match never {},
+        }
+        let converted = convert(takeover, files, has_standby).await;
+        let converted = converted.map(|estimate| self.report.estimate = Some(estimate));
+        self.record("trial", described(converted, "the converted store has etcd's hash"));
+        self.report.swaps = plan_swaps(&takeover.survey.borrow());
+    }
+}
+
+fn described(result: cairn_takeover::Result<()>, success: &str) -> CheckResult {
+    result.map(|()| success.to_owned()).map_err(|error| error.to_string())
+}
+
+async fn check_version(takeover: &Takeover, files: &EtcdFiles) -> CheckResult {
+    let release = takeover.learn_release().await;
+    if let Some(obstacle) = takeover.survey.borrow().version_obstacle() {
+        return Err(obstacle);
+    }
+    let tables = files.tables();
+    let may_matter =
+        (tables.is_auth_enabled || tables.has_alarm) && takeover.options.flags.etcd_version.is_empty();
+    Ok(match release {
+        Some(release) if may_matter && files.summary.is_alone() => {
+            format!("etcd {release}. No peer will report that, so give Cairn --etcd-version={release}")
+        }
+        Some(release) => format!("etcd {release}"),
+        None => "the members report no common release, so give each its own as --etcd-version".to_owned(),
+    })
+}
+
+fn check_voters(survey: &ClusterSurvey) -> CheckResult {
+    let running = survey.voters().filter(|member| survey.is_up(member)).count();
+    let counts = format!("{running} of {} up", counted(survey.voters().count() as u64, "voter"));
+    let describe =
+        |member| Some(format!("; {}: {}", name_of(member), survey.answer_of(member)?.as_ref().err()?));
+    let down =
+        String::from_iter(survey.members.iter().filter(|member| !survey.is_up(member)).filter_map(describe));
+    if survey.spare_voters(|member| survey.is_up(member)) < 0 {
+        return Err(format!("{counts}{down}: start a majority, or fix the way to their peer ports"));
+    }
+    Ok(counts + &down)
+}
+
+async fn check_client_port(takeover: &Takeover) -> CheckResult {
+    let forwarder = &takeover.forwarder;
+    let works = async {
+        while !forwarder.reaches_other_than(takeover.member_id) || forwarder.failure().is_some() {
+            sleep(POLL).await;
+        }
+    };
+    if timeout(OBSTACLE_TIME, works).await.is_err() {
+        let failure = || format!("etcd serves no read: {}", forwarder.failure().unwrap_or_default());
+        return Err(forwarder.obstacle(takeover.member_id).unwrap_or_else(failure));
+    }
+    let limit = if forwarder.auth_enabled() {
+        ", except those whose user is named only by a certificate"
+    } else {
+        ""
+    };
+    Ok(format!("this member can pass its clients on to etcd{limit}"))
+}
+
+async fn check_hashes(takeover: &Takeover) -> CheckResult {
+    let mut clear_at = Instant::now();
+    while !takeover.survey.borrow().has_compared_all() {
+        match takeover.survey.borrow().comparison_obstacle() {
+            Some(obstacle) if clear_at.elapsed() > OBSTACLE_TIME => return Err(obstacle),
+            Some(_) => {}
+            None => clear_at = Instant::now(),
+        }
+        sleep(POLL).await;
+    }
+    let survey = takeover.survey.borrow();
+    let is_equal = |id: &&u64| survey.verdict_on(**id) != Some(&Verdict::Incomparable);
+    let equal = survey.comparisons.keys().filter(is_equal).count();
+    Ok(format!("compared {equal} of {}, and none differs", counted(survey.members.len() as u64, "member")))
+}
+
+async fn convert(
+    takeover: &Takeover,
+    files: Arc<EtcdFiles>,
+    has_standby: bool,
+) -> cairn_takeover::Result<Estimate> {
+    let began = Instant::now();
+    let copy = takeover.load(files.clone()).await?;
+    let load_time = began.elapsed();
+    let store_bytes = copy.held_bytes();
+    takeover.finish(copy, &own_origin(&files)).await?;
+    let conversion = began.elapsed();
+
+    // With authentication on, a standby may be unable to follow etcd. With an alarm, each member makes a trial.
+    let tables = files.tables();
+    let converts_ahead = has_standby && !tables.is_auth_enabled && !tables.has_alarm;
+    let work = if converts_ahead { conversion - load_time } else { conversion };
+    Ok(Estimate {
+        etcd_bytes: files.database.bytes(),
+        store_bytes,
+        conversion_s: conversion.as_secs_f64(),
+        write_pause_s: (work + takeover.options.peer_timeouts().election()).as_secs_f64(),
+    })
+}

@@ -1,0 +1,119 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Members of Cairn beside running members of etcd: what they learn there, and what they must not do.
+
+use cairn_proto::etcdserverpb as pb;
+use cairn_tests::process::{cluster_flags, free_port};
+use cairn_tests::server::{Program, Server};
+use cairn_tests::tools;
+
+use super::cluster::{Layout, diverge, found, leave_release_dependent_write_in_log, start_all, swap};
+use super::curl;
+use crate::moving::support::{etcdctl, etcds, must, protect, run, until};
+
+#[tokio::test]
+async fn a_diverged_member_joins_no_quorum_and_gets_the_data_of_the_majority() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut servers = found(&etcds(&etcd)[0], 3, Layout::Plain).await;
+    let bad = diverge(&mut servers).await;
+    servers.swap(bad, 1);
+    assert!(swap(&mut servers[0]).await.expect_err("an obstacle").contains(&format!("(m{bad} differs")));
+    swap(&mut servers[1]).await.expect_err("an obstacle");
+    assert!(servers.iter().all(|server| !server.data_dir().join("proxy").exists()));
+
+    servers[2].stop().await;
+    start_all(&mut servers, &tools::cairn()).await;
+    until("it has a store", async || servers[1].log().contains("from etcd is complete")).await;
+    assert!(!servers[1].log().contains("may be removed"));
+    for server in &servers {
+        assert_eq!(etcdctl(server, "get a z --keys-only"), "after\n\nbefore\n\nskipped\n\n");
+    }
+}
+
+#[tokio::test]
+async fn the_members_take_version_health_and_the_rules_of_their_log_from_etcd() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut servers = found(&etcds(&etcd)[0], 3, Layout::Plain).await;
+    swap(&mut servers[0]).await.expect("a standby");
+    until("it has etcd's version", async || curl(&servers[0], "/version") == curl(&servers[2], "/version"))
+        .await;
+    let alarm = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    servers[2].client().await.maintenance.alarm(alarm).await.expect("an alarm");
+    until("it has etcd's alarm", async || curl(&servers[0], "/health").contains("ALARM NOSPACE")).await;
+    etcdctl(&servers[2], "alarm disarm");
+
+    leave_release_dependent_write_in_log(&mut servers, 1).await;
+    swap(&mut servers[1]).await.expect("a takeover");
+    assert_eq!(etcdctl(&servers[1], "get k --print-value-only"), "legacy\n");
+}
+
+#[tokio::test]
+async fn no_client_is_passed_to_another_cluster_and_status_names_the_url() {
+    let Some(etcd) = tools::etcd() else { return };
+    let other = Server::start(Program::etcd(&etcd)).await;
+    let program = etcds(&etcd).remove(0).arg(format!("--advertise-client-urls={}", other.url()));
+    let mut servers = found(&program, 3, Layout::Plain).await;
+    swap(&mut servers[0]).await.expect_err("an obstacle");
+    let endpoint = format!("--endpoints={}", servers[0].url());
+    let (_, status) = run(&tools::cairnctl(), &format!("{endpoint} status"));
+    assert!(status.contains(&other.url()) && !status.contains("Wait until"), "{status}");
+    assert_ne!(run(&etcd.etcdctl, &format!("{endpoint} --command-timeout=1s put k v")).0, 0);
+    assert_eq!(etcdctl(&other, "get k"), "");
+}
+
+#[tokio::test]
+async fn a_standby_lends_no_permissions_when_authentication_begins_and_serves_when_it_ends() {
+    let Some(etcd) = tools::etcd() else { return };
+    let certs = tempfile::tempdir().expect("a directory");
+    let dir = certs.path().join("certs").display().to_string();
+    for words in ["init", "issue peer root --hosts=127.0.0.1", "issue client guest"] {
+        must(&tools::cairn(), &format!("cert {words} --dir={dir}"));
+    }
+    let mut servers = Vec::from_iter((0..3).map(|_| Server::idle(etcds(&etcd).remove(0))));
+    let urls = [(); 3].map(|()| format!("https://127.0.0.1:{}", free_port()));
+    for (server, url) in servers.iter_mut().zip(&urls) {
+        let flags = format!(
+            "--listen-client-urls={},{url} --advertise-client-urls={url} --client-cert-auth \
+             --trusted-ca-file={dir}/ca.pem --cert-file={dir}/root.pem --key-file={dir}/root.key",
+            server.url()
+        );
+        server.give(flags.split(' ').map(str::to_owned));
+    }
+    Server::found_cluster(&mut servers).await;
+    etcdctl(&servers[2], "put secret v");
+    swap(&mut servers[0]).await.expect("a standby");
+
+    let (requests, outgoing) = tokio::sync::mpsc::channel(1);
+    let request = cairn_tests::request::watch("secret", "");
+    requests.send(request.clone()).await.expect("room");
+    let stream =
+        servers[0].client().await.watch.watch(tokio_stream::wrappers::ReceiverStream::new(outgoing)).await;
+    let mut responses = stream.expect("a stream").into_inner();
+    assert!(!responses.message().await.expect("a response").expect("one").canceled);
+    protect(&servers[2]);
+    etcdctl(&servers[1], "get secret");
+    requests.send(request).await.expect("room");
+    assert!(responses.message().await.expect("a response").expect("one").canceled);
+
+    let guest =
+        format!("--endpoints={} --cacert={dir}/ca.pem --cert={dir}/guest.pem --key={dir}/guest.key", urls[0]);
+    let read = || run(&etcd.etcdctl, &format!("{guest} --command-timeout=1s get secret"));
+    until("the standby has noticed", async || read().1.contains("no connection available")).await;
+    etcdctl(&servers[2], "auth disable");
+    until("the guest is served", async || read().0 == 0).await;
+}
+
+#[tokio::test]
+async fn an_empty_member_refuses_to_join_etcd() {
+    let Some(etcd) = tools::etcd() else { return };
+    let old = Server::start(Program::etcd(&etcd)).await;
+    let mut new = Server::idle(Program::cairn().arg("--initial-cluster-state=existing"));
+    etcdctl(&old, &format!("member add new --learner --peer-urls={}", new.peer_url()));
+    new.give(cluster_flags("new", &[format!("test={}", old.peer_url()), format!("new={}", new.peer_url())]));
+    new.begin();
+    assert_eq!(new.ended().await.code(), Some(1));
+    assert!(new.log().contains("Cairn cannot join etcd"), "{}", new.log());
+}
