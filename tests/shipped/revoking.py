@@ -24,6 +24,13 @@ def is_shut_out(flags: str, members: list[Machine]) -> bool:
     return all(sh(line, None) != "OK" for line in lines)
 
 
+def lock_request(lease: int) -> bytes:
+    """Returns the gRPC frame of a request for the lock `lock`. The JSON gateway takes no user from a certificate."""
+    varint = bytes([*(lease >> shift & 0x7F | 0x80 for shift in range(0, 56, 7)), lease >> 56])
+    message = b"\x0a\x04lock\x10" + varint
+    return len(message).to_bytes(5, "big") + message
+
+
 def a_revoked_certificate_loses_its_open_watch() -> None:
     ann = first.add_user("ann")
     watcher = start(f"cairnctl {ann} --endpoints={third.address}:2379 watch secret", "watch")
@@ -51,12 +58,20 @@ def a_revoked_certificate_writes_nothing_through_a_member_whose_disk_hangs() -> 
     at_sick = f"cairnctl {dan} --endpoints={sick.address}:2379 --command-timeout=2s"
     until("the new user", lambda: sh(f"{at_sick} put k v", None) == "OK")
     key_id = keys_of("dan")[0]["id"]
+    sound.ctl("put lock/holder v")
+    Path("request").write_bytes(lock_request(int(sound.ctl("lease grant 3600").split()[1], 16)))
+    curl = f"curl --http2 {dan.replace('=', ' ')} -H content-type:application/grpc -H te:trailers"
+    waiter = start(f"{curl} --data-binary @request https://{sick.address}:2379/v3lockpb.Lock/Lock", "waiter")
+    until("the waiter", lambda: len(sick.ctl("get lock/ --prefix --keys-only").split()) == 2)
     pid = int((sick.dir / "member.pid").read_text())
     hang = start(f"strace -f -p {pid} -e trace=fdatasync -e inject=fdatasync:delay_enter=600s", "hang")
     until("strace", lambda: "attached" in Path("hang.log").read_text())
     until("the hang", lambda: sound.ctl("put k v") and "disk-hung" in sound.ctl("status --json", None))
     sound.ctl(f"certificate revoke {key_id}")
     sh(f"{at_sick} role add late", None)
+    # The member's own cleanup does not wait for the revocation.
+    waiter.kill()
+    until("the waiter's key is gone", lambda: sound.ctl("get lock/ --prefix --keys-only").split() == ["lock/holder"])
     hang.kill()
     until("the recovery", lambda: sick.ctl("role add after-the-hang", None).endswith(("created", "exists")))
     assert "late" not in sound.ctl("role list").split()

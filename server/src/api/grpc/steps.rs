@@ -9,7 +9,7 @@
 //! Never     applies the call's deadline: a waiter removes its key after that.
 
 use super::{GrpcCall, forwarding::is_repeatable, message::HEAD_BYTES, status::RpcStatus};
-use cairn_core::RpcError;
+use cairn_core::{RpcError, admission::ClientId};
 use cairn_proto::{
     errors, etcdserverpb as pb,
     policy::Rpc,
@@ -26,6 +26,13 @@ impl GrpcCall {
 
     pub(super) async fn txn_step(&self, request: pb::TxnRequest) -> Result<TxnResponse, RpcStatus> {
         self.step(Rpc::Txn, request, |request| self.member.txn(request)).await
+    }
+
+    /// Cleans up after a caller, with its permissions. Nobody would retry this, so it goes into the member's own queue,
+    /// and does not wait until an unhealthy member has caught up.
+    pub(super) async fn cleanup_step(&self, request: pb::TxnRequest) -> Result<TxnResponse, RpcStatus> {
+        let member = self.member.clone().for_client(ClientId::default());
+        self.step(Rpc::Txn, request, |request| member.txn(request)).await
     }
 
     /// Executes a request at the peer while this member forwards, and otherwise with `here`.

@@ -220,7 +220,7 @@ pub fn delete_if_created_at(key: Bytes, revision: i64) -> pb::TxnRequest {
 
 /// Removes the key from its queue. No caller waits for the result.
 async fn leave(call: Arc<GrpcCall>, key: Bytes, created: i64) {
-    let result = call.txn_step(delete_if_created_at(key.clone(), created)).await;
+    let result = call.cleanup_step(delete_if_created_at(key.clone(), created)).await;
     if let Err(error) = &result {
         tracing::debug!(error = %error.message, "cannot delete the key of a waiter that has left; it ends with its lease");
     }
