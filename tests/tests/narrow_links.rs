@@ -102,3 +102,18 @@ async fn requests_for_a_ttl_are_answered_by_the_member_that_becomes_the_leader_m
         }
     }
 }
+
+#[tokio::test]
+async fn a_follower_that_cannot_send_ends_its_renewals_while_it_still_hears_the_leader() {
+    let net = Net::default();
+    let (members, [to_one, _, to_other, _]) = start_cluster(&net).await;
+    let mut client = members[0].client().await;
+    net.set([to_one, to_other], Way::Held);
+    let renewals = stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let renewal = async { client.lease.lease_keep_alive(renewals).await?.into_inner().message().await };
+    assert_eq!(renewal.await.expect_err("it cannot renew").message(), "there is no connection available");
+    assert_ne!(
+        client.maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner().leader,
+        0
+    );
+}

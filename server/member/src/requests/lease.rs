@@ -133,6 +133,7 @@ impl LeaseHandler {
         let ttl = tokio::select! {
             ttl = tokio::time::timeout(timeout, self.renew(client, id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
             error = self.wait_until_partitioned() => return Err(error),
+            () = self.forwarder.wait_until_mute() => return Err(RETRY_ELSEWHERE),
             _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })

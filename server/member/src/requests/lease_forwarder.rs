@@ -11,7 +11,7 @@ use crate::{
     state::{ClusterState, peers::Lane},
     transport::dialer::ConnectError,
 };
-use cairn_core::MemberId;
+use cairn_core::{MemberId, internal::Health};
 use cairn_proto::{etcdserverpb as pb, leasepb};
 use http::{Method, StatusCode};
 use prost::Message;
@@ -122,6 +122,28 @@ impl LeaseForwarder {
         }
         tokio::time::sleep(RETRY).await;
         None
+    }
+
+    /// Returns once this member hears a leader to which it cannot send, as behind a one-way firewall.
+    pub async fn wait_until_mute(&self) {
+        let election = self.options.peer_timeouts().election();
+        // By then, the health of this member shows a leader that has fallen silent.
+        tokio::time::sleep(election * 3 / 2).await;
+        let raft = &self.cluster.raft;
+        loop {
+            let leader = raft.leader.load(Ordering::Acquire);
+            let is_blocked = match self.cluster.peers.connection_to(leader, Lane::Urgent) {
+                Some(connection) => timeout(election, connection.wait_until_blocked()).await.is_ok(),
+                None => ![0, self.cluster.member_id.0].contains(&leader),
+            };
+            if is_blocked
+                && raft.leader.load(Ordering::Acquire) == leader
+                && raft.health() != Health::Disconnected
+            {
+                return;
+            }
+            tokio::time::sleep(election / 4).await;
+        }
     }
 
     /// Returns once another member leads. A lease must not wait for the timeout of a request to a dead leader.
