@@ -211,7 +211,7 @@ async fn find_cluster(
             }
         };
         match find_own_record(options, &members) {
-            Ok(_) if runs_etcd(dialer, url, timeout).await => {
+            Ok(_) if runs_etcd(dialer, url, timeout).await == Some(true) => {
                 other = Some(BootstrapError::JoinsEtcd((*url).clone()))
             }
             // A new member publishes its name while its first snapshot is still on the way. If it stops then, it

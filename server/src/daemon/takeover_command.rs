@@ -160,7 +160,7 @@ fn print_verdict(report: &RehearsalReport) {
     };
     let text = format!(
         "The store takes {}, and etcd's database {}. The conversion takes {:.1} s. Writes pause for about {:.0} s, \
-         plus the restart of a member. Rehearse on each member, and then swap them in this order:",
+         plus the restart of a member. Rehearse on each voter, and then swap in this order:",
         format_size(estimate.store_bytes),
         format_size(estimate.etcd_bytes),
         estimate.conversion_s,

@@ -176,6 +176,12 @@ impl Takeover {
         match self.compare_etcd_at(url, revision).await {
             // A member that has skipped an entry never catches up.
             Err(HashError::Behind) => difference_or_lag(self.compare_etcd_at(url, 0).await),
+            // That was the hash of a compaction, which has a rule of its own for a store without keys.
+            Ok(Verdict::Differs(_))
+                if revision > 0 && self.fetch_etcd_hash(url, 0).await?.scope.floor >= revision =>
+            {
+                Err(HashError::Compacted)
+            }
             result => result,
         }
     }

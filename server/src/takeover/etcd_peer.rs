@@ -48,9 +48,10 @@ impl EtcdVersion {
 }
 
 /// Cairn imitates most paths of the peer port, but not the one at which etcd takes its Raft messages.
-pub(crate) async fn runs_etcd(dialer: &PeerDialer, url: &str, timeout: Duration) -> bool {
+/// Returns `None` without a response.
+pub(crate) async fn runs_etcd(dialer: &PeerDialer, url: &str, timeout: Duration) -> Option<bool> {
     let response = request_peer(dialer, url, Method::GET, "/raft", &[], Bytes::new(), timeout).await;
-    response.is_ok_and(|response| response.status == StatusCode::METHOD_NOT_ALLOWED)
+    Some(response.ok()?.status == StatusCode::METHOD_NOT_ALLOWED)
 }
 
 pub(super) async fn fetch_version(dialer: &PeerDialer, url: &str, timeout: Duration) -> Option<EtcdVersion> {

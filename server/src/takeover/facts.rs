@@ -60,6 +60,7 @@ impl Takeover {
         let survey = self.survey.borrow();
         survey
             .version_obstacle()
+            .or_else(|| survey.restore_obstacle())
             .or_else(|| survey.comparison_obstacle())
             .or_else(|| self.forwarder.obstacle(self.member_id))
     }
@@ -131,6 +132,7 @@ impl Takeover {
             Some(Stage::Ready) if report.is_some_and(|report| report.is_comparing) => Standby::Copying,
             Some(Stage::Ready) => Standby::Ready,
             Some(Stage::Witness) => Standby::Witness,
+            None if matches!(survey.answer_of(member), Some(Err(CallError::Unsealed))) => Standby::None,
             None if !has_arrived => Standby::Etcd,
             Some(Stage::Open) | None => Standby::None,
         };

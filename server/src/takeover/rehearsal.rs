@@ -18,6 +18,7 @@ use super::{
 use crate::{config::DaemonOptions, member::peers::dialer::PeerDialer};
 use backon::{ConstantBuilder, Retryable as _};
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
+use cairn_core::etcd::Release;
 use cairn_insight::text::counted;
 use cairn_takeover::{
     DataDirs, EtcdFiles, TakeoverError,
@@ -207,16 +208,29 @@ async fn check_version(takeover: &Takeover, files: &EtcdFiles) -> CheckResult {
     if let Some(obstacle) = takeover.survey.borrow().version_obstacle() {
         return Err(obstacle);
     }
+    if let Some((named, running)) = release.zip(own_release(takeover))
+        && named != running
+    {
+        return Err(format!("this member runs etcd {running}, and --etcd-version says {named}: correct it"));
+    }
     let tables = files.tables();
     let may_matter =
         (tables.is_auth_enabled || tables.has_alarm) && takeover.options.flags.etcd_version.is_empty();
     Ok(match release {
         Some(release) if may_matter && files.summary.is_alone() => {
-            format!("etcd {release}. No peer will report that, so give Cairn --etcd-version={release}")
+            format!(
+                "etcd {release}. No peer will report that, so give Cairn --etcd-version={release}, or that key in its config file"
+            )
         }
         Some(release) => format!("etcd {release}"),
         None => "the members report no common release, so give each its own as --etcd-version".to_owned(),
     })
+}
+
+fn own_release(takeover: &Takeover) -> Option<Release> {
+    let survey = takeover.survey.borrow();
+    let (_, url) = survey.etcd_members().find(|(member, _)| member.id == takeover.member_id)?;
+    survey.versions.get(url)?.release()
 }
 
 fn check_voters(survey: &ClusterSurvey) -> CheckResult {

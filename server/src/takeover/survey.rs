@@ -87,6 +87,14 @@ impl ClusterSurvey {
         releases.all(|release| release == first).then_some(first)
     }
 
+    pub fn restore_obstacle(&self) -> Option<String> {
+        let is_unsealed =
+            |member: &pb::Member| matches!(self.answer_of(member), Some(Err(CallError::Unsealed)));
+        let text = "a majority serves with Cairn and has no seal, as after a restore: remove this member, and add it \
+                    again with an empty directory";
+        (self.spare_voters(is_unsealed) >= 0).then(|| text.to_owned())
+    }
+
     pub fn version_obstacle(&self) -> Option<String> {
         let (url, version) = self.versions.iter().find(|(_, version)| version.is_too_new())?;
         Some(format!(
@@ -176,8 +184,8 @@ impl Takeover {
                 runs_etcd(dialer, &url, timeout)
             );
             match listed {
-                Ok(_) if !is_etcd => {
-                    answer = Err(CallError::Failed("it runs Cairn, and has no seal".to_owned()))
+                Ok((_, cluster_id)) if cluster_id == self.cluster_id && is_etcd == Some(false) => {
+                    answer = Err(CallError::Unsealed)
                 }
                 Ok((listed, cluster_id)) if cluster_id == self.cluster_id => {
                     members = Some(listed);

@@ -143,9 +143,11 @@ impl Undo {
                 Some(Ok(vote)) => vote.state() != UndoState::Unsealed,
                 _ => !has_answered.contains(id),
             };
+            // After its own undo, a member knows that the takeover has ended. One that had no seal knows nothing.
             let is_late = began.elapsed() > timeout;
+            let stops_waiting = is_late && self.seal.is_some();
             if self.state() == UndoState::Unsealed
-                && (is_late || !round.members.keys().any(needs_this_member))
+                && (stops_waiting || !round.members.keys().any(needs_this_member))
             {
                 // The others must see that too.
                 sleep(self.request_timeout).await;
@@ -223,7 +225,7 @@ impl Undo {
         if response.status == StatusCode::OK {
             return UndoReport::decode(response.body).map_err(|error| error.to_string());
         }
-        if !runs_etcd(dialer, url, *timeout).await {
+        if !runs_etcd(dialer, url, *timeout).await.ok_or("it has stopped answering")? {
             return Err("Cairn still runs there".to_owned());
         }
         let (members, cluster_id) =

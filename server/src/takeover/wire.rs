@@ -112,6 +112,9 @@ pub(super) enum CallError {
     /// etcd does not know the path.
     #[error("it runs etcd")]
     Etcd,
+    /// It has converted a restored directory by itself, or has joined after the takeover.
+    #[error("it runs Cairn, and has no seal")]
+    Unsealed,
     #[error("{0}")]
     Failed(String),
 }

@@ -83,7 +83,7 @@ pub enum TakeoverError {
 fn replay_advice(error: &ReplayError) -> &'static str {
     match error {
         ReplayError::ReleaseNeeded { .. } | ReplayError::WrongRelease { .. } => {
-            "set --etcd-version to what `etcd --version` prints"
+            "set --etcd-version, or the key etcd-version of a config file, to what `etcd --version` prints"
         }
         _ => "put etcd back, disarm its alarms, and write one key, so that its database has this request",
     }

@@ -3,7 +3,7 @@
 //!
 //! Owns      the test that no etcd has run on it.
 //! Holds     all members of such a cluster have the same data. So each converts its own, and none needs a seal.
-//! Never     converts a member that has promised something for these very files.
+//! Never     converts a member with `--wal-dir`. It takes part in the agreement, which also works if etcd has run on others.
 
 use crate::{
     DataDirs, Result, TakeoverError,
@@ -52,6 +52,9 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     }
     if seal.is_some() {
         Seal::remove(dirs)?;
+    }
+    if dirs.wal.is_some() {
+        return Ok(());
     }
     begins();
     // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.

@@ -261,12 +261,14 @@ async fn restored_members_with_different_layouts_all_vote() {
     let [snapshot, wal] =
         ["saved.db", "wal"].map(|name| old.data_dir().with_file_name(name).display().to_string());
     etcdctl(&old, &format!("snapshot save {snapshot}"));
-    let mut servers = [Program::cairn(), Program::cairn().arg(format!("--wal-dir={wal}"))].map(Server::idle);
+    let mut servers = [Program::cairn(), Program::cairn()].map(Server::idle);
     let listed = format!("--initial-cluster=m0={},m1={}", servers[0].peer_url(), servers[1].peer_url());
     for (at, server) in servers.iter().enumerate() {
         let line = format!("snapshot restore {snapshot} {} --name=m{at} {listed}", into(server));
-        must(&etcd.etcdutl, &[vec![line], server.program().args.clone()].concat().join(" "));
+        must(&etcd.etcdutl, &line);
     }
+    let link = servers[1].data_dir().join("member/wal");
+    fs::rename(&link, &wal).and_then(|()| std::os::unix::fs::symlink(&wal, &link)).expect("ours");
     Server::found_cluster(&mut servers).await;
     etcdctl(&servers[1], "put k v");
 }
@@ -277,10 +279,10 @@ async fn a_rehearsal_names_each_obstacle() {
     let mut servers = [(); 2].map(|()| Server::idle(Program::etcd(&etcd)));
     servers[0].give([format!("--wal-dir={}/wal", volume.path().display())]);
     Server::found_cluster(&mut servers).await;
-    servers[0].give(["--force-new-cluster".to_owned()]);
+    servers[0].give(["--force-new-cluster", "--etcd-version=3.5.33"].map(str::to_owned));
     let (code, text) = cluster::takeover_command(&servers[0], "rehearse --json");
     let report: serde_json::Value = serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
     let failed = report["checks"].as_array().expect("checks").iter().filter(|check| check["passed"] == false);
-    assert_eq!(Vec::from_iter(failed.map(|check| &check["name"])), ["files", "flags"], "{text}");
+    assert_eq!(Vec::from_iter(failed.map(|check| &check["name"])), ["files", "flags", "version"], "{text}");
     assert!(code == 1 && text.contains("/wal, and"), "{text}");
 }

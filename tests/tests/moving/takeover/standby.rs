@@ -117,3 +117,18 @@ async fn an_empty_member_refuses_to_join_etcd() {
     assert_eq!(new.ended().await.code(), Some(1));
     assert!(new.log().contains("Cairn cannot join etcd"), "{}", new.log());
 }
+
+#[tokio::test]
+async fn the_hash_that_a_compaction_leaves_of_an_empty_store_is_no_divergence() {
+    let Some(etcd) = tools::etcd() else { return };
+    for program in etcds(&etcd) {
+        let mut servers = found(&program, 3, Layout::Plain).await;
+        for line in ["put a v", "compaction 2 --physical", "del a"] {
+            etcdctl(&servers[0], line);
+        }
+        servers[0].stop().await;
+        servers[1].begun().await;
+        etcdctl(&servers[1], "compaction 3 --physical");
+        swap(&mut servers[0]).await.expect("a standby");
+    }
+}

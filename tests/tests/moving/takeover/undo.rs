@@ -79,6 +79,7 @@ async fn an_undo_needs_every_member_and_is_refused_after_a_write() {
         swap(server).await.expect("a second takeover");
     }
     etcdctl(&servers[0], "put writer/cairn v");
+    assert_eq!(undo(&mut servers[2..], 0)[0].0, 1, "a member without a seal reports no success by itself");
     for (code, text) in undo(&mut servers[..2], 60) {
         assert!(code == 1 && text.contains("Cairn has taken a write") && text.contains("to-etcd"), "{text}");
     }
