@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Keeps a copy close behind etcd until the decision, so that clients then wait for little.
 //!
-//! Owns      the watch, the compactions that it repeats, the proofs on the way, and the snapshot for a copy that is too far behind.
+//! Owns      the watch, the compactions that it repeats, the proofs on the way, and the snapshot for a copy that is
+//!           too far behind.
 //! Holds     the copy stays some seconds behind the last event. The newest log can only be applied to a copy that is
 //!           not ahead of that member's database, and etcd writes its database late.
 //! Never     is needed for a correct takeover: a member without a mirror only takes longer.

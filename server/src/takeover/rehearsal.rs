@@ -219,7 +219,8 @@ async fn check_version(takeover: &Takeover, files: &EtcdFiles) -> CheckResult {
     Ok(match release {
         Some(release) if may_matter && files.summary.is_alone() => {
             format!(
-                "etcd {release}. No peer will report that, so give Cairn --etcd-version={release}, or that key in its config file"
+                "etcd {release}. No peer will report that, so give Cairn --etcd-version={release}, or that key in \
+                 its config file"
             )
         }
         Some(release) => format!("etcd {release}"),

@@ -61,12 +61,14 @@ pub enum TakeoverError {
     #[error("cannot write the new store: {0}")]
     Store(#[from] FatalError),
     #[error(
-        "{0} is a link or a mount point, so Cairn's store would leave that volume: link or mount all of `member` instead"
+        "{0} is a link or a mount point, so Cairn's store would leave that volume: link or mount all of \
+         `member` instead"
     )]
     SplitLayout(PathBuf),
     /// The size of the store and the quota, in bytes.
     #[error(
-        "the data take {0} bytes in Cairn, which is more than in etcd, and over 90 % of the quota of {1}: raise --quota-backend-bytes on all members"
+        "the data take {0} bytes in Cairn, which is more than in etcd, and over 90 % of the quota of {1}: raise \
+         --quota-backend-bytes on all members"
     )]
     OverQuota(u64, u64),
     /// At this revision.

@@ -3,7 +3,8 @@
 //!
 //! Owns      the test that no etcd has run on it.
 //! Holds     all members of such a cluster have the same data. So each converts its own, and none needs a seal.
-//! Never     converts a member with `--wal-dir`. It takes part in the agreement, which also works if etcd has run on others.
+//! Never     converts a member with `--wal-dir`. It takes part in the agreement, which also works if etcd has run
+//!           on other members.
 
 use crate::{
     DataDirs, Result, TakeoverError,
