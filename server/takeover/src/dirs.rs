@@ -7,67 +7,23 @@
 //! Never     removes a file of etcd.
 
 use crate::{
-    EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
+    DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
     agreement::Origin,
-    files::list_files,
-    layout::{Layout, SharedLogDir},
+    file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
+    layout::{Layout, MARK, SharedLogDir},
     seal::Seal,
-    store::{self, WITNESS_MARK, remove_dir},
+    store::{self, WITNESS_MARK},
 };
 use cairn_core::repair::store_file;
 use cairn_engine::{
-    InstallId, Options,
+    InstallId,
     inspect::with_store,
-    internal::parent_of,
     wal::{HardState, LogBase, LogPart, WalOptions},
 };
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
-use std::{
-    fs::{self, File},
-    io::ErrorKind,
-    path::{Path, PathBuf},
-};
-
-/// The empty file that makes `member` a directory of Cairn.
-pub(crate) const MARK: &str = "CAIRN";
-
-/// `--data-dir` and `--wal-dir`.
-#[derive(Clone, Debug)]
-pub struct DataDirs {
-    pub data: PathBuf,
-    pub wal: Option<PathBuf>,
-    pub options: Options,
-}
+use std::{fs::File, path::Path};
 
 impl DataDirs {
-    pub(crate) fn member(&self) -> PathBuf {
-        self.data.join("member")
-    }
-
-    /// etcd's directory `member`, after the swap.
-    pub fn etcd_member(&self) -> PathBuf {
-        self.data.join("member.etcd")
-    }
-
-    /// The directory of the history's copy. No later process uses it.
-    pub fn copy(&self) -> PathBuf {
-        Layout::of(self).base.join("member.copy")
-    }
-
-    /// Cairn's directory `member`, before the swap.
-    pub(crate) fn staging(&self) -> PathBuf {
-        Layout::of(self).base.join("member.converting")
-    }
-
-    /// Returns whether `member` is etcd's. etcd adds a database to Cairn's directory before it gives up there.
-    pub fn is_of_etcd(&self) -> bool {
-        self.member().join("snap/db").exists() && !self.is_of_cairn()
-    }
-
-    pub fn is_of_cairn(&self) -> bool {
-        self.member().join(MARK).exists()
-    }
-
     /// Completes a swap that a crash has cut.
     ///
     /// # Errors
@@ -93,16 +49,6 @@ impl DataDirs {
     /// If the disk fails.
     pub fn remove_copy(&self) -> Result<()> {
         remove_dir(&self.copy())
-    }
-
-    /// Refuses to begin where an earlier conversion has left etcd's files.
-    ///
-    /// # Errors
-    /// [`TakeoverError::InTheWay`].
-    pub fn check_names_are_free(&self) -> Result<()> {
-        let log_names = Layout::of(self).shared_log.into_iter().flat_map(|log| [log.etcd, log.partial]);
-        let mut names = [self.etcd_member()].into_iter().chain(log_names);
-        names.find(|name| name.exists()).map(TakeoverError::InTheWay).map_or(Ok(()), Err)
     }
 
     /// Opens etcd's files, before or after the swap.
@@ -214,29 +160,4 @@ fn create_mark(dir: &Path) -> Result<()> {
     let mark = dir.join(MARK);
     File::create(&mark).and_then(|mark| mark.sync_all()).map_err(TakeoverError::io(&mark))?;
     sync_dir(dir)
-}
-
-pub(crate) fn move_files(from: &Path, to: &Path) -> Result<()> {
-    for file in list_files(from)? {
-        rename(&file, &to.join(file.file_name().expect("a listed file has a name")))?;
-    }
-    Ok(())
-}
-
-/// Removes a file durably, if it exists.
-pub(crate) fn remove_file(path: &Path) -> Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(TakeoverError::io(path)(error)),
-        _ => sync_dir(parent_of(path)),
-    }
-}
-
-/// Renames a file or a directory, durably.
-pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
-    fs::rename(from, to).map_err(TakeoverError::io(from))?;
-    sync_dir(to.parent().expect("a name is in a directory"))
-}
-
-pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(TakeoverError::io(dir))
 }

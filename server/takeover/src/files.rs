@@ -9,6 +9,7 @@
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{LogSummary, VoterSet},
+    file_ops::list_files,
     layout::Layout,
     proof::{DatabasePosition, HashScope},
 };
@@ -219,21 +220,6 @@ fn lock(database: &Path) -> Result<File> {
         Err(TryLockError::WouldBlock) => Err(TakeoverError::InUse(database.to_path_buf())),
         Err(TryLockError::Error(error)) => Err(TakeoverError::io(database)(error)),
     }
-}
-
-/// Returns the files of a directory, in the order of their names. One that does not exist has none.
-pub(crate) fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(TakeoverError::io(dir))?,
-    };
-    let mut files = Vec::new();
-    for entry in entries {
-        files.push(entry.map_err(TakeoverError::io(dir))?.path());
-    }
-    files.retain(|path| path.is_file());
-    files.sort();
-    Ok(files)
 }
 
 /// Lists the segments of a log in order.

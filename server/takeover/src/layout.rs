@@ -8,8 +8,8 @@
 //! Holds     the choice never changes once a file has moved.
 //! Never     changes a file.
 
-use crate::{DataDirs, Result, TakeoverError};
-use cairn_engine::internal::parent_of;
+use crate::{Result, TakeoverError};
+use cairn_engine::{Options, internal::parent_of};
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
 use std::{
     os::unix::fs::MetadataExt as _,
@@ -17,6 +17,57 @@ use std::{
 };
 
 pub(crate) const SEAL: &str = "proxy";
+
+/// The empty file that makes `member` a directory of Cairn.
+pub(crate) const MARK: &str = "CAIRN";
+
+/// `--data-dir` and `--wal-dir`.
+#[derive(Clone, Debug)]
+pub struct DataDirs {
+    pub data: PathBuf,
+    pub wal: Option<PathBuf>,
+    pub options: Options,
+}
+
+impl DataDirs {
+    pub(crate) fn member(&self) -> PathBuf {
+        self.data.join("member")
+    }
+
+    /// etcd's directory `member`, after the swap.
+    pub fn etcd_member(&self) -> PathBuf {
+        self.data.join("member.etcd")
+    }
+
+    /// The directory of the history's copy. No later process uses it.
+    pub fn copy(&self) -> PathBuf {
+        Layout::of(self).base.join("member.copy")
+    }
+
+    /// Cairn's directory `member`, before the swap.
+    pub(crate) fn staging(&self) -> PathBuf {
+        Layout::of(self).base.join("member.converting")
+    }
+
+    /// Returns whether `member` is etcd's. etcd adds a database to Cairn's directory before it gives up there.
+    pub fn is_of_etcd(&self) -> bool {
+        self.member().join("snap/db").exists() && !self.is_of_cairn()
+    }
+
+    pub fn is_of_cairn(&self) -> bool {
+        self.member().join(MARK).exists()
+    }
+
+    /// Refuses to begin where an earlier conversion has left etcd's files.
+    ///
+    /// # Errors
+    /// [`TakeoverError::InTheWay`].
+    pub fn check_names_are_free(&self) -> Result<()> {
+        let log_names = Layout::of(self).shared_log.into_iter().flat_map(|log| [log.etcd, log.partial]);
+        let mut names = [self.etcd_member()].into_iter().chain(log_names);
+        names.find(|name| name.exists()).map(TakeoverError::InTheWay).map_or(Ok(()), Err)
+    }
+}
 
 pub struct Layout {
     /// `member` keeps its name, and etcd's `snap` stays in it.

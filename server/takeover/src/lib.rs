@@ -10,6 +10,7 @@
 pub mod agreement;
 mod dirs;
 mod error;
+mod file_ops;
 mod files;
 #[doc(hidden)]
 pub mod internal;
@@ -24,9 +25,9 @@ mod undo;
 #[cfg(test)]
 mod undo_model;
 
-pub use dirs::DataDirs;
 pub use error::{Result, TakeoverError};
 pub use files::{EtcdFiles, SourcePage, list_segments, members_at};
+pub use layout::DataDirs;
 pub use restored::convert_if_restored;
 pub use seal::TakeoverRecord;
 pub use store::{FinishedStore, HistoryCopy, check_space};

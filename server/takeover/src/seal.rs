@@ -13,9 +13,8 @@
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{Acceptor, Origin},
-    dirs::{remove_file, sync_dir},
+    file_ops::{remove_dir, remove_file, sync_dir},
     layout::{Layout, SEAL},
-    store::remove_dir,
 };
 use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
 use prost::Message;

@@ -9,6 +9,7 @@
 use crate::{
     DataDirs, Result, SourcePage, TakeoverError,
     agreement::Origin,
+    file_ops::remove_dir,
     layout::Layout,
     proof::{HashScope, ScopedHash},
 };
@@ -26,7 +27,7 @@ use cairn_core::{
 use cairn_engine::{Db, InstallId, Options};
 use cairn_mvcc::{PurgeBudget, PurgeProgress, SCHEMA, SmallTree, Store};
 use std::{
-    fs::{self, File},
+    fs::File,
     path::{Path, PathBuf},
 };
 
@@ -109,10 +110,6 @@ pub(crate) fn create(dir: &Path, member_id: u64, options: &Options) -> Result<Db
     options.vfs.create_dir(dir).map_err(TakeoverError::io(dir))?;
     // It compresses as every restore does: data that fitted a quota must fit it again.
     Ok(Db::create(dir, SCHEMA, InstallId(member_id), options.clone())?)
-}
-
-pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
-    if dir.exists() { fs::remove_dir_all(dir).map_err(TakeoverError::io(dir)) } else { Ok(()) }
 }
 
 pub(crate) fn fold_if_above(db: &Db, overlay_bytes: u64) -> cairn_engine::Result<()> {

@@ -9,11 +9,9 @@
 
 use crate::{
     DataDirs, Result, TakeoverError,
-    dirs::{MARK, move_files, remove_file, rename, sync_dir},
-    files::list_files,
-    layout::{Layout, SharedLogDir, is_inside},
+    file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
+    layout::{Layout, MARK, SharedLogDir, is_inside},
     seal::Seal,
-    store::remove_dir,
 };
 use cairn_core::{internal::is_housekeeping, repair::store_file};
 use cairn_engine::{

@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The operations on files and directories from which a swap and its undo are made.
+//!
+//! Owns      their syncs, and the path in their errors.
+//! Never     knows what a file contains.
+
+use crate::{Result, TakeoverError};
+use cairn_engine::internal::parent_of;
+use std::{
+    fs::{self, File},
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+/// Returns the files of a directory, in the order of their names. One that does not exist has none.
+pub(crate) fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(TakeoverError::io(dir))?,
+    };
+    let mut files = Vec::new();
+    for entry in entries {
+        files.push(entry.map_err(TakeoverError::io(dir))?.path());
+    }
+    files.retain(|path| path.is_file());
+    files.sort();
+    Ok(files)
+}
+
+pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
+    if dir.exists() { fs::remove_dir_all(dir).map_err(TakeoverError::io(dir)) } else { Ok(()) }
+}
+
+pub(crate) fn move_files(from: &Path, to: &Path) -> Result<()> {
+    for file in list_files(from)? {
+        rename(&file, &to.join(file.file_name().expect("a listed file has a name")))?;
+    }
+    Ok(())
+}
+
+/// Removes a file durably, if it exists.
+pub(crate) fn remove_file(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(TakeoverError::io(path)(error)),
+        _ => sync_dir(parent_of(path)),
+    }
+}
+
+/// Renames a file or a directory, durably.
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
+    fs::rename(from, to).map_err(TakeoverError::io(from))?;
+    sync_dir(to.parent().expect("a name is in a directory"))
+}
+
+pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(TakeoverError::io(dir))
+}
