@@ -4,6 +4,7 @@
 //! Owns      addresses, connections, and the bodies of requests and responses.
 //! Never     knows a route or a member.
 
+pub(crate) mod dns;
 pub mod dormant;
 pub mod inline;
 pub mod stream;

@@ -6,6 +6,8 @@
 //!           2. a name has one lookup at a time, and a name that was resolved before delays no caller for long.
 //! Never     trusts an address: a handshake or a request names the member that it wants.
 
+use cairn_host::internal::race_name_servers;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -15,10 +17,14 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tracing::{info, warn};
 
-/// Callers wait this long after the start of a lookup. Then they take the last good addresses, if there are any.
+/// Callers wait this long after the start of a lookup. Then they take the last good addresses. If there are none,
+/// they ask all DNS servers at once.
 const LOOKUP_WAIT: Duration = Duration::from_millis(250);
 /// A lookup that takes longer is logged.
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
@@ -26,14 +32,20 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 const NAMES_MAX: usize = 256;
 
 /// All dialers of the process share it, because a released dialer has no room for a field.
-pub(super) static PEERS: LazyLock<Resolver> =
-    LazyLock::new(|| Resolver::new(|authority| Ok(authority.to_socket_addrs()?.collect())));
+pub(super) static PEERS: LazyLock<Resolver> = LazyLock::new(|| {
+    Resolver::new(
+        |authority| Ok(authority.to_socket_addrs()?.collect()),
+        |authority| Box::pin(race_name_servers(authority)),
+    )
+});
 
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+type Race = fn(&str) -> BoxFuture<'_, Option<Vec<SocketAddr>>>;
 type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
 pub(super) struct Resolver {
     look_up: Arc<LookUp>,
+    race: Race,
     names: Mutex<BTreeMap<String, Arc<Mutex<NameState>>>>,
 }
 
@@ -52,8 +64,11 @@ struct RunningLookup {
 }
 
 impl Resolver {
-    fn new(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Resolver {
-        Resolver { look_up: Arc::new(look_up), names: Mutex::default() }
+    fn new(
+        look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
+        race: Race,
+    ) -> Resolver {
+        Resolver { look_up: Arc::new(look_up), race, names: Mutex::default() }
     }
 
     /// Returns the addresses of a host and a port.
@@ -67,10 +82,24 @@ impl Resolver {
         let name = self.state_of(authority);
         let last_good = name.lock().last_good.clone();
         let lookup = self.begin_or_join(authority, &name);
-        let Some(last_good) = last_good else { return lookup?.finish().await.map_err(io::Error::other) };
+        let Some(last_good) = last_good else { return self.resolve_first(authority, lookup?).await };
         let Ok(lookup) = lookup else { return Ok(last_good) };
         let fresh = timeout(LOOKUP_WAIT.saturating_sub(lookup.began.elapsed()), lookup.finish()).await;
         Ok(fresh.ok().and_then(Result::ok).unwrap_or(last_good))
+    }
+
+    /// The result of the race is not kept, because a second DNS server may know other addresses than the first.
+    async fn resolve_first(&self, authority: &str, lookup: RunningLookup) -> io::Result<Vec<SocketAddr>> {
+        let delay = LOOKUP_WAIT.saturating_sub(lookup.began.elapsed());
+        let race = async {
+            sleep(delay).await;
+            (self.race)(authority).await
+        };
+        tokio::select! {
+            biased;
+            found = lookup.finish() => found.map_err(io::Error::other),
+            Some(addresses) = race => Ok(addresses),
+        }
     }
 
     fn state_of(&self, authority: &str) -> Arc<Mutex<NameState>> {
@@ -152,7 +181,7 @@ mod tests {
         let answered = Mutex::new(answered);
         let look_up =
             move |_: &str| answered.lock().recv().unwrap_or_else(|error| Err(io::Error::other(error)));
-        (Resolver::new(look_up), answers)
+        (Resolver::new(look_up, |_| Box::pin(async { None })), answers)
     }
 
     /// Sends an answer to the lookup that runs, and waits until that has ended.
@@ -168,6 +197,15 @@ mod tests {
         assert!(resolver.resolve(NAME).now_or_never().is_none());
         answer(&resolver, || answers.send(Ok(address(1))).expect("it waits")).await;
         assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(1)), "the next lookup never ends");
+    }
+
+    #[tokio::test]
+    async fn a_second_server_stands_in_until_the_first_lookup_ends() {
+        let (mut resolver, answers) = scripted();
+        resolver.race = |_| Box::pin(async { Some(address(2)) });
+        assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(2)));
+        answer(&resolver, || answers.send(Ok(address(1))).expect("it waits")).await;
+        assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(1)));
     }
 
     #[tokio::test]
