@@ -19,7 +19,7 @@ use crate::{
 };
 use cairn_core::etcd::Release;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member};
-use cairn_takeover::{DataDirs, FinishedStore, TakeoverError};
+use cairn_takeover::{DataDirs, FinishedStore, TakeoverError, internal::remove_working_files};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
     fs::{self, File},
@@ -97,7 +97,7 @@ pub(super) async fn run(
         result = take_over(api, takeover, setup) => result.map_err(|abort| abort.with_way_out(&takeover.dirs))?,
         () = notify_when_ready(takeover) => unreachable!("it never ends"),
     };
-    takeover.dirs.remove_copy()?;
+    remove_working_files(&takeover.dirs)?;
     takeover.set_stage(Stage::Open);
     Ok(campaigns)
 }
@@ -240,6 +240,7 @@ pub(super) async fn accompany(api: Arc<ApiState>, takeover: Arc<Takeover>) {
         let mut routes = takeover.forwarder.routes();
         drop(routes.wait_for(|route| *route == CallRoute::Local).await);
         let member = api.member().expect("calls are served here once the member is ready");
+        api.insight.note_diverged_dirs(takeover.diverged_dirs());
         tokio::select! {
             () = takeover.await_members(member, converts) => {}
             never = takeover.keep_hashing_ahead(member) => match never {},

@@ -27,6 +27,7 @@ use crate::{
 use cairn_insight::{CertificateEnd, MemberFacts, message};
 use cairn_member::internal::ClusterSetting;
 use parking_lot::Mutex;
+use std::path::PathBuf;
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering::Relaxed},
@@ -46,6 +47,8 @@ pub(crate) struct Insight {
     audit: OnceLock<Arc<AuditLog>>,
     /// Why the audit log that the cluster asks for is not open.
     audit_error: Mutex<String>,
+    /// The directories of an etcd whose data differed from those that the takeover chose.
+    diverged_dirs: Mutex<Vec<PathBuf>>,
     history: history::SampleHistory,
     metrics: Arc<Metrics>,
     /// The kinds of connections that have a certificate.
@@ -66,6 +69,7 @@ impl Insight {
             serves_clients: AtomicBool::new(false),
             audit: audit.map_or_else(OnceLock::new, OnceLock::from),
             audit_error: Mutex::default(),
+            diverged_dirs: Mutex::default(),
             history: Default::default(),
             metrics,
             certified: CertificateRole::ALL.into_iter().filter(|role| role.is_used_by(options)).collect(),
@@ -84,6 +88,10 @@ impl Insight {
 
     pub fn note_audit_error(&self, error: Option<String>) {
         *self.audit_error.lock() = printable(error.unwrap_or_default());
+    }
+
+    pub fn note_diverged_dirs(&self, dirs: Vec<PathBuf>) {
+        *self.diverged_dirs.lock() = dirs;
     }
 
     pub fn note_ready(&self) {
@@ -113,7 +121,15 @@ impl Insight {
     /// Returns `None` if the runtime ends.
     async fn own_facts(&self, member: &Member) -> Option<MemberFacts> {
         let own = member.clone();
-        let mut facts = tokio::task::spawn_blocking(move || own.own_facts()).await.ok()?;
+        let diverged_dirs = self.diverged_dirs.lock().clone();
+        let read_from_disk = move || {
+            let mut facts = own.own_facts();
+            let kept = diverged_dirs.iter().filter(|dir| dir.exists());
+            facts.diverged_etcd_dirs =
+                kept.map(|dir| printable(dir.as_os_str().as_encoded_bytes())).collect();
+            facts
+        };
+        let mut facts = tokio::task::spawn_blocking(read_from_disk).await.ok()?;
         self.add_audit_settings(&mut facts);
         facts.audit_error = self.audit_error.lock().clone();
         let renewal_error = self.renewal_error.lock().clone();

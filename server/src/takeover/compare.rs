@@ -17,7 +17,10 @@ use cairn_core::internal::DatabaseHashes;
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::internal::{DatabasePosition, EtcdFilesExt as _, HashScope, ScopedHash};
 use std::{convert::Infallible, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep},
+};
 use tracing::info;
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -95,7 +98,7 @@ impl ClusterSurvey {
     /// Returns whether a swapped member has passed. 0.3.0 reports no position, and computes no hash.
     fn accepts(&self, report: &Report) -> bool {
         match self.comparisons.get(&report.member_id) {
-            _ if self.skipping_ids().contains(&report.member_id) => false,
+            _ if self.has_skipped_writes(report.member_id) => false,
             Some(comparison) => comparison.position == report.position && comparison.verdict.passes(),
             None => report.position.is_none(),
         }
@@ -322,6 +325,8 @@ impl Takeover {
         }
         let reports =
             Vec::from_iter(self.survey.borrow().reports().map(|(url, report)| (url.clone(), report.clone())));
+        // These members have all stopped their etcd by now, so one reading serves for all.
+        let refreshed = OnceCell::new();
         for (url, Report { member_id, position, auth, .. }) in reports {
             let Some(other) = position else { continue };
             if self.survey.borrow().is_comparison_due(member_id, position) {
@@ -330,7 +335,11 @@ impl Takeover {
                 let verdict = if has_other_users {
                     Ok(Verdict::AuthDiffers)
                 } else {
-                    tokio::join!(self.compare_files(own, member_id, &url, other), self.refresh_positions()).0
+                    tokio::join!(
+                        self.compare_files(own, member_id, &url, other),
+                        refreshed.get_or_init(|| self.refresh_positions())
+                    )
+                    .0
                 };
                 self.record_verdict(member_id, position, verdict.unwrap_or_else(Verdict::Failed));
             }

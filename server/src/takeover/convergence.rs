@@ -101,7 +101,14 @@ impl Takeover {
     async fn fetch_counters(&self, id: u64, url: &str) -> Option<EtcdCounters> {
         let name = self.survey.borrow().members.iter().find(|member| member.id == id).map(name_of)?;
         let channel = self.forwarder.channel_to(url);
-        let revision = self.forwarder.fetch_header(&channel).await.ok()?.revision;
+        // A URL that several members advertise may lead to another one.
+        let revision = self
+            .forwarder
+            .fetch_header(&channel)
+            .await
+            .ok()
+            .filter(|header| header.member_id == id)?
+            .revision;
         let metrics = self.forwarder.fetch_page(url, "/metrics").await;
         let auth_revision = metrics.and_then(|page| highest_gauge(&page.body, &[AUTH_REVISION_GAUGE]));
         let is_auth_enabled = self.forwarder.requires_user(channel, true).await.ok()?;

@@ -21,6 +21,7 @@ mod progress;
 mod propose;
 pub(crate) mod rehearsal;
 mod serve;
+mod skips;
 mod source;
 mod survey;
 mod swap_plan;
@@ -45,13 +46,17 @@ use cairn_takeover::{
     DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
     agreement::{LogSummary, Origin},
     check_space,
-    internal::{Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space},
+    internal::{
+        Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space,
+        remove_working_files,
+    },
 };
 use compare::Verdict;
 use forward::Forwarder;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -131,7 +136,13 @@ impl Takeover {
             warn!(advice, "the forced cluster has only the writes that etcd stored in this directory");
         }
         let seal = Seal::read(&dirs)?;
-        Ok(Some(Takeover::new(options, dialer, dirs, files, seal, stage)))
+        let takeover = Takeover::new(options, dialer, dirs, files, seal, stage);
+        if let Some(files) = takeover.files()
+            && takeover.origin().is_none()
+        {
+            takeover.load_positions(files.position())?;
+        }
+        Ok(Some(takeover))
     }
 
     fn new(
@@ -200,6 +211,20 @@ impl Takeover {
             let advice = "this member's store was not proven against them, and they may have writes that it lacks: keep them until you have checked the data";
             warn!("etcd-files" = kept_dirs(&self.dirs), advice, "takeover from etcd is complete");
         }
+    }
+
+    /// Returns the directories with this member's files of etcd, if those contradict the origin.
+    pub fn diverged_dirs(&self) -> Vec<PathBuf> {
+        if self.attempt.lock().has_diverged { Layout::of(&self.dirs).kept_dirs() } else { Vec::new() }
+    }
+
+    /// Records durably that this member's data contradict the origin. A peer's store will hide that.
+    async fn note_divergence(&self) -> Result<()> {
+        let _writing = self.writing.lock().await;
+        let record = self.record.borrow().clone().expect("the seal has the origin");
+        self.attempt.lock().has_diverged = true;
+        let attempt = self.attempt.lock().clone();
+        Seal { record, attempt, is_aborted: false }.write(&self.dirs)
     }
 
     pub fn stage(&self) -> Stage {
@@ -380,7 +405,7 @@ fn reopen(dirs: &DataDirs, record: &TakeoverRecord) -> Result<(Option<EtcdFiles>
     let may_be_asked = source.is_some_and(|source| {
         source.member_id == record.member_id && source.members.iter().any(|member| is_awaited(member.id))
     });
-    dirs.remove_copy()?;
+    remove_working_files(dirs)?;
     let files = (stage == Stage::Witness || may_be_asked).then(|| dirs.open_etcd_files().ok());
     Ok((files.flatten(), stage))
 }

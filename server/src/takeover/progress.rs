@@ -1,19 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks that the running etcd continues this member's log, and that none of its members skips a write.
+//! Checks that the running etcd continues this member's log.
 //!
 //! Hashes cannot show that. After a restore without this member, the two may have no revision in common, or agree at
-//! the last one that they have. And a member may begin to skip writes after it was hashed.
+//! the last one that they have.
 //!
 //! Owns      the last position of each running etcd, and how it is read.
 //! Holds     only a quorum of etcd speaks against this member, because a single one may lag.
 //! Never     remembers a verdict: the next positions replace it.
 
-use super::{
-    Takeover,
-    compare::Verdict,
-    forward::Forwarder,
-    survey::{ClusterSurvey, name_of},
-};
+use super::{Takeover, forward::Forwarder, survey::ClusterSurvey};
 use cairn_client::Channel;
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::internal::DatabasePosition;
@@ -28,12 +23,14 @@ const APPLIED_GAUGE: &str = "etcd_server_proposals_applied_total ";
 const INDEX_GAUGES: [&str; 2] = ["etcd_server_proposals_committed_total ", APPLIED_GAUGE];
 
 /// No call returns a revision together with its index, so each of these errs to a known side.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(super) struct RunningPosition {
     /// The member had at least this revision at this index.
-    committed: DatabasePosition,
+    #[prost(message, required, tag = "1")]
+    pub committed: DatabasePosition,
     /// The member had at most this revision at this index.
-    applied: DatabasePosition,
+    #[prost(message, required, tag = "2")]
+    pub applied: DatabasePosition,
 }
 
 impl ClusterSurvey {
@@ -43,58 +40,6 @@ impl ClusterSurvey {
             self.runs_etcd(member) && self.foreign_logs.as_ref().is_some_and(|ids| ids.contains(&member.id))
         };
         self.spare_voters(is_foreign) >= 0
-    }
-
-    fn reported_position(&self, member: &pb::Member) -> Option<DatabasePosition> {
-        self.answer_of(member)?.as_ref().ok()?.position
-    }
-
-    /// A member from another history accuses nobody. One that is not compared yet does, until its verdict comes.
-    fn may_accuse(&self, member: &pb::Member) -> bool {
-        match self.verdict_on(member.id) {
-            Some(verdict) => matches!(verdict, Verdict::Same | Verdict::SameAsOthers),
-            None => self.is_up(member),
-        }
-    }
-
-    /// Describes another member with more revisions than the entries after this one's position can have made.
-    fn find_skipped_writes(&self, member: &pb::Member) -> Option<String> {
-        let bound = self.answer_of(member).and_then(|answer| answer.as_ref().ok()?.committed_bound);
-        let last_answer = self.positions.get(&member.id).map(|running| running.applied);
-        let known = [self.reported_position(member), bound, last_answer];
-        self.members.iter().filter(|other| other.id != member.id && self.may_accuse(other)).find_map(
-            |other| {
-                let running = self.positions.get(&other.id).map(|running| running.committed);
-                let ahead = self.reported_position(other).or(running)?;
-                let own = known.into_iter().flatten().find(|own| own.cannot_reach(ahead))?;
-                let [own, ahead] =
-                    [own, ahead].map(|at| format!("revision {} at index {}", at.revision, at.index));
-                Some(format!("it has {own}, and {} has {ahead}", name_of(other)))
-            },
-        )
-    }
-
-    /// Returns the swapped members that have skipped writes.
-    pub fn skipping_ids(&self) -> Vec<u64> {
-        let swapped = self.members.iter().filter(|member| self.stage_of(member).is_some());
-        swapped.filter(|member| self.find_skipped_writes(member).is_some()).map(|member| member.id).collect()
-    }
-
-    /// Repeats what another member says about this one, which cannot see its own skipped writes.
-    pub fn accusation_obstacle(&self, own_id: u64) -> Option<String> {
-        let text = "another member reports that this one has skipped writes: see `cairnctl status` there";
-        self.reports().any(|(_, report)| report.skipping_ids.contains(&own_id)).then(|| text.to_owned())
-    }
-
-    pub fn skipping_obstacle(&self) -> Option<String> {
-        self.members.iter().filter(|member| self.is_up(member)).find_map(|member| {
-            let how = self.find_skipped_writes(member)?;
-            Some(format!(
-                "{} has skipped writes ({how}): with etcd on all members, replace the one that `etcdctl endpoint \
-                 hashkv --cluster` shows to be wrong. If writes have stopped, swapping the other members resumes them",
-                name_of(member)
-            ))
-        })
     }
 }
 

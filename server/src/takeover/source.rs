@@ -64,6 +64,7 @@ impl Takeover {
             copy = self.follow_until_decided(copy) => copy?,
             never = self.keep_comparing(files.position()) => match never {},
             never = self.keep_checking_progress(files.position()) => match never {},
+            never = self.keep_saving_positions(files.position()) => match never {},
             never = self.keep_checking_space() => match never {},
         };
         let origin = self.wait_for_origin().await;
@@ -80,9 +81,30 @@ impl Takeover {
             {
                 self.build_alone(&origin).await
             }
-            Err(TakeoverError::WrongHash(_)) => Err(TakeoverError::Misfit),
+            Err(TakeoverError::WrongHash(_)) => self.note_divergence().await.and(Err(TakeoverError::Misfit)),
+            Err(TakeoverError::Misfit)
+                if self.contradicts_source(&origin, files.position()).await == Some(true) =>
+            {
+                self.note_divergence().await.and(Err(TakeoverError::Misfit))
+            }
             finished => finished,
         }
+    }
+
+    /// Returns whether this member's database differs from the source's, and is not merely old. `None` if that is unknown.
+    async fn contradicts_source(&self, origin: &Origin, own: DatabasePosition) -> Option<bool> {
+        let patience = self.options.peer_timeouts().request();
+        let source = timeout(patience, self.call_source::<Report>(origin, None)).await.ok()?.ok()?;
+        let database = source.position?;
+        if database.contradicts(own) || source.committed_bound.is_some_and(|bound| bound.cannot_reach(own)) {
+            return Some(true);
+        }
+        let scope = own.common_scope(database)?;
+        let (own_hashes, response) = tokio::join!(
+            self.hash_files(scope),
+            self.call_source::<HashResponse>(origin, Some(Step::Hash(scope)))
+        );
+        Some(own_hashes.ok()??.of_store != response.ok()?.hash?)
     }
 
     async fn follow_until_decided(&self, copy: HistoryCopy) -> Result<Option<HistoryCopy>> {

@@ -40,8 +40,9 @@ pub(super) struct ClusterSurvey {
     /// What etcd last reported at each URL.
     pub versions: BTreeMap<String, EtcdVersion>,
     pub comparisons: BTreeMap<u64, Comparison>,
-    /// Where each member was when it last answered as etcd.
+    /// Where the etcd of each member was last seen.
     pub positions: BTreeMap<u64, RunningPosition>,
+    pub equal_before_restart: Vec<u64>,
     /// A quorum of etcd has lacked revisions of this member's database, and no member has had its hash since.
     pub is_ahead_of_etcd: bool,
     /// The running etcds that do not continue this member's log. It is `None` until they have been asked.
@@ -68,6 +69,7 @@ impl ClusterSurvey {
             versions: BTreeMap::new(),
             comparisons: BTreeMap::new(),
             positions: BTreeMap::new(),
+            equal_before_restart: Vec::new(),
             is_ahead_of_etcd: false,
             foreign_logs: None,
             decision_obstacle: None,
@@ -96,6 +98,14 @@ impl ClusterSurvey {
             Ok(_) | Err(CallError::Unsealed) => drop(self.swapped_urls.insert(url.to_owned())),
             Err(CallError::Etcd) => drop(self.swapped_urls.remove(url)),
             Err(CallError::Failed(_)) => {}
+        }
+        // Its files are evidence of skipped writes even after it has stopped answering.
+        if let Ok(Report { member_id, position: Some(stopped), .. }) = answer {
+            let unknown = RunningPosition { committed: stopped, applied: stopped };
+            let known = self.positions.entry(member_id).or_insert(unknown);
+            if stopped.revision >= known.committed.revision {
+                known.committed = stopped;
+            }
         }
         self.answers.insert(url.to_owned(), answer);
     }

@@ -154,6 +154,19 @@ impl DataDirs {
     }
 }
 
+/// Removes what a member needs only until its takeover is complete or undone.
+///
+/// # Errors
+/// If the disk fails.
+pub fn remove_working_files(dirs: &DataDirs) -> Result<()> {
+    let positions = Layout::of(dirs).positions_file();
+    // Clients may be waiting, and a file that a crash brings back does no harm. So this takes no sync.
+    if positions.exists() {
+        std::fs::remove_file(&positions).map_err(TakeoverError::io(&positions))?;
+    }
+    dirs.remove_copy()
+}
+
 fn create_mark(dir: &Path) -> Result<()> {
     let mark = dir.join(MARK);
     File::create(&mark).and_then(|mark| mark.sync_all()).map_err(TakeoverError::io(&mark))?;

@@ -104,6 +104,11 @@ impl Layout {
         Layout { is_in_place, base: if is_in_place { member } else { dirs.data.clone() }, shared_log }
     }
 
+    /// Returns the file in which a standby keeps the last positions of the other members.
+    pub fn positions_file(&self) -> PathBuf {
+        self.base.join("member.positions")
+    }
+
     /// Returns the directories that have etcd's files after the swap.
     pub fn kept_dirs(&self) -> Vec<PathBuf> {
         let data = self.base.join(if self.is_in_place { "snap" } else { "member.etcd" });

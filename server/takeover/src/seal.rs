@@ -60,6 +60,9 @@ pub struct Attempt {
     /// The term of the files that were sealed. A restore begins at 1 again, often with the same ids.
     #[prost(uint64, tag = "23")]
     pub etcd_term: u64,
+    /// This member's files of etcd contradict the origin, so they may have writes that the cluster lacks.
+    #[prost(bool, tag = "24")]
+    pub has_diverged: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]

@@ -9,6 +9,7 @@
 
 use crate::{
     DataDirs, Result, TakeoverError,
+    dirs::remove_working_files,
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, MARK, SharedLogDir, is_inside},
     seal::Seal,
@@ -133,7 +134,7 @@ pub fn restore_etcd_files(dirs: &DataDirs) -> Result<()> {
         restore_log(log)?;
     }
     remove_dir(&staging)?;
-    dirs.remove_copy()?;
+    remove_working_files(dirs)?;
     dirs.open_etcd_files()?;
     Seal::remove(dirs)
 }

@@ -110,6 +110,7 @@ impl Diagnosis {
         let is_held_up = !slow_disks.is_empty() || facts.leader().is_none();
         findings.extend(slow_disks);
         findings.extend(storage::damaged_stores(facts));
+        findings.extend(facts.members.iter().filter_map(takeover::diverged_files));
         findings.extend(storage::closed(facts));
         findings.extend(storage::quota(facts));
         findings.extend(members::absent(facts));

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The finding about a takeover from etcd that is not finished.
+//! The findings about a takeover from etcd.
 //!
-//! Owns      its words, which the members' logs use too.
+//! Owns      their words, which the members' logs use too.
 //! Never     counts voters: the member that tells the facts does.
 
 use super::{Finding, Severity};
@@ -76,4 +76,16 @@ pub fn takeover_finding(facts: &ClusterFacts) -> Option<Finding> {
             false => finding.measured(format!("{}: {}: {}", member.name, member.state(), member.error)),
         };
     Some(facts.members.iter().fold(finding, measure).then(step))
+}
+
+pub(super) fn diverged_files(member: &MemberFacts) -> Option<Finding> {
+    if member.diverged_etcd_dirs.is_empty() {
+        return None;
+    }
+    let cause = format!("the etcd of {} had other data than the cluster took over.", member.name);
+    let finding = Finding::new("etcd-diverged", Severity::Warning, cause);
+    Some(member.diverged_etcd_dirs.iter().fold(finding, Finding::measured).then(
+        "Look in these directories for writes that the cluster lacks, as docs/replacing.md describes. Then move \
+         them away.",
+    ))
 }

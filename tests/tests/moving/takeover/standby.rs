@@ -34,6 +34,13 @@ async fn a_diverged_member_joins_no_quorum_and_gets_the_data_of_the_majority() {
     for server in &servers {
         assert_eq!(etcdctl(server, "get a z --keys-only"), "after\n\nbefore\n\nskipped\n\n");
     }
+
+    let doctor = format!("--endpoints={} doctor --json", servers[0].url());
+    let is_reported = || run(&tools::cairnctl(), &doctor).1.contains("etcd-diverged");
+    swap(&mut servers[1]).await.expect("a restart");
+    until("the finding", async || is_reported()).await;
+    std::fs::remove_dir_all(servers[1].data_dir().join("member.etcd")).expect("ours");
+    assert!(!is_reported());
 }
 
 #[tokio::test]
@@ -251,5 +258,11 @@ async fn a_member_that_skips_a_write_after_the_first_swap_joins_no_quorum() {
     }
     let verdict = format!("m{bad} has skipped writes");
     swap_unless(&mut servers[0], &[&verdict]).await.expect_err("a restart finds the same");
+    for healthy in [1, 3, 4] {
+        servers[healthy].kill();
+    }
+    swap_unless(&mut servers[0], &[&verdict])
+        .await
+        .expect_err("it remembers how far the healthy members were");
     assert!(servers.iter().all(|server| !server.data_dir().join("proxy").exists()));
 }
