@@ -97,6 +97,7 @@ async fn connect(shared: &SharedState, peer: MemberId, url: String) -> Option<Up
         options.peer_timeouts(),
         cluster.identity_for(peer),
         revocations,
+        shared.peers.longest_round_trip(),
     );
     let upstream = opening.await.ok()?;
     upstream.probe().await?;

@@ -10,7 +10,7 @@ use crate::{
         caller,
         watch::{MovableWatch, WatchOwner},
     },
-    transport::forwarding::{ForwardError, ForwardedCall, ForwardedCaller},
+    transport::forwarding::{ForwardError, ForwardedCall, ForwardedCaller, WINDOW_BYTES_MIN},
 };
 use http::Response;
 use http_body_util::BodyExt as _;
@@ -66,6 +66,12 @@ impl Forwarder<'_> {
             Status::unavailable(cairn_proto::errors::TIMEOUT_DUE_TO_CONNECTION_LOST.text)
         };
         Ok(response.map(|body| Body::new(body.map_err(on_error))))
+    }
+
+    /// Returns how much of a forwarded response may wait in this member for its client.
+    pub fn window_bytes(&self) -> usize {
+        let upstream = self.0.shared().cluster.routing.upstream();
+        upstream.map_or(WINDOW_BYTES_MIN, |upstream| upstream.call_window_bytes) as usize
     }
 
     /// Opens a Watch stream. `is_forwarded` will say whether a peer has its watchers.

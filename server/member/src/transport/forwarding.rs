@@ -20,6 +20,7 @@ use http::{Method, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use prost::Message;
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The response is one frame with the peer's applied index.
@@ -32,7 +33,10 @@ pub const FORWARD_CALL: &str = "/forward/call";
 pub(crate) const FORWARD_WATCH: &str = "/forward/watch";
 
 /// This much of each response may wait in the forwarding member for its client.
-pub const FORWARD_WINDOW_BYTES: usize = 128 << 10;
+pub(crate) const WINDOW_BYTES_MIN: u32 = 128 << 10;
+/// A window passes once in a round trip, so that of a call grows with the distance. It counts against the memory budget.
+const CALL_WINDOW_BYTES_MAX: u32 = 4 << 20;
+const CALL_BYTES_PER_SECOND: f64 = 64e6;
 /// The largest window of HTTP/2, so that only those of the streams count.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -121,10 +125,15 @@ pub enum ForwardError {
 /// The connections to the peer that serves this member's clients.
 pub(crate) struct Upstream {
     pub peer: MemberId,
+    pub call_window_bytes: u32,
     headers: Vec<(&'static str, String)>,
     calls: PeerConnection,
     /// Unread requests of a Watch stream take a part of their connection's window, so calls do not share it.
     watches: PeerConnection,
+}
+
+fn call_window_bytes(round_trip: Duration) -> u32 {
+    ((CALL_BYTES_PER_SECOND * round_trip.as_secs_f64()) as u32).clamp(WINDOW_BYTES_MIN, CALL_WINDOW_BYTES_MAX)
 }
 
 impl Upstream {
@@ -134,9 +143,10 @@ impl Upstream {
         timeouts: PeerTimeouts,
         identity: PeerIdentity,
         revocations: u64,
+        round_trip: Duration,
     ) -> Result<Upstream, ConnectError> {
-        let stream_bytes = FORWARD_WINDOW_BYTES as u32;
-        let open = || {
+        let call_window_bytes = call_window_bytes(round_trip);
+        let open = |stream_bytes| {
             let route = DialRoute::LastGood.or_callback(url);
             PeerConnection::open_with_windows(
                 dialer,
@@ -147,10 +157,10 @@ impl Upstream {
                 CONNECTION_WINDOW_BYTES,
             )
         };
-        let (calls, watches) = tokio::try_join!(open(), open())?;
+        let (calls, watches) = tokio::try_join!(open(call_window_bytes), open(WINDOW_BYTES_MIN))?;
         let mut headers = identity.headers().to_vec();
         headers.push((REVOCATIONS, revocations.to_string()));
-        Ok(Upstream { peer: identity.to, headers, calls, watches })
+        Ok(Upstream { peer: identity.to, call_window_bytes, headers, calls, watches })
     }
 
     /// Returns the peer's applied index, if it accepts forwarded requests now.
@@ -197,5 +207,18 @@ impl Upstream {
             Ok(_) => Err(ForwardError::NotExecuted),
             Err(_) => Err(ForwardError::ConnectionLost),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_of_a_call_grows_with_the_round_trip_up_to_its_bound() {
+        assert_eq!(
+            [0, 2, 50, 500].map(|ms| call_window_bytes(Duration::from_millis(ms)) >> 10),
+            [128, 128, 3125, 4096]
+        );
     }
 }

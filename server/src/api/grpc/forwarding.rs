@@ -13,9 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::RETRY_ELSEWHERE;
-use cairn_member::internal::{
-    FORWARD_WINDOW_BYTES, ForwardError, ForwardedCall, Forwarder, accept_forwarded_call,
-};
+use cairn_member::internal::{ForwardError, ForwardedCall, Forwarder, accept_forwarded_call};
 use cairn_proto::{errors, etcdserverpb::RangeRequest, policy::Rpc};
 use http::{Request, Response};
 use prost::Message as _;
@@ -73,7 +71,7 @@ impl GrpcCall {
             }
             _ => self.audit(|audit| audit.discard()),
         }
-        let share = || self.account.charge_response(FORWARD_WINDOW_BYTES);
+        let share = || self.account.charge_response(self.forwarder().window_bytes());
         Some(result.map(|body| ResponseBody::from(body).impatient().sharing(Some(share()))))
     }
 
