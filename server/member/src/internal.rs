@@ -16,8 +16,8 @@ pub use crate::flags::{
 };
 pub use crate::forwarding::watch::{MovableWatch, WatchEvent};
 pub use crate::handle::{
-    Forwarder, current_settings, depends_on_callbacks, erase_member, leader_id, member_health,
-    note_other_cluster, offline, open_member, publish_member, redirect_if_unhealthy,
+    Forwarder, current_settings, depends_on_callbacks, erase_member, has_stopped_committing, leader_id,
+    member_health, note_other_cluster, offline, open_member, publish_member, redirect_if_unhealthy,
 };
 pub use crate::options::MemberOptions;
 pub use crate::peers::forwarded::accept_forwarded_call;
@@ -25,6 +25,6 @@ pub use crate::start_error::StartError;
 pub use crate::transport::callback::{CALLBACK_PREFACE, CallbackQueue, accept_callback};
 pub use crate::transport::connection::probe_http2;
 pub use crate::transport::forwarding::{
-    FORWARD_CALL, FORWARD_WINDOW_BYTES, ForwardError, ForwardedCall, ForwardedCaller, WatchInput,
+    FORWARD_CALL, ForwardError, ForwardedCall, ForwardedCaller, WatchInput,
 };
 pub use crate::types::ErasureError;

@@ -159,3 +159,17 @@ async fn leases_do_not_run_down_while_the_disk_of_a_leader_hangs_that_nobody_can
     let left = client.lease.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).await;
     assert!(left.expect("a response").into_inner().ttl > 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_do_not_run_down_while_the_disks_of_all_followers_hang() {
+    let (servers, points) = cluster().await;
+    let leading = leader(&servers).await;
+    let mut client = servers[leading].client().await;
+    client.lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 7 }).await.expect("granted");
+    for follower in (0..MEMBERS).filter(|place| *place != leading) {
+        points[follower].set("walBeforeSync", "1*sleep(\"9s\")").await;
+    }
+    accepted(async || client.clone().kv.put(put("k", "v")).await).await;
+    let left = client.lease.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).await;
+    assert!(left.expect("a response").into_inner().ttl > 0);
+}

@@ -266,15 +266,12 @@ impl Lessor {
         }
         lease.is_checkpointed_early = false;
         // The next leader would go on from the checkpoint, and so take this renewal back.
-        if lease.remaining_s > 0 || lease.has_proposed_checkpoint {
-            // No further checkpoint may follow the entry that clears this one.
-            self.schedule_checkpoint(now_ms, id);
-            return KeepAlive::ClearCheckpoint;
-        }
+        let has_checkpoint = lease.remaining_s > 0 || lease.has_proposed_checkpoint;
         let ttl_s = lease.ttl_s;
+        // The lease must not expire, nor get another checkpoint, while the entry that clears this one is on its way.
         self.set_deadline(id, now_ms.saturating_add(ms(ttl_s)));
         self.schedule_checkpoint(now_ms, id);
-        KeepAlive::Renewed { ttl_s }
+        if has_checkpoint { KeepAlive::ClearCheckpoint } else { KeepAlive::Renewed { ttl_s } }
     }
 
     /// Returns the remaining time of a lease in whole seconds, rounded down, or `None` if the lease does not exist
@@ -495,6 +492,10 @@ pub(crate) mod ext {
         /// Stops the time of all leases during each later pause. The caller scans at least every `SCAN_INTERVAL_MS`.
         fn credit_pauses(&mut self, now_ms: u64);
 
+        /// Stops the time of all leases while nothing can be committed. A renewal may need an entry: a login, or the end
+        /// of a checkpoint.
+        fn set_commits_stalled(&mut self, now_ms: u64, are_stalled: bool);
+
         /// Notes that a leader was elected, which may be any member.
         fn note_election(&mut self, now_ms: u64);
     }
@@ -502,6 +503,10 @@ pub(crate) mod ext {
     impl LessorExt for Lessor {
         fn credit_pauses(&mut self, now_ms: u64) {
             self.clock.notice_pauses(now_ms);
+        }
+
+        fn set_commits_stalled(&mut self, now_ms: u64, are_stalled: bool) {
+            self.clock.set_stopped(now_ms, are_stalled);
         }
 
         fn note_election(&mut self, now_ms: u64) {

@@ -84,6 +84,10 @@ pub trait ReplicaExt<W, R> {
 
     fn health(&self) -> Health;
 
+    /// Returns for how many election timeouts this leader has committed none of its entries. Followers whose disks hang
+    /// still respond to heartbeats, so it keeps the lead.
+    fn commit_stall(&self) -> u64;
+
     /// Returns whether this member has just forgotten a dead leader, and expects a new one soon.
     fn is_failing_over(&self) -> bool;
 
@@ -140,6 +144,10 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
 
     fn health(&self) -> Health {
         self.health.health(self.node.raft.raft_log.persisted)
+    }
+
+    fn commit_stall(&self) -> u64 {
+        self.health.commit_stall()
     }
 
     fn is_failing_over(&self) -> bool {

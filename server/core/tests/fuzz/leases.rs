@@ -85,7 +85,9 @@ impl Run {
                 assert!(until_ms <= self.now_ms, "it is not over yet");
             }
             KeepAlive::ClearCheckpoint => {
-                assert!(known.is_some_and(|lease| lease.remaining_s > 0 || lease.has_proposed_checkpoint))
+                let lease = known.expect("only what was granted is renewed");
+                assert!(lease.remaining_s > 0 || lease.has_proposed_checkpoint);
+                lease.until_ms = Some(after(self.now_ms, lease.ttl_s));
             }
             KeepAlive::Renewed { ttl_s } => {
                 let lease = known.expect("only what was granted is renewed");

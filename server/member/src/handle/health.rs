@@ -6,9 +6,19 @@
 
 use super::Member;
 use cairn_core::{MemberId, RpcError, internal::Health};
+use std::sync::atomic::Ordering;
+
+/// In election timeouts. By then, the writes of most clients have timed out.
+const COMMIT_STALL_MAX: u64 = 5;
 
 pub fn member_health(member: &Member) -> Health {
     member.shared().raft.health()
+}
+
+/// Returns whether this member leads, and has been unable to commit for several seconds.
+pub fn has_stopped_committing(member: &Member) -> bool {
+    let shared = member.shared();
+    shared.raft.commit_stall.load(Ordering::Relaxed) >= COMMIT_STALL_MAX && shared.cluster.has_peers()
 }
 
 /// Returns whether this member has a quorum only by callbacks. Those need a leader to begin, so a rollout that went on

@@ -26,6 +26,8 @@ pub(crate) struct RaftStatus {
     /// The election that replaces the last leader should be over by this time of the member's clock.
     pub election_due_ms: AtomicU64,
     pub health: watch::Sender<Health>,
+    /// On the leader, the election timeouts for which an entry has waited and none was committed.
+    pub commit_stall: AtomicU64,
     /// A part of a large message has arrived since the last tick.
     pub has_received_part: AtomicBool,
     pub leads: AtomicBool,

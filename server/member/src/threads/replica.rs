@@ -272,6 +272,7 @@ impl ReplicaStage {
     }
 
     fn publish_health(&mut self) {
+        self.parts.raft.commit_stall.store(self.replica.commit_stall(), Ordering::Relaxed);
         let health = self.replica.health();
         if health == self.health {
             return;

@@ -613,8 +613,11 @@ impl StateStage {
             let ttl_ms = self.shared.options.auth.token_ttl_ms;
             self.shared.auth.users.change_tokens(|tokens| tokens.sweep(now_ms, ttl_ms));
         }
-        // A renewal may be waiting for this write. The lessor takes the time without scans and renewals for a pause.
-        if self.shared.disk.log_write.hangs() && self.shared.cluster.has_peers() {
+        let waits =
+            self.shared.disk.log_write.hangs() || self.shared.raft.commit_stall.load(Ordering::Relaxed) > 0;
+        let is_stalled = waits && self.shared.cluster.has_peers();
+        self.shared.leases.lessor().set_commits_stalled(now_ms, is_stalled);
+        if is_stalled {
             return;
         }
         // While this alarm is on, entries that end leases are refused, and would only fill the log.

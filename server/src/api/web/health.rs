@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::internal::Health;
-use cairn_member::internal::{depends_on_callbacks, member_health};
+use cairn_member::internal::{depends_on_callbacks, has_stopped_committing, member_health};
 use cairn_proto::{
     errors::WireError,
     etcdserverpb::{AlarmType, RangeRequest},
@@ -48,6 +48,8 @@ enum ProbeError {
     Unhealthy(Health),
     #[error("this member and a quorum cannot dial each other: check the peer URLs, DNS and the firewall")]
     NotDialable,
+    #[error("this leader cannot commit: check the disks of all members, and the network")]
+    CommitsStalled,
     #[error(transparent)]
     List(#[from] ListConflict),
     #[error("not supported for learner")]
@@ -131,6 +133,9 @@ async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
     let health = member_health(member);
     if !serializable && matches!(health, Health::DiskHung | Health::EntriesMissing) {
         return Err(ProbeError::Unhealthy(health));
+    }
+    if !serializable && has_stopped_committing(member) {
+        return Err(ProbeError::CommitsStalled);
     }
     let zero = Bytes::from_static(b"\0");
     let request = RangeRequest {

@@ -114,6 +114,10 @@ impl LeaderEvidence {
         }
     }
 
+    pub fn stalled_timeouts(&self) -> u64 {
+        self.stalled_ticks / self.election_ticks
+    }
+
     /// Returns the ticks since a quorum has responded, or has elected this member.
     pub fn ticks_without_quorum(&self, others: &[u64]) -> u64 {
         let silence = |peer: &u64| self.now - self.follower(*peer).heard_at.unwrap_or(0);
@@ -128,7 +132,7 @@ impl LeaderEvidence {
         let fit_voter = self.responsive(others).find(|peer| self.is_fit(*peer));
         // A slow link or a slow follower stalls commits too, but its connection still carries bytes.
         let connected = others.iter().filter(|peer| !self.follower(**peer).has_link_failed).count();
-        let is_stalled = self.stalled_ticks >= COMMITS_STALLED_AFTER * self.election_ticks;
+        let is_stalled = self.stalled_timeouts() >= COMMITS_STALLED_AFTER;
         let (reason, to) = if is_stalled && connected < needed(others) && has_quorum_without_self {
             (HandoverReason::EntriesLost, any_voter)
         } else if symptoms.ticks_behind >= DISK_HUNG_AFTER * self.election_ticks && has_quorum_without_self {

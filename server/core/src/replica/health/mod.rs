@@ -179,6 +179,11 @@ impl HealthMonitor {
             .is_some_and(|leading| leading.is_poor_successor(peer, self.host.connected_voters))
     }
 
+    #[inline]
+    pub fn commit_stall(&self) -> u64 {
+        self.leading.as_ref().map_or(0, LeaderEvidence::stalled_timeouts)
+    }
+
     pub fn on_leadership(&mut self, leads: bool) {
         self.leading = leads.then(|| LeaderEvidence::new(self.election_ticks));
         self.pre_vote_at = None;
