@@ -38,16 +38,25 @@ struct Evidence {
 
 /// Why a member does not take a decision.
 enum Objection {
+    /// No quorum of these members can have made it.
     Foreign,
+    /// It may be this cluster's, after etcd had diverged. Its members then have the only copies of later writes.
+    OtherData,
     Unproven,
 }
 
 impl Objection {
     fn describe(&self, reporter: &str) -> String {
+        let removal =
+            "stop it, and with etcd on the others, remove it and add it again with an empty directory";
         match self {
             Objection::Foreign => format!(
-                "{reporter} is left from an earlier takeover, as after a restore or the way back: stop it, and with \
-                 etcd on the others, remove it and add it again with an empty directory"
+                "{reporter} is left from an earlier takeover, as after a restore or the way back: {removal}"
+            ),
+            Objection::OtherData => format!(
+                "{reporter} has other data than this member, and may have the newest writes: keep its directory, and \
+                 start the missing voters. Only if you have restored or rolled back the cluster without it, \
+                 {reporter} is left from an earlier takeover: {removal}"
             ),
             Objection::Unproven => format!(
                 "no quorum confirms the takeover that {reporter} reports, and their data cannot be compared: start \
@@ -80,10 +89,18 @@ impl Evidence {
         origin.source.has_quorum(&self.confirming)
     }
 
-    fn allows(&self, origin: &Origin) -> bool {
+    fn check(&self, origin: &Origin) -> Result<(), Objection> {
         let voters = origin.source.voter_sets.iter().flat_map(|voters| voters.ids.iter().copied());
         let possible = voters.filter(|id| !self.outside.contains(id)).collect();
-        self.is_confirmed(origin) || (origin.source.has_quorum(&possible) && !self.has_conflict)
+        if self.is_confirmed(origin) {
+            Ok(())
+        } else if !origin.source.has_quorum(&possible) {
+            Err(Objection::Foreign)
+        } else if self.has_conflict {
+            Err(Objection::OtherData)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -136,9 +153,7 @@ impl Takeover {
                 Err(_) => {}
             }
         }
-        if !evidence.allows(origin) {
-            return Err(Objection::Foreign);
-        }
+        evidence.check(origin)?;
         // Nothing is lost if the origin is this member's own log.
         let is_own_log = self.files().is_some_and(|files| files.summary == origin.source);
         if evidence.is_confirmed(origin) || is_own_log {
@@ -170,7 +185,7 @@ impl Takeover {
             match verdict {
                 Verdict::Same => return Ok(()),
                 Verdict::Incomparable => {}
-                _ => return Err(Objection::Foreign),
+                _ => return Err(Objection::OtherData),
             }
         }
         Err(Objection::Unproven)

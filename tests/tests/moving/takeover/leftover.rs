@@ -131,7 +131,7 @@ async fn a_member_with_the_data_of_the_restored_ones_and_another_log_is_not_read
 async fn a_silent_voter_does_not_confirm_the_decision_of_an_earlier_takeover() {
     let Some(etcd) = tools::etcd() else { return };
     for (is_compacted, cause) in
-        [(false, "m2 is left from an earlier takeover"), (true, "no quorum confirms")]
+        [(false, "keep its directory, and start the missing voters"), (true, "no quorum confirms")]
     {
         let mut servers = found(&etcds(&etcd)[0], 3, Layout::Plain).await;
         let snapshot = servers[0].data_dir().with_file_name("early.db").display().to_string();
