@@ -137,10 +137,8 @@ impl Takeover {
         }
         let seal = Seal::read(&dirs)?;
         let takeover = Takeover::new(options, dialer, dirs, files, seal, stage);
-        if let Some(files) = takeover.files()
-            && takeover.origin().is_none()
-        {
-            takeover.load_positions(files.position())?;
+        if takeover.origin().is_none() {
+            takeover.load_positions()?;
         }
         Ok(Some(takeover))
     }

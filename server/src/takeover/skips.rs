@@ -19,7 +19,9 @@ use cairn_takeover::{
     internal::{DatabasePosition, Layout},
 };
 use prost::Message;
-use std::{collections::BTreeMap, convert::Infallible, io::ErrorKind, time::Duration};
+use std::{
+    collections::BTreeMap, convert::Infallible, io::ErrorKind, os::unix::fs::MetadataExt as _, time::Duration,
+};
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -27,9 +29,9 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, PartialEq, Message)]
 struct SavedPositions {
-    /// The rest is void if etcd has run on this directory since, or a restore has replaced it.
-    #[prost(message, required, tag = "1")]
-    own: DatabasePosition,
+    /// When this member's database was last written. The rest is void if etcd has run on it since, or after a restore.
+    #[prost(int64, tag = "1")]
+    database_modified_ns: i64,
     #[prost(btree_map = "uint64, message", tag = "2")]
     positions: BTreeMap<u64, RunningPosition>,
     #[prost(uint64, repeated, tag = "3")]
@@ -101,15 +103,15 @@ impl ClusterSurvey {
         })
     }
 
-    fn positions_to_save(&self, own: DatabasePosition) -> SavedPositions {
+    fn positions_to_save(&self, database_modified_ns: i64) -> SavedPositions {
         let equal_ids = self.positions.keys().copied().filter(|id| self.was_equal(*id)).collect();
-        SavedPositions { own, positions: self.positions.clone(), equal_ids }
+        SavedPositions { database_modified_ns, positions: self.positions.clone(), equal_ids }
     }
 }
 
 impl Takeover {
     /// Takes over what an earlier process has seen.
-    pub(super) fn load_positions(&self, own: DatabasePosition) -> Result<()> {
+    pub(super) fn load_positions(&self) -> Result<()> {
         let path = Layout::of(&self.dirs).positions_file();
         let bytes = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -118,7 +120,7 @@ impl Takeover {
         let damage =
             |_| std::io::Error::other("it is corrupt: delete it while all other members are running");
         let saved = SavedPositions::decode(&bytes[..]).map_err(damage).map_err(TakeoverError::io(&path))?;
-        if saved.own == own {
+        if saved.database_modified_ns == self.database_modified_ns() {
             self.survey.send_modify(|survey| {
                 survey.positions = saved.positions;
                 survey.equal_before_restart = saved.equal_ids;
@@ -127,12 +129,19 @@ impl Takeover {
         Ok(())
     }
 
+    /// Two restores of one snapshot can have the same revision, index and term, so only the file tells them apart.
+    fn database_modified_ns(&self) -> i64 {
+        let file = self.dirs.data.join("member/snap/db").metadata();
+        file.map_or(0, |file| file.mtime().wrapping_mul(1_000_000_000).wrapping_add(file.mtime_nsec()))
+    }
+
     /// Saves the positions whenever they change, until the caller drops this future.
-    pub(super) async fn keep_saving_positions(&self, own: DatabasePosition) -> Infallible {
-        let mut saved = self.survey.borrow().positions_to_save(own);
+    pub(super) async fn keep_saving_positions(&self) -> Infallible {
+        let modified_ns = self.database_modified_ns();
+        let mut saved = self.survey.borrow().positions_to_save(modified_ns);
         loop {
             sleep(SAVE_INTERVAL).await;
-            let current = self.survey.borrow().positions_to_save(own);
+            let current = self.survey.borrow().positions_to_save(modified_ns);
             if current == saved {
                 continue;
             }

@@ -64,7 +64,7 @@ impl Takeover {
             copy = self.follow_until_decided(copy) => copy?,
             never = self.keep_comparing(files.position()) => match never {},
             never = self.keep_checking_progress(files.position()) => match never {},
-            never = self.keep_saving_positions(files.position()) => match never {},
+            never = self.keep_saving_positions() => match never {},
             never = self.keep_checking_space() => match never {},
         };
         let origin = self.wait_for_origin().await;
