@@ -118,6 +118,10 @@ impl ClusterSurvey {
         matches!(self.answer_of(member), Some(Ok(_) | Err(CallError::Etcd)))
     }
 
+    pub fn is_silent_voter(&self, id: u64) -> bool {
+        self.voters().any(|voter| voter.id == id && !self.is_up(voter))
+    }
+
     /// Returns whether each member but this one has answered, or has failed to.
     pub fn is_complete(&self, own_id: u64) -> bool {
         self.members.iter().all(|member| member.id == own_id || self.answer_of(member).is_some())
