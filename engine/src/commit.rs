@@ -16,6 +16,12 @@ pub struct CommitSeq(pub u64);
 pub struct CheckpointSeq(pub u64);
 
 /// Metadata of a commit. The slot of the checkpoint that folds the commit carries it to the disk.
+///
+#[doc = include_str!("example_setup.md")]
+/// db.begin()?.commit(CommitMeta { applied_index: 7, ..CommitMeta::default() }, 2)?;
+/// assert_eq!(db.view().meta().applied_index, 7);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CommitMeta {
     /// The newest log index whose effect is in the commit.

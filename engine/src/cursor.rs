@@ -24,6 +24,13 @@ use crate::tree::{self, CursorEntry, join_into};
 use crate::treefile;
 
 /// A walk over one tree of a view, or of a transaction with its own writes.
+///
+#[doc = include_str!("example_setup.md")]
+/// let mut cursor = db.view().cursor(&TREE);
+/// cursor.seek(b"s");
+/// assert_eq!(cursor.next()?.map(|(key, _)| key), Some(&b"sky"[..]));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Cursor<'t> {
     /// The newest layer is first.
     layers: Vec<LayerCursor<'t>>,

@@ -30,7 +30,28 @@ use crate::treefile::TreeFile;
 use crate::txn::WriteTxn;
 use crate::view::View;
 
-/// A store. Clones share it, and dropping the last one releases the directory.
+/// **A commit is lost without a checkpoint,** unless you keep a WAL: most programs want `cairn_mvcc::Database`.
+///
+/// This is a store with trees of your own. Clones share it, and the last drop releases the directory.
+///
+/// ```
+/// use cairn_engine::{CommitMeta, Db, InstallId, Options, TreeDef, TreeKind};
+///
+/// const TREE: TreeDef = TreeDef { id: 1, name: "colors", kind: TreeKind::Ordered, leaf_pages: 1, weight: |_, _| 1 };
+/// # let dir = tempfile::tempdir()?;
+/// let db = Db::create(dir.path(), &[TREE], InstallId(1), Options::default())?;
+/// let mut txn = db.begin()?;
+/// txn.insert(&TREE, b"sky", b"blue")?;
+/// txn.commit(CommitMeta::default(), 1)?;
+/// // Only these two calls make the commit durable.
+/// db.checkpoint()?;
+/// db.confirm()?;
+/// drop(db);
+///
+/// let (db, _) = Db::open(dir.path(), &[TREE], Options::default())?;
+/// assert!(db.view().get(&TREE, b"sky")?.is_some());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Db(Arc<DbParts>);
 

@@ -12,6 +12,12 @@ use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why the engine refused or stopped. Cheap to clone, because every waiter gets a copy of the failure.
+///
+#[doc = include_str!("example_setup.md")]
+/// let second = Db::open(dir.path(), &[TREE], Options::default());
+/// assert!(matches!(second, Err(Error::Locked { .. })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -62,6 +68,15 @@ pub enum Error {
     /// The process that writes `file` reused pages while this reader read them. This is not damage.
     #[error("{} was written again while it was read: try again, or stop the process that writes it", file.display())]
     Overtaken { file: PathBuf },
+    /// A value of a compressed tree begins with the magic number of zstd. None of the writes count.
+    #[error(
+        "a value of a compressed tree begins like a zstd frame: put a byte of your own before each value"
+    )]
+    ReservedPrefix,
+    /// A directory or backup has other content than the call needs.
+    #[error("cannot use {}: {cause}", path.display())]
+    #[non_exhaustive]
+    Unusable { path: Box<Path>, cause: Box<str> },
 }
 
 /// The place of the damage, and the value that was expected there. The text leaves out fields that are `None`.

@@ -1,27 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The storage engine of Cairn: pages, trees, the write-ahead log.
+//! The storage engine of Cairn: a memory-mapped, copy-on-write B+tree with a WAL.
 //!
-//! ```
-//! use cairn_engine::embedded::RevisionStore;
-//!
-//! let dir = tempfile::tempdir()?;
-//! let mut store = RevisionStore::open(dir.path())?;
-//! // Each value gets the next revision. Both are durable when the call returns.
-//! assert_eq!(store.write(&["red", "green"])?, 2);
-//! drop(store);
-//!
-//! let store = RevisionStore::open(dir.path())?;
-//! assert_eq!(store.read().get(1)?.as_deref(), Some(&b"red"[..]));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! [`embedded::RevisionStore`] is ready to use. For trees with keys of your own, use [`Db`] and [`wal::Wal`].
-//! `docs/file-format.md` in the repository describes the files.
-//!
+//! **For keys, transactions, history and watches, use `Database` from the crate `cairn-mvcc`.** This crate is the layer
+//! below it. [`embedded::RevisionStore`] is a durable list of values. [`Db`] has trees of your own, and leaves
+//! durability and isolation to you.
+//! <!--
 //! Owns      the store ([`Db`]) and its log.
 //! Holds     the invariants at the head of each file; I1 to I6 are in `checkpointer.rs`.
 //! Never     knows Raft or requests. Only [`embedded`], the owner for programs that embed the engine, starts a
 //!           thread or reads a clock.
+//! -->
 
 mod checkpoint;
 mod checkpointer;
@@ -35,14 +23,19 @@ mod dictionaries;
 pub mod embedded;
 mod erase;
 mod error;
+#[doc(hidden)]
 pub mod failpoints;
 mod fold;
+#[doc(hidden)]
 pub mod format;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod fuzz;
+#[doc(hidden)]
 pub mod inspect;
 #[doc(hidden)]
 pub mod internal;
+#[doc(hidden)]
 pub mod io;
 mod locktimes;
 mod logsize;
@@ -50,18 +43,22 @@ mod maintain;
 #[cfg(not(feature = "sim"))]
 mod marks;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod marks;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
 #[cfg(feature = "mutants")]
+#[doc(hidden)]
 pub mod mutants;
 mod options;
 mod overlay;
 mod overlaysize;
+#[doc(hidden)]
 pub mod page;
 mod pins;
 mod prefetch;
 mod published;
+#[doc(hidden)]
 pub mod random;
 mod readahead;
 mod recheck;
@@ -73,43 +70,59 @@ mod scrub;
 mod shared;
 mod shrink;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod sim;
 mod size;
+#[doc(hidden)]
 pub mod snapshot;
 mod space;
 mod stats;
+#[doc(hidden)]
 pub mod surgery;
 mod sync;
+#[doc(hidden)]
 pub mod tree;
 mod treefile;
 mod txn;
 mod verified;
 mod view;
+#[doc(hidden)]
 pub mod wal;
 mod writequeue;
 
-pub use commit::{CheckpointSeq, CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
+pub use commit::CommitMeta;
 pub use cursor::Cursor;
-pub use db::{CheckpointReason, Db};
-pub use error::{BrokenTransfer, Corruption, Error, FormatMismatch, IoFailure, Result};
-pub use fold::PurgeRequest;
-pub use locktimes::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, LockKind, LockStats, Stopwatch};
-pub use logsize::LogSize;
-pub use maintain::VerifyReport;
-pub use options::{Growth, Options, PageSourceKind};
-pub use prefetch::READS_TOGETHER;
+pub use db::Db;
+pub use error::Error;
+pub use options::{Options, PageSourceKind};
 pub use published::Value;
-pub use readahead::load_together;
-pub use recover::{RecoveryReport, lock as lock_store};
-pub use schema::{AppendKey, DICTIONARIES, InstallId, Schema, TREES_MAX, TreeDef, TreeKind};
-pub use scrub::{Damage, Scrub, ScrubStep};
-pub use shrink::{ShrinkStep, ShrinkUrgency};
-pub use stats::Stats;
+pub use schema::{InstallId, TreeDef, TreeKind};
 pub use txn::WriteTxn;
 pub use view::View;
 
+// These are released and keep working, but few programs need them.
+#[doc(hidden)]
+pub use {
+    commit::{CheckpointSeq, CommitSeq, OWNER_META_BYTES_MAX},
+    db::CheckpointReason,
+    error::{BrokenTransfer, Corruption, FormatMismatch, IoFailure, Result},
+    fold::PurgeRequest,
+    locktimes::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, LockKind, LockStats, Stopwatch},
+    logsize::LogSize,
+    maintain::VerifyReport,
+    options::Growth,
+    prefetch::READS_TOGETHER,
+    readahead::load_together,
+    recover::{RecoveryReport, lock as lock_store},
+    schema::{AppendKey, DICTIONARIES, Schema, TREES_MAX},
+    scrub::{Damage, Scrub, ScrubStep},
+    shrink::{ShrinkStep, ShrinkUrgency},
+    stats::Stats,
+};
+
 /// The old name of [`CommitSeq`]. A type alias could not be called as `Seq(0)`.
 #[deprecated(note = "use `CommitSeq`")]
+#[doc(hidden)]
 pub use commit::CommitSeq as Seq;
 
 #[doc(hidden)]

@@ -11,6 +11,14 @@ use crate::locktimes::Stopwatch;
 use crate::page::PAGE_BYTES;
 
 /// How pages are read.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// let mut options = cairn_engine::Options::default();
+/// options.page_source = cairn_engine::PageSourceKind::Pread;
+/// let store = cairn_engine::embedded::RevisionStore::open_with(&dir, options)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PageSourceKind {
     /// Through a memory map, where the file has one.
@@ -20,6 +28,14 @@ pub enum PageSourceKind {
 }
 
 /// Options of a store.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// let mut options = cairn_engine::Options::default();
+/// options.overlay_bytes = 4 << 20;
+/// let store = cairn_engine::embedded::RevisionStore::open_with(&dir, options)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {

@@ -151,6 +151,12 @@ impl PublishedState {
 }
 
 /// A value, together with a reference that keeps its bytes in place. Cheap to clone.
+///
+#[doc = include_str!("example_setup.md")]
+/// let value = db.view().get(&TREE, b"sky")?.expect("it exists");
+/// assert_eq!(value.into_bytes(), "blue");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Value(ValueBytes);
 

@@ -8,6 +8,15 @@
 use crate::page::TreeRoot;
 
 /// How the entries of a tree arrive.
+///
+#[doc = include_str!("example_setup.md")]
+/// const LOG: TreeDef = TreeDef { kind: TreeKind::Append, ..TREE };
+/// let db = Db::create(&dir.path().join("log"), &[LOG], InstallId(1), Options::default())?;
+/// let mut txn = db.begin()?;
+/// txn.append(&LOG, 1_u128.to_be_bytes(), "first".into());
+/// txn.commit(CommitMeta::default(), 1)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TreeKind {
     /// Fixed 16-byte keys that only grow. A view is an exact snapshot of such a tree.
@@ -17,6 +26,18 @@ pub enum TreeKind {
 }
 
 /// One named tree of a store.
+///
+#[doc = include_str!("example_setup.md")]
+/// use std::ops::Bound::Unbounded;
+///
+/// // Each entry of this tree weighs one, so the weight of a range is its number of keys.
+/// let mut txn = db.begin()?;
+/// txn.insert(&TREE, b"sky", b"gray")?;
+/// txn.remove(&TREE, b"missing")?;
+/// txn.commit(CommitMeta::default(), 2)?;
+/// assert_eq!(db.view().weight(&TREE, Unbounded, Unbounded)?.0, 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct TreeDef {
     /// Stored in every node; never reused for another tree.
@@ -33,11 +54,14 @@ pub struct TreeDef {
 /// All trees of a store. The tree directory on disk has the same order: append to it, never reorder it.
 pub type Schema = &'static [TreeDef];
 
+/// **Its schema cannot store arbitrary values:** `cairn_mvcc::Database` can, and compresses them too.
+///
 /// The tree of dictionaries. A schema that has it allows [compression](crate::Options::compress_values) of its first
 /// tree.
 ///
 /// That first tree must be an append tree in which every entry weighs 1. None of its values may begin with the magic
-/// number of zstd, `28 b5 2f fd`. Only the store writes the dictionaries: a checkpoint drops the owner's writes to them.
+/// number of zstd, `28 b5 2f fd`. A commit refuses such a value only once compression is on.
+/// Only the store writes the dictionaries: a checkpoint drops the owner's writes to them.
 pub const DICTIONARIES: TreeDef =
     TreeDef { id: 255, name: "dict", kind: TreeKind::Ordered, leaf_pages: 1, weight: |_, _| 1 };
 
@@ -51,6 +75,11 @@ fn is_dictionaries(tree: &TreeDef) -> bool {
 
 /// Identifies the current content of a data directory. It is drawn at random when a store is created or a snapshot is
 /// installed. Tree file and log must name the same id; otherwise the log's entries belong to another state.
+///
+#[doc = include_str!("example_setup.md")]
+/// assert_eq!(db.install_id(), InstallId(1));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct InstallId(pub u64);
 

@@ -7,22 +7,33 @@
 //!           3. applied index, stamp and owner meta are published in the same step as the writes (invariant I2).
 //! Never     touches the disk: the log entry behind a commit is already durable.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 
 use crate::commit::{CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
 use crate::cursor::Cursor;
+use crate::dictionaries::codec;
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
 use crate::overlay::{RunCell, WriteBatch};
 use crate::published::{PublishedState, Value};
 use crate::scan::scan;
-use crate::schema::{AppendKey, TreeDef, TreeKind};
+use crate::schema::{AppendKey, COMPRESSED_TREE, TreeDef, TreeKind};
 use crate::shared::{DbShared, WriterState};
 use crate::tree::Bounds;
 
 /// The one writer of a store, from [`Db::begin`](crate::Db::begin) to its commit or its drop.
+///
+#[doc = include_str!("example_setup.md")]
+/// let mut txn = db.begin()?;
+/// txn.remove(&TREE, b"sky")?;
+/// assert!(txn.get(&TREE, b"sky")?.is_none());
+/// drop(txn);
+/// assert!(db.view().get(&TREE, b"sky")?.is_some());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct WriteTxn<'db> {
     shared: &'db DbShared,
     writer: MutexGuard<'db, WriterState>,
@@ -52,17 +63,39 @@ impl<'db> WriteTxn<'db> {
         entries.push((key, value));
     }
 
+    /// Sets `key` of an ordered tree, and keeps the tree's weight right.
+    pub fn insert(&mut self, tree: &TreeDef, key: &[u8], value: &[u8]) -> Result<()> {
+        let delta = (tree.weight)(key, value) as i64 - self.weight_of(tree, key)?;
+        self.put_slice(tree, key, value, delta);
+        Ok(())
+    }
+
+    /// Deletes `key` of an ordered tree, and keeps the tree's weight right. The key may be missing.
+    pub fn remove(&mut self, tree: &TreeDef, key: &[u8]) -> Result<()> {
+        let delta = -self.weight_of(tree, key)?;
+        self.delete(tree, key, delta);
+        Ok(())
+    }
+
+    fn weight_of(&self, tree: &TreeDef, key: &[u8]) -> Result<i64> {
+        Ok(self.get(tree, key)?.map_or(0, |value| (tree.weight)(key, &value) as i64))
+    }
+
+    /// **Trusts `weight_delta` unchecked:** use [`insert`](WriteTxn::insert), or `cairn_mvcc::Database`.
+    ///
     /// Sets `key` of an ordered tree. `weight_delta` is the weight of the new entry minus the weight of the entry
     /// that it replaces.
     pub fn put(&mut self, tree: &TreeDef, key: &[u8], value: Bytes, weight_delta: i64) {
         self.put_slice(tree, key, &value, weight_delta);
     }
 
-    /// Does the same as [`WriteTxn::put`] with a borrowed value.
+    /// **Trusts `weight_delta` unchecked,** as [`WriteTxn::put`] does. It takes a borrowed value.
     pub fn put_slice(&mut self, tree: &TreeDef, key: &[u8], value: &[u8], weight_delta: i64) {
         self.set(tree, key, Some(value), weight_delta);
     }
 
+    /// **Trusts `weight_delta` unchecked:** use [`remove`](WriteTxn::remove), or `cairn_mvcc::Database`.
+    ///
     /// Deletes `key` of an ordered tree. The key may be missing.
     pub fn delete(&mut self, tree: &TreeDef, key: &[u8], weight_delta: i64) {
         self.set(tree, key, None, weight_delta);
@@ -114,10 +147,12 @@ impl<'db> WriteTxn<'db> {
         &self.view.meta
     }
 
+    /// **Not durable before a checkpoint,** unless you keep a WAL: `cairn_mvcc::Database` does.
+    ///
     /// Makes all writes visible at once. `stamp` is the owner's revision after them.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] if the owner meta does not fit a commit slot.
+    /// [`Error::TooLarge`] if the owner meta does not fit a commit slot; [`Error::ReservedPrefix`].
     ///
     /// # Panics
     /// If the applied index goes back: the caller has already reported the higher one as applied.
@@ -127,6 +162,7 @@ impl<'db> WriteTxn<'db> {
             let bytes_max = OWNER_META_BYTES_MAX as u64;
             return Err(Error::TooLarge { what: "owner meta", bytes, bytes_max });
         }
+        self.refuse_frames()?;
         let before = self.view.meta.applied_index;
         assert!(before <= meta.applied_index, "applied index goes back: {before} to {}", meta.applied_index);
         debug_assert!(self.shared.published().seq == self.view.seq, "no commit passes an open transaction");
@@ -144,5 +180,15 @@ impl<'db> WriteTxn<'db> {
         let seq = self.shared.publish_commit(meta, stamp);
         failpoint("afterWritebackBuf");
         Ok(seq)
+    }
+
+    /// A read would take such a value for a compressed one, and return other bytes.
+    fn refuse_frames(&self) -> Result<()> {
+        let has_frame = self.view.trees.dictionary_tree().is_some()
+            && self.batch.append[COMPRESSED_TREE].iter().any(|(_, value)| codec::is_frame(value));
+        let decodes = || {
+            self.shared.compresses.load(Ordering::Relaxed) || self.view.checkpoint.dictionary_tree().is_some()
+        };
+        if has_frame && decodes() { Err(Error::ReservedPrefix) } else { Ok(()) }
     }
 }

@@ -23,7 +23,18 @@ use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::Bounds;
 
+/// **No snapshot of an ordered tree,** whose later commits show through: `cairn_mvcc::Database` has snapshots.
+///
 /// A reader's view of the store. Cheap to make and to clone. It never blocks a writer.
+///
+#[doc = include_str!("example_setup.md")]
+/// let view = db.view();
+/// let mut txn = db.begin()?;
+/// txn.insert(&TREE, b"sky", b"gray")?;
+/// txn.commit(CommitMeta::default(), 2)?;
+/// assert_eq!(view.get(&TREE, b"sky")?.as_deref(), Some(&b"gray"[..]));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct View(pub(crate) Arc<PublishedState>);
 
