@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The files of an embedded store.
+//! The files of an embedded store, of either kind.
 //!
-//! Owns      their places, the schema, the form of a key, and the order in which the files are made.
+//! Owns      their places, the order in which they are made, and the replay of the log.
 //! Holds     1. the log is made before the tree file, and an open after a crash in between finishes the work;
-//!           2. a store that lost its log or its tree file does not open, so it never looks empty.
+//!           2. a store that lost its log or its tree file does not open, so it never looks empty. Nor does a directory
+//!              in which a restore was interrupted.
 //! Never     applies an entry.
 
 use std::hash::{BuildHasher, RandomState};
@@ -12,67 +13,207 @@ use std::path::{Path, PathBuf};
 
 use crate::commit::CommitMeta;
 use crate::db::Db;
-use crate::error::{Error, Result};
+use crate::error::{Corruption, Error, Result};
+use crate::io::{OpenHow, Vfs};
 use crate::options::Options;
 use crate::recover::{FILE_NAME, lock};
-use crate::schema::{AppendKey, InstallId, Schema, TreeDef, TreeKind};
-use crate::wal::{Evidence, LogBase, Wal, WalOptions};
+use crate::schema::{InstallId, Schema};
+use crate::snapshot::{self, RestoreLog, RestoreTo};
+use crate::wal::join::LogSurvey;
+use crate::wal::{Entry, Evidence, HardState, LogBase, LogPart, Wal, WalOptions};
 
-pub(super) const TREE: TreeDef =
-    TreeDef { id: 1, name: "rev", kind: TreeKind::Append, leaf_pages: 8, weight: |_, _| 1 };
-const SCHEMA: Schema = &[TREE];
-/// No snapshot ever replaces the tree file, and the log has no other member.
-const INSTALL: InstallId = InstallId(1);
-const MEMBER: u64 = 1;
+/// There are no elections, so all entries have one term.
+pub const EMBEDDED_TERM: u64 = 1;
+/// The install id of an embedded store that the library has created or restored.
+pub const FIRST_INSTALL: InstallId = InstallId(1);
+const WAL_DIR: &str = "wal";
+/// The `engine` tool puts a store into this subdirectory, and builds it in the second.
+const TOOL_DIR: &str = "member";
+const UNFINISHED_TOOL_DIR: &str = "member.partial";
+const RESTORE_MARK: &str = "RESTORING";
+/// The most bytes of the log that a replay reads at a time.
+const REPLAY_BYTES: usize = 8 << 20;
 
-pub(super) struct StoreFiles {
+/// The type that made a store. Its log has this number where a member's has the member id, which is a hash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EmbeddedKind {
+    RevisionStore = 1,
+    Database = 2,
+}
+
+impl EmbeddedKind {
+    pub fn of_log_owner(id: u64) -> Option<EmbeddedKind> {
+        [EmbeddedKind::RevisionStore, EmbeddedKind::Database].into_iter().find(|kind| *kind as u64 == id)
+    }
+
+    /// Returns the kind of the store in `dir`, if that is an embedded one whose log can be read.
+    pub fn of_dir(vfs: &dyn Vfs, dir: &Path) -> Option<EmbeddedKind> {
+        let owner_in = |dir: &Path| Wal::owner(vfs, &dir.join(WAL_DIR)).ok().flatten();
+        EmbeddedKind::of_log_owner(owner_in(&dir.join(TOOL_DIR)).or_else(|| owner_in(dir))?)
+    }
+
+    fn check_owner(self, file: &Path, owner: u64) -> Result<()> {
+        let found = match EmbeddedKind::of_log_owner(owner) {
+            Some(kind) if kind == self => return Ok(()),
+            Some(other) => format!("a {other:?}"),
+            None => "a member of a cluster".to_owned(),
+        };
+        Err(unusable(file, format!("it is {found}, and not a {self:?}: check the path")))
+    }
+
+    fn wal_options(self, options: &Options) -> WalOptions {
+        let mut wal = WalOptions::new(options.vfs.clone(), self as u64, RandomState::new().hash_one(()));
+        // Only a replay reads the log.
+        wal.cache_bytes = 0;
+        wal
+    }
+}
+
+pub struct StoreFiles {
     pub wal: Wal,
     /// Holds the lock of the directory, so it is dropped after the log.
     pub db: Db,
     pub wal_dir: PathBuf,
-    /// The size of the overlay at which a checkpoint is due.
-    pub overlay_bytes: u64,
+    kind: EmbeddedKind,
 }
 
 impl StoreFiles {
-    pub fn open(dir: &Path, options: Options) -> Result<StoreFiles> {
-        let wal_dir = dir.join("wal");
-        let tree_file = dir.join(FILE_NAME);
-        let overlay_bytes = options.overlay_bytes;
+    /// Opens the store in `dir`, or creates it.
+    pub fn open(dir: &Path, kind: EmbeddedKind, schema: Schema, options: Options) -> Result<StoreFiles> {
         let vfs = options.vfs.clone();
-        let wal_options = WalOptions::new(vfs.clone(), MEMBER, RandomState::new().hash_one(dir));
-        let open_log = |&CommitMeta { applied_index, applied_term, .. }: &CommitMeta| {
-            let evidence = Evidence { applied_index, applied_term, install: INSTALL };
+        let dir = &locate(&*vfs, dir, kind)?;
+        let wal_dir = dir.join(WAL_DIR);
+        let tree_file = dir.join(FILE_NAME);
+        let wal_options = kind.wal_options(&options);
+        let open_log = |&CommitMeta { applied_index, applied_term, .. }: &CommitMeta, install| {
+            let evidence = Evidence { applied_index, applied_term, install };
             Wal::open(&wal_dir, wal_options.clone(), evidence).map(|(wal, _)| wal)
         };
         vfs.create_dir(dir).map_err(|e| Error::io("create", dir, None, e))?;
         // The tree file takes this lock itself, but the log is made before it.
         let locked = lock(dir, &options)?;
-        if vfs.exists(&tree_file).map_err(|e| Error::io("look for", &tree_file, None, e))? {
-            drop(locked);
-            let (db, recovered) = Db::open(dir, SCHEMA, options)?;
-            return Ok(StoreFiles { wal: open_log(&recovered.meta)?, db, wal_dir, overlay_bytes });
+        if let Some(owner) = Wal::owner(&*vfs, &wal_dir)? {
+            kind.check_owner(dir, owner)?;
         }
+        if exists(&*vfs, &tree_file)? {
+            drop(locked);
+            let (db, recovered) = Db::open(dir, schema, options)?;
+            return Ok(StoreFiles {
+                wal: open_log(&recovered.meta, recovered.install_id)?,
+                db,
+                wal_dir,
+                kind,
+            });
+        }
+        refuse_unfinished_copy(&*vfs, dir)?;
         let wal = if Wal::exists(&*vfs, &wal_dir)? {
-            open_log(&CommitMeta::default())?
+            // An open would void the log of a copied store, whose install id is unknown without its tree file.
+            if LogSurvey::read(&*vfs, &wal_dir)?.first_index > 1 {
+                return Err(Error::io("open", &tree_file, None, ErrorKind::NotFound.into()));
+            }
+            open_log(&CommitMeta::default(), FIRST_INSTALL)?
         } else {
-            Wal::create(&wal_dir, wal_options.clone(), LogBase { index: 0, term: 0, install: INSTALL })?
+            Wal::create(&wal_dir, wal_options.clone(), LogBase { index: 0, term: 0, install: FIRST_INSTALL })?
         };
         if wal.last_index() > 0 {
             return Err(Error::io("open", &tree_file, None, ErrorKind::NotFound.into()));
         }
         drop(locked);
-        Ok(StoreFiles { wal, db: Db::create(dir, SCHEMA, INSTALL, options)?, wal_dir, overlay_bytes })
+        Ok(StoreFiles { wal, db: Db::create(dir, schema, FIRST_INSTALL, options)?, wal_dir, kind })
+    }
+
+    /// Passes the entries that the tree file lacks to `apply`, in bounded parts.
+    pub fn replay(&self, mut apply: impl FnMut(&[Entry]) -> Result<()>) -> Result<()> {
+        let mut next = self.db.view().meta().applied_index + 1;
+        let last = self.wal.last_index();
+        self.db.log_durable(last);
+        while next <= last {
+            let entries = self.wal.read(next, last + 1, REPLAY_BYTES)?;
+            next = entries.last().ok_or_else(|| self.bad_entry(next))?.index + 1;
+            apply(&entries)?;
+        }
+        Ok(())
+    }
+
+    pub fn bad_entry(&self, index: u64) -> Error {
+        Corruption::new(&self.wal_dir, format!("entry {index} of the log")).into()
+    }
+
+    /// Writes the newest checkpoint to a new file, and the entries that it lacks up to `applied_index`. Returns the
+    /// checkpoint's stamp. If it lacks any, no checkpoint may follow meanwhile.
+    pub fn backup(&self, to: &Path, applied_index: u64) -> Result<u64> {
+        let snapshot = self.db.snapshot()?;
+        let CommitMeta { applied_index: index, applied_term: term, .. } = snapshot.header().meta;
+        let log = LogPart {
+            member_id: self.kind as u64,
+            base: LogBase { index, term, install: self.db.install_id() },
+            hard_state: HardState::default(),
+            entries: self.wal.read(index + 1, applied_index.max(index) + 1, usize::MAX)?,
+        };
+        assert!(log.last_index() >= applied_index, "the log has all that the newest checkpoint lacks");
+        snapshot::backup(&snapshot, Some(&log), &*self.db.shared().options().vfs, to, &mut |_| {})?;
+        Ok(snapshot.header().stamp)
+    }
+
+    /// Creates a store from a backup, in a directory that has none.
+    pub fn restore(
+        from: &Path,
+        dir: &Path,
+        kind: EmbeddedKind,
+        schema: Schema,
+        options: Options,
+    ) -> Result<()> {
+        let vfs = options.vfs.clone();
+        let dir = locate(&*vfs, dir, kind)?;
+        if exists(&*vfs, &dir.join(FILE_NAME))? || Wal::exists(&*vfs, &dir.join(WAL_DIR))? {
+            return Err(unusable(&dir, "it has a store already: restore into an empty directory"));
+        }
+        // Whoever has asked for a restore must not get an empty store from a later open.
+        let mark = dir.join(RESTORE_MARK);
+        let marked = vfs
+            .create_dir(&dir)
+            .and_then(|()| vfs.open(&mark, OpenHow::Create))
+            .and_then(|_| vfs.sync_dir(&dir));
+        marked.map_err(|e| Error::io("create", &mark, None, e))?;
+        kind.check_owner(from, snapshot::read_head(&*vfs, from)?.log.map_or(0, |log| log.member_id))?;
+        let log = RestoreLog { dir: dir.join(WAL_DIR), options: kind.wal_options(&options), then: None };
+        let to = RestoreTo { dir, schema, options, install: FIRST_INSTALL, log: Some(log) };
+        snapshot::restore(from, &to, &mut |_| {})?;
+        vfs.remove(&mark).map_err(|e| Error::io("remove", &mark, None, e))
     }
 }
 
-/// Returns the key of a revision: the revision as a big-endian number, then zeros.
-pub(super) fn key_of(revision: u64) -> AppendKey {
-    (u128::from(revision) << 64).to_be_bytes()
+/// Returns the directory of the tree file: `dir`, or the subdirectory that the `engine` tool has made.
+fn locate(vfs: &dyn Vfs, dir: &Path, kind: EmbeddedKind) -> Result<PathBuf> {
+    let inner = dir.join(TOOL_DIR);
+    if !exists(vfs, &inner)? {
+        return Ok(dir.to_owned());
+    }
+    match EmbeddedKind::of_dir(vfs, &inner) {
+        // Releases have allowed a `RevisionStore` beside any other files.
+        None if kind == EmbeddedKind::RevisionStore => Ok(dir.to_owned()),
+        _ if exists(vfs, &dir.join(FILE_NAME))? => {
+            Err(unusable(dir, "it has a second store in `member`: move that away"))
+        }
+        _ if exists(vfs, &inner.join(FILE_NAME))? => Ok(inner),
+        _ => Err(Error::io("open", &inner.join(FILE_NAME), None, ErrorKind::NotFound.into())),
+    }
 }
 
-/// Returns the revision of the key at the start of `bytes`.
-#[inline]
-pub(super) fn revision_in(bytes: &[u8]) -> Option<u64> {
-    bytes.first_chunk().map(|key| (u128::from_be_bytes(*key) >> 64) as u64)
+fn refuse_unfinished_copy(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
+    for name in [UNFINISHED_TOOL_DIR, RESTORE_MARK] {
+        if exists(vfs, &dir.join(name))? {
+            let cause = "a restore or copy into it has not finished: repeat that, or delete the directory";
+            return Err(unusable(dir, cause));
+        }
+    }
+    Ok(())
+}
+
+fn unusable(path: &Path, cause: impl Into<String>) -> Error {
+    Error::Unusable { path: path.into(), cause: cause.into().into() }
+}
+
+fn exists(vfs: &dyn Vfs, path: &Path) -> Result<bool> {
+    vfs.exists(path).map_err(|e| Error::io("look for", path, None, e))
 }

@@ -1,41 +1,50 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The engine for a program that embeds it: durable values by revision. See `examples/store.rs`.
+//! A durable list of values, in which each has a revision.
 //!
-//! Owns      one append tree, its log, and the entries of that log.
+//! ```
+//! use cairn_engine::embedded::RevisionStore;
+//!
+//! let dir = tempfile::tempdir()?;
+//! let mut store = RevisionStore::open(&dir)?;
+//! assert_eq!(store.write(&["red", "green"])?, 2);
+//! drop(store);
+//!
+//! let store = RevisionStore::open(&dir)?;
+//! assert_eq!(store.read().get(1)?.as_deref(), Some(&b"red"[..]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Owns      the calls of a [`RevisionStore`], and the order of a write.
 //! Holds     1. a write or a compaction returns after its log entries are synced and applied;
 //!           2. an open applies the same entries with the same code, so it finds everything that was acknowledged;
 //!           3. after a failed write the store takes no more writes, because its log may be ahead of its tree.
 //! Never     makes a checkpoint itself: `upkeep` does.
 
-mod files;
+mod disk_reserve;
+pub(crate) mod files;
 mod read;
-mod upkeep;
+pub(crate) mod revision_log;
+pub(crate) mod revision_tree;
+pub(crate) mod upkeep;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::commit::{CommitMeta, CommitSeq};
-use crate::error::{Corruption, Error, Result};
-use crate::fold::PurgeRequest;
+use crate::commit::CommitSeq;
+use crate::error::{Error, Result};
 use crate::options::Options;
 use crate::wal::{Entry, Record};
-use files::{StoreFiles, TREE, key_of, revision_in};
+use files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles};
 pub use read::{RevisionScan, RevisionView};
+use revision_log::{COMPACT, WRITE, purge, replay_revisions};
+use revision_tree::{REVISION_SCHEMA, key_of};
 use upkeep::UpkeepThread;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::embedded::*;
 
-/// The kind of a log entry with a key and its value.
-const WRITE: u8 = 0;
-/// The kind of a log entry with the key of the oldest revision to keep.
-const COMPACT: u8 = 1;
-/// There are no elections, so all entries have one term.
-const TERM: u64 = 1;
-/// The most bytes of the log that a replay reads at a time.
-const REPLAY_BYTES: usize = 8 << 20;
 /// A checkpoint only appends to the tree, so small ones write no more than large ones. With them the log soon uses
 /// its segments again, and an open replays little.
 const OVERLAY_BYTES: u64 = 16 << 20;
@@ -56,11 +65,19 @@ impl RevisionStore {
         RevisionStore::open_with(dir, Options { overlay_bytes: OVERLAY_BYTES, ..Options::default() })
     }
 
-    /// As [`RevisionStore::open`], with other options than the defaults.
+    /// **Ignores [`Options::compress_values`]:** use `cairn_mvcc::Database` for compression.
+    ///
+    /// Otherwise, this is [`RevisionStore::open`] with other options than the defaults.
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<RevisionStore> {
-        let files = Arc::new(StoreFiles::open(dir.as_ref(), options)?);
-        let store = RevisionStore { upkeep: UpkeepThread::start(Arc::clone(&files))?, files, failed: None };
-        store.replay()?;
+        let files =
+            Arc::new(StoreFiles::open(dir.as_ref(), EmbeddedKind::RevisionStore, REVISION_SCHEMA, options)?);
+        let upkeep = UpkeepThread::start(Arc::clone(&files), Arc::new(()))?;
+        let store = RevisionStore { upkeep, files, failed: None };
+        // A crash may have lost the purge of the last compaction.
+        if let oldest @ 2.. = store.read().oldest() {
+            purge(&store.files.db, oldest, CommitSeq(0));
+        }
+        store.files.replay(|entries| store.apply(entries))?;
         Ok(store)
     }
 
@@ -97,7 +114,7 @@ impl RevisionStore {
 
     /// Waits until the tree file has every write and every compaction. Durability does not need this.
     pub fn settle(&mut self) -> Result<()> {
-        self.upkeep.checkpoint_until(|db| db.stats().overlay_entries == 0 && db.purges_waiting() == 0)
+        self.upkeep.settle()
     }
 
     fn commit(&mut self, kind: u8, data: impl Iterator<Item = Bytes>) -> Result<()> {
@@ -105,7 +122,7 @@ impl RevisionStore {
             return Err(error);
         }
         let StoreFiles { db, wal, .. } = &*self.files;
-        let entry = |(data, index)| Entry { index, term: TERM, kind, data };
+        let entry = |(data, index)| Entry { index, term: EMBEDDED_TERM, kind, data };
         let entries: Vec<Entry> = data.zip(wal.last_index() + 1..).map(entry).collect();
         if entries.is_empty() {
             return Ok(());
@@ -118,58 +135,8 @@ impl RevisionStore {
         applied.inspect_err(|error| self.failed = Some(error.clone()))
     }
 
-    /// Applies durable entries with one commit.
     fn apply(&self, entries: &[Entry]) -> Result<()> {
-        let mut txn = self.files.db.begin()?;
-        let (oldest_before, mut newest) = {
-            let before = self.read();
-            (before.oldest(), before.newest())
-        };
-        let mut oldest = oldest_before;
-        let mut applied_index = txn.meta().applied_index;
-        for Entry { index, kind, data, .. } in entries {
-            match (*kind, revision_in(data)) {
-                (WRITE, Some(revision)) if revision == newest + 1 => {
-                    let key = key_of(revision);
-                    txn.append(&TREE, key, data.slice(key.len()..));
-                    newest = revision;
-                }
-                (COMPACT, Some(revision)) => oldest = oldest.max(revision),
-                _ => return Err(self.bad_entry(*index)),
-            }
-            applied_index = *index;
-        }
-        let owner = Bytes::copy_from_slice(&key_of(oldest));
-        let seq = txn.commit(CommitMeta { applied_index, applied_term: TERM, owner }, newest)?;
-        if oldest > oldest_before {
-            self.purge(oldest, seq);
-        }
-        self.upkeep.after_commit()
-    }
-
-    fn purge(&self, oldest: u64, after: CommitSeq) {
-        self.files.db.purge(&TREE, PurgeRequest::Below(key_of(oldest)), after);
-    }
-
-    /// Applies the entries that the tree file lacks.
-    fn replay(&self) -> Result<()> {
-        let StoreFiles { db, wal, .. } = &*self.files;
-        // A crash may have lost the purge of the last compaction.
-        if let oldest @ 2.. = self.read().oldest() {
-            self.purge(oldest, CommitSeq(0));
-        }
-        let mut next = db.view().meta().applied_index + 1;
-        let last = wal.last_index();
-        db.log_durable(last);
-        while next <= last {
-            let entries = wal.read(next, last + 1, REPLAY_BYTES)?;
-            next = entries.last().ok_or_else(|| self.bad_entry(next))?.index + 1;
-            self.apply(&entries)?;
-        }
-        Ok(())
-    }
-
-    fn bad_entry(&self, index: u64) -> Error {
-        Corruption::new(&self.files.wal_dir, format!("entry {index} of the log")).into()
+        replay_revisions(&self.files.db, &self.files.wal_dir, entries)?;
+        self.upkeep.wait_for_room()
     }
 }

@@ -5,7 +5,7 @@
 //! Holds     a compacted revision is hidden at once, although a later checkpoint removes it.
 //! Never     waits for the writer.
 
-use super::files::{TREE, key_of, revision_in};
+use super::revision_tree::{TREE, key_of, revision_in};
 use crate::cursor::Cursor;
 use crate::error::Result;
 use crate::published::Value;

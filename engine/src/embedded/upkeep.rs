@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The background thread of an embedded store.
 //!
-//! Owns      the thread and its clock. It makes checkpoints, prepares and releases log segments, and gives free space
-//!           back.
+//! Owns      the thread and its clock. It makes checkpoints, prepares, seals and releases log segments, gives free
+//!           space back, and runs the store's own maintenance.
 //! Holds     1. the writer waits while two overlays are full, so memory is bounded;
 //!           2. the thread ends at its first failure, and the writer gets that error;
 //!           3. the thread has ended when the drop of [`UpkeepThread`] returns.
@@ -14,134 +14,313 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::files::StoreFiles;
-use crate::db::Db;
+use crate::db::{CheckpointReason, Db};
+use crate::db_ext::DbExt as _;
 use crate::error::{Error, Result};
 use crate::io::{Budget, Progress};
 use crate::logsize::LogSize;
 use crate::shrink::{ShrinkStep, ShrinkUrgency};
+use crate::wal::upkeep::WalExt as _;
 
 /// How long the idle thread waits before it looks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The least time between two checkpoints that only make the file smaller.
-const SHRINK_EVERY: Duration = Duration::from_secs(2);
+/// The least time between two checkpoints that only free space.
+const TIDY_INTERVAL: Duration = Duration::from_secs(2);
+const FREEING_CHECKPOINTS_MAX: usize = 16;
 const STEP: Budget = Budget::bytes(4 << 20);
+
+/// What a store adds to the work of the thread.
+pub trait Maintenance: Send + Sync {
+    /// Does a bounded part of it.
+    fn step(&self) -> Result<MaintenanceStep> {
+        Ok(MaintenanceStep::Idle)
+    }
+
+    /// Freezes the overlay. A store whose transactions follow each other without a gap must make one for this.
+    fn freeze(&self, db: &Db) -> Result<bool> {
+        db.freeze()
+    }
+}
+
+impl Maintenance for () {}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MaintenanceStep {
+    Idle,
+    More,
+    AwaitsCheckpoint,
+}
 
 enum UpkeepCommand {
     /// Do what is due.
     Check,
-    /// Make a checkpoint even if none is due, and then reply.
+    /// Reply after the next checkpoint, and begin one even if none is due.
     Checkpoint(SyncSender<()>),
+    /// Reply once the overlays have room.
+    MakeRoom(SyncSender<()>),
+    /// Reply once the files are as small as they can quickly be made.
+    FreeDiskSpace(SyncSender<()>),
     Stop,
 }
 
-pub(super) struct UpkeepThread {
-    work: Arc<UpkeepWorker>,
-    orders: SyncSender<UpkeepCommand>,
+pub struct UpkeepThread {
+    shared: Arc<UpkeepShared>,
+    commands: SyncSender<UpkeepCommand>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// What the thread shares with the writer.
-struct UpkeepWorker {
+struct UpkeepShared {
     files: Arc<StoreFiles>,
+    maintenance: Arc<dyn Maintenance>,
     started: Instant,
     failure: OnceLock<Error>,
 }
 
+struct UpkeepWorker {
+    shared: Arc<UpkeepShared>,
+    last_checkpoint: Instant,
+    log_size: LogSize,
+    /// The end of the log when the thread last woke without a command, and when it last sealed the log.
+    polled_index: u64,
+    sealed_index: u64,
+}
+
 impl UpkeepThread {
-    pub fn start(files: Arc<StoreFiles>) -> Result<UpkeepThread> {
-        let work = Arc::new(UpkeepWorker { files, started: Instant::now(), failure: OnceLock::new() });
-        let (orders, inbox) = sync_channel(1);
-        let own = Arc::clone(&work);
-        let thread = Builder::new().name("upkeep".to_owned()).spawn(move || own.run(&inbox));
-        let thread = thread.map_err(|e| Error::io("start a thread for", &work.files.wal_dir, None, e))?;
-        Ok(UpkeepThread { work, orders, thread: Some(thread) })
+    pub fn start(files: Arc<StoreFiles>, maintenance: Arc<dyn Maintenance>) -> Result<UpkeepThread> {
+        let started = Instant::now();
+        let last_index = files.wal.last_index();
+        let shared = Arc::new(UpkeepShared { files, maintenance, started, failure: OnceLock::new() });
+        let mut worker = UpkeepWorker {
+            shared: Arc::clone(&shared),
+            last_checkpoint: started,
+            log_size: LogSize::default(),
+            polled_index: last_index,
+            sealed_index: last_index,
+        };
+        let (commands, inbox) = sync_channel(1);
+        let thread = Builder::new().name("upkeep".to_owned()).spawn(move || worker.run(&inbox));
+        let thread = thread.map_err(|e| Error::io("start a thread for", &shared.files.wal_dir, None, e))?;
+        Ok(UpkeepThread { shared, commands, thread: Some(thread) })
     }
 
     pub fn failure(&self) -> Option<Error> {
-        self.work.failure.get().cloned()
+        self.shared.failure.get().cloned()
     }
 
     /// Wakes the thread if a checkpoint is due, and waits while the overlays are full.
-    pub fn after_commit(&self) -> Result<()> {
-        let StoreFiles { db, overlay_bytes, .. } = &*self.work.files;
-        if db.checkpoint_due(self.work.now_ms()).is_some() {
+    pub fn wait_for_room(&self) -> Result<()> {
+        let db = &self.shared.files.db;
+        // During a checkpoint, a command would only stand in the way of `MakeRoom`.
+        if db.checkpoint_due(self.shared.now_ms()).is_some_and(|reason| reason != CheckpointReason::Frozen) {
             // If the queue is full, the thread wakes anyway.
-            self.orders.try_send(UpkeepCommand::Check).ok();
+            self.commands.try_send(UpkeepCommand::Check).ok();
         }
-        self.checkpoint_until(|db| db.overlay_bytes() <= overlay_bytes.saturating_mul(2))
+        if has_room(db) {
+            return Ok(());
+        }
+        db.set_writers_waiting(true);
+        let waited = self.call(UpkeepCommand::MakeRoom);
+        db.set_writers_waiting(false);
+        waited
     }
 
-    /// Has the thread make checkpoints until `done` returns true.
-    pub fn checkpoint_until(&self, done: impl Fn(&Db) -> bool) -> Result<()> {
-        while !done(&self.work.files.db) {
-            let (reply, made) = sync_channel(1);
-            if self.orders.send(UpkeepCommand::Checkpoint(reply)).is_err() || made.recv().is_err() {
-                return Err(self.failure().expect("the thread records its failure before it ends"));
+    /// Waits until the tree file has every commit from before this call.
+    pub fn checkpoint(&self) -> Result<()> {
+        self.call(UpkeepCommand::Checkpoint)
+    }
+
+    pub fn free_disk_space(&self) -> Result<()> {
+        self.call(UpkeepCommand::FreeDiskSpace)
+    }
+
+    /// Waits until no commit, purge or maintenance is left. The caller must not write meanwhile.
+    pub fn settle(&self) -> Result<()> {
+        let db = &self.shared.files.db;
+        loop {
+            match self.shared.maintenance.step()? {
+                MaintenanceStep::More => {}
+                MaintenanceStep::Idle if !db.shared().has_work() && db.purges_waiting() == 0 => return Ok(()),
+                MaintenanceStep::Idle | MaintenanceStep::AwaitsCheckpoint => self.checkpoint()?,
             }
         }
-        Ok(())
     }
-}
 
-impl Drop for UpkeepThread {
-    fn drop(&mut self) {
+    /// Settles, ends the thread, and leaves a log without spare files. A program that never runs for long would
+    /// otherwise collect a segment with each open.
+    pub fn close(&mut self) -> Result<()> {
+        let settled = self.settle();
+        self.stop();
+        self.failure().map_or(settled, Err)?;
+        trim_log(&self.shared.files)
+    }
+
+    fn call(&self, command: fn(SyncSender<()>) -> UpkeepCommand) -> Result<()> {
+        let (reply, done) = sync_channel(1);
+        if self.commands.send(command(reply)).is_ok() && done.recv().is_ok() {
+            return Ok(());
+        }
+        let after_panic = || Error::Poisoned { file: self.shared.files.wal_dir.clone(), full: false };
+        Err(self.failure().unwrap_or_else(after_panic))
+    }
+
+    fn stop(&mut self) {
         // A thread that failed or panicked has ended already, and the log has every write.
-        self.orders.send(UpkeepCommand::Stop).ok();
+        self.commands.send(UpkeepCommand::Stop).ok();
         if let Some(thread) = self.thread.take() {
             thread.join().ok();
         }
     }
 }
 
-impl UpkeepWorker {
+impl Drop for UpkeepThread {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl UpkeepShared {
     fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
+}
 
-    fn run(&self, orders: &Receiver<UpkeepCommand>) {
-        let mut last_checkpoint = Instant::now();
+/// Follows a checkpoint, and removes all files of the log but the newest.
+fn trim_log(StoreFiles { db, wal, .. }: &StoreFiles) -> Result<()> {
+    // The log keeps what the checkpoint before the newest lacks.
+    if db.log_floor() < wal.last_index() {
+        db.repeat_checkpoint()?;
+        db.confirm()?;
+    }
+    wal.release(db.log_floor())?;
+    wal.rest()?;
+    wal.give_back_spares().map(drop)
+}
+
+fn has_room(db: &Db) -> bool {
+    db.overlay_bytes() <= db.overlay_limit().max(db.shared().options().overlay_bytes).saturating_mul(2)
+}
+
+impl UpkeepWorker {
+    fn run(&mut self, commands: &Receiver<UpkeepCommand>) {
         let mut pause = POLL_INTERVAL;
-        let mut log_size = LogSize::default();
         loop {
-            let reply = match orders.recv_timeout(pause) {
-                Ok(UpkeepCommand::Check) | Err(RecvTimeoutError::Timeout) => None,
-                Ok(UpkeepCommand::Checkpoint(reply)) => Some(reply),
+            let (round, reply) = match commands.recv_timeout(pause) {
+                Err(RecvTimeoutError::Timeout) if !pause.is_zero() => {
+                    (self.seal_if_idle().and_then(|()| self.round(false)), None)
+                }
+                Ok(UpkeepCommand::Check) | Err(RecvTimeoutError::Timeout) => (self.round(false), None),
+                Ok(UpkeepCommand::MakeRoom(reply)) if has_room(&self.shared.files.db) => {
+                    (Ok(Progress::More), Some(reply))
+                }
+                Ok(UpkeepCommand::Checkpoint(reply) | UpkeepCommand::MakeRoom(reply)) => {
+                    (self.round(true), Some(reply))
+                }
+                Ok(UpkeepCommand::FreeDiskSpace(reply)) => {
+                    (self.free_disk_space().map(|()| Progress::Done), Some(reply))
+                }
                 Ok(UpkeepCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             };
-            pause = match self.round(reply.is_some(), &mut last_checkpoint, &mut log_size) {
+            pause = match round {
                 Ok(Progress::More) => Duration::ZERO,
                 Ok(Progress::Done) => POLL_INTERVAL,
                 Err(error) => {
-                    self.failure.get_or_init(|| error);
+                    self.shared.failure.get_or_init(|| error);
                     return;
                 }
             };
             if let Some(reply) = reply {
-                reply.send(()).expect("the writer waits for the reply");
+                reply.send(()).expect("the caller waits for the reply");
             }
         }
     }
 
-    /// Does a step of each job, and a whole checkpoint if one is `wanted` or due.
-    fn round(&self, wanted: bool, last_checkpoint: &mut Instant, log_size: &mut LogSize) -> Result<Progress> {
-        let StoreFiles { db, wal, .. } = &*self.files;
-        let spare = match wal.prepare_spare(STEP) {
-            // The log works without a spare, and a checkpoint may make room.
-            Err(Error::NoSpace { .. }) => Progress::Done,
-            spare => spare?,
-        };
-        let shrinks = db.shrink(self.now_ms(), ShrinkUrgency::Background)? == ShrinkStep::Checkpoint;
-        let tidies = if shrinks { last_checkpoint.elapsed() >= SHRINK_EVERY } else { db.tidy_due() };
-        let for_log = log_size.adjust(db, wal, self.now_ms())?;
-        if wanted || for_log || tidies || db.checkpoint_due(self.now_ms()).is_some() {
-            db.freeze()?;
-            while let Progress::More = db.checkpoint_step(STEP)? {}
-            // The log may release what the previous checkpoint has only when this one is durable.
-            db.confirm()?;
-            wal.release(db.log_floor())?;
-            *last_checkpoint = Instant::now();
+    /// Lets a later open tell damage to the last write from a crash during it.
+    fn seal_if_idle(&mut self) -> Result<()> {
+        let wal = &self.shared.files.wal;
+        let durable = wal.durable().last_index;
+        let is_idle = durable == self.polled_index && durable == wal.last_index();
+        self.polled_index = durable;
+        if !is_idle || durable == self.sealed_index {
+            return Ok(());
         }
-        let holes = db.punch(self.now_ms(), STEP)?;
-        Ok(if spare == Progress::More { spare } else { holes })
+        self.sealed_index = durable;
+        // The marker is only a second witness, and the next seal writes it again.
+        wal.mark_end().ok();
+        wal.seal().or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
+    }
+
+    /// Does a step of each job, and a whole checkpoint if one `is_wanted` or due.
+    fn round(&mut self, is_wanted: bool) -> Result<Progress> {
+        let StoreFiles { db, wal, .. } = &*self.shared.files;
+        let now_ms = self.shared.now_ms();
+        let spare = self.prepare_spare()?;
+        let maintenance = self.shared.maintenance.step()?;
+        let shrinks = db.shrink(now_ms, ShrinkUrgency::Background)? == ShrinkStep::Checkpoint;
+        let frees_space = shrinks || maintenance == MaintenanceStep::AwaitsCheckpoint;
+        let tidies =
+            if frees_space { self.last_checkpoint.elapsed() >= TIDY_INTERVAL } else { db.tidy_due() };
+        let for_log = self.log_size.adjust(db, wal, now_ms)?;
+        if is_wanted || for_log || tidies || db.checkpoint_due(now_ms).is_some() {
+            self.checkpoint()?;
+            self.last_checkpoint = Instant::now();
+        }
+        let holes = db.punch(now_ms, STEP)?;
+        Ok(if spare == Progress::More || maintenance == MaintenanceStep::More {
+            Progress::More
+        } else {
+            holes
+        })
+    }
+
+    fn free_disk_space(&self) -> Result<()> {
+        let files = &*self.shared.files;
+        self.checkpoint()?;
+        trim_log(files)?;
+        for _ in 0..FREEING_CHECKPOINTS_MAX {
+            let shrinks =
+                files.db.shrink(self.shared.now_ms(), ShrinkUrgency::Goal)? == ShrinkStep::Checkpoint;
+            if !shrinks && !files.db.tidy_due() {
+                break;
+            }
+            self.checkpoint()?;
+        }
+        files.db.cut().map(drop)
+    }
+
+    fn checkpoint(&self) -> Result<()> {
+        let StoreFiles { db, wal, .. } = &*self.shared.files;
+        db.set_tight(self.shared.files.is_disk_tight());
+        self.shared.maintenance.freeze(db)?;
+        let mut is_disk_full = false;
+        loop {
+            match db.checkpoint_step(STEP) {
+                Ok(Progress::Done) => break,
+                Ok(Progress::More) if is_disk_full => {}
+                // A writer without a spare would have to wait while its next segment is made.
+                Ok(Progress::More) => self.prepare_spare().map(drop)?,
+                Err(Error::NoSpace { .. }) if !is_disk_full => {
+                    is_disk_full = true;
+                    db.stop_shrinking();
+                    wal.rest()?;
+                    wal.give_back_spares()?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        // The log may release what the previous checkpoint has only when this one is durable.
+        db.confirm()?;
+        wal.release(db.log_floor())
+    }
+
+    fn prepare_spare(&self) -> Result<Progress> {
+        if self.shared.files.writable_bytes() < STEP.bytes {
+            return Ok(Progress::Done);
+        }
+        match self.shared.files.wal.prepare_spare(STEP) {
+            // The log works without a spare, and a checkpoint may make room.
+            Err(Error::NoSpace { .. }) => Ok(Progress::Done),
+            spare => spare,
+        }
     }
 }

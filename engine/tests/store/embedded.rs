@@ -74,3 +74,19 @@ fn a_store_that_is_in_use_or_has_lost_a_file_does_not_open() {
         assert!(RevisionStore::open(dir.path()).is_err(), "without {lost}");
     }
 }
+
+#[test]
+fn a_compressing_store_refuses_a_value_that_it_would_return_changed() {
+    use cairn_engine::{CommitMeta, DICTIONARIES, Db, InstallId, TreeDef, TreeKind};
+
+    const TREE: TreeDef =
+        TreeDef { id: 1, name: "own", kind: TreeKind::Append, leaf_pages: 8, weight: |_, _| 1 };
+    let mut options = Options::default();
+    options.vfs = Arc::new(SimVfs::new());
+    options.compress_values = true;
+    let db = Db::create("/store".as_ref(), &[TREE, DICTIONARIES], InstallId(1), options).expect("it is new");
+    let mut txn = db.begin().expect("it begins");
+    txn.append(&TREE, [1; 16], b"\x28\xb5\x2f\xfd\x20\x02\x11\x00\x00hi"[..].into());
+    assert!(matches!(txn.commit(CommitMeta::default(), 1), Err(Error::ReservedPrefix)));
+    assert!(db.view().get(&TREE, &[1; 16]).expect("it reads").is_none());
+}

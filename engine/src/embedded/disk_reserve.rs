@@ -1,0 +1,38 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The disk space that an embedded store leaves free, because even a deletion needs a checkpoint before it frees any.
+//!
+//! Owns      the estimate of what the next checkpoints need.
+//! Never     keeps another program from taking that space.
+
+use super::files::StoreFiles;
+use crate::page::PAGE_BYTES;
+use crate::schema::TreeKind;
+
+/// A segment of the log, a step of the file's growth, and the rewrites of a purge each need some megabytes.
+const MARGIN_BYTES_MIN: u64 = 4 << 20;
+const MARGIN_BYTES_MAX: u64 = 32 << 20;
+const STORE_TO_MARGIN: u64 = 4;
+/// A checkpoint may rewrite all ordered trees, whose leaves are not full. Deleting all keys adds as much again.
+const ORDERED_TREE_COPIES: u64 = 3;
+
+impl StoreFiles {
+    /// Returns whether one ordinary step of the file's growth could take the reserve.
+    pub(super) fn is_disk_tight(&self) -> bool {
+        let pages = self.db.stats().file_bytes / PAGE_BYTES as u64;
+        self.writable_bytes() < self.db.shared().options().growth.step_pages(pages) * PAGE_BYTES as u64
+    }
+
+    /// Returns how many bytes of further writes leave the reserve intact. Each goes to the log and to the tree file.
+    pub fn writable_bytes(&self) -> u64 {
+        // If the file system does not say, a write finds out.
+        let Ok(Some(disk)) = self.db.shared().options().vfs.room(&self.wal_dir) else { return u64::MAX };
+        let stats = self.db.stats();
+        let view = self.db.view();
+        let ordered = self.db.shared().trees().schema().iter().filter(|tree| tree.kind == TreeKind::Ordered);
+        let ordered_bytes: u64 = ordered.map(|tree| view.root(tree).bytes).sum();
+        let margin = (stats.used_bytes / STORE_TO_MARGIN).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+        let for_checkpoints = margin + stats.overlay_bytes + ORDERED_TREE_COPIES * ordered_bytes;
+        let reusable = stats.free_bytes.saturating_sub(stats.hole_bytes);
+        disk.free_bytes.saturating_sub(margin + for_checkpoints.saturating_sub(reusable)) / 2
+    }
+}
