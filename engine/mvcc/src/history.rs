@@ -15,11 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::Error;
 
+use crate::holds::RevisionHold;
 use crate::index::{ChangeKey, ReaderView, TreeSource, entry_of, key_of, record_at, revision_of};
 use crate::keyset::KeySet;
 use crate::kv::KvRef;
+use crate::meta::StoreMeta;
 use crate::ops::KeyRange;
-use crate::outcome::{Event, EventKind, OpError, RevisionEvents};
+use crate::outcome::{Event, EventKind, OpError, RevisionEvents, end};
 use crate::preload::load_history;
 use crate::read::Reader;
 use crate::revision::Revision;
@@ -65,16 +67,24 @@ impl Reader {
             reading => reading?,
         };
         let to = to.min(reading.meta.revision);
-        let mut scan = HistoryScan {
-            snapshot: &reading.snapshot,
-            ranges: ranges.iter().collect(),
-            compact: reading.meta.compact,
-            entries: 0,
-            bytes: 0,
-            revisions: Vec::new(),
-        };
+        let mut scan = HistoryScan::new(&reading.snapshot, ranges, reading.meta.compact);
         let next = scan.run(from, to, budget);
         reading.end(next.map(|next| HistoryDone { revisions: scan.revisions, next }))
+    }
+
+    /// Does the same from a held revision on, which a compaction may have passed. Revision `to` must exist.
+    pub(crate) fn held_history(
+        &self,
+        ranges: &[KeyRange],
+        from: &RevisionHold,
+        to: i64,
+        budget: HistoryBudget,
+    ) -> Result<HistoryDone, OpError> {
+        let snapshot = self.snapshot();
+        let compact = StoreMeta::read(&snapshot.view())?.compact;
+        let mut scan = HistoryScan::new(&snapshot, ranges, compact.min(from.main()));
+        let next = scan.run(from.main(), to, budget);
+        end(from, next.map(|next| HistoryDone { revisions: scan.revisions, next }))
     }
 
     /// Returns the pair that an event of revision `main` replaced or deleted, as it was at `main - 1`. Returns `None`
@@ -125,7 +135,12 @@ struct HistoryScan<'a> {
     revisions: Vec<Arc<RevisionEvents>>,
 }
 
-impl HistoryScan<'_> {
+impl<'a> HistoryScan<'a> {
+    fn new(snapshot: &'a ReaderView<'a>, ranges: &[KeyRange], compact: i64) -> Self {
+        let ranges = ranges.iter().collect();
+        HistoryScan { snapshot, ranges, compact, entries: 0, bytes: 0, revisions: Vec::new() }
+    }
+
     /// Scans whole revisions. Returns the first revision that it did not look at.
     fn run(&mut self, from: i64, to: i64, budget: HistoryBudget) -> Result<i64, Error> {
         let view = self.snapshot.view();

@@ -29,7 +29,7 @@ impl IntervalEnd {
 }
 
 /// Returns the smallest key above `key`.
-fn after(key: &[u8]) -> Bytes {
+pub(crate) fn after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 

@@ -36,7 +36,7 @@ pub struct KvRef<'a> {
 }
 
 #[inline(always)]
-fn field(out: &mut Vec<u8>, tag: u8, n: i64) {
+pub(crate) fn field(out: &mut Vec<u8>, tag: u8, n: i64) {
     if n != 0 {
         out.push(tag);
         varint::put(out, n as u64);
@@ -44,7 +44,7 @@ fn field(out: &mut Vec<u8>, tag: u8, n: i64) {
 }
 
 #[inline(always)]
-fn bytes_field(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
+pub(crate) fn bytes_field(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
         out.push(tag);
         varint::put(out, bytes.len() as u64);
@@ -105,7 +105,7 @@ impl<'a> KvRef<'a> {
     }
 }
 
-fn take_number(rest: &mut &[u8], tag: u8) -> Option<i64> {
+pub(crate) fn take_number(rest: &mut &[u8], tag: u8) -> Option<i64> {
     match rest.split_first() {
         Some((&found, after)) if found == tag => {
             *rest = after;
@@ -115,7 +115,7 @@ fn take_number(rest: &mut &[u8], tag: u8) -> Option<i64> {
     }
 }
 
-fn take_bytes<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
+pub(crate) fn take_bytes<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
     match rest.split_first() {
         Some((&found, after)) if found == tag => {
             *rest = after;

@@ -1,14 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
-//! etcd's data model over the engine's trees: revisions, the key index, transactions, compaction, watch history and
-//! hashes.
+//! An embedded key-value store with etcd's data model: transactions, history and watches, without a server.
 //!
+//! Start with [`Database`]:
+//!
+//! ```
+//! # let dir = tempfile::tempdir()?;
+//! use cairn_mvcc::{Database, Transaction};
+//!
+//! let db = Database::open(&dir)?;
+//! db.commit(Transaction::new().put("user/ada", "admin").put("user/bob", "guest"))?;
+//! for user in db.prefix("user/") {
+//!     println!("{:?}", user?);
+//! }
+//! // Overwritten and deleted values stay on disk until a compaction.
+//! db.compact(db.revision())?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//! <!--
 //! Owns      the meaning of a revision, the state of each key at each revision, and what a request changes.
 //! Holds     1. the same requests in the same order give the same answers, hashes and `live_bytes`, no matter when
 //!              checkpoints, purges and restarts happen;
 //!           2. a refused request has written nothing;
 //!           3. the stored form of a key-value pair is the protobuf message `mvccpb.KeyValue`, so the server sends it
 //!              without conversion.
-//! Never     reads a clock or a random source, knows Raft, or sees a protobuf type.
+//! Never     knows Raft, or sees a protobuf type. Only `database` reads a clock or has a thread.
+//! -->
 
 mod attach;
 mod batch;
@@ -17,6 +33,7 @@ mod cell;
 mod compares;
 mod compat;
 mod counts;
+mod database;
 mod garbage;
 mod hash;
 mod hash_cache;
@@ -36,6 +53,7 @@ mod metering;
 mod meters;
 mod mirror;
 #[cfg(feature = "mutants")]
+#[doc(hidden)]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
@@ -62,42 +80,52 @@ mod usage;
 mod varint;
 mod write_memory;
 
-pub use batch::Batch;
-pub use counts::Counts;
-pub use hash::{HASHED_STORE_BYTES_MAX, HashScan};
-pub use hash_cache::{HASHES_MAX, HashDone};
-pub use hash_slice::SliceHash;
-pub use history::{HistoryBudget, HistoryDone};
-pub use holds::RevisionHold;
-pub use inspect::{ContentCheck, InspectedStore};
-pub use keyset::KeySet;
-pub use kv::KvRef;
-pub use load::{LoadError, Loader};
-pub use meters::{AdmitExcess, Excess, Meter, Meters, PrefixUsage};
-pub use ops::{
-    Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, Op, PutOp, RangeEnd, RangeOp, SortOrder,
-    SortTarget, TxnOp,
+pub use database::{
+    Condition, Database, DatabaseError, Entries, Entry, KeyChange, KeyHistory, Keys, Snapshot, Transaction,
+    Watcher,
 };
-pub use outcome::{
-    DeferredRange, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, RevisionEvents,
-    StoredChange, TxnDone,
+
+// These are released and keep working, but few programs need them.
+#[doc(hidden)]
+pub use {
+    batch::Batch,
+    counts::Counts,
+    hash::{HASHED_STORE_BYTES_MAX, HashScan},
+    hash_cache::{HASHES_MAX, HashDone},
+    hash_slice::SliceHash,
+    history::{HistoryBudget, HistoryDone},
+    holds::RevisionHold,
+    inspect::{ContentCheck, InspectedStore},
+    keyset::KeySet,
+    kv::KvRef,
+    load::{LoadError, Loader},
+    meters::{AdmitExcess, Excess, Meter, Meters, PrefixUsage},
+    ops::{
+        Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, Op, PutOp, RangeEnd, RangeOp, SortOrder,
+        SortTarget, TxnOp,
+    },
+    outcome::{
+        DeferredRange, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, RevisionEvents,
+        StoredChange, TxnDone,
+    },
+    pairs::Pairs,
+    parts::RangeParts,
+    preload::Preload,
+    purge::{PurgeBudget, PurgeProgress},
+    read::Reader,
+    revision::Revision,
+    scheduler::{ReadScheduler, SCANNED_PER_SLICE},
+    share::Share,
+    store::Store,
+    stream::{RangeChunk, RangeStream, RangeTotals},
+    sweep::{PurgeWorker, SweepProgress},
+    trees::{SCHEMA, SmallTree},
 };
-pub use pairs::Pairs;
-pub use parts::RangeParts;
-pub use preload::Preload;
-pub use purge::{PurgeBudget, PurgeProgress};
-pub use read::Reader;
-pub use revision::Revision;
-pub use scheduler::{ReadScheduler, SCANNED_PER_SLICE};
-pub use share::Share;
-pub use store::Store;
-pub use stream::{RangeChunk, RangeStream, RangeTotals};
-pub use sweep::{PurgeWorker, SweepProgress};
-pub use trees::{SCHEMA, SmallTree};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::root::*;
 
 /// The old name of [`InspectedStore`].
 #[deprecated(note = "use `InspectedStore`")]
+#[doc(hidden)]
 pub type Stored = InspectedStore;

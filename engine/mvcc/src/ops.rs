@@ -147,7 +147,9 @@ impl RangeOp {
     }
 }
 
-/// A write of one key.
+/// **A `lease` of `None` fails for a new key:** use [`PutOp::new`], or [`Database::put`](crate::Database::put).
+///
+/// This is a write of one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PutOp {
     pub key: Bytes,
@@ -157,6 +159,13 @@ pub struct PutOp {
     pub lease: Option<i64>,
     /// Return the previous pair.
     pub prev_kv: bool,
+}
+
+impl PutOp {
+    /// Sets a key to a value, without a lease.
+    pub fn new(key: Bytes, value: Bytes) -> PutOp {
+        PutOp { key, value: Some(value), lease: Some(0), prev_kv: false }
+    }
 }
 
 /// A deletion of all keys in an interval.

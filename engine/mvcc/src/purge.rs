@@ -73,6 +73,7 @@ pub(crate) struct Purger {
     /// `hist` can be cut below this revision once the engine has removed all records.
     cut: Option<Revision>,
     finished: i64,
+    pub(crate) leaves_hashes: bool,
 }
 
 impl Purger {
@@ -87,6 +88,7 @@ impl Purger {
         let mut purger = Purger {
             jobs: VecDeque::new(),
             cut: None,
+            leaves_hashes: true,
             finished: if unfinished { NEVER_COMPACTED } else { meta.compact },
         };
         if unfinished {
@@ -104,7 +106,12 @@ impl Purger {
 
     pub(crate) fn enqueue(&mut self, compaction: AppliedCompaction) {
         assert!(compaction.prev < compaction.revision, "the compact revision only grows");
-        let remember = self.jobs.is_empty();
+        // Behind a lasting hold, the queue would grow with each compaction. The newest one does the work of all, and the
+        // first two let a hold that moves on release something.
+        if !self.leaves_hashes {
+            self.jobs.truncate(2);
+        }
+        let remember = self.leaves_hashes && self.jobs.is_empty();
         self.jobs.push_back(PurgeJob { compaction, phase: PurgePhase::Begin, remember });
     }
 

@@ -29,6 +29,8 @@ use crate::shared::SharedStore;
 use crate::sweep::PurgeWorker;
 use crate::trees::{IDX, SmallTree};
 
+/// **Returns protobuf messages:** [`Database`](crate::Database) returns plain keys and values.
+///
 /// Reads a store. Cheap to clone.
 #[derive(Clone)]
 pub struct Reader {

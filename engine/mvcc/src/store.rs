@@ -18,7 +18,9 @@ use crate::purge::{PurgeBudget, PurgeProgress, Purger};
 use crate::read::Reader;
 use crate::shared::SharedStore;
 
-/// etcd's data model over a [`Db`] with the schema [`SCHEMA`](crate::SCHEMA). This is the only writer.
+/// **Has no WAL, and purges only when asked:** most programs want [`Database`](crate::Database).
+///
+/// This is etcd's data model over a [`Db`] with the schema [`SCHEMA`](crate::SCHEMA), and its only writer.
 pub struct Store {
     shared: SharedStore,
     purger: Purger,
@@ -50,6 +52,12 @@ impl Store {
             },
             purger,
         })
+    }
+
+    /// Spares each compaction the hash by which members compare their stores.
+    pub(crate) fn without_compaction_hashes(mut self) -> Store {
+        self.purger.leaves_hashes = false;
+        self
     }
 
     /// Returns a handle that reads from any thread.

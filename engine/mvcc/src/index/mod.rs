@@ -246,7 +246,7 @@ pub(crate) fn record_at<T: TreeSource>(trees: &T, revision: Revision) -> Result<
     record_of(revision, trees.get(&REV, &revision.to_key())?)
 }
 
-fn record_of(revision: Revision, value: Option<Value>) -> Result<RevisionRecord> {
+pub(crate) fn record_of(revision: Revision, value: Option<Value>) -> Result<RevisionRecord> {
     let record = value.and_then(RevisionRecord::new);
     record.ok_or_else(|| Error::from(damaged("rev", format!("record of revision {revision}"))))
 }

@@ -3,6 +3,7 @@
 
 mod compact;
 mod cost;
+mod database;
 mod hash;
 mod history;
 mod inspect;

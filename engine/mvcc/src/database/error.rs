@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The errors of a `Database`.
+//!
+//! Owns      their texts.
+//! Never     names a lease.
+
+use std::io::ErrorKind;
+
+use cairn_engine::Error;
+use cairn_engine::internal::without_advice;
+
+use crate::outcome::OpError;
+
+pub(super) type Result<T> = std::result::Result<T, DatabaseError>;
+
+/// Why a call failed. Unless it is `Storage`, nothing was written.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// # let db = cairn_mvcc::Database::open(&dir)?;
+/// use cairn_mvcc::DatabaseError;
+///
+/// assert!(matches!(db.snapshot_at(99), Err(DatabaseError::FutureRevision)));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DatabaseError {
+    /// A condition of a transaction did not hold. Read the keys again, and retry.
+    #[error("a condition of the transaction does not hold")]
+    ConditionFailed,
+    /// The revision is below the oldest one that can be read.
+    #[error("the revision has been compacted")]
+    Compacted,
+    /// The revision is above the current one.
+    #[error("the revision does not exist yet")]
+    FutureRevision,
+    /// A put has an empty key.
+    #[error("a key must not be empty")]
+    EmptyKey,
+    /// A transaction puts this key twice, or both puts and deletes it.
+    #[error("the transaction changes the key \"{}\" twice", .0.escape_ascii())]
+    DuplicateKey(Vec<u8>),
+    /// A key has more than 64 KiB, or a transaction more than 256 MiB.
+    #[error("a key may have 64 KiB and a transaction 256 MiB: use a shorter key, or split the transaction")]
+    TooLarge,
+    /// The put would leave too little disk space for checkpoints. Reads, deletions and compactions still work.
+    #[error("the disk is nearly full: free some space, or delete keys and compact")]
+    DiskFull,
+    /// The disk failed or is completely full, the files are corrupt, or the directory is in use.
+    #[error("{}", describe(.0))]
+    Storage(Error),
+}
+
+/// Replaces the engine's advice where that is meant for a member of a cluster.
+fn describe(error: &Error) -> String {
+    match error {
+        Error::Corrupt(_) => {
+            format!("{}; restore a backup, or see `engine surgery --help`", without_advice(error))
+        }
+        Error::NoSpace { file } => {
+            format!("no space left for {}: free some, and open the database again", file.display())
+        }
+        Error::Io(failure) if failure.source.kind() == ErrorKind::AlreadyExists => {
+            format!("{} exists already: choose another name", failure.file.display())
+        }
+        other => other.to_string(),
+    }
+}
+
+impl From<Error> for DatabaseError {
+    fn from(error: Error) -> DatabaseError {
+        DatabaseError::Storage(error)
+    }
+}
+
+#[doc(hidden)]
+impl From<OpError> for DatabaseError {
+    fn from(error: OpError) -> DatabaseError {
+        match error {
+            OpError::Compacted => DatabaseError::Compacted,
+            OpError::FutureRevision => DatabaseError::FutureRevision,
+            OpError::Engine(error) => DatabaseError::Storage(error),
+            // A `Database` neither keeps a value nor names a lease, so only a caller's own `Store` has these.
+            OpError::KeyNotFound | OpError::LeaseNotFound => DatabaseError::ConditionFailed,
+        }
+    }
+}

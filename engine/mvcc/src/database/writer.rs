@@ -1,0 +1,247 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Commits a group of writes: execute, log, sync, publish.
+//!
+//! Owns      that order, the replay, and the purge after a compaction.
+//! Holds     1. no reader sees a write before its entry is durable;
+//!           2. a write that is refused or changes nothing has no entry, and costs no sync.
+//! Never     runs twice at once: the queue gives one group its turn.
+
+use std::panic::resume_unwind;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::thread;
+
+use cairn_engine::internal::{
+    DbExt as _, EMBEDDED_TERM, Maintenance, MaintenanceStep, StoreFiles, UpkeepThread,
+};
+use cairn_engine::wal::{Entry, Record};
+use cairn_engine::{Db, Result};
+use parking_lot::Mutex;
+
+use super::command::{Command, Request};
+use super::error::DatabaseError;
+use crate::batch::Batch;
+use crate::ops::{Op, TxnOp};
+use crate::outcome::OpDone;
+use crate::purge::{PurgeBudget, PurgeProgress};
+use crate::read::Reader;
+use crate::store::Store;
+
+/// The kind of a member's log entry that holds a request.
+const REQUEST: u8 = 0;
+const BULK_WRITES_MIN: usize = 128;
+const UNMEASURED_BYTES_MAX: u64 = 32 << 10;
+/// The entries of a write in `hist` and `idx`.
+const WRITE_OVERHEAD_BYTES: usize = 64;
+const PURGE_STEP: PurgeBudget = PurgeBudget { entries: 4096, break_holds: false };
+
+type CommandResult = Result<Applied, DatabaseError>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Applied {
+    pub revision: i64,
+    pub deleted: u64,
+    needs_entry: bool,
+}
+
+pub(super) struct Writer {
+    upkeep: UpkeepThread,
+    store: Arc<LockedStore>,
+    files: Arc<StoreFiles>,
+    /// This much may be written before the free disk space is measured again.
+    unmeasured_bytes: AtomicU64,
+}
+
+/// A commit keeps the engine's writer lock during its sync. That lock is not fair, so all take this fair one first.
+struct LockedStore(Mutex<Store>);
+
+impl Writer {
+    /// Replays the log, and starts the background thread.
+    pub fn start(files: StoreFiles) -> Result<(Writer, Reader)> {
+        files.db.ensure_fallback_slot()?;
+        let store = Store::open(files.db.clone())?.without_compaction_hashes();
+        let reader = store.reader();
+        let files = Arc::new(files);
+        let store = Arc::new(LockedStore(Mutex::new(store)));
+        let writer = Writer {
+            upkeep: UpkeepThread::start(Arc::clone(&files), store.clone())?,
+            store,
+            files,
+            unmeasured_bytes: AtomicU64::new(0),
+        };
+        writer.files.replay(|entries| writer.replay(entries))?;
+        if writer.files.wal.last_index() == 0 {
+            writer.commit(vec![Command::begin()])?;
+        }
+        Ok((writer, reader))
+    }
+
+    /// Refuses a put that would take the disk space which deletions need.
+    pub fn admit(&self, command: &Command) -> Result<(), DatabaseError> {
+        let Request::Txn(txn) = &command.request else { return Ok(()) };
+        let bytes = (command.entry.len() + txn.success.len() * WRITE_OVERHEAD_BYTES) as u64;
+        if !has_put(txn)
+            || self.unmeasured_bytes.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok()
+        {
+            return Ok(());
+        }
+        let mut writable = self.files.writable_bytes();
+        if writable < bytes {
+            self.upkeep.free_disk_space()?;
+            writable = self.files.writable_bytes();
+        }
+        let left = writable.checked_sub(bytes).ok_or(DatabaseError::DiskFull)?;
+        self.unmeasured_bytes.store(left.min(UNMEASURED_BYTES_MAX), Relaxed);
+        Ok(())
+    }
+
+    pub fn commit(&self, group: Vec<Command>) -> Result<Vec<CommandResult>> {
+        if let Some(failure) = self.upkeep.failure() {
+            return Err(failure);
+        }
+        self.upkeep.wait_for_room()?;
+        let mut store = self.store.0.lock();
+        let mut batch = store.batch()?;
+        let logged_before = self.files.wal.last_index();
+        let results = if group.iter().all(is_bulk_write) {
+            self.execute_while_logging(&mut batch, &group)?
+        } else {
+            self.execute_then_log(&mut batch, &group)?
+        };
+        let durable = self.files.wal.durable().last_index;
+        if durable > logged_before {
+            self.files.db.log_durable(durable);
+            batch.commit(durable, EMBEDDED_TERM)?;
+        }
+        Ok(results)
+    }
+
+    fn execute_then_log(&self, batch: &mut Batch<'_>, group: &[Command]) -> Result<Vec<CommandResult>> {
+        let results = execute_all(batch, group)?;
+        let changing = group
+            .iter()
+            .zip(&results)
+            .filter(|(_, result)| matches!(result, Ok(Applied { needs_entry: true, .. })));
+        self.log(self.files.wal.last_index() + 1, changing.map(|(command, _)| command))?;
+        Ok(results)
+    }
+
+    fn execute_while_logging(&self, batch: &mut Batch<'_>, group: &[Command]) -> Result<Vec<CommandResult>> {
+        let first = self.files.wal.last_index() + 1;
+        thread::scope(|scope| {
+            let Ok(logging) = thread::Builder::new().spawn_scoped(scope, || self.log(first, group)) else {
+                return self.execute_then_log(batch, group);
+            };
+            let results = execute_all(batch, group);
+            logging.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+            if results.is_err() {
+                // A replay would meet the same damaged page, and then no key could be read.
+                self.log(first, [&Command::begin()])?;
+            }
+            results
+        })
+    }
+
+    /// Makes these commands the durable end of the log, from index `first` on.
+    fn log<'c>(&self, first: u64, commands: impl IntoIterator<Item = &'c Command>) -> Result<()> {
+        // Each has an append of its own, because a group may be larger than one append.
+        for (command, index) in commands.into_iter().zip(first..) {
+            let entry = Entry { index, term: EMBEDDED_TERM, kind: REQUEST, data: command.entry.clone() };
+            self.files.wal.append(std::iter::once(Record::Entry(entry)).collect())?;
+        }
+        self.files.wal.sync().map(drop)
+    }
+
+    /// Returns the revision of the backup.
+    pub fn backup(&self, file: &Path) -> Result<i64> {
+        let view = self.files.db.view();
+        let applied_index = view.meta().applied_index;
+        let revision = view.stamp();
+        drop(view);
+        // After a failure, as on a full disk, no checkpoint is made any more. The backup then takes the log instead.
+        self.upkeep.checkpoint().ok();
+        Ok(self.files.backup(file, applied_index)?.max(revision) as i64)
+    }
+
+    pub fn close(&mut self) -> Result<()> {
+        self.upkeep.close()
+    }
+
+    fn replay(&self, entries: &[Entry]) -> Result<()> {
+        self.upkeep.wait_for_room()?;
+        let mut store = self.store.0.lock();
+        let mut batch = store.batch()?;
+        for entry in entries {
+            let request = Request::decode(&entry.data).filter(|_| entry.kind == REQUEST);
+            match request.map(|request| execute(&mut batch, &request)) {
+                Some(Ok(_)) => {}
+                Some(Err(DatabaseError::Storage(failure))) => return Err(failure),
+                Some(Err(_)) | None => return Err(self.files.bad_entry(entry.index)),
+            }
+        }
+        let last = entries.last().expect("a replay passes no empty part");
+        batch.commit(last.index, last.term).map(drop)
+    }
+}
+
+/// Returns whether a command is certain to need an entry, and takes longer to execute than a thread takes to start.
+fn is_bulk_write(command: &Command) -> bool {
+    let Request::Txn(txn) = &command.request else { return false };
+    txn.compares.is_empty() && txn.success.len() >= BULK_WRITES_MIN && has_put(txn)
+}
+
+fn has_put(txn: &TxnOp) -> bool {
+    txn.success.iter().any(|write| matches!(write, Op::Put(_)))
+}
+
+fn execute_all(batch: &mut Batch<'_>, group: &[Command]) -> Result<Vec<CommandResult>> {
+    let execute_one = |command: &Command| match execute(batch, &command.request) {
+        Err(DatabaseError::Storage(failure)) => Err(failure),
+        result => Ok(result),
+    };
+    group.iter().map(execute_one).collect()
+}
+
+fn execute(batch: &mut Batch<'_>, request: &Request) -> CommandResult {
+    let before = (batch.revision(), batch.compact_revision());
+    let mut deleted = 0;
+    match request {
+        Request::Begin => {}
+        Request::Compact(revision) if *revision <= batch.compact_revision().max(1) => {}
+        Request::Compact(revision) => batch.compact(*revision)?,
+        Request::Skip(by) => batch.skip(*by)?,
+        Request::Txn(txn) => {
+            let done = batch.txn(txn, &|_| false)?;
+            if !done.succeeded {
+                return Err(DatabaseError::ConditionFailed);
+            }
+            for response in done.responses {
+                if let OpDone::Delete(deletion) = response {
+                    deleted += deletion.deleted.unsigned_abs();
+                }
+            }
+        }
+    }
+    let has_changed = before != (batch.revision(), batch.compact_revision());
+    Ok(Applied {
+        revision: batch.revision(),
+        deleted,
+        needs_entry: has_changed || *request == Request::Begin,
+    })
+}
+
+impl Maintenance for LockedStore {
+    fn step(&self) -> Result<MaintenanceStep> {
+        Ok(match self.0.lock().purge_step(PURGE_STEP)? {
+            PurgeProgress::Idle | PurgeProgress::Held(_) => MaintenanceStep::Idle,
+            PurgeProgress::More | PurgeProgress::Done(_) => MaintenanceStep::More,
+            PurgeProgress::AwaitsCheckpoint => MaintenanceStep::AwaitsCheckpoint,
+        })
+    }
+
+    fn freeze(&self, db: &Db) -> Result<bool> {
+        let _turn = self.0.lock();
+        db.freeze()
+    }
+}
