@@ -23,10 +23,12 @@ mod partial;
 pub mod progress;
 mod shell;
 mod spool;
+mod store_kind;
 mod target;
 pub mod tasks;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -69,7 +71,21 @@ fn makes_files(command: &Command) -> bool {
     }
 }
 
+/// Returns the store of a command that walks trees without reading keys.
+fn walked_store(command: &Command) -> Option<&Path> {
+    match command {
+        Command::Check(args) => Some(&args.place.dir),
+        Command::Pages(args) => Some(&args.store.dir),
+        Command::Page(args) => Some(&args.store.dir),
+        Command::Map(args) => Some(&args.store.dir),
+        _ => None,
+    }
+}
+
 fn command(command: &Command, output: &mut Output) -> Outcome {
+    if let Some(dir) = walked_store(command) {
+        commands::check::refuse_unknown_trees(dir)?;
+    }
     match command {
         Command::Info(paths) => commands::info::run(paths, output),
         Command::Check(args) => commands::check::run(args, output),

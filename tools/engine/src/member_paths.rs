@@ -14,11 +14,12 @@ use cairn_engine::inspect::Store;
 use cairn_engine::internal::LogSurvey;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::snapshot::BackupFiles;
-use cairn_mvcc::{InspectedStore, SCHEMA};
+use cairn_mvcc::SCHEMA;
 use cairn_takeover::internal::is_witness_store;
 
 use crate::cli;
 use crate::outcome::{Failure, Outcome};
+use crate::store_kind::StoreKind;
 
 /// A member's or a backup's directories.
 #[derive(Clone, Debug)]
@@ -43,12 +44,12 @@ pub const MARK: &str = "CAIRN";
 impl MemberPaths {
     /// Finds a member's directories, for a command that copies or repairs them.
     pub fn find(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
-        MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref())?.of_member()
+        MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref())?.with_known_data()
     }
 
     /// Does the same, and also accepts a member that has set its damaged store aside, or has lost it.
     pub fn find_damaged(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
-        MemberPaths::find(args).or_else(|missing| {
+        MemberPaths::find(args).and_then(MemberPaths::with_keys).or_else(|missing| {
             let mut candidates = [args.dir.clone(), args.dir.join("member")].into_iter();
             let log_of = |store: &Path| args.wal_dir.clone().unwrap_or_else(|| store.join("wal"));
             // etcd's directories have segments too, but no mark.
@@ -87,23 +88,39 @@ impl MemberPaths {
         )))
     }
 
-    /// Refuses a store without a member's data: that of a witness, or of a program that embeds the engine. The second
-    /// has no keys, and would look damaged.
-    pub fn of_member(self) -> Outcome<MemberPaths> {
+    /// Returns the kind of the store in a directory or a backup, if it can be opened. It prints no warning.
+    pub fn kind_at(path: &Path) -> Option<StoreKind> {
+        if path.is_file() {
+            return MemberPaths::in_backup(path).ok()?.kind();
+        }
+        [path, &path.join("member")].into_iter().find_map(|dir| MemberPaths::in_dirs(dir, None).kind())
+    }
+
+    pub fn kind(&self) -> Option<StoreKind> {
+        Store::open(&self.vfs, &self.store, SCHEMA).ok().as_ref().map(StoreKind::of)
+    }
+
+    /// Refuses the store of a witness, and one whose trees only its program knows.
+    pub fn with_known_data(self) -> Outcome<MemberPaths> {
         let Ok(store) = Store::open(&self.vfs, &self.store, SCHEMA) else { return Ok(self) };
         self.refuse_witness(&store)?;
-        let has_index = store
-            .slot()
-            .roots
-            .iter()
-            .any(|(id, _)| SCHEMA.iter().any(|tree| (tree.id, tree.name) == (*id, "idx")));
-        if has_index || InspectedStore::new(store.view()).is_ok() {
-            return Ok(self);
+        if StoreKind::of(&store) == StoreKind::OwnTrees { Err(self.unknown_trees()) } else { Ok(self) }
+    }
+
+    /// Also refuses a store without keys.
+    pub fn with_keys(self) -> Outcome<MemberPaths> {
+        if self.kind() != Some(StoreKind::Revisions) {
+            return self.with_known_data();
         }
-        Err(Failure::Unable(format!(
-            "{} is the store of a program that embeds the engine, not of a member: check, scrub, pages and wal read it",
+        let dir = self.store.display();
+        Err(Failure::Unable(format!("{dir} is a RevisionStore, which has no keys: use info, dump or backup")))
+    }
+
+    pub fn unknown_trees(&self) -> Failure {
+        Failure::Unable(format!(
+            "{} has trees that only the program which embeds the engine knows: check them there, with Db::verify",
             self.store.display()
-        )))
+        ))
     }
 
     /// Finds a member's directories or a backup, for a command that only reads.

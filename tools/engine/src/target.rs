@@ -28,7 +28,7 @@ use cairn_mvcc::SCHEMA;
 use tempfile::TempDir;
 
 use crate::interrupt::{self, OutputStage};
-use crate::member_paths::MARK;
+use crate::member_paths::{MARK, STORE_FILE};
 use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome};
 use crate::owner::{Owner, missing_dirs};
@@ -216,6 +216,13 @@ pub fn is_unfinished(dir: &Path) -> bool {
 
 /// Refuses a directory that has a member.
 pub fn refuse_member(dir: &Path) -> Outcome<()> {
+    // Its program would go on using that store, and ignore the new one.
+    if dir.join(STORE_FILE).exists() {
+        return Err(Failure::Unable(format!(
+            "{} has a store already: name a directory that has none",
+            dir.display()
+        )));
+    }
     if !dir.join("member").exists() {
         return Ok(());
     }

@@ -15,7 +15,7 @@ use cairn_engine::inspect::Store;
 use cairn_engine::internal::without_advice;
 use cairn_engine::snapshot::{BackupSummary, CopyPhase, CopyProgress, Snapshot, backup, is_backup};
 use cairn_engine::wal::LogPart;
-use cairn_mvcc::{InspectedStore, SCHEMA};
+use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::follow::log_behind;
@@ -102,7 +102,7 @@ pub(super) fn read_newest(paths: &MemberPaths) -> Result<(Store, LogPart), Error
 }
 
 fn write(store: Store, part: &LogPart, paths: &MemberPaths, to: &Path) -> Result<BackupReport, Error> {
-    let stored = InspectedStore::new(store.view()).map_err(|error| store.classify_error(error))?;
+    let stored = CheckpointReport::from_store(&store)?;
     let snapshot = Snapshot::of_store(store)?;
     let mut progress = CopyReporter::new("copying", snapshot.header().pages);
     let copied = backup(&snapshot, Some(part), &*paths.vfs, to, &mut |step| progress.step(step))?;
@@ -123,7 +123,12 @@ fn done(report: &BackupReport, output: &mut Output) -> Outcome {
 }
 
 impl BackupReport {
-    pub fn new(file: &Path, copied: &BackupSummary, part: &LogPart, stored: &InspectedStore) -> BackupReport {
+    pub(super) fn new(
+        file: &Path,
+        copied: &BackupSummary,
+        part: &LogPart,
+        stored: &CheckpointReport,
+    ) -> BackupReport {
         BackupReport {
             file: file.display().to_string(),
             file_bytes: copied.bytes,
@@ -132,8 +137,7 @@ impl BackupReport {
                 seq: copied.seq,
                 applied_index: copied.applied_index,
                 applied_term: copied.applied_term,
-                revision: stored.revision(),
-                compact_revision: stored.compact_revision(),
+                ..*stored
             },
             pages: copied.pages,
             entries: copied.last_index - copied.applied_index,

@@ -23,6 +23,7 @@ use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
 use crate::progress::{Progress, ProgressUnit};
+use crate::store_kind::StoreKind;
 
 #[derive(Serialize)]
 pub struct CheckReport {
@@ -102,6 +103,18 @@ pub fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
     Ok(Soundness::from_damages(report.damages))
 }
 
+/// A program's own trees can be read only if they happen to have the shape of a member's. Otherwise they look damaged.
+pub fn refuse_unknown_trees(dir: &std::path::Path) -> Outcome<()> {
+    if MemberPaths::kind_at(dir) != Some(StoreKind::OwnTrees) {
+        return Ok(());
+    }
+    let paths = MemberPaths::find_readable_store(&cli::StoreDir { dir: dir.to_owned() })?;
+    match examine_store(&paths, false) {
+        Ok(report) if report.trees.iter().all(|tree| tree.damages == 0) => Ok(()),
+        _ => Err(paths.unknown_trees()),
+    }
+}
+
 /// Finds everything that is wrong with a store and its log.
 pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
     let mut report = examine_store(paths, deep)?;
@@ -150,7 +163,7 @@ fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
     let mut content = None;
     let mut older = Vec::new();
     if deep {
-        if whole {
+        if whole && StoreKind::of(store) == StoreKind::Keys {
             content = Some(check_content(store, &mut findings)?);
         }
         for seq in store.seqs_before() {

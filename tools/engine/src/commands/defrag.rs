@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use super::follow::log_behind;
 use super::peers::refuse_incomplete_copy;
-use super::{CheckpointReport, PAGE, vfs};
+use super::{CheckpointReport, PAGE, next_step, vfs};
 use crate::bytes::{percent, size};
 use crate::command_line::DefragArgs;
 use crate::copy::StoppedMemberLock;
@@ -25,6 +25,7 @@ use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};
+use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
 
 /// A transaction ends once it has this many bytes, so it exceeds them by at most one entry.
@@ -73,7 +74,7 @@ pub fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     // The other members may run an older build, so only the operator makes a store format 2 here.
     let mut options = Options::default();
     options.compress_values = args.format.unwrap_or(store.format()) == 2;
-    let db = Db::create(target.store(), SCHEMA, install, options)?;
+    let db = Db::create(target.store(), StoreKind::of(&store).schema(), install, options)?;
     db.set_repeated_values(is_mostly_key);
     let entries = load_all(&store, &db)?;
     load::finish(&db)?;
@@ -103,7 +104,7 @@ pub fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     facts.add("revision", report.checkpoint.revision.to_string());
     facts.print(output)?;
     output.line("")?;
-    output.line(&format!("loaded into {}: start the member on it", report.to))?;
+    output.line(&format!("loaded into {}: {}", report.to, next_step(&args.to)))?;
     Ok(Soundness::Sound)
 }
 
@@ -112,7 +113,7 @@ fn load_all(store: &Store, db: &Db) -> Result<u64, Error> {
     let slot = store.slot();
     let view = store.view();
     // The new store trains its own dictionaries.
-    let trees = || SCHEMA.iter().filter(|tree| tree.id != DICTIONARIES.id);
+    let trees = || StoreKind::of(store).schema().iter().filter(|tree| tree.id != DICTIONARIES.id);
     let total = trees().map(|tree| view.root(tree).bytes).sum::<u64>() + view.saved_bytes()?;
     let mut progress = Progress::new("loading", ProgressUnit::Bytes, total);
     let mut entries = 0;

@@ -15,6 +15,7 @@ use serde::{Serialize, Serializer};
 
 use super::follow::{MemberContents, StepError, readable};
 use super::pair::{ChangeJson, PairJson, after, format_lease, format_value, range, typed};
+use super::revisions::RevisionContents;
 use crate::bytes::{escaped, grouped, put, size};
 use crate::cli;
 use crate::outcome::{Outcome, Soundness};
@@ -39,6 +40,9 @@ const CHANGE_VALUE_COLUMNS: &[Column] =
 const TREE_COLUMNS: &[Column] = &[right("KEYS"), right("BYTES"), left("PREFIX")];
 
 pub fn run(args: &cli::DumpArgs, output: &mut Output) -> Outcome {
+    if let Some(revisions) = RevisionContents::find(&args.store, &args.replay)? {
+        return revisions.dump(args, output);
+    }
     let contents = MemberContents::find(&args.store, &args.replay)?;
     let prefix = typed(&args.prefix, &args.typed)?;
     contents.complete(output, |contents, output| {

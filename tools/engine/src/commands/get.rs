@@ -11,6 +11,7 @@ use cairn_mvcc::{InspectedStore, KvRef};
 
 use super::follow::{MemberContents, StepError, readable};
 use super::pair::{ChangeJson, PairJson, format_lease, format_value, typed};
+use super::revisions::RevisionContents;
 use crate::bytes::{escaped, size};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
@@ -20,6 +21,9 @@ const COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), left("LEASE"), right("BYTES"), left("VALUE")];
 
 pub fn run(args: &cli::GetArgs, output: &mut Output) -> Outcome {
+    if let Some(revisions) = RevisionContents::find(&args.store, &args.replay)? {
+        return revisions.get(args, output);
+    }
     MemberContents::find(&args.store, &args.replay)?
         .complete(output, |contents, output| show(args, contents, output))
 }

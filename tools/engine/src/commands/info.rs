@@ -10,18 +10,20 @@ use std::os::unix::fs::MetadataExt;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::{Findings, RingPosition, Store, with_store};
-use cairn_mvcc::{InspectedStore, SCHEMA};
+use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::damage::{self, DamageReport};
 use super::follow::MemberContents;
 use super::log::{self, LogReport};
+use super::revisions::RevisionContents;
 use super::{PAGE, kind};
 use crate::bytes::{grouped, percent, size};
 use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
+use crate::store_kind::StoreKind;
 
 #[derive(Serialize)]
 struct InfoReport {
@@ -92,7 +94,7 @@ const TREE_COLUMNS: &[Column] =
     &[right("ID"), left("TREE"), left("KIND"), right("HEIGHT"), right("ENTRIES"), right("BYTES")];
 
 pub fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
-    let paths = MemberPaths::find_readable(args)?.of_member()?;
+    let paths = MemberPaths::find_readable(args)?.with_known_data()?;
     let (mut report, mut damages) = with_store(&paths.vfs, &paths.store, SCHEMA, read)?;
     report.file = paths.store_file().display().to_string();
     if let Some(dir) = &paths.log {
@@ -121,6 +123,10 @@ pub fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
 
 /// Returns the revisions after the whole log is applied.
 fn with_log(paths: MemberPaths) -> Outcome<RevisionInfo> {
+    if let Some(kind @ StoreKind::Revisions) = paths.kind() {
+        let totals = kind.totals(RevisionContents::read(&paths)?.view)?;
+        return Ok(RevisionInfo { revision: totals.revision, compact_revision: totals.compact_revision });
+    }
     MemberContents::new(paths, true).follow(&Cell::new(0), |stored| {
         Ok(RevisionInfo { revision: stored.revision(), compact_revision: stored.compact_revision() })
     })
@@ -134,7 +140,7 @@ fn read(store: &Store) -> Result<(InfoReport, u64), Error> {
         store.check_space(Vec::new(), false, &mut findings)?;
     }
     let slot = store.slot();
-    let stored = InspectedStore::new(store.view())?;
+    let totals = StoreKind::of(store).totals(store.view())?;
     let trees = slot.roots.iter().filter_map(|(id, root)| {
         let tree = store.schema().iter().find(|tree| tree.id == *id)?;
         Some(TreeInfo {
@@ -167,9 +173,9 @@ fn read(store: &Store) -> Result<(InfoReport, u64), Error> {
             seq: slot.seq,
             applied_index: slot.meta.applied_index,
             applied_term: slot.meta.applied_term,
-            revision: stored.revision(),
-            compact_revision: stored.compact_revision(),
-            live_bytes: stored.live_bytes(),
+            revision: totals.revision,
+            compact_revision: totals.compact_revision,
+            live_bytes: totals.live_bytes,
         },
         with_log: None,
         slots: slots.collect(),

@@ -31,6 +31,7 @@ pub mod rebuild;
 pub mod recover;
 mod requests;
 pub mod restore;
+mod revisions;
 mod root_password;
 pub mod salvage;
 pub mod scrub;
@@ -43,18 +44,21 @@ mod unpack;
 mod users;
 pub mod wal;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use cairn_core::state::members::REMOVED;
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::EmbeddedKind;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::page::PAGE_BYTES;
 use cairn_engine::tree::ExtentKind;
-use cairn_engine::{TreeDef, TreeKind};
+use cairn_engine::{Error, TreeDef, TreeKind};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use serde::Serialize;
 
 use crate::outcome::{Failure, Outcome};
+use crate::store_kind::StoreKind;
 
 /// A checkpoint, and the revisions of its data.
 #[derive(Serialize, Clone, Copy, Debug)]
@@ -67,21 +71,25 @@ struct CheckpointReport {
 }
 
 impl CheckpointReport {
-    fn from_store(store: &Store) -> Outcome<CheckpointReport> {
-        let stored = InspectedStore::new(store.view()).map_err(|error| store.classify_error(error))?;
+    fn from_store(store: &Store) -> Result<CheckpointReport, Error> {
+        let totals =
+            StoreKind::of(store).totals(store.view()).map_err(|error| store.classify_error(error))?;
         let slot = store.slot();
         Ok(CheckpointReport {
             seq: slot.seq,
             applied_index: slot.meta.applied_index,
             applied_term: slot.meta.applied_term,
-            revision: stored.revision(),
-            compact_revision: stored.compact_revision(),
+            revision: totals.revision,
+            compact_revision: totals.compact_revision,
         })
     }
 }
 
 /// Returns the ids of the members that the store lists.
 fn members_of(store: &Store) -> Outcome<Vec<u64>> {
+    if StoreKind::of(store) != StoreKind::Keys {
+        return Ok(Vec::new());
+    }
     let stored = InspectedStore::new(store.view()).map_err(|error| store.classify_error(error))?;
     let members = stored.small_scan(SmallTree::Member).map_err(|error| store.classify_error(error))?;
     // The store keeps the ids of removed members, with this mark as the value.
@@ -100,6 +108,14 @@ fn refuse_one_of_several(members: usize, what: &str) -> Outcome<()> {
          acknowledged: do not {what}, but remove it and add a new member; if all members are damaged, run \
          cairnctl recover with all their directories"
     )))
+}
+
+/// Says how to use a directory that a command has made.
+fn next_step(dir: impl AsRef<Path>) -> String {
+    match EmbeddedKind::of_dir(&StdVfs, dir.as_ref()) {
+        Some(kind) => format!("open it as a {kind:?}"),
+        None => "start the member on it".to_owned(),
+    }
 }
 
 /// Bytes of a page.

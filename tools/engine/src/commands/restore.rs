@@ -21,6 +21,7 @@ use cairn_core::replay::replay;
 use cairn_core::urls::printed;
 use cairn_core::{ClusterId, Command, EntryId, LogIndex, Term};
 use cairn_engine::inspect::Store;
+use cairn_engine::internal::EmbeddedKind;
 use cairn_engine::snapshot::{BackupSummary, RestoreTo, read_head, restore};
 use cairn_engine::wal::{HardState, LogBase, LogPart};
 use cairn_engine::{Db, InstallId, Options};
@@ -29,13 +30,14 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 use super::backup::{BackupReport, CopyReporter};
-use super::{from_continuous, from_etcd, vfs};
+use super::{CheckpointReport, from_continuous, from_etcd, next_step, vfs};
 use crate::bytes::grouped;
 use crate::cli;
-use crate::member_paths::format_of;
+use crate::member_paths::{MemberPaths, format_of};
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};
+use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
 
 /// The kind of a log entry that holds a request.
@@ -221,11 +223,27 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
         let file = file.display();
         return Err(Failure::Unable(format!("{file} has no log with it: it was not made by engine backup")));
     };
+    let stays_embedded = EmbeddedKind::of_log_owner(part.member_id).is_some() && from_flags.is_none();
+    if stays_embedded && args.wal_dir.is_some() {
+        return Err(Failure::Usage(
+            "an embedded store keeps its WAL in its directory: leave out --wal-dir".into(),
+        ));
+    }
+    let kind = match EmbeddedKind::of_log_owner(part.member_id) {
+        Some(EmbeddedKind::RevisionStore) => MemberPaths::kind_at(file).unwrap_or(StoreKind::Revisions),
+        _ => StoreKind::Keys,
+    };
+    if kind != StoreKind::Keys && (from_flags.is_some() || args.bump_revision.is_some()) {
+        let file = file.display();
+        return Err(Failure::Unable(format!(
+            "{file} has no keys, so it makes no cluster: restore it without flags"
+        )));
+    }
     let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
     let dir = target.store().to_path_buf();
     let options = Options::default();
-    let to = RestoreTo { dir, schema: SCHEMA, options, install, log: None };
+    let to = RestoreTo { dir, schema: kind.schema(), options, install, log: None };
     let mut progress = CopyReporter::new("restoring", head.checkpoint.pages);
     let installed = restore(file, &to, &mut |step| progress.step(step))?;
     drop(progress);
@@ -240,9 +258,9 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
         bytes: metadata.len(),
     };
     let store = Store::open(&vfs(), target.store(), SCHEMA)?;
-    let backup = BackupReport::new(file, &copied, &part, &InspectedStore::new(store.view())?);
+    let backup = BackupReport::new(file, &copied, &part, &CheckpointReport::from_store(&store)?);
     let plan = match from_flags {
-        None => keep_or_found(&store, &mut part, args)?,
+        None if kind == StoreKind::Keys => keep_or_found(&store, &mut part, args)?,
         plan => plan,
     };
     drop(store);
@@ -361,6 +379,6 @@ fn done(restored: &RestoreReport, dir: &Path, output: &mut Output) -> Outcome {
     }
     facts.print(output)?;
     output.line("")?;
-    output.line(&format!("restored to {}: start the member on it", dir.display()))?;
+    output.line(&format!("restored to {}: {}", dir.display(), next_step(dir)))?;
     Ok(Soundness::Sound)
 }

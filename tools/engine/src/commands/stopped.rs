@@ -35,7 +35,7 @@ pub fn shrink(store: &Path) -> Outcome<()> {
 }
 
 pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
-    let paths = MemberPaths::find(&cli::MemberArgs { dir: dir.to_owned(), wal_dir: None })?;
+    let paths = MemberPaths::find(&cli::MemberArgs { dir: dir.to_owned(), wal_dir: None })?.with_keys()?;
     let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let db = store.in_memory()?;
     // With a log in another directory, the hash ends at the checkpoint. The result names that revision.

@@ -8,7 +8,7 @@
 
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{LogSurvey, without_advice};
+use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind, FIRST_INSTALL, LogSurvey, without_advice};
 use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage, salvage};
 use cairn_engine::{Error, Options, surgery};
 use cairn_mvcc::SCHEMA;
@@ -23,6 +23,7 @@ use crate::copy::{self, StoppedMemberLock};
 use crate::member_paths::{MemberPaths, STORE_FILE};
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output, TextStyle};
+use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
 
 #[derive(Serialize)]
@@ -208,7 +209,8 @@ pub fn rebuild_map(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     let case = SurgeryJob::begin(args)?;
     case.copy_store()?;
     case.copy_log()?;
-    let rebuilt = surgery::rebuild_space_map(case.target.store(), SCHEMA, &Options::default());
+    let schema = case.paths.kind().map_or(SCHEMA, StoreKind::schema);
+    let rebuilt = surgery::rebuild_space_map(case.target.store(), schema, &Options::default());
     let rebuilt = rebuilt.map_err(|error| match error {
         Error::Corrupt(damage) => Failure::Damage(format!(
             "the space map can only be made of whole trees: {damage}; go back with surgery previous-slot, or to a backup"
@@ -254,21 +256,12 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
         Some(Salvage { part, known_index, complete, .. }) => (part, Some(known_index), complete),
         None => (nothing(), None, false),
     };
-    // Before its first checkpoint, only the log of a member names the others.
-    let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
-    let member_count = state.cluster().members.iter().count();
-    refuse_one_of_several(member_count, "cut its log")?;
-    // The entries and votes after the cut may name members too.
-    let has_voted_for_another = ![0, part.member_id].contains(&part.hard_state.vote);
-    let has_later_members =
-        case.paths.log.as_ref().map(|log| has_other_members(&members, log, &store)).transpose()?;
-    let are_founders_lost = member_count == 0 && base.index == 0;
-    if are_founders_lost || has_voted_for_another || has_later_members == Some(true) {
-        return Err(Failure::Unable(
-            "it may be one of several members, and could forget its votes and the entries that it acknowledged: do not \
-             cut its log, but replace the member, or run cairnctl recover or surgery salvage"
-                .into(),
-        ));
+    if part.member_id == 0 {
+        part.member_id = embedded_kind_of(&store, &members).map_or(0, |kind| kind as u64);
+    }
+    let is_member = EmbeddedKind::of_log_owner(part.member_id).is_none();
+    if is_member {
+        refuse_later_members(&case, &store, &members, &part)?;
     }
     if part.member_id == 0 {
         part.member_id = members.first().copied().ok_or_else(|| {
@@ -279,12 +272,47 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     case.copy_store()?;
     part.make_log(&case.target.log(), target::wal_options(part.member_id)?, install)?;
     let lost = (!complete).then(|| LostEntries::after(&part, known.unwrap_or(0)));
-    if lost.is_some() {
+    if lost.is_some() && is_member {
         eprintln!("warning: a lost entry may have revoked access, or turned authentication on");
         eprintln!("warning: repeat such changes, or use surgery salvage, which closes all access");
         eprintln!("warning: if a lost entry has added a member, never start this one: use cairnctl recover");
     }
     case.finish("cut-wal", SurgeryResult { lost, repaired, ..SurgeryResult::default() }, output)
+}
+
+/// A member's first entries add it to its cluster, so only a `Database` has applied entries and lists no member.
+fn embedded_kind_of(store: &Store, members: &[u64]) -> Option<EmbeddedKind> {
+    let is_unreplicated =
+        store.slot().meta.applied_term == EMBEDDED_TERM && store.superblock().install == FIRST_INSTALL;
+    match StoreKind::of(store) {
+        StoreKind::Revisions => Some(EmbeddedKind::RevisionStore),
+        _ => (members.is_empty() && is_unreplicated).then_some(EmbeddedKind::Database),
+    }
+}
+
+fn refuse_later_members(
+    case: &SurgeryJob<'_>,
+    store: &Store,
+    members: &[u64],
+    part: &LogPart,
+) -> Outcome<()> {
+    // Before its first checkpoint, only the log of a member names the others.
+    let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
+    let member_count = state.cluster().members.iter().count();
+    refuse_one_of_several(member_count, "cut its log")?;
+    // The entries and votes after the cut may name members too.
+    let has_voted_for_another = ![0, part.member_id].contains(&part.hard_state.vote);
+    let has_later_members =
+        case.paths.log.as_ref().map(|log| has_other_members(members, log, store)).transpose()?;
+    let are_founders_lost = member_count == 0 && part.base.index == 0;
+    if are_founders_lost || has_voted_for_another || has_later_members == Some(true) {
+        return Err(Failure::Unable(
+            "it may be one of several members, and could forget its votes and the entries that it acknowledged: do not \
+             cut its log, but replace the member, or run cairnctl recover or surgery salvage"
+                .into(),
+        ));
+    }
+    Ok(())
 }
 
 fn print(report: &SurgeryReport, output: &mut Output) -> Outcome<()> {
@@ -320,7 +348,7 @@ fn print(report: &SurgeryReport, output: &mut Output) -> Outcome<()> {
     damage::print(output, &report.damage, report.damages)?;
     let verdict = match report.damages {
         0 if report.has_log => {
-            output.paint(TextStyle::Good, &format!("sound: {}; start the member on it", report.to))
+            output.paint(TextStyle::Good, &format!("sound: {}; {}", report.to, super::next_step(&report.to)))
         }
         0 => output
             .paint(TextStyle::Good, &format!("sound: {}; surgery cut-wal begins a log for it", report.to)),

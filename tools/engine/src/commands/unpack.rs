@@ -29,7 +29,7 @@ pub fn find_keys(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
     {
         return unpack(&args.dir);
     }
-    MemberPaths::find_readable(args)?.of_member()
+    MemberPaths::find_readable(args)?.with_keys()
 }
 
 fn unpack(file: &Path) -> Outcome<MemberPaths> {

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `info` and `check` of a sound store, as text and as JSON.
 
-use cairn_engine::embedded::RevisionStore;
 use cairn_proto::membershippb::Member;
 use cairn_takeover::DataDirs;
 use cairn_takeover::agreement::{LogSummary, Origin};
@@ -70,21 +69,6 @@ fn looking_changes_nothing_not_even_a_time() {
             engine(temp.path(), &[command, json, &["store"]].concat()).with(0);
             assert_eq!(state_of(temp.path()), before, "{command:?}");
         }
-    }
-}
-
-#[test]
-fn the_store_of_a_program_that_embeds_the_engine_is_not_called_damaged() {
-    let temp = tempfile::tempdir().expect("a directory");
-    let mut store = RevisionStore::open(temp.path().join("store")).expect("a new store");
-    store.write(&["red", "green"]).and_then(|_| store.settle()).expect("writes");
-    drop(store);
-    engine(temp.path(), &["check", "store"]).with(0);
-    for words in
-        [&["info", "store"][..], &["dump", "store"], &["backup", "store", "x"], &["defrag", "store", "y"]]
-    {
-        let ran = engine(temp.path(), words);
-        assert!(ran.code == 2 && ran.err.contains("embeds the engine"), "{words:?}: {}", ran.err);
     }
 }
 

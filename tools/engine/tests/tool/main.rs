@@ -5,6 +5,7 @@ mod backup;
 mod bench;
 mod contents;
 mod damage;
+mod embedded;
 mod export;
 mod info;
 mod layout;

@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Each command on each kind of store that the library makes.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use cairn_engine::embedded::RevisionStore;
+use cairn_engine::{CommitMeta, Db, InstallId, Options, TreeDef, TreeKind};
+use cairn_mvcc::{Database, Keys, Transaction};
+use expect_test::expect;
+
+use crate::world::engine;
+
+const COMMANDS: [&str; 22] = [
+    "info store",
+    "check store",
+    "check --deep store",
+    "dump store --values",
+    "get store 2",
+    "stats store",
+    "pages store",
+    "page store 8",
+    "map store",
+    "scrub store",
+    "wal dump store",
+    "wal verify store",
+    "backup store saved",
+    "restore saved restored",
+    "restore saved cluster --name m1",
+    "defrag store smaller",
+    "export store exported",
+    "import exported imported",
+    "surgery previous-slot store earlier --i-accept-data-loss",
+    "surgery rebuild-space-map store mapped --i-accept-data-loss",
+    "surgery cut-wal store cut --i-accept-data-loss",
+    "surgery salvage store salvaged --i-accept-data-loss",
+];
+/// These must open as what they were made from, with all its writes.
+const COPIES: [&str; 4] = ["restored", "smaller", "earlier", "mapped"];
+
+/// Leaves some writes in the tree file and some only in the log, as a crash does.
+fn make_database(dir: &Path) {
+    let running = dir.with_file_name("running");
+    let db = Database::open(&running).expect("it opens");
+    db.commit(Transaction::new().put("1", "red").put("gone/1", "").put("z", "")).expect("it writes");
+    drop(db);
+    let db = Database::open(&running).expect("it opens");
+    db.commit(Transaction::new().put("2", "green").delete_range(Keys::prefix("gone/"))).expect("it writes");
+    db.delete_range("z"..).expect("it deletes");
+    assert!(Command::new("cp").arg("-r").args([&running, dir]).status().expect("cp runs").success());
+}
+
+fn make_revision_store(dir: &Path) {
+    let mut store = RevisionStore::open(dir).expect("it opens");
+    store.write(&["red"]).expect("it writes");
+    store.settle().expect("it settles");
+    store.write(&["green"]).expect("it writes");
+}
+
+fn make_own_trees(dir: &Path) {
+    const TREE: TreeDef = TreeDef {
+        id: 1,
+        name: "own",
+        kind: TreeKind::Ordered,
+        leaf_pages: 1,
+        weight: |_, value| value.len() as u64,
+    };
+    let db = Db::create(dir, &[TREE], InstallId(1), Options::default()).expect("it is new");
+    let mut txn = db.begin().expect("it begins");
+    txn.insert(&TREE, b"key", b"value").expect("it reads");
+    txn.commit(CommitMeta::default(), 1).expect("it commits");
+    db.checkpoint().expect("it writes");
+}
+
+fn run(dir: &Path, line: &str) -> crate::world::Ran {
+    engine(dir, &Vec::from_iter(line.split(' ')))
+}
+
+#[test]
+fn no_command_calls_a_sound_store_damaged_and_each_copy_opens() {
+    let dirs = [make_database, make_revision_store, make_own_trees].map(|make| {
+        let dir = tempfile::tempdir().expect("a directory");
+        make(&dir.path().join("store"));
+        dir
+    });
+    let mut table = format!("{:39}Database  RevisionStore  Db\n", "");
+    for command in COMMANDS {
+        let [database, revisions, own] = dirs.each_ref().map(|dir| {
+            let ran = run(dir.path(), command);
+            println!("{command}: {}", ran.err);
+            assert!([0, 2].contains(&ran.code), "{command}: {}{}", ran.out, ran.err);
+            if ran.code == 0 { "ok" } else { "refused" }
+        });
+        table += &format!(
+            "{:39}{database:10}{revisions:15}{own}\n",
+            command.trim_end_matches(" --i-accept-data-loss")
+        );
+    }
+    expect![[r#"
+                                               Database  RevisionStore  Db
+        info store                             ok        ok             refused
+        check store                            ok        ok             refused
+        check --deep store                     ok        ok             refused
+        dump store --values                    ok        ok             refused
+        get store 2                            ok        ok             refused
+        stats store                            ok        refused        refused
+        pages store                            ok        ok             refused
+        page store 8                           ok        ok             refused
+        map store                              ok        ok             refused
+        scrub store                            ok        ok             ok
+        wal dump store                         ok        ok             refused
+        wal verify store                       ok        ok             refused
+        backup store saved                     ok        ok             refused
+        restore saved restored                 ok        ok             refused
+        restore saved cluster --name m1        ok        refused        refused
+        defrag store smaller                   ok        ok             refused
+        export store exported                  ok        refused        refused
+        import exported imported               ok        refused        refused
+        surgery previous-slot store earlier    ok        ok             refused
+        surgery rebuild-space-map store mapped ok        ok             refused
+        surgery cut-wal store cut              refused   refused        refused
+        surgery salvage store salvaged         ok        refused        refused
+    "#]]
+    .assert_eq(&table);
+
+    let [database, revisions, _] = dirs.each_ref().map(|dir| dir.path());
+    for copy in COPIES {
+        let db = Database::open(database.join(copy)).expect(copy);
+        let entries = Vec::from_iter(db.range(..).map(|entry| entry.expect("it reads")));
+        assert_eq!(
+            format!("{entries:?}"),
+            r#"["1" = "red" at revision 2, "2" = "green" at revision 3]"#,
+            "{copy}"
+        );
+        assert_eq!(db.put("3", "blue").expect("it writes"), 5, "{copy}");
+        let mut store = RevisionStore::open(revisions.join(copy)).expect(copy);
+        assert_eq!(store.read().get(2).expect("it reads").as_deref(), Some(&b"green"[..]), "{copy}");
+        assert_eq!(store.write(&["blue"]).expect("it writes"), 3, "{copy}");
+    }
+    for dir in [database, revisions] {
+        assert_eq!(run(dir, "get store 2 --raw").with(0), "green");
+        run(dir, "restore saved store").with(2);
+    }
+    assert_eq!(
+        run(database, "dump cluster --changes").with(0),
+        run(database, "dump store --changes").with(0)
+    );
+    assert!(
+        Database::open(database.join("cluster")).expect_err("a member's").to_string().contains("a member")
+    );
+
+    run(database, "restore saved bumped --bump-revision 100 --mark-compacted").with(0);
+    assert_eq!(Database::open(database.join("bumped")).expect("it opens").oldest_revision(), 104);
+    fs::remove_file(database.join("bumped/member/engine.db")).expect("it exists");
+    assert!(Database::open(database.join("bumped")).is_err());
+}
+
+#[test]
+fn a_store_that_has_lost_its_log_opens_again_with_its_last_checkpoint() {
+    let [database, revisions] = [make_database, make_revision_store].map(|make| {
+        let dir = tempfile::tempdir().expect("a directory");
+        make(&dir.path().join("store"));
+        fs::remove_dir_all(dir.path().join("store/wal")).expect("it exists");
+        run(dir.path(), "surgery cut-wal store cut --i-accept-data-loss").with(0);
+        dir
+    });
+    assert_eq!(Database::open(database.path().join("cut")).expect("it opens").range(..).count(), 3);
+    assert_eq!(RevisionStore::open(revisions.path().join("cut")).expect("it opens").read().newest(), 1);
+}
