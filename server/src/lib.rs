@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn, a distributed key-value store that speaks the etcd v3 API.
 //!
+//! A program's tests can run a server with [`TestServer`].
+//!
 //! Owns      the daemon: a running member, and its service for clients.
 //! Holds     the promises at the top of each module's file.
 //! Never     decides the meaning of a request: `cairn-core` does.
@@ -22,6 +24,7 @@ pub mod telemetry;
 use cairn_host::memory;
 pub use cairn_host::{log, net, process};
 pub use compat::aliases::security;
+pub use daemon::test_server::TestServer;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::root::*;

@@ -83,6 +83,8 @@ impl AuditWriter {
         loop {
             let first_line = self.log.position().line;
             let mut stops = false;
+            // A member inside another program ends long before its process.
+            let is_last_round = Arc::strong_count(&self.log) == 1;
             for entry in self.log.queue.take(CHECK_EVERY) {
                 stops |= matches!(entry, QueueEntry::Stop);
                 self.add_entry(entry);
@@ -91,6 +93,9 @@ impl AuditWriter {
             // A call that outlived the stop has added lines after its mark.
             if self.has_stopped && !stops && self.log.position().line > first_line {
                 self.write_mark(MarkEvent::Stop);
+            }
+            if is_last_round {
+                return;
             }
             if !self.log.queue.is_filling() {
                 thread::sleep(GATHER);

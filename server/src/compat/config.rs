@@ -199,6 +199,7 @@ impl Config {
             metrics_extensive: config.metrics_extensive,
             log: config.log,
             log_rotation: config.log_rotation,
+            owns_process: true,
             traces: config.traces,
             warn_apply: config.warn_apply,
             warn_unary: config.warn_unary,

@@ -106,6 +106,8 @@ pub(crate) struct DaemonOptions {
     pub metrics_extensive: bool,
     pub log: LogConfig,
     pub log_rotation: Option<crate::log::LogRotation>,
+    /// False inside another program, which keeps its signals and outlives the member.
+    pub owns_process: bool,
     pub traces: Option<traces::TracingConfig>,
     pub warn_apply: Duration,
     pub warn_unary: Duration,
@@ -223,6 +225,7 @@ impl DaemonOptions {
             metrics_extensive: metrics_extensive(read)?,
             log: log::log_config(read)?,
             log_rotation: log::rotation(read)?,
+            owns_process: true,
             traces: traces::traces(read)?,
             warn_apply: read.duration("warning-apply-duration")?,
             warn_unary: read.duration("warning-unary-request-duration")?,

@@ -25,9 +25,11 @@ pub(super) enum OpenError {
 }
 
 /// Opens the audit log if the flags name one, and lets SIGHUP reopen it.
-pub(super) fn open(flags: &FlagValues) -> Result<Option<Arc<AuditLog>>, OpenError> {
+pub(super) fn open(flags: &FlagValues, owns_process: bool) -> Result<Option<Arc<AuditLog>>, OpenError> {
     let audit = AuditLog::open(flags)?;
-    if let Some(audit) = audit.clone() {
+    if let Some(audit) = audit.clone()
+        && owns_process
+    {
         signals::on_hangup(move || audit.reopen())?;
     }
     Ok(audit)
@@ -89,7 +91,7 @@ impl AuditFollower {
             self.api.insight.note_audit_error(None);
             return false;
         };
-        let opened = open(&wanted);
+        let opened = open(&wanted, self.api.options().owns_process);
         self.api.insight.note_audit_error(opened.as_ref().err().map(OpenError::to_string));
         match opened {
             Ok(audit) => {

@@ -34,10 +34,14 @@ pub(super) struct ListenerGroup {
 }
 
 impl ListenerTasks {
-    /// Starts the worker threads.
+    /// Starts the worker threads. They never end, so inside another program the caller's thread serves.
     pub fn new(api: Arc<ApiState>, connections_max: usize) -> ListenerTasks {
         let workers = thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let workers = (0..workers).map(|i| start_worker(i, &api.log)).collect();
+        let workers = if api.options().owns_process {
+            (0..workers).map(|i| start_worker(i, &api.log)).collect()
+        } else {
+            Arc::from([Handle::current()])
+        };
         ListenerTasks {
             api,
             workers,

@@ -24,6 +24,7 @@ mod start;
 mod stop;
 mod takeover;
 pub(crate) mod takeover_command;
+pub(crate) mod test_server;
 mod tls;
 
 pub use crate::compat::entry_points::{run, run_with};
@@ -126,10 +127,6 @@ async fn run_to_exit(options: DaemonOptions, log: Log, connections_max: usize) -
         Err(StartAbort::Failed(status, text)) => return report_start_failure(&log, status, &text),
         Err(StartAbort::Exit(exit)) => return exit,
     };
-    let flags = &daemon.api.options().flags;
-    daemon.member.set_watch_gathering(flags.gather_revisions);
-    daemon.member.set_write_gathering(flags.gather_writes);
-    daemon.member.set_event_bytes_max(daemon.api.budget().event_bytes());
     let cause = serve::serve(&mut daemon, clients).await;
     stop::stop(&mut daemon).await;
     match cause {

@@ -32,7 +32,8 @@ pub(super) enum StopCause {
 
 /// Serves clients until a signal comes or the member ends. Fails if it cannot handle signals.
 pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) -> io::Result<StopCause> {
-    let RunningDaemon { api, member, listeners, tasks } = daemon;
+    let api = &daemon.api.clone();
+    let member = &daemon.member.clone();
     if let Err(error) = api.metrics.read_repair_time(&api.options().data_dir) {
         warn!(%error, "cannot read the time of the last repair");
     }
@@ -43,8 +44,23 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
         },
         ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
-    api.open(member.clone());
     let signalled = signals::install()?;
+    open_to_clients(daemon, clients);
+    systemd::notify_ready();
+    tokio::select! {
+        Ok(signal) = signalled => {
+            info!(signal = signal.name(), "received signal; shutting down");
+            Ok(StopCause::Signal(signal))
+        }
+        ended = member.ended() => Ok(StopCause::Member(ended)),
+        text = replaced::wait_for_proof(api, member) => Ok(StopCause::ClusterReplaced(text)),
+    }
+}
+
+/// Starts the listeners for clients, and the background tasks.
+pub(super) fn open_to_clients(daemon: &mut RunningDaemon, clients: Vec<Listener>) {
+    let RunningDaemon { api, member, listeners, tasks } = daemon;
+    api.open(member.clone());
     for client in &clients {
         info!("ready to serve client requests");
         log_listener(client);
@@ -54,7 +70,6 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
         info!("ready to serve client requests");
     }
     listeners.start(clients);
-    systemd::notify_ready();
     let observed = member.clone();
     tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
     tasks.spawn(watch_progress(api.clone(), member.clone()));
@@ -66,14 +81,6 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     tasks.spawn(member.clone().compare_with_peers());
     tasks.spawn(member.clone().follow_priorities());
     tasks.spawn(keep_listed_members(api.clone(), member.clone()));
-    tokio::select! {
-        Ok(signal) = signalled => {
-            info!(signal = signal.name(), "received signal; shutting down");
-            Ok(StopCause::Signal(signal))
-        }
-        ended = member.ended() => Ok(StopCause::Member(ended)),
-        text = replaced::wait_for_proof(api, member) => Ok(StopCause::ClusterReplaced(text)),
-    }
 }
 
 pub(super) fn log_listener(client: &Listener) {

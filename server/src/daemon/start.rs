@@ -42,7 +42,10 @@ use crate::{
     telemetry::observer::MetricsObserver,
 };
 use cairn_core::{data_dir_owner::UNFINISHED_DIR, internal::BootError};
-use cairn_engine::internal::without_advice;
+use cairn_engine::{
+    internal::{EmbeddedKind, without_advice},
+    io::StdVfs,
+};
 use cairn_host::internal::request_memory_bytes_max;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
@@ -88,6 +91,7 @@ pub(super) async fn start(
     {
         return Err(refused("--enable-console needs the path /console: choose another --rest-prefix"));
     }
+    refuse_database(&options.data_dir)?;
     takeover::check_flags(&options).map_err(refused)?;
     replaced::check_not_stopped(&options.data_dir)
         .map_err(|text| StartAbort::Failed(ExitStatus::DataForeign, text))?;
@@ -95,7 +99,7 @@ pub(super) async fn start(
         .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;
     let (callback_listener, callbacks) = listen::callback_listener(&options).unzip();
     options.member.callbacks = callbacks;
-    let audit = audit_log::open(&options.flags).map_err(refused)?;
+    let audit = audit_log::open(&options.flags, options.owns_process).map_err(refused)?;
     convert_if_restored(&options)?;
     if !(options.flags.take_over_etcd && data_dirs(&options).is_of_etcd()) {
         restrict_permissions(&options)?;
@@ -168,7 +172,23 @@ pub(super) async fn start(
     };
     let member = start_member(&api, plan, dialer, &mut tasks).await?;
     extending.abort();
+    let flags = &api.options().flags;
+    member.set_watch_gathering(flags.gather_revisions);
+    member.set_write_gathering(flags.gather_writes);
+    member.set_event_bytes_max(api.budget().event_bytes());
     Ok((RunningDaemon { api, member, listeners, tasks }, clients))
+}
+
+/// The daemon would otherwise start an empty member beside it.
+fn refuse_database(dir: &Path) -> Result<(), StartAbort> {
+    if EmbeddedKind::of_dir(&StdVfs, dir) != Some(EmbeddedKind::Database) {
+        return Ok(());
+    }
+    let text = format!(
+        "{} is an embedded Database: make a member from it with `engine backup` and `engine restore --name`",
+        dir.display()
+    );
+    Err(StartAbort::Failed(ExitStatus::DataForeign, text))
 }
 
 /// Opens the member, and waits until it has a leader and has published its name.

@@ -1,0 +1,172 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A member inside another program's process, for that program's tests.
+//!
+//! Owns      its thread, its temporary directory and its ports.
+//! Holds     it starts, serves and stops by the daemon's own code.
+//! Never     reads `ETCD_` variables, or sets a signal handler, a panic hook, a limit or a log subscriber.
+
+use super::{BLOCKING_TASKS_TIMEOUT, serve, start, start::StartAbort, stop};
+use crate::{
+    api::listen::{Listener, ListenerSecurity},
+    config::{
+        DaemonOptions,
+        raw::{Invocation, RawConfig, RawConfigError},
+    },
+    log::Log,
+    process::exit::ExitStatus,
+};
+use std::{
+    io::{self, ErrorKind},
+    net::{Ipv4Addr, TcpListener},
+    path::Path,
+    sync::mpsc,
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+use tempfile::TempDir;
+use tokio::{runtime::Builder, sync::oneshot, time::timeout};
+
+/// Another process may take a free port before the server binds it.
+const STARTS_MAX: usize = 10;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECTIONS_MAX: usize = 10_000;
+const TLS_FLAGS: [&str; 3] = ["--cert-file", "--auto-tls", "--client-cert-auth"];
+/// A config file would replace the flags for the ports and the directory.
+const PROCESS_FLAGS: [&str; 4] = ["--log-", "--enable-log-rotation", "--memory-mlock", "--config-file"];
+
+/// A single-member cluster inside this process, on a free loopback port. It stops when it is dropped.
+///
+/// Any number of them can run at once, with or without a Tokio runtime around them. They log through `tracing`.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let server = cairn::TestServer::start()?;
+/// let client = cairn_client::Client::connect(server.url()).await?;
+/// assert_eq!(client.put("color", "red").await?, 2);
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct TestServer {
+    url: String,
+    /// The member stops when the sender is dropped.
+    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    dir: TempDir,
+}
+
+impl TestServer {
+    /// Starts an empty server, and waits until it is ready.
+    pub fn start() -> io::Result<TestServer> {
+        TestServer::start_with(&[])
+    }
+
+    /// Starts a server with flags of the daemon. With `--cert-file` it serves HTTPS, and with `--data-dir` its data
+    /// outlive it.
+    ///
+    /// # Errors
+    /// The message with which the daemon would refuse these flags or that directory.
+    pub fn start_with(flags: &[&str]) -> io::Result<TestServer> {
+        for _ in 1..STARTS_MAX {
+            match TestServer::start_once(flags) {
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {}
+                result => return result,
+            }
+        }
+        TestServer::start_once(flags)
+    }
+
+    /// Returns the client URL, such as `http://127.0.0.1:40123`.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    fn start_once(flags: &[&str]) -> io::Result<TestServer> {
+        let mut server =
+            TestServer { url: String::new(), running: None, dir: TempDir::with_prefix("cairn-")? };
+        let options = read_options(server.dir.path(), flags)?;
+        let log = Log::new(&options.log)?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (report, started) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel();
+        let thread = thread::Builder::new().name("cairn".to_owned()).spawn(move || {
+            runtime.block_on(run(options, log, report, stopped));
+            runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
+        })?;
+        server.running = Some((stop, thread));
+        server.url = started.recv().map_err(|_| io::Error::other("the member ended during its start"))??;
+        Ok(server)
+    }
+}
+
+impl Drop for TestServer {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            // The program's panic hook has reported a panic.
+            thread.join().ok();
+        }
+    }
+}
+
+fn read_options(dir: &Path, flags: &[&str]) -> io::Result<DaemonOptions> {
+    let reserved =
+        [TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?];
+    let scheme = if flags.iter().any(|flag| TLS_FLAGS.iter().any(|name| flag.starts_with(name))) {
+        "https"
+    } else {
+        "http"
+    };
+    let client_url = format!("{scheme}://{}", reserved[0].local_addr()?);
+    // A lone member dials no peer, so it advertises the default peer URL. That also fits a restored directory.
+    let mut arguments = vec![
+        format!("--data-dir={}", dir.join("data").display()),
+        format!("--listen-client-urls={client_url}"),
+        format!("--advertise-client-urls={client_url}"),
+        format!("--listen-peer-urls=http://{}", reserved[1].local_addr()?),
+    ];
+    arguments.extend(flags.iter().map(ToString::to_string));
+    let invalid = |text: String| io::Error::new(ErrorKind::InvalidInput, text);
+    if let Some(flag) = flags.iter().find(|flag| PROCESS_FLAGS.iter().any(|name| flag.starts_with(name))) {
+        return Err(invalid(format!("{flag} needs a process of its own: leave it out")));
+    }
+    let raw = match RawConfig::read(&arguments, std::iter::empty()) {
+        Ok(Invocation::Serve(raw)) => raw,
+        Ok(_) => return Err(invalid("these flags start no server".to_owned())),
+        Err(RawConfigError::Syntax(text) | RawConfigError::Refused(text)) => return Err(invalid(text)),
+    };
+    let (mut options, _warnings) = DaemonOptions::new(&raw).map_err(|error| invalid(error.to_string()))?;
+    options.log.outputs.clear();
+    options.owns_process = false;
+    Ok(options)
+}
+
+async fn run(
+    options: DaemonOptions,
+    log: Log,
+    report: mpsc::Sender<io::Result<String>>,
+    stopped: oneshot::Receiver<()>,
+) {
+    let error = match timeout(START_TIMEOUT, Box::pin(start::start(options, &log, CONNECTIONS_MAX))).await {
+        Ok(Ok((mut daemon, clients))) => {
+            let url =
+                clients.first().map(url_of).ok_or_else(|| io::Error::other("it has no listener for clients"));
+            serve::open_to_clients(&mut daemon, clients);
+            report.send(url).expect("the caller waits");
+            tokio::select! {
+                _ = stopped => {}
+                _ = daemon.member.ended() => {}
+            }
+            return stop::stop(&mut daemon).await;
+        }
+        Ok(Err(StartAbort::Failed(ExitStatus::Listen, text))) => io::Error::new(ErrorKind::AddrInUse, text),
+        Ok(Err(StartAbort::Failed(_, text))) => io::Error::other(text),
+        Ok(Err(StartAbort::Exit(_))) => return,
+        Err(_) => io::Error::new(ErrorKind::TimedOut, "the member found no leader: it may be one of several"),
+    };
+    report.send(Err(error)).expect("the caller waits");
+}
+
+fn url_of(listener: &Listener) -> String {
+    let scheme = if listener.protection() == ListenerSecurity::Plain { "http" } else { "https" };
+    format!("{scheme}://{}", listener.address)
+}
