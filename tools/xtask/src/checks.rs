@@ -105,6 +105,16 @@ pub fn api(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
     Ok(result)
 }
 
+/// Packages the library crates, and runs the README's example on them.
+pub fn package(root: &Path, _: &Timings) -> Outcome<CheckResult> {
+    let mut script = Command::new("nice");
+    script
+        .args(["-n19", "tools/package.sh"])
+        .env("CARGO_TARGET_DIR", target_dir().join("packaging"))
+        .current_dir(root);
+    runner::check(script)
+}
+
 fn lint_product(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
     // With examples among the targets, the dependencies have the same features as for the tests.
     check_warnings(root, &["build", "--lib", "--bins", "--examples"], "lint: the product", timings)

@@ -44,7 +44,8 @@ const INDISPENSABLE: [&str; 4] = ["rustfmt", "clippy", "python3", "curl"];
 
 const PROCESS: &[&str] = &["process"];
 /// The builds of these parts run clippy.
-const COMPILING_PARTS: &[&str] = &["cargo", "unit", "daemon", "process", "fuzz", "sim", "lint", "api"];
+const COMPILING_PARTS: &[&str] =
+    &["cargo", "unit", "daemon", "process", "fuzz", "sim", "lint", "api", "package"];
 
 pub(super) const PACKAGES: &[Package] = &[
     package("rustfmt", &["fmt"], "cargo fmt --version", &[Rustup("component add rustfmt")]),
