@@ -46,6 +46,18 @@ pub(crate) const LOGINS_MAX: u32 = 20;
 const RECONNECTS_MAX: u32 = 2;
 
 /// Sends calls to the members of a cluster. Clones share their connections and their token.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = cairn::TestServer::start()?;
+/// # let client = cairn_client::Client::connect(server.url()).await?;
+/// use cairn_proto::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient};
+///
+/// let list = ClusterClient::new(client.channel()).member_list(MemberListRequest::default()).await?;
+/// assert_eq!(list.get_ref().members.len(), 1);
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Channel {
     pool: Arc<ConnectionPool>,

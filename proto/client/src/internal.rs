@@ -5,3 +5,4 @@
 //! Never     has code.
 
 pub use crate::race::resolved::connect_resolved;
+pub use crate::tls_dialer::TlsDialer;

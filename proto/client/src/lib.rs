@@ -1,41 +1,58 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A client of the etcd v3 API that outlives a sick member.
+//! An asynchronous client for Cairn and etcd that keeps working when a member fails.
 //!
-//! A [`Channel`] carries the calls of tonic's generated clients to the members of a cluster. [`ResumingWatcher`], [`LeaseSession`],
-//! [`queue`] and [`ElectionObserver`] build on it, and continue on another member when theirs fails.
-//!
+//! Start with [`Client`]. It has reads, writes, transactions, watches, leases and locks, over plain HTTP/2, TLS or mTLS.
+//! Errors are `tonic::Status` values with etcd's codes and messages. It needs a Tokio runtime, and no `protoc`.
+//! <!--
 //! Owns      connections, the choice of a member for each call, logins, and the decision to repeat a call.
 //! Holds     a write reaches at most one member that may execute it, unless the caller says that it may be repeated.
-//! Never     reads a flag or a certificate, or logs. Its [`Dialer`] does.
+//! Never     reads a flag, or logs.
+//! -->
 
 #[doc(hidden)]
 pub mod internal;
+#[doc(hidden)]
 pub mod queue;
+#[doc(hidden)]
 pub mod race;
 
 mod auth;
 mod backoff;
 mod channel;
+mod client;
 mod connection;
 mod dialer;
 mod endpoint;
 mod error;
 mod exchange;
 mod link;
+mod lock;
 mod observer;
 mod pool;
 mod retry;
 mod session;
 mod socket;
+mod tls_dialer;
+mod tls_files;
+mod transaction;
 mod watcher;
 
-pub use auth::Credentials;
-pub use backoff::Backoff;
 pub use channel::Channel;
-pub use connection::{Connection, ConnectionOptions};
-pub use dialer::{Dialer, EndpointEvent, Io, open_socket};
-pub use endpoint::{Endpoint, EndpointAddress};
-pub use error::TransportError;
-pub use observer::ElectionObserver;
-pub use session::{LeaseSession, SessionEnd, renew_lease, wait_for_renewal};
+pub use client::{Client, ClientBuilder};
+pub use lock::Lock;
+pub use session::{LeaseSession, SessionEnd};
+pub use transaction::{Condition, Transaction};
 pub use watcher::ResumingWatcher;
+
+// These are released and keep working, but few programs need them.
+#[doc(hidden)]
+pub use {
+    auth::Credentials,
+    backoff::Backoff,
+    connection::{Connection, ConnectionOptions},
+    dialer::{Dialer, EndpointEvent, Io, open_socket},
+    endpoint::{Endpoint, EndpointAddress},
+    error::TransportError,
+    observer::ElectionObserver,
+    session::{renew_lease, wait_for_renewal},
+};

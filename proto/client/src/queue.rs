@@ -98,9 +98,19 @@ async fn wait_for_predecessor(channel: &Channel, name: &[u8], create_revision: i
         max_create_revision: create_revision - 1,
         ..head_request(name)
     };
-    let (Some(predecessor), header) = read_one(channel, last_before).await? else { return Ok(false) };
+    wait_for_first_key(channel, last_before).await
+}
+
+pub(crate) async fn wait_for_deletion(channel: &Channel, key: &Bytes) -> Result<(), Status> {
+    while wait_for_first_key(channel, pb::RangeRequest { key: key.clone(), ..Default::default() }).await? {}
+    Ok(())
+}
+
+/// Waits until the key that `read` finds may be gone. Returns false if there is none.
+async fn wait_for_first_key(channel: &Channel, read: pb::RangeRequest) -> Result<bool, Status> {
+    let (Some(found), header) = read_one(channel, read).await? else { return Ok(false) };
     let create = pb::WatchCreateRequest {
-        key: predecessor.key,
+        key: found.key,
         // The key exists at this revision. A watch from the next one would miss a deletion that is compacted there.
         start_revision: header.revision,
         filters: vec![FilterType::Noput.into()],

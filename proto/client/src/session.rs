@@ -13,8 +13,9 @@ use cairn_proto::{
 use futures_util::{StreamExt as _, stream, stream::FuturesUnordered};
 use std::time::Duration;
 use tokio::{
+    sync::watch,
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tonic::Status;
 
@@ -25,6 +26,16 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 /// How a session has ended.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = cairn::TestServer::start()?;
+/// # let client = cairn_client::Client::connect(server.url()).await?;
+/// let lease = client.lease(std::time::Duration::from_secs(10)).await?;
+/// assert_eq!(lease.end().await?, cairn_client::SessionEnd::Revoked);
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SessionEnd {
@@ -33,13 +44,27 @@ pub enum SessionEnd {
     Lost,
 }
 
-/// A lease that a task renews.
+/// A lease that a task renews. If you drop it without [`end`](LeaseSession::end), it expires after its TTL.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = cairn::TestServer::start()?;
+/// # let client = cairn_client::Client::connect(server.url()).await?;
+/// let lease = client.lease(std::time::Duration::from_secs(10)).await?;
+/// client.put_with_lease("workers/1", "10.0.0.7", &lease).await?;
+/// lease.end().await?;
+/// assert_eq!(client.get("workers/1").await?, None);
+/// # Ok(()) }
+/// ```
 pub struct LeaseSession {
     lease: i64,
     ttl: Duration,
     channel: Channel,
     /// Ends when the lease is gone.
     keeper: JoinHandle<()>,
+    /// When the last request was sent that has granted or renewed the lease. Its response may have been late.
+    renewed_at: watch::Receiver<Instant>,
 }
 
 impl LeaseSession {
@@ -48,12 +73,14 @@ impl LeaseSession {
     pub async fn begin(channel: &Channel, ttl_s: i64) -> Result<LeaseSession, Status> {
         // A second grant leaves a lease without keys, which expires.
         let mut leases = LeaseClient::new(channel.repeating_writes());
+        let (renewals, renewed_at) = watch::channel(Instant::now());
         let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: ttl_s, id: 0 }).await?.into_inner();
         let ttl = Duration::from_secs(granted.ttl.max(1).unsigned_abs());
-        let keeper = tokio::spawn(keep_alive(channel.clone(), granted.id, ttl));
-        Ok(LeaseSession { lease: granted.id, ttl, channel: channel.clone(), keeper })
+        let keeper = tokio::spawn(keep_alive(channel.clone(), granted.id, ttl, renewals));
+        Ok(LeaseSession { lease: granted.id, ttl, channel: channel.clone(), keeper, renewed_at })
     }
 
+    /// Returns the ID of the lease.
     pub fn lease(&self) -> i64 {
         self.lease
     }
@@ -67,6 +94,14 @@ impl LeaseSession {
         if !self.keeper.is_finished() {
             // The task ends in no other way.
             (&mut self.keeper).await.ok();
+        }
+    }
+
+    /// Waits until the lease may have expired. That can be a round trip before [`LeaseSession::lost`] knows it.
+    pub(crate) async fn in_doubt(&mut self) {
+        loop {
+            let safe_until = *self.renewed_at.borrow_and_update() + self.ttl;
+            let Ok(Ok(())) = timeout_at(safe_until, self.renewed_at.changed()).await else { return };
         }
     }
 
@@ -104,11 +139,14 @@ impl Drop for LeaseSession {
     }
 }
 
-async fn keep_alive(channel: Channel, id: i64, mut time_left: Duration) {
+async fn keep_alive(channel: Channel, id: i64, mut time_left: Duration, renewals: watch::Sender<Instant>) {
+    let mut sent_at = Instant::now();
     while let Ok(response) = renew_lease(&channel, id, time_left).await
         && response.ttl > 0
     {
+        renewals.send_replace(sent_at);
         time_left = wait_for_renewal(response.ttl).await;
+        sent_at = Instant::now();
     }
 }
 
@@ -162,4 +200,24 @@ async fn renew_once(channel: &Channel, id: i64) -> Result<pb::LeaseKeepAliveResp
     let mut leases = LeaseClient::new(channel.for_resumable_stream());
     let response = leases.lease_keep_alive(requests).await?.into_inner().message().await?;
     response.ok_or_else(|| TransportError::broken("the member ended the stream"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls_dialer::TlsDialer;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_is_in_doubt_one_ttl_after_its_last_renewal_was_sent() {
+        let began = Instant::now();
+        let (renewals, renewed_at) = watch::channel(began);
+        let keeper = tokio::spawn(async move {
+            sleep(Duration::from_secs(8)).await;
+            renewals.send_replace(began + Duration::from_secs(3));
+            std::future::pending().await
+        });
+        let channel = Channel::new(Vec::new(), std::sync::Arc::new(TlsDialer::default()), Default::default());
+        LeaseSession { lease: 1, ttl: Duration::from_secs(10), channel, keeper, renewed_at }.in_doubt().await;
+        assert_eq!(began.elapsed().as_secs(), 13);
+    }
 }

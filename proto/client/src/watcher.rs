@@ -19,6 +19,19 @@ use tonic::{Status, Streaming};
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One watch on a stream of its own.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = cairn::TestServer::start()?;
+/// # let client = cairn_client::Client::connect(server.url()).await?;
+/// let (jobs, revision) = client.get_prefix("job/").await?;
+/// client.put("job/1", "build").await?;
+///
+/// let mut watcher = client.watch_prefix("job/", Some(revision + 1)).await?;
+/// assert_eq!((jobs.len(), watcher.next_events().await?.events.len()), (0, 1));
+/// # Ok(()) }
+/// ```
 pub struct ResumingWatcher {
     channel: Channel,
     create: pb::WatchCreateRequest,

@@ -7,24 +7,20 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use cairn_client::{ConnectionOptions, Dialer, Io, open_socket};
-use futures_util::future::BoxFuture;
+use cairn_client::{ConnectionOptions, internal::TlsDialer};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::header::AUTHORIZATION;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Request};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
-use tokio_rustls::TlsConnector;
 
 use crate::error::{BenchError, CallError, ErrorContext as _, Result};
 use crate::request::GRPC_HEAD_BYTES;
@@ -81,20 +77,15 @@ impl Endpoint {
     fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
     }
-}
 
-impl Dialer for Endpoint {
-    fn dial<'a>(
-        &'a self,
-        endpoint: &'a cairn_client::Endpoint,
-        address: Option<SocketAddr>,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        Box::pin(async move {
-            let socket = open_socket(endpoint, address).await?;
-            let Some(tls) = &self.tls else { return Ok(socket) };
-            let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-            Ok(Box::new(TlsConnector::from(Arc::clone(tls)).connect(name, socket).await?) as _)
-        })
+    fn dialer(&self) -> TlsDialer {
+        let tls = self.tls.clone().map(|config| Box::new(move || Arc::clone(&config)) as _);
+        TlsDialer {
+            tls,
+            tls_by_default: true,
+            server_name: Some("127.0.0.1".to_owned()),
+            ..TlsDialer::default()
+        }
     }
 }
 
@@ -131,7 +122,7 @@ impl Connection {
         options.connection_window_bytes = WINDOW_BYTES;
         options.frame_bytes_max = FRAME_BYTES_MAX;
         let url = cairn_client::Endpoint::new(&endpoint.to_string());
-        let connection = cairn_client::Connection::open(&url, Arc::new(endpoint.clone()), options).await;
+        let connection = cairn_client::Connection::open(&url, Arc::new(endpoint.dialer()), options).await;
         Ok(Connection { connection: connection.context(endpoint)?, token: endpoint.token.clone() })
     }
 

@@ -19,10 +19,10 @@ use crate::{
     program::stands_in,
     prompt,
 };
+use cairn_client::internal::TlsDialer;
 use cairn_client::{Channel, ConnectionOptions, Credentials, TransportError, race};
 use cairn_proto::{errors, etcdserverpb::AuthenticateRequest};
 use client::CallLimits;
-use dialer::TlsDialer;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{
     Request, Response,
@@ -73,7 +73,7 @@ impl Connector {
     pub fn new(values: &FlagValues) -> Outcome<Connector> {
         let endpoints = Endpoint::list(values.text("endpoints"));
         let limits = limits(values)?;
-        let dialer = Arc::new(TlsDialer::new(values, &endpoints)?);
+        let dialer = Arc::new(dialer::from_flags(values, &endpoints)?);
         Ok(Connector {
             endpoints,
             dialer,

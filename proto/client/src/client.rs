@@ -1,0 +1,293 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The client that most programs need: one line to connect, and a method for each common call.
+//!
+//! Owns      the defaults of its channel, and the time limit of a call.
+//! Holds     a client that was given TLS files never connects without TLS.
+//! Never     retries by itself: the channel does, where that is safe.
+
+use crate::{
+    Channel, ConnectionOptions, Credentials, Endpoint, LeaseSession, Lock, ResumingWatcher,
+    tls_dialer::TlsDialer,
+    tls_files::TlsFiles,
+    transaction::{Transaction, copy, put_request},
+};
+use bytes::Bytes;
+use cairn_proto::{
+    etcdserverpb::{self as pb, kv_client::KvClient},
+    keys::end_of_prefix,
+    mvccpb::KeyValue,
+};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use tonic::{Response, Status};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A longer one could overflow the clock.
+const TIMEOUT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
+const SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
+/// A watch on a frozen member moves on after both of these.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
+
+/// A client of a Cairn or etcd cluster. Clones share their connections.
+///
+/// A call moves to another member if its own fails. A write that fails with `Unavailable` or `DeadlineExceeded` may
+/// have been applied, and is never sent twice.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = cairn::TestServer::start()?;
+/// let client = cairn_client::Client::connect(server.url()).await?;
+/// client.put("color", "red").await?;
+/// assert_eq!(client.get("color").await?.expect("it exists").value, "red");
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct Client {
+    channel: Channel,
+    timeout: Duration,
+}
+
+/// The TLS files, the login and the timeout of a [`Client`].
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = cairn::TestServer::start()?;
+/// let client = cairn_client::Client::builder(server.url()).login("app", "secret").connect().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+#[must_use = "call `connect`"]
+pub struct ClientBuilder {
+    endpoints: Vec<Endpoint>,
+    files: TlsFiles,
+    credentials: Credentials,
+    timeout: Duration,
+}
+
+impl ClientBuilder {
+    /// Verifies the members against the CAs in this PEM file, in place of the system's.
+    pub fn ca_file(mut self, file: impl Into<PathBuf>) -> ClientBuilder {
+        self.files.ca = Some(file.into());
+        self
+    }
+
+    /// Presents a client certificate, for mTLS. Each new connection reads the PEM files again.
+    pub fn certificate_files(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> ClientBuilder {
+        self.files.certificate_and_key = Some((certificate.into(), key.into()));
+        self
+    }
+
+    /// Logs in with a password, and again whenever the token expires.
+    pub fn login(self, user: impl Into<String>, password: impl Into<String>) -> ClientBuilder {
+        ClientBuilder {
+            credentials: Credentials::Password { user: user.into(), password: password.into() },
+            ..self
+        }
+    }
+
+    /// Sets how long a call may go without progress. The default is 10 s.
+    pub fn timeout(self, timeout: Duration) -> ClientBuilder {
+        ClientBuilder { timeout: timeout.min(TIMEOUT_MAX), ..self }
+    }
+
+    /// Connects to a member, and logs in.
+    ///
+    /// # Errors
+    /// If a file is unusable, no member accepts the connection within the timeout, or the password is wrong.
+    pub async fn connect(self) -> Result<Client, Status> {
+        let ClientBuilder { endpoints, files, credentials, timeout } = self;
+        endpoints.iter().try_for_each(check_scheme)?;
+        let mut dialer = TlsDialer { tls_by_default: !files.is_empty(), ..TlsDialer::default() };
+        if let Some(plain) =
+            endpoints.iter().find(|endpoint| dialer.tls_by_default && !endpoint.uses_tls(true))
+        {
+            return Err(Status::invalid_argument(format!("{plain} would not use the TLS files: use https")));
+        }
+        if endpoints.iter().any(|endpoint| endpoint.uses_tls(dialer.tls_by_default)) {
+            dialer.tls = Some(Box::new(files.follow()?));
+        }
+        let options = ConnectionOptions {
+            keep_alive_interval: Some(KEEP_ALIVE_INTERVAL),
+            keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
+            ..ConnectionOptions::default()
+        };
+        let channel = Channel::new(endpoints, Arc::new(dialer), options);
+        let client =
+            Client { channel: channel.with_credentials(credentials).with_retry_timeout(timeout), timeout };
+        client.limit(async { Ok(client.channel.connect().await?) }).await?;
+        client.limit(client.channel.log_in()).await?;
+        Ok(client)
+    }
+}
+
+impl Client {
+    /// Connects to endpoints such as `https://a:2379,https://b:2379`.
+    ///
+    /// # Errors
+    /// As [`ClientBuilder::connect`].
+    pub async fn connect(endpoints: &str) -> Result<Client, Status> {
+        Client::builder(endpoints).connect().await
+    }
+
+    /// Begins a client that needs a CA, a certificate or a login.
+    pub fn builder(endpoints: &str) -> ClientBuilder {
+        let (files, credentials) = Default::default();
+        ClientBuilder { endpoints: Endpoint::list(endpoints), files, credentials, timeout: DEFAULT_TIMEOUT }
+    }
+
+    /// Returns the channel, on which the generated clients of `cairn-proto` make any other call.
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
+    /// Reads a key. Like all reads here, this is linearizable.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Status> {
+        let request = pb::RangeRequest { key: copy(key), ..Default::default() };
+        Ok(self.call(self.kv().range(request)).await?.kvs.pop())
+    }
+
+    /// Reads the keys that begin with `prefix`. Also returns the revision of the read, after which a watch can begin.
+    pub async fn get_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<(Vec<KeyValue>, i64), Status> {
+        let (key, range_end) = range_of(prefix.as_ref());
+        let response =
+            self.call(self.kv().range(pb::RangeRequest { key, range_end, ..Default::default() })).await?;
+        Ok((response.kvs, response.header.unwrap_or_default().revision))
+    }
+
+    /// Sets a key, and returns the revision of that write.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Status> {
+        self.send_put(put_request(key, value, 0)).await
+    }
+
+    /// Sets a key that is deleted when the lease ends.
+    pub async fn put_with_lease(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: &LeaseSession,
+    ) -> Result<i64, Status> {
+        self.send_put(put_request(key, value, lease.lease())).await
+    }
+
+    /// Deletes a key, and returns whether it existed.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Status> {
+        let request = pb::DeleteRangeRequest { key: copy(key), ..Default::default() };
+        Ok(self.call(self.kv().delete_range(request)).await?.deleted > 0)
+    }
+
+    /// Applies all writes of a transaction, if all its conditions hold. Returns the revision after it.
+    ///
+    /// # Errors
+    /// The code `Aborted` if a condition does not hold. Nothing was written then.
+    pub async fn txn(&self, transaction: &Transaction) -> Result<i64, Status> {
+        let response = self.call(self.kv().txn(transaction.0.clone())).await?;
+        if !response.succeeded {
+            return Err(Status::aborted("a condition of the transaction does not hold"));
+        }
+        Ok(response.header.unwrap_or_default().revision)
+    }
+
+    /// Watches a key from `revision` on, or from now on if that is `None`. The watcher outlasts any outage.
+    pub async fn watch(
+        &self,
+        key: impl AsRef<[u8]>,
+        revision: Option<i64>,
+    ) -> Result<ResumingWatcher, Status> {
+        self.watch_range((copy(key), Bytes::new()), revision).await
+    }
+
+    /// Watches the keys that begin with `prefix`, as [`watch`](Client::watch) does.
+    pub async fn watch_prefix(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        revision: Option<i64>,
+    ) -> Result<ResumingWatcher, Status> {
+        self.watch_range(range_of(prefix.as_ref()), revision).await
+    }
+
+    /// Grants a lease, and keeps it alive until the session is ended or dropped. The TTL is rounded up to seconds.
+    pub async fn lease(&self, ttl: Duration) -> Result<LeaseSession, Status> {
+        self.limit(LeaseSession::begin(&self.patient_channel(), ttl.as_secs_f64().ceil() as i64)).await
+    }
+
+    /// Waits for a lock, without a time limit. If this program dies, the lock is free again after `ttl`.
+    ///
+    /// As in etcd, the lock owns all keys that begin with `name/`. Any other key there, or a lock `name/x`, blocks it.
+    pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, Status> {
+        Lock::acquire(self.lease(ttl).await?, name.as_ref()).await
+    }
+
+    async fn send_put(&self, request: pb::PutRequest) -> Result<i64, Status> {
+        Ok(self.call(self.kv().put(request)).await?.header.unwrap_or_default().revision)
+    }
+
+    async fn watch_range(
+        &self,
+        (key, range_end): (Bytes, Bytes),
+        revision: Option<i64>,
+    ) -> Result<ResumingWatcher, Status> {
+        let start_revision = revision.map_or(0, |revision| revision.max(1));
+        // Progress reports keep the revision at which an idle watch would resume above the compactions.
+        let create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            progress_notify: true,
+            ..Default::default()
+        };
+        let mut watcher = ResumingWatcher::new(&self.patient_channel(), create);
+        // A write after this call must not come before the watch exists.
+        match self.limit(watcher.next()).await? {
+            refusal if refusal.canceled => Err(Status::failed_precondition(refusal.cancel_reason)),
+            _ => Ok(watcher),
+        }
+    }
+
+    fn patient_channel(&self) -> Channel {
+        self.channel.with_retry_timeout(Duration::MAX)
+    }
+
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel()).max_decoding_message_size(usize::MAX)
+    }
+
+    async fn call<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+        self.limit(call).await.map(Response::into_inner)
+    }
+
+    async fn limit<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        self.channel.idle_timeout(self.timeout, call).await.unwrap_or_else(|_| {
+            let cause = self.channel.last_failure().map(|cause| format!(": {cause}")).unwrap_or_default();
+            Err(Status::deadline_exceeded(format!("no response within {:?}{cause}", self.timeout)))
+        })
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("endpoints", &self.channel.endpoints()).finish_non_exhaustive()
+    }
+}
+
+/// A mistyped `https` must not send the password in plain text.
+fn check_scheme(endpoint: &Endpoint) -> Result<(), Status> {
+    match endpoint.name().split_once("://") {
+        Some((scheme, _)) if !SCHEMES.contains(&scheme) => Err(Status::invalid_argument(format!(
+            "{endpoint} has an unknown scheme: use {}",
+            SCHEMES.join(", ")
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn range_of(prefix: &[u8]) -> (Bytes, Bytes) {
+    let start = if prefix.is_empty() { FIRST_KEY } else { copy(prefix) };
+    (start, end_of_prefix(prefix).into())
+}

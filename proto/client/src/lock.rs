@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A distributed lock.
+//!
+//! Owns      its lease, which no other lock shares.
+//! Holds     a lock or a wait for one that is dropped gives up its place at once, while the runtime lives.
+//! Never     knows for certain that it is still held: only a transaction with its condition does.
+
+use crate::{Condition, LeaseSession, SessionEnd, queue};
+use bytes::Bytes;
+use cairn_proto::etcdserverpb::RangeRequest;
+use std::fmt;
+use tokio::runtime::Handle;
+use tonic::Status;
+
+/// A lock that this program holds. It excludes `etcdctl lock` and the mutex of etcd's Go client too.
+///
+/// A program that is paused or partitioned loses the lock after its TTL. So make writes conditional on it:
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = cairn::TestServer::start()?;
+/// # let client = cairn_client::Client::connect(server.url()).await?;
+/// let lock = client.lock("deploy", std::time::Duration::from_secs(10)).await?;
+/// let mut write = cairn_client::Transaction::new();
+/// write.when(lock.held_condition()).put("version", "2");
+/// client.txn(&write).await?;
+///
+/// lock.unlock().await?;
+/// assert!(client.txn(&write).await.is_err());
+/// # Ok(()) }
+/// ```
+#[must_use = "the lock is released when this is dropped"]
+pub struct Lock {
+    session: RevokeOnDrop,
+    head: queue::QueueHead,
+}
+
+/// The session is only taken at the end.
+struct RevokeOnDrop(Option<LeaseSession>);
+
+impl Lock {
+    pub(crate) async fn acquire(session: LeaseSession, name: &[u8]) -> Result<Lock, Status> {
+        let mut guard = RevokeOnDrop(None);
+        let head = queue::wait_until_first(guard.0.insert(session), name, Bytes::new()).await?;
+        Ok(Lock { session: guard, head })
+    }
+
+    /// Returns the condition that the lock is still held.
+    pub fn held_condition(&self) -> Condition {
+        Condition::exists(&self.head.key)
+    }
+
+    /// Returns a number that grows with each holder, by which another system can refuse an earlier one.
+    pub fn fencing_token(&self) -> i64 {
+        self.head.revision
+    }
+
+    /// Waits until another program may have the lock: its key was deleted, or its lease was not renewed in time.
+    pub async fn lost(&mut self) {
+        let session = self.session.0.as_mut().expect("it has not ended");
+        let channel = session.channel().clone();
+        tokio::select! {
+            () = session.in_doubt() => {}
+            Ok(()) = queue::wait_for_deletion(&channel, &self.head.key) => {}
+        }
+    }
+
+    /// Releases the lock. Returns `false` if it had been lost before.
+    pub async fn unlock(mut self) -> Result<bool, Status> {
+        let session = self.session.0.as_mut().expect("it has not ended");
+        let channel = session.channel().clone();
+        let own_key = RangeRequest { key: self.head.key.clone(), ..Default::default() };
+        let has_key = tokio::select! {
+            read = queue::read_one(&channel, own_key) => read?.0.is_some(),
+            () = session.lost() => false,
+        };
+        let end = self.session.0.take().expect("it has not ended").end().await?;
+        Ok(has_key && end == SessionEnd::Revoked)
+    }
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock").field("key", &self.head.key).finish_non_exhaustive()
+    }
+}
+
+impl Drop for RevokeOnDrop {
+    fn drop(&mut self) {
+        // If this fails, the lease expires.
+        if let (Some(session), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            runtime.spawn(session.end());
+        }
+    }
+}

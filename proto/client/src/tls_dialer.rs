@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The dialer of `Client`, `cairnctl` and `cairn-bench`.
+//!
+//! Owns      which endpoints get TLS, and the handshake.
+//! Holds     each new connection asks for the current TLS configuration, so it gets a renewed certificate.
+//! Never     chooses an endpoint, or reads a file.
+
+use crate::{Dialer, Endpoint, EndpointEvent, Io, error::timed_out, open_socket};
+use futures_util::future::BoxFuture;
+use rustls::{CertificateError, ClientConfig, pki_types::ServerName};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use tokio_rustls::TlsConnector;
+
+type TlsSource = dyn Fn() -> Arc<ClientConfig> + Send + Sync;
+
+#[derive(Default)]
+pub struct TlsDialer {
+    /// Without it, all connections are plain.
+    pub tls: Option<Box<TlsSource>>,
+    /// True for TLS also where the endpoint does not say so.
+    pub tls_by_default: bool,
+    /// The name that every certificate must have, in place of its endpoint's host.
+    pub server_name: Option<String>,
+    /// The time for the socket, and again for TLS.
+    pub step_timeout: Option<Duration>,
+    pub reporter: Option<fn(&Endpoint, EndpointEvent<'_>)>,
+}
+
+impl TlsDialer {
+    /// Connects for HTTP/1.1.
+    pub async fn dial_http1(&self, endpoint: &Endpoint) -> io::Result<Box<dyn Io>> {
+        self.open(endpoint, None, false).await
+    }
+
+    async fn open(
+        &self,
+        endpoint: &Endpoint,
+        address: Option<SocketAddr>,
+        http2: bool,
+    ) -> io::Result<Box<dyn Io>> {
+        let socket = self.step(open_socket(endpoint, address)).await?;
+        let tls = match &self.tls {
+            Some(tls) if self.uses_tls(endpoint) => tls,
+            _ => return Ok(socket),
+        };
+        let mut config = tls();
+        if !http2 {
+            Arc::make_mut(&mut config).alpn_protocols.clear();
+        }
+        let name = self.server_name.as_deref().unwrap_or(endpoint.host());
+        let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+        let handshake = TlsConnector::from(config).connect(name, socket);
+        Ok(Box::new(self.step(handshake).await.map_err(in_plain_words)?))
+    }
+
+    async fn step<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let Some(limit) = self.step_timeout else { return step.await };
+        tokio::time::timeout(limit, step).await.map_err(|_| timed_out())?
+    }
+}
+
+impl Dialer for TlsDialer {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(self.open(endpoint, address, true))
+    }
+
+    fn uses_tls(&self, endpoint: &Endpoint) -> bool {
+        self.tls.is_some() && endpoint.uses_tls(self.tls_by_default)
+    }
+
+    fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
+        if let Some(report) = self.reporter {
+            report(endpoint, event);
+        }
+    }
+}
+
+/// rustls prints the reasons of `cairn-tls` in their debug form.
+fn in_plain_words(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(reason @ CertificateError::Other(_))) => {
+            io::Error::other(format!("invalid peer certificate: {}", cairn_tls::describe_error(reason)))
+        }
+        _ => error,
+    }
+}
