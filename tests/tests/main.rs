@@ -18,6 +18,7 @@ mod costs;
 mod coverage;
 mod distant;
 mod drills;
+mod embedded;
 mod engine;
 mod etcdctl;
 mod failpoints;
