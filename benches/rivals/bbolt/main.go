@@ -246,6 +246,14 @@ func (w *worker) answer(line string) (fmt.Stringer, error) {
 }
 
 func main() {
+	if len(os.Args) == 2 && os.Args[1] == "keys-settings" {
+		fmt.Println(keysSettings)
+		return
+	}
+	if len(os.Args) == 3 && os.Args[1] == "keys-worker" {
+		serveKeys(os.Args[2])
+		return
+	}
 	if len(os.Args) != 5 || os.Args[1] != "worker" {
 		fmt.Fprintln(os.Stderr, "bbolt: started by the comparison, as: bbolt worker NAME DIR VALUE_BYTES")
 		os.Exit(64)

@@ -17,6 +17,7 @@ use crate::store::BenchResult;
 /// it again with the same settings, and it continues where it stopped.
 #[derive(Parser, Clone, Debug, PartialEq, Eq)]
 #[command(name = "cargo bench -p cairn-rivals --", version, about, long_about)]
+#[command(after_help = "For the key-value workloads through Database, see `keys --help`.")]
 pub struct Settings {
     /// Small sizes, for a minute: shows whether everything runs, not how fast
     #[arg(long)]

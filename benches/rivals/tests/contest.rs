@@ -76,3 +76,33 @@ fn a_small_contest_ends_with_every_table_and_is_not_run_twice() {
     assert!(!again.contains("round 2"), "{again}");
     assert_eq!(again.split_once(TITLES[0]).map(|(_, tables)| tables), Some(tables), "the same results");
 }
+
+#[test]
+fn a_small_contest_ends_with_every_table_of_the_keys_suite() {
+    let out = tempfile::tempdir().expect("a temporary directory");
+    // The large workloads would create cgroups.
+    let workloads = "load,read,scan,ycsb-a,ycsb-b,ycsb-c,ycsb-d,ycsb-e,ycsb-f,readers,commit,commit16,\
+                     json-load,json-read";
+    let (binary, stores) = match std::env::var("CAIRN_RIVALS_BIN") {
+        Ok(peers) => (peers, "cairn,lmdb,redb,fjall,bbolt"),
+        Err(_) => (env!("CARGO_BIN_EXE_cairn-rivals").to_owned(), "cairn"),
+    };
+    let mut command = Command::new(binary);
+    command.args(["keys", "--rounds=1", "--sample-ms=5", "--records=500", "--json-records=500"]);
+    command.args(["--only", stores, "--workloads", workloads, "--out"]).arg(out.path());
+    let output = command.output().expect("the suite starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
+
+    let chart = std::fs::read_to_string(out.path().join("keys.svg")).expect("the chart");
+    for workload in workloads.split(',') {
+        let table = text.split("\n\n").find(|table| table.starts_with(&format!("{workload}: ")));
+        let rows = table.unwrap_or_default().lines().skip(2);
+        let names: Vec<&str> = rows.filter_map(|row| row.split_whitespace().next()).collect();
+        assert_eq!(names.join(","), stores, "rows of {workload} in\n{text}");
+        assert!(chart.contains(&format!(">{workload}<")), "no panel for {workload}");
+    }
+    for line in text.lines().filter(|line| !line.starts_with("chart: ")) {
+        assert!(line.chars().count() <= 80, "too wide: {line}");
+    }
+}

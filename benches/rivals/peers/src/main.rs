@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The comparison with all rivals built in. `cargo bench -p cairn-rivals` starts it.
 //!
-//! Owns      the list of rivals and their settings: durable at each commit, otherwise defaults.
+//! Owns      the list of rivals and their settings: durable at each commit, and defaults where none is named.
 //! Holds     memory comes from the allocator that the daemon uses, for all of them.
 //! Never     times anything.
 
@@ -12,13 +12,13 @@ mod sled;
 
 use std::process::ExitCode;
 
-use cairn_rivals::Entrant;
+use cairn_rivals::{Entrant, KeyEntrant};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cairn_rivals::main(&[
+    let rivals = [
         Entrant::new::<lmdb::LmdbStore>(
             "lmdb",
             "LMDB through heed 0.23.1, defaults (fdatasync each commit), puts with APPEND",
@@ -32,5 +32,20 @@ fn main() -> ExitCode {
             "sled 1.0.0-alpha.124, defaults (zstd), flush after each batch",
         ),
         Entrant::new::<fjall::FjallStore>("fjall", "fjall 3.1.13, defaults (lz4), each batch with SyncData"),
-    ])
+    ];
+    let key_rivals = [
+        KeyEntrant::new::<lmdb::LmdbStore>(
+            "lmdb",
+            "LMDB through heed 0.23.1, default syncs, zero-copy reads; NORDAHEAD when large",
+        ),
+        KeyEntrant::new::<redb::RedbStore>(
+            "redb",
+            "redb 4.6.0, durability immediate, one-phase commit, cache",
+        ),
+        KeyEntrant::new::<fjall::FjallStore>(
+            "fjall",
+            "fjall 3.1.13, SyncData, default filters and LZ4, cache; memtable of half the cache when large",
+        ),
+    ];
+    cairn_rivals::main(&rivals, &key_rivals)
 }

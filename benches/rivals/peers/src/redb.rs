@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use cairn_rivals::{BenchResult, Key, Size, Store, disk_bytes};
+use cairn_rivals::{BenchResult, Key, KeyStore, Size, Store, Tuning, disk_bytes};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("entries");
@@ -60,5 +60,37 @@ impl Store for RedbStore {
 
     fn size(&self) -> BenchResult<Size> {
         Ok(Size { data: disk_bytes(&self.path)?, log: 0 })
+    }
+}
+
+impl KeyStore for RedbStore {
+    fn open(dir: &Path, tuning: Tuning) -> BenchResult<RedbStore> {
+        let path = dir.join("db");
+        let db = Database::builder().set_cache_size(tuning.cache_bytes).create(&path)?;
+        Ok(RedbStore { path, db })
+    }
+
+    fn commit(&self, pairs: &[(Key, Vec<u8>)]) -> BenchResult<()> {
+        let txn = self.db.begin_write()?;
+        let mut table = txn.open_table(TABLE)?;
+        for (key, value) in pairs {
+            table.insert(&key[..], &value[..])?;
+        }
+        drop(table);
+        Ok(txn.commit()?)
+    }
+
+    fn get<R>(&self, key: &[u8], see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>> {
+        let table = self.db.begin_read()?.open_table(TABLE)?;
+        Ok(table.get(key)?.map(|value| see(value.value())))
+    }
+
+    fn scan(&self, from: &[u8], limit: usize, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
+        let table = self.db.begin_read()?.open_table(TABLE)?;
+        for entry in table.range(from..)?.take(limit) {
+            let (key, value) = entry?;
+            see(key.value(), value.value());
+        }
+        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The part of `benches/README.md` that a run writes.
 //!
-//! Owns      the text between the two marks of a value size.
+//! Owns      the text between the two marks of a value size or a suite.
 //! Holds     the rest of the file stays as a person wrote it.
 //! Never     writes a path.
 
@@ -15,6 +15,16 @@ pub struct ReadmeSection {
     text: String,
 }
 
+impl ReadmeSection {
+    pub fn new(name: &str, text: String) -> ReadmeSection {
+        ReadmeSection {
+            begin: format!("<!-- rivals {name}: begin -->"),
+            end: format!("<!-- rivals {name}: end -->"),
+            text,
+        }
+    }
+}
+
 pub fn section(about: &RunInfo<'_>, tables: &[Titled], goals: Option<&Titled>) -> ReadmeSection {
     let value = about.settings.value_bytes;
     let mut text = String::new();
@@ -24,11 +34,7 @@ pub fn section(about: &RunInfo<'_>, tables: &[Titled], goals: Option<&Titled>) -
     for (title, table) in goals.into_iter().chain(tables) {
         text += &format!("\n**{title}**\n\n{}", table.markdown());
     }
-    ReadmeSection {
-        begin: format!("<!-- rivals {value}: begin -->"),
-        end: format!("<!-- rivals {value}: end -->"),
-        text,
-    }
+    ReadmeSection::new(&value.to_string(), text)
 }
 
 /// Returns `whole` with the new text between the marks. The first run with a value size adds its section at the end.

@@ -6,8 +6,8 @@
 //! Never     measures or judges.
 
 mod html;
-mod markdown;
-mod table;
+pub mod markdown;
+pub mod table;
 
 use std::fs;
 use std::path::Path;
@@ -192,7 +192,7 @@ fn about_lines(about: &RunInfo<'_>) -> Vec<String> {
 const NAMED: [&str; 3] = [CAIRN, LMDB, BBOLT];
 
 /// Formats a ratio with two significant digits.
-fn ratio(x: f64) -> String {
+pub fn ratio(x: f64) -> String {
     if x < 0.1 { format!("{x:.3}") } else { format!("{x:.2}") }
 }
 
@@ -206,7 +206,7 @@ pub fn rate(per_second: f64) -> String {
     }
 }
 
-fn bytes(bytes: u64) -> String {
+pub fn bytes(bytes: u64) -> String {
     match bytes {
         b if b >= 10 << 20 => format!("{:.0} MiB", b as f64 / f64::from(1 << 20)),
         b if b >= 1 << 20 => format!("{:.1} MiB", b as f64 / f64::from(1 << 20)),

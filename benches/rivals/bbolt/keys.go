@@ -1,0 +1,231 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// bbolt's worker in the `keys` suite. It mirrors `../src/keys/replay.rs`, which has the protocol.
+//
+// Owns      bbolt's settings, the clock, and the validation of what is read.
+// Holds     a wrong or missing value ends the process with an error.
+// Never     chooses an operation, or turns a sync off.
+
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"log"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	bolt "go.etcd.io/bbolt"
+)
+
+const keysSettings = "bbolt 1.5.0, NoFreelistSync except when large, free list as a map, 10 GiB initial mmap, " +
+	"no statistics, Batch for concurrent writers (at most 1 ms of delay)"
+
+const (
+	stepBytes     = 16
+	idBytes       = 8
+	headerBytes   = 12
+	mapBytes      = 10 << 30
+	batchDelayMax = time.Millisecond
+)
+
+const (
+	opGet = iota
+	opScan
+	opStage
+	opInsert
+	opUpdate
+	opReadModifyWrite
+)
+
+type step []byte
+
+func (s step) id() uint64       { return binary.LittleEndian.Uint64(s) }
+func (s step) argument() uint32 { return binary.LittleEndian.Uint32(s[8:]) }
+func (s step) operation() byte  { return s[12] }
+func (s step) isTimed() bool    { return s[13] != 0 }
+
+type pair struct{ key, value []byte }
+
+type replay struct {
+	db         *bolt.DB
+	bodies     []byte
+	valueBytes int
+	limitMs    int64
+	isThorough bool
+	isOver     atomic.Bool
+}
+
+func serveKeys(dir string) {
+	var r replay
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		request, arguments, _ := strings.Cut(lines.Text(), " ")
+		switch request {
+		case "open":
+			var cacheBytes int
+			var isLarge bool
+			must(fmt.Sscan(arguments, &r.valueBytes, &cacheBytes, &isLarge))
+			r.open(dir, isLarge)
+		case "run":
+			var threads int
+			must(fmt.Sscan(arguments, &threads, &r.limitMs, &r.isThorough))
+			r.run(threads)
+		case "close":
+			check(r.db.Close())
+		default:
+			require(request == "compact", "unexpected request")
+		}
+		fmt.Println("ok")
+	}
+}
+
+func (r *replay) open(dir string, isLarge bool) {
+	r.bodies = must(os.ReadFile("bodies"))
+	r.db = must(bolt.Open(filepath.Join(dir, "db"), 0o600, &bolt.Options{
+		// Without a stored free list, an open reads the whole file.
+		NoFreelistSync:  !isLarge,
+		FreelistType:    bolt.FreelistMapType,
+		InitialMmapSize: mapBytes,
+		NoStatistics:    true,
+	}))
+	r.db.MaxBatchDelay = batchDelayMax
+	check(r.db.Update(func(tx *bolt.Tx) error {
+		_, err := tx.CreateBucketIfNotExists(bucketName)
+		return err
+	}))
+}
+
+func (r *replay) run(threads int) {
+	trace := must(os.ReadFile("trace"))
+	lists := slices.Collect(slices.Chunk(trace, len(trace)/threads))
+	// A batch starts as soon as all writers have joined it.
+	r.db.MaxBatchSize = 0
+	for _, steps := range lists {
+		for s := range slices.Chunk(step(steps), stepBytes) {
+			if s.operation() >= opInsert {
+				r.db.MaxBatchSize++
+				break
+			}
+		}
+	}
+	r.isOver.Store(false)
+	results := make([][]int64, threads)
+	var group sync.WaitGroup
+	begin := time.Now()
+	for thread, steps := range lists {
+		group.Go(func() { results[thread] = r.runThread(steps, begin) })
+	}
+	group.Wait()
+	for _, numbers := range results {
+		fmt.Println(strings.Trim(fmt.Sprint(numbers), "[]"))
+	}
+}
+
+func (r *replay) runThread(steps []byte, begin time.Time) []int64 {
+	var batch []pair
+	var latencies []int64
+	var done, rows int64
+	var start time.Duration
+	var key []byte
+	for s := range slices.Chunk(step(steps), stepBytes) {
+		if s.isTimed() {
+			start = time.Since(begin)
+		}
+		key = binary.BigEndian.AppendUint64(key[:0], s.id())
+		key = binary.BigEndian.AppendUint64(key, s.id()*0x9e3779b97f4a7c15)
+		switch s.operation() {
+		case opGet, opReadModifyWrite:
+			tx := must(r.db.Begin(false))
+			r.validate(key, tx.Bucket(bucketName).Get(key))
+			check(tx.Rollback())
+		case opScan:
+			rows += r.scan(key, s)
+		}
+		if s.operation() >= opStage {
+			value := bytes.Clone(r.body(s.argument()))
+			copy(value, key[:idBytes])
+			binary.LittleEndian.PutUint32(value[idBytes:], s.argument())
+			batch = append(batch, pair{bytes.Clone(key), value})
+		}
+		if s.operation() >= opInsert {
+			r.commit(batch)
+			batch = batch[:0]
+		}
+		done++
+		if s.isTimed() {
+			now := time.Since(begin)
+			latencies = append(latencies, (now - start).Nanoseconds())
+			if now.Milliseconds() >= r.limitMs || r.isOver.Load() {
+				break
+			}
+		}
+	}
+	r.isOver.Store(true)
+	return append([]int64{done, rows, time.Since(begin).Nanoseconds()}, latencies...)
+}
+
+func (r *replay) commit(batch []pair) {
+	update := r.db.Update
+	if r.db.MaxBatchSize > 1 {
+		update = r.db.Batch
+	}
+	check(update(func(tx *bolt.Tx) error {
+		bucket := tx.Bucket(bucketName)
+		for _, pair := range batch {
+			check(bucket.Put(pair.key, pair.value))
+		}
+		return nil
+	}))
+}
+
+func (r *replay) scan(from []byte, s step) (rows int64) {
+	tx := must(r.db.Begin(false))
+	cursor := tx.Bucket(bucketName).Cursor()
+	var previous []byte
+	for key, value := cursor.Seek(from); key != nil && rows < int64(s.argument()); key, value = cursor.Next() {
+		r.validate(key, value)
+		require(rows > 0 || s.id() == 0 || bytes.Equal(key, from), "a scan begins with a wrong key")
+		require(!r.isThorough || bytes.Compare(previous, key) < 0, "a scan is out of order")
+		previous = key
+		rows++
+	}
+	check(tx.Rollback())
+	require(rows > 0, "a scan is empty")
+	return rows
+}
+
+func (r *replay) validate(key, value []byte) {
+	require(len(value) == r.valueBytes && bytes.HasPrefix(value, key[:idBytes]), "a wrong or missing value")
+	if r.isThorough {
+		body := r.body(binary.LittleEndian.Uint32(value[idBytes:]))
+		require(bytes.HasSuffix(value, body[headerBytes:]), "a wrong value")
+	}
+}
+
+func (r *replay) body(number uint32) []byte {
+	return r.bodies[int(number)*r.valueBytes:][:r.valueBytes]
+}
+
+func require(condition bool, message string) {
+	if !condition {
+		log.Fatal(message)
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
