@@ -88,9 +88,10 @@ impl ClusterSurvey {
         self.accepts(other) && has_consent && !has_skipped(own.member_id) && !has_skipped(other.member_id)
     }
 
+    /// Another member acts on this consent later, so it is not given while a late voter may still speak against it.
     pub fn accepted_ids(&self) -> Vec<u64> {
         self.reports()
-            .filter(|(_, report)| self.accepts(report))
+            .filter(|(_, report)| !self.awaits_voter && self.accepts(report))
             .map(|(_, report)| report.member_id)
             .collect()
     }
@@ -412,6 +413,15 @@ fn difference_or_lag(result: Result<Verdict, HashError>) -> Result<Verdict, Hash
 mod tests {
     use super::*;
     use crate::takeover::wire::CallError;
+
+    #[test]
+    fn a_member_consents_to_nobody_while_it_waits_for_a_late_voter() {
+        let mut survey = ClusterSurvey::new(Vec::new());
+        survey.answers.insert("2".to_owned(), Ok(Report { member_id: 2, ..Report::default() }));
+        assert!(survey.accepted_ids().is_empty());
+        survey.awaits_voter = false;
+        assert_eq!(survey.accepted_ids(), [2]);
+    }
 
     #[test]
     fn an_etcd_that_lags_holds_up_the_next_swap_only_while_it_can_catch_up() {

@@ -8,6 +8,7 @@
 
 use super::{
     Takeover,
+    survey::ClusterSurvey,
     wire::{Report, Step},
 };
 use cairn_takeover::{
@@ -50,7 +51,7 @@ impl Takeover {
                 Some(origin) => Ok(Some(origin)),
                 None => self.reported_decision().await,
             };
-            self.set_decision_obstacle(decision.as_ref().err());
+            self.note_quietly(|survey| survey.decision_obstacle = decision.as_ref().err().cloned());
             if let Ok(Some(origin)) = decision {
                 self.decide(&origin).await?;
                 return Ok(origin);
@@ -71,6 +72,7 @@ impl Takeover {
             let has_quorum = own.log.is_some() && newest_of_quorum(logs).is_some();
             unheard.retain(|id| surveys.borrow().is_silent_voter(*id));
             let awaits_voter = !unheard.is_empty() && !self.is_sealed() && Instant::now() < late_at;
+            self.note_quietly(|survey| survey.awaits_voter = awaits_voter);
             if has_quorum && !gives_way && !hears_decision && !awaits_voter {
                 self.try_ballot().await?;
                 continue;
@@ -83,10 +85,10 @@ impl Takeover {
         }
     }
 
-    fn set_decision_obstacle(&self, obstacle: Option<&String>) {
+    fn note_quietly(&self, change: impl FnOnce(&mut ClusterSurvey)) {
         // This wakes nobody, or the agreement would wake itself.
         self.survey.send_if_modified(|survey| {
-            survey.decision_obstacle = obstacle.cloned();
+            change(survey);
             false
         });
     }

@@ -43,6 +43,8 @@ pub(super) struct ClusterSurvey {
     /// Where the etcd of each member was last seen.
     pub positions: BTreeMap<u64, RunningPosition>,
     pub equal_before_restart: Vec<u64>,
+    /// A voter has not answered since this member's start, and still has time to.
+    pub awaits_voter: bool,
     /// A quorum of etcd has lacked revisions of this member's database, and no member has had its hash since.
     pub is_ahead_of_etcd: bool,
     /// The running etcds that do not continue this member's log. It is `None` until they have been asked.
@@ -70,6 +72,7 @@ impl ClusterSurvey {
             comparisons: BTreeMap::new(),
             positions: BTreeMap::new(),
             equal_before_restart: Vec::new(),
+            awaits_voter: true,
             is_ahead_of_etcd: false,
             foreign_logs: None,
             decision_obstacle: None,
