@@ -92,7 +92,8 @@ impl ClientBuilder {
         }
     }
 
-    /// Sets how long a call may go without progress. The default is 10 s.
+    /// Sets how long a call may go without progress. The default is 10 s. Traffic of other calls counts as progress,
+    /// so use `tokio::time::timeout` for a hard deadline.
     pub fn timeout(self, timeout: Duration) -> ClientBuilder {
         ClientBuilder { timeout: timeout.min(TIMEOUT_MAX), ..self }
     }
