@@ -12,8 +12,9 @@ use crate::schema::TreeKind;
 const MARGIN_BYTES_MIN: u64 = 4 << 20;
 const MARGIN_BYTES_MAX: u64 = 32 << 20;
 const STORE_TO_MARGIN: u64 = 4;
-/// A checkpoint may rewrite all ordered trees, whose leaves are not full. Deleting all keys adds as much again.
-const ORDERED_TREE_COPIES: u64 = 3;
+/// A checkpoint may rewrite all ordered trees, whose leaves are not full. Deleting all keys writes each to three
+/// trees, and the purge rewrites two of them.
+const ORDERED_TREE_COPIES: u64 = 5;
 
 impl StoreFiles {
     /// Returns whether one ordinary step of the file's growth could take the reserve.

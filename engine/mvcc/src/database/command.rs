@@ -43,7 +43,7 @@ pub(super) enum Request {
     Begin,
     Txn(TxnOp),
     Compact(i64),
-    /// `engine restore --bump-revision` adds this.
+    /// `engine restore --bump-revision` adds this, and so does a compaction on a full disk.
     Skip(u64),
 }
 
@@ -56,6 +56,15 @@ impl Command {
         let mut compaction = Vec::new();
         field(&mut compaction, REVISION, revision);
         Command::of_message(COMPACTION, &compaction)
+    }
+
+    pub fn skip_revision() -> Command {
+        Command::of_message(COMPACTION, &[SKIP, 1])
+    }
+
+    pub fn has_put(&self) -> bool {
+        let Request::Txn(txn) = &self.request else { return false };
+        txn.success.iter().any(|write| matches!(write, Op::Put(_)))
     }
 
     fn of_message(tag: u8, message: &[u8]) -> Command {

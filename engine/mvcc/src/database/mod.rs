@@ -8,6 +8,7 @@
 
 mod command;
 mod commit_queue;
+mod disk_guard;
 mod entries;
 mod entry;
 mod error;
@@ -229,7 +230,6 @@ impl Database {
     }
 
     fn submit(&self, command: Command) -> Result<Applied> {
-        self.writer.admit(&command)?;
         self.queue.submit(command, |group| {
             let results = self.writer.commit(group)?;
             self.signal.announce(self.revision());

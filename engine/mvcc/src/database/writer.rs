@@ -9,7 +9,6 @@
 use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use cairn_engine::internal::{
@@ -20,9 +19,9 @@ use cairn_engine::{Db, Result};
 use parking_lot::Mutex;
 
 use super::command::{Command, Request};
+use super::disk_guard::{DiskGuard, widen_compaction};
 use super::error::DatabaseError;
 use crate::batch::Batch;
-use crate::ops::{Op, TxnOp};
 use crate::outcome::OpDone;
 use crate::purge::{PurgeBudget, PurgeProgress};
 use crate::read::Reader;
@@ -31,9 +30,6 @@ use crate::store::Store;
 /// The kind of a member's log entry that holds a request.
 const REQUEST: u8 = 0;
 const BULK_WRITES_MIN: usize = 128;
-const UNMEASURED_BYTES_MAX: u64 = 32 << 10;
-/// The entries of a write in `hist` and `idx`.
-const WRITE_OVERHEAD_BYTES: usize = 64;
 const PURGE_STEP: PurgeBudget = PurgeBudget { entries: 4096, break_holds: false };
 
 type CommandResult = Result<Applied, DatabaseError>;
@@ -49,8 +45,9 @@ pub(super) struct Writer {
     upkeep: UpkeepThread,
     store: Arc<LockedStore>,
     files: Arc<StoreFiles>,
-    /// This much may be written before the free disk space is measured again.
-    unmeasured_bytes: AtomicU64,
+    disk_guard: Mutex<DiskGuard>,
+    /// Two backups to one path would share their temporary file.
+    backup_turn: Mutex<()>,
 }
 
 /// A commit keeps the engine's writer lock during its sync. That lock is not fair, so all take this fair one first.
@@ -68,7 +65,8 @@ impl Writer {
             upkeep: UpkeepThread::start(Arc::clone(&files), store.clone())?,
             store,
             files,
-            unmeasured_bytes: AtomicU64::new(0),
+            disk_guard: Mutex::default(),
+            backup_turn: Mutex::default(),
         };
         writer.files.replay(|entries| writer.replay(entries))?;
         if writer.files.wal.last_index() == 0 {
@@ -77,29 +75,23 @@ impl Writer {
         Ok((writer, reader))
     }
 
-    /// Refuses a put that would take the disk space which deletions need.
-    pub fn admit(&self, command: &Command) -> Result<(), DatabaseError> {
-        let Request::Txn(txn) = &command.request else { return Ok(()) };
-        let bytes = (command.entry.len() + txn.success.len() * WRITE_OVERHEAD_BYTES) as u64;
-        if !has_put(txn)
-            || self.unmeasured_bytes.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok()
-        {
-            return Ok(());
-        }
-        let mut writable = self.files.writable_bytes();
-        if writable < bytes {
-            self.upkeep.free_disk_space()?;
-            writable = self.files.writable_bytes();
-        }
-        let left = writable.checked_sub(bytes).ok_or(DatabaseError::DiskFull)?;
-        self.unmeasured_bytes.store(left.min(UNMEASURED_BYTES_MAX), Relaxed);
-        Ok(())
-    }
-
     pub fn commit(&self, group: Vec<Command>) -> Result<Vec<CommandResult>> {
         if let Some(failure) = self.upkeep.failure() {
             return Err(failure);
         }
+        let verdicts = self.disk_guard.lock().admit(&group, &self.files, &self.upkeep)?;
+        let admitted = group.into_iter().zip(&verdicts).filter_map(|(command, fits)| fits.then_some(command));
+        let mut results = self.commit_admitted(admitted.collect())?.into_iter();
+        let result_of = |fits| match fits {
+            true => results.next().expect("each admitted command has a result"),
+            false => Err(DatabaseError::DiskFull),
+        };
+        Ok(verdicts.into_iter().map(result_of).collect())
+    }
+
+    fn commit_admitted(&self, mut group: Vec<Command>) -> Result<Vec<CommandResult>> {
+        let Some(first) = group.first_mut() else { return Ok(Vec::new()) };
+        widen_compaction(first, &self.files);
         self.upkeep.wait_for_room()?;
         let mut store = self.store.0.lock();
         let mut batch = store.batch()?;
@@ -155,6 +147,7 @@ impl Writer {
 
     /// Returns the revision of the backup.
     pub fn backup(&self, file: &Path) -> Result<i64> {
+        let _turn = self.backup_turn.lock();
         let view = self.files.db.view();
         let applied_index = view.meta().applied_index;
         let revision = view.stamp();
@@ -188,11 +181,7 @@ impl Writer {
 /// Returns whether a command is certain to need an entry, and takes longer to execute than a thread takes to start.
 fn is_bulk_write(command: &Command) -> bool {
     let Request::Txn(txn) = &command.request else { return false };
-    txn.compares.is_empty() && txn.success.len() >= BULK_WRITES_MIN && has_put(txn)
-}
-
-fn has_put(txn: &TxnOp) -> bool {
-    txn.success.iter().any(|write| matches!(write, Op::Put(_)))
+    txn.compares.is_empty() && txn.success.len() >= BULK_WRITES_MIN && command.has_put()
 }
 
 fn execute_all(batch: &mut Batch<'_>, group: &[Command]) -> Result<Vec<CommandResult>> {

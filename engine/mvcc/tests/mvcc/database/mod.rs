@@ -3,6 +3,7 @@
 
 mod calls;
 mod crashes;
+mod full_disk;
 mod threads;
 
 use std::sync::Arc;

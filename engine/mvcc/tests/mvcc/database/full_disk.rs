@@ -1,0 +1,79 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A database that has filled its disk refuses puts, until keys are deleted and compacted.
+
+use std::sync::Arc;
+use std::thread;
+
+use cairn_engine::sim::{SimVfs, SplitMix};
+use cairn_mvcc::{Database, DatabaseError, Transaction};
+
+use super::all;
+
+/// Fills and empties a disk twice. The second round must have room for a quarter of the first one's keys.
+fn fill_and_empty(fill: impl Fn(&Database), empty: impl Fn(&Database)) {
+    let disk = SimVfs::new();
+    disk.set_capacity(Some(40 << 20));
+    let mut options = Database::default_options();
+    options.vfs = Arc::new(disk);
+    options.compress_values = false;
+    let [first, second] = [(); 2].map(|()| {
+        let db = Database::open_with("/store", options.clone()).expect("it opens");
+        fill(&db);
+        let keys = db.range(..).count();
+        empty(&db);
+        db.compact(db.revision()).expect("it compacts");
+        keys
+    });
+    assert!(second > first / 4, "{first} keys, and then {second}");
+}
+
+fn put_until_full(db: &Database, seed: u64, key_bytes: usize, value_bytes: usize, puts_per_commit: usize) {
+    let mut random = SplitMix::new(seed);
+    let refusal = loop {
+        let mut transaction = Transaction::new();
+        for _ in 0..puts_per_commit {
+            transaction.put(random.below(u64::MAX).to_be_bytes().repeat(key_bytes / 8), vec![7; value_bytes]);
+        }
+        if let Err(refusal) = db.commit(&transaction) {
+            break refusal;
+        }
+    };
+    assert!(matches!(refusal, DatabaseError::DiskFull), "{refusal:?}");
+}
+
+fn delete_all(db: &Database) {
+    db.delete_range(..).expect("it deletes");
+}
+
+#[test]
+fn large_values_can_fill_a_quarter_of_a_small_disk_again_and_again() {
+    fill_and_empty(
+        |db| put_until_full(db, 1, 8, 100_000, 1),
+        |db| assert!(db.delete_range(..).expect("it deletes") > 100),
+    );
+}
+
+#[test]
+fn the_tombstones_of_long_keys_do_not_keep_the_disk_full() {
+    fill_and_empty(|db| put_until_full(db, 1, 200, 0, 200), delete_all);
+}
+
+#[test]
+fn the_log_of_single_deletions_does_not_take_the_reserve() {
+    let delete_each = |db: &Database| {
+        all(db.range(..)).iter().for_each(|entry| assert!(db.delete(entry.key()).expect("it deletes")))
+    };
+    fill_and_empty(|db| put_until_full(db, 1, 16, 2000, 50), delete_each);
+}
+
+#[test]
+fn concurrent_puts_do_not_count_on_the_same_space() {
+    let fill = |db: &Database| {
+        thread::scope(|scope| {
+            for seed in 0..16 {
+                scope.spawn(move || put_until_full(db, seed, 16, 2 << 20, 1));
+            }
+        })
+    };
+    fill_and_empty(fill, delete_all);
+}
