@@ -185,6 +185,8 @@ impl StoreFiles {
 
 /// Returns the directory of the tree file: `dir`, or the subdirectory that the `engine` tool has made.
 fn locate(vfs: &dyn Vfs, dir: &Path, kind: EmbeddedKind) -> Result<PathBuf> {
+    // The log creates files long after the open, and the program may have changed its working directory by then.
+    let dir = &*vfs.absolute(dir);
     let inner = dir.join(TOOL_DIR);
     if !exists(vfs, &inner)? {
         return Ok(dir.to_owned());

@@ -129,6 +129,11 @@ impl Drop for StdLock {
 }
 
 impl Vfs for StdVfs {
+    fn absolute(&self, path: &Path) -> PathBuf {
+        // Without a working directory, the first use of the path reports the error.
+        std::env::current_dir().unwrap_or_default().join(path)
+    }
+
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(how != OpenHow::Read).mode(FILE_MODE);

@@ -53,6 +53,10 @@ pub trait Vfs: Send + Sync + fmt::Debug {
     /// Takes the exclusive lock on `path`, and makes the file if needed. Does not wait: returns `WouldBlock` if
     /// another holder has the lock, in this process or another.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
+    /// Returns a name for `path` that does not depend on the working directory, if this file system has one.
+    fn absolute(&self, path: &Path) -> PathBuf {
+        path.to_owned()
+    }
     /// Returns the size and free space of the file system that has the directory `path`, or `None` if they are
     /// unknown. A type that wraps another file system must forward this call.
     fn room(&self, _path: &Path) -> io::Result<Option<DiskSpace>> {

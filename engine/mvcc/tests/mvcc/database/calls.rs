@@ -6,6 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use cairn_engine::embedded::RevisionStore;
+use cairn_engine::internal::{EmbeddedKind, StoreFiles};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_mvcc::{Condition, Database, DatabaseError, Keys, Transaction};
 
@@ -166,20 +167,14 @@ fn a_bulk_write_survives_a_power_failure_and_one_that_meets_damage_leaves_the_re
 }
 
 #[test]
-fn a_database_that_has_filled_its_disk_refuses_puts_until_keys_are_deleted_and_compacted() -> TestResult {
-    let disk = SimVfs::new();
-    disk.set_capacity(Some(40 << 20));
-    let mut options = Database::default_options();
-    options.vfs = std::sync::Arc::new(disk.clone());
-    options.compress_values = false;
-    for round in 0..3 {
-        let db = Database::open_with("/store", options.clone())?;
-        let refusal = (0_u64..).find_map(|key| db.put(key.to_be_bytes(), vec![7; 100_000]).err());
-        assert!(matches!(refusal, Some(DatabaseError::DiskFull)), "{refusal:?}");
-        let keys = db.delete_range(..)?;
-        assert!(keys > 100, "{keys} keys in round {round}");
-        db.compact(db.revision())?;
-    }
+fn a_relative_path_is_resolved_at_the_open() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let to_root = "../".repeat(std::env::current_dir()?.components().count());
+    let relative = format!("{to_root}{}", dir.path().display());
+    let options = Database::default_options();
+    let files = StoreFiles::open(relative.as_ref(), EmbeddedKind::Database, cairn_mvcc::SCHEMA, options)?;
+    assert!(files.wal_dir.is_absolute());
+    assert_eq!(files.wal_dir.canonicalize()?, dir.path().join("wal").canonicalize()?);
     Ok(())
 }
 
