@@ -237,7 +237,7 @@ mod tests {
         let mut evidence = Evidence { outside: [1].into(), ..Evidence::default() };
         change(&mut report, &mut evidence);
         evidence.note(&own, &report, &origin);
-        evidence.allows(&origin)
+        evidence.check(&origin).is_ok()
     }
 
     #[test]
