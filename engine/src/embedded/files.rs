@@ -168,7 +168,7 @@ impl StoreFiles {
         if exists(&*vfs, &dir.join(FILE_NAME))? || Wal::exists(&*vfs, &dir.join(WAL_DIR))? {
             return Err(unusable(&dir, "it has a store already: restore into an empty directory"));
         }
-        // Whoever has asked for a restore must not get an empty store from a later open.
+        // If the restore fails, this mark keeps a later open from creating an empty store.
         let mark = dir.join(RESTORE_MARK);
         let marked = vfs
             .create_dir(&dir)

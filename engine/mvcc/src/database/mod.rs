@@ -207,6 +207,8 @@ impl Database {
     /// A database that overwrites or deletes keys grows until you call this. The space is reclaimed in the background,
     /// once no snapshot, iterator or watcher needs it. A revision that is already compacted is ignored.
     ///
+    /// On a nearly full disk, compacting the current revision adds an empty one, so that the last tombstones go too.
+    ///
     /// # Errors
     /// [`DatabaseError::FutureRevision`].
     pub fn compact(&self, revision: i64) -> Result<()> {
