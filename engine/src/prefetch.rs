@@ -15,8 +15,8 @@ pub const READS_TOGETHER: usize = 32;
 const VALUES_AHEAD: usize = 3;
 /// The processor loads the rest of a longer value by itself.
 const VALUE_BYTES_MAX: usize = 1536;
-/// The header, the arrays and the keys of a leaf with about sixty entries.
-const KEYS_BYTES: usize = 1024;
+/// The header, the arrays and most keys of a leaf with about sixty entries.
+const KEYS_BYTES: usize = 512;
 /// This much is loaded from the place where a value probably is.
 const GUESS_BYTES: usize = 64;
 

@@ -414,7 +414,7 @@ impl FileSource {
         CountingSource { source: self, extents: Cell::new(0) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn bytes_of(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         let bytes = npages as usize * PAGE_BYTES;
         if let Some(map) = self.map_of(first, npages) {

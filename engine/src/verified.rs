@@ -47,6 +47,7 @@ impl VerifiedBits {
         [chunk % WIDTH, chunk / WIDTH % WIDTH, chunk / WIDTH / WIDTH].map(|index| index as usize)
     }
 
+    #[inline]
     fn chunk(&self, page: u64) -> Option<&Chunk> {
         let [chunk, table, directory] = Self::indexes(page);
         self.0[directory].get()?[table].get()?[chunk].get()
@@ -56,6 +57,7 @@ impl VerifiedBits {
         ((page / 64 % CHUNK_WORDS) as usize, 1 << (page % 64))
     }
 
+    #[inline]
     pub(crate) fn get(&self, page: u64) -> bool {
         let (word, bit) = Self::word_and_bit(page);
         self.chunk(page).is_some_and(|chunk| chunk[word].load(Ordering::Relaxed) & bit != 0)

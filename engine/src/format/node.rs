@@ -75,7 +75,7 @@ impl<'a> NodeKeys<'a> {
 
     /// Returns the first eight bytes that the node stores for key `index` after the prefix, filled up with zeros. If
     /// two heads differ, their keys compare in the same way. Returns `None` where only [`NodeKeys::get`] can tell.
-    #[inline]
+    #[inline(always)]
     pub fn head(&self, index: usize) -> Option<u64> {
         let (from, to) = if self.wide || index == 0 {
             self.span(index).ok()?
@@ -123,10 +123,10 @@ impl<'a> NodeKeys<'a> {
 /// Returns the first eight bytes of a key, filled up with zeros.
 #[inline]
 pub fn key_head(key: &[u8]) -> u64 {
-    let mut head = [0; 8];
-    let len = key.len().min(8);
-    head[..len].copy_from_slice(&key[..len]);
-    u64::from_be_bytes(head)
+    if let Some(head) = key.first_chunk() {
+        return u64::from_be_bytes(*head);
+    }
+    key.iter().zip((0..8).rev()).fold(0, |head, (byte, place)| head | u64::from(*byte) << (8 * place))
 }
 
 /// Returns entry `index` of an array of ends.

@@ -92,10 +92,12 @@ impl BranchCache {
 }
 
 impl CachedBranch {
-    /// Returns how far `key` lies between the two separators around a child, by the first halves of the keys.
+    /// Returns how far `key` lies between the two separators around a child.
     fn share(&self, child: usize, key: u128) -> f32 {
         let Some([low, high]) = self.separators.get(child.saturating_sub(1)..=child) else { return 0.0 };
-        let above_low = |key: u128| (key.saturating_sub(*low) >> 64) as u32 as f32;
+        // The keys of one large transaction differ only in their second halves.
+        let shift = if low >> 64 == high >> 64 { 0 } else { 64 };
+        let above_low = |key: u128| (key.saturating_sub(*low) >> shift) as u32 as f32;
         (above_low(key) / above_low(*high).max(1.0)).min(1.0)
     }
 

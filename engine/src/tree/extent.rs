@@ -83,6 +83,7 @@ pub(super) struct ExtentBuf {
 
 impl ExtentBuf {
     /// Opens an extent. Checks only its header page.
+    #[inline(always)]
     pub fn open<S>(
         src: &S,
         ctx: &TreeContext,

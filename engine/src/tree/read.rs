@@ -166,6 +166,8 @@ pub(super) struct Node {
 }
 
 impl Node {
+    /// It is inlined, so that a point read does not copy the node from one stack frame to the next.
+    #[inline(always)]
     pub fn open<S>(
         src: &S,
         ctx: &TreeContext,
