@@ -59,7 +59,11 @@ impl MapView {
             let bytes = usize::try_from(reserve).map_err(|_| io::ErrorKind::OutOfMemory)?;
             match MmapOptions::new().len(bytes).map_raw_read_only(&file) {
                 Ok(map) => break map,
-                Err(e) if e.raw_os_error() == Some(Errno::NOMEM.raw_os_error()) && reserve > needed => {
+                // Valgrind refuses a large mapping with `EINVAL`.
+                Err(e)
+                    if matches!(Errno::from_io_error(&e), Some(Errno::NOMEM | Errno::INVAL))
+                        && reserve > needed =>
+                {
                     reserve = (reserve / 2).max(needed);
                 }
                 Err(e) => return Err(e),
