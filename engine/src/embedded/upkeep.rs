@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time between two checkpoints that only free space.
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 const FREEING_CHECKPOINTS_MAX: usize = 16;
+/// A smaller log is not worth a new segment at the close.
+const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
 const STEP: Budget = Budget::bytes(4 << 20);
 
 /// What a store adds to the work of the thread.
@@ -146,13 +148,21 @@ impl UpkeepThread {
         }
     }
 
-    /// Settles, ends the thread, and leaves a log without spare files. A program that never runs for long would
-    /// otherwise collect a segment with each open.
+    /// Settles, ends the thread, and gives back the space that only further writes would use. A program that never runs
+    /// for long would otherwise collect a segment with each open.
     pub fn close(&mut self) -> Result<()> {
         let settled = self.settle();
         self.stop();
         self.failure().map_or(settled, Err)?;
-        trim_log(&self.shared.files)
+        let files = &*self.shared.files;
+        trim_log(files)?;
+        files.db.cut()?;
+        if files.wal.stats().segments_bytes > CLOSED_LOG_BYTES_MAX {
+            // The newest segment is never released, so a small one must take its place.
+            files.wal.begin_erasure()?;
+            files.wal.release(files.db.log_floor())?;
+        }
+        Ok(())
     }
 
     fn call(&self, command: fn(SyncSender<()>) -> UpkeepCommand) -> Result<()> {

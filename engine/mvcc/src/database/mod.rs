@@ -46,6 +46,10 @@ use writer::{Applied, Writer};
 const OVERLAY_BYTES_MIN: u64 = 16 << 20;
 /// With random writes to a large index, each checkpoint rewrites most of it, so they must be rare.
 const OVERLAY_BYTES_MAX: u64 = 128 << 20;
+/// A process has 128 TiB of addresses, and may open thousands of databases. A larger file gets a larger map.
+const MAP_RESERVE: u64 = 16 << 30;
+/// The size of an empty tree file. A close cuts the file to a multiple of it.
+const FILE_UNIT_BYTES: u64 = 128 << 10;
 
 /// A durable, ordered key-value store with history, in one directory.
 ///
@@ -85,6 +89,8 @@ impl Database {
         options.compress_values = true;
         options.overlay_bytes_min = OVERLAY_BYTES_MIN;
         options.overlay_bytes_max = OVERLAY_BYTES_MAX;
+        options.map_reserve = MAP_RESERVE;
+        options.growth.first_bytes = FILE_UNIT_BYTES;
         // The bytes include the overhead of each entry.
         options.overlay_entries = u64::MAX;
         options

@@ -196,3 +196,29 @@ fn a_backup_after_a_failed_checkpoint_has_every_write() -> TestResult {
     assert_eq!(Database::restore(dir.path().join("backup"), dir.path().join("copy"))?.range(..).count(), 100);
     Ok(())
 }
+
+#[test]
+fn a_close_gives_back_the_space_that_was_prepared_for_further_writes() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let mut options = Database::default_options();
+    options.compress_values = false;
+    let db = Database::open_with(&dir, options)?;
+    let revision = fill(&db, 100, |_| vec![7; 50_000]);
+    drop(db);
+
+    let size = |file: fs::DirEntry| file.metadata().expect("it exists").len();
+    let wal_bytes: u64 = fs::read_dir(dir.path().join("wal"))?.flatten().map(size).sum();
+    let tree_bytes = fs::metadata(dir.path().join("engine.db"))?.len();
+    assert!(wal_bytes <= 4 << 20, "the WAL has {wal_bytes} bytes");
+    assert!(tree_bytes <= 6_000_000, "the tree file has {tree_bytes} bytes");
+    let db = Database::open(&dir)?;
+    assert_eq!(db.range(..).count(), 100);
+    assert_eq!(db.put("next", "")?, revision + 1);
+    Ok(())
+}
+
+#[test]
+fn a_process_has_addresses_for_thousands_of_databases() {
+    const ADDRESS_BYTES: u64 = 128 << 40;
+    assert!(4096 * Database::default_options().map_reserve < ADDRESS_BYTES);
+}
