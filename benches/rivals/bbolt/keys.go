@@ -31,7 +31,8 @@ const keysSettings = "bbolt 1.5.0, NoFreelistSync except when large, free list a
 const (
 	stepBytes     = 16
 	idBytes       = 8
-	headerBytes   = 12
+	lengthAt      = 12
+	headerBytes   = 16
 	mapBytes      = 10 << 30
 	batchDelayMax = time.Millisecond
 )
@@ -57,7 +58,7 @@ type pair struct{ key, value []byte }
 type replay struct {
 	db         *bolt.DB
 	bodies     []byte
-	valueBytes int
+	stride     int
 	limitMs    int64
 	isThorough bool
 	isOver     atomic.Bool
@@ -71,7 +72,7 @@ func serveKeys(dir string) {
 		case "open":
 			var cacheBytes int
 			var isLarge bool
-			must(fmt.Sscan(arguments, &r.valueBytes, &cacheBytes, &isLarge))
+			must(fmt.Sscan(arguments, &r.stride, &cacheBytes, &isLarge))
 			r.open(dir, isLarge)
 		case "run":
 			var threads int
@@ -202,15 +203,21 @@ func (r *replay) scan(from []byte, s step) (rows int64) {
 }
 
 func (r *replay) validate(key, value []byte) {
-	require(len(value) == r.valueBytes && bytes.HasPrefix(value, key[:idBytes]), "a wrong or missing value")
+	require(len(value) == statedLength(value) && bytes.HasPrefix(value, key[:idBytes]), "a wrong value")
 	if r.isThorough {
 		body := r.body(binary.LittleEndian.Uint32(value[idBytes:]))
-		require(bytes.HasSuffix(value, body[headerBytes:]), "a wrong value")
+		require(bytes.HasSuffix(value, body[lengthAt:]), "a wrong value")
 	}
 }
 
 func (r *replay) body(number uint32) []byte {
-	return r.bodies[int(number)*r.valueBytes:][:r.valueBytes]
+	padded := r.bodies[int(number)*r.stride:]
+	return padded[:statedLength(padded)]
+}
+
+func statedLength(value []byte) int {
+	require(len(value) >= headerBytes, "a short or missing value")
+	return int(binary.LittleEndian.Uint32(value[lengthAt:]))
 }
 
 func require(condition bool, message string) {

@@ -26,7 +26,8 @@ using Clock = std::chrono::steady_clock;
 
 constexpr size_t THREADS_MAX = 16;
 constexpr size_t ID_BYTES = 8;
-constexpr size_t HEADER_BYTES = 12;
+constexpr size_t LENGTH_AT = 12;
+constexpr size_t HEADER_BYTES = 16;
 
 enum Operation : uint8_t { GET, SCAN, STAGE, INSERT, UPDATE, READ_MODIFY_WRITE };
 
@@ -52,6 +53,13 @@ inline void require(bool condition, Bytes message) {
     std::_Exit(1);
 }
 
+inline size_t stated_length(Bytes value) {
+    require(value.size() >= HEADER_BYTES, "a short value");
+    uint32_t length;
+    std::memcpy(&length, &value[LENGTH_AT], sizeof length);
+    return length;
+}
+
 template <class T>
 std::vector<T> read_file(const char* name) {
     std::ifstream file(name, std::ios::binary | std::ios::ate);
@@ -75,7 +83,7 @@ public:
             if (request == "open") {
                 size_t cache_bytes;
                 bool is_large;
-                std::cin >> value_bytes >> cache_bytes >> is_large;
+                std::cin >> stride >> cache_bytes >> is_large;
                 bodies = read_file<char>("bodies");
                 store = std::make_unique<Store>(argv[2], cache_bytes, is_large);
             } else if (request == "run") {
@@ -96,7 +104,7 @@ public:
 private:
     std::unique_ptr<Store> store;
     std::vector<char> bodies;
-    size_t value_bytes;
+    size_t stride;
     int64_t limit_ms;
     bool is_thorough;
     std::atomic<bool> is_over;
@@ -178,15 +186,16 @@ private:
     }
 
     void validate(Bytes key, Bytes value) const {
-        require(value.size() == value_bytes && value.starts_with(key.substr(0, ID_BYTES)), "a wrong value");
+        require(value.size() == stated_length(value) && value.starts_with(key.substr(0, ID_BYTES)), "a wrong value");
         if (!is_thorough) return;
         uint32_t number;
         std::memcpy(&number, &value[ID_BYTES], sizeof number);
-        require(value.ends_with(body(number).substr(HEADER_BYTES)), "a wrong value");
+        require(value.ends_with(body(number).substr(LENGTH_AT)), "a wrong value");
     }
 
     Bytes body(uint32_t number) const {
-        require(number * value_bytes < bodies.size(), "a wrong body number");
-        return {&bodies[number * value_bytes], value_bytes};
+        require(number * stride < bodies.size(), "a wrong body number");
+        const Bytes padded(&bodies[number * stride], stride);
+        return padded.substr(0, stated_length(padded));
     }
 };

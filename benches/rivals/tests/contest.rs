@@ -82,7 +82,11 @@ fn a_small_contest_ends_with_every_table_of_the_keys_suite() {
     let out = tempfile::tempdir().expect("a temporary directory");
     // The large workloads would create cgroups.
     let workloads = "load,read,scan,ycsb-a,ycsb-b,ycsb-c,ycsb-d,ycsb-e,ycsb-f,readers,commit,commit16,\
-                     json-load,json-read";
+                     json-load,json-read,objects-load,objects-read";
+    // A `RangeResponse` whose pairs have only values, of 1 to 100 bytes.
+    let pair = |bytes: u8| [vec![0x12, bytes + 2, 0x2a, bytes], vec![bytes; bytes.into()]].concat();
+    let objects = out.path().join("objects.pb");
+    std::fs::write(&objects, Vec::from_iter((1..=100).flat_map(pair))).expect("the directory is ours");
     let (binary, stores) = match std::env::var("CAIRN_RIVALS_BIN") {
         Ok(peers) => (peers, "cairn,lmdb,redb,fjall,bbolt"),
         Err(_) => (env!("CARGO_BIN_EXE_cairn-rivals").to_owned(), "cairn"),
@@ -90,7 +94,7 @@ fn a_small_contest_ends_with_every_table_of_the_keys_suite() {
     let mut command = Command::new(binary);
     command.args(["keys", "--rounds=1", "--sample-ms=5", "--records=500", "--json-records=500"]);
     command.args(["--only", stores, "--workloads", workloads, "--out"]).arg(out.path());
-    let output = command.output().expect("the suite starts");
+    let output = command.arg("--objects").arg(objects).output().expect("the suite starts");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
 

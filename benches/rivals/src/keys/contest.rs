@@ -18,7 +18,7 @@ use super::Settings;
 use super::cgroup::MemoryCgroup;
 use super::report::Report;
 use super::stores::{self, KeyEntrant, StoreBinary};
-use super::values::{DataSet, record_bytes};
+use super::values::DataSet;
 use super::worker::{ThreadStats, Validation, Worker};
 use super::workload::{Operation, Step, Trace, Workload, load_trace};
 use crate::machine;
@@ -58,6 +58,9 @@ pub fn run(rivals: &[KeyEntrant]) -> BenchResult<()> {
     let mut contest = Contest { settings, stores, dir, samples: Samples::new(), notes: Vec::new() };
     contest.run_in_memory(Workload::Load, Workload::Read)?;
     contest.run_in_memory(Workload::JsonLoad, Workload::JsonRead)?;
+    if settings.objects.is_some() {
+        contest.run_in_memory(Workload::ObjectsLoad, Workload::ObjectsRead)?;
+    }
     contest.run_large()?;
     contest.notes.insert(0, format!("{about}; {} s.", begin.elapsed().as_secs()));
     Report { settings, stores, samples: &contest.samples, notes: &contest.notes }.write(&out)
@@ -86,8 +89,8 @@ impl Contest<'_> {
                 workloads.iter().map(|workload| workload.trace(settings, round)).collect();
             let warm_up = read.trace(settings, settings.rounds);
             for store in self.turns(round).map(|index| &stores[index]) {
-                let mut loaded = self.load(store, data)?;
-                if data == DataSet::Json {
+                let mut loaded = self.load(store, load)?;
+                if data.is_compressible() {
                     let mut worker = self.open(store, data)?;
                     worker.call("compact")?;
                     worker.call("close")?;
@@ -132,7 +135,7 @@ impl Contest<'_> {
         let mut workers = Vec::new();
         for (store, cgroup) in stores.iter().zip(&cgroups) {
             println!("large: loading {}", store.name);
-            self.load(store, DataSet::Large)?;
+            self.load(store, Workload::LargeRead)?;
             evict(&self.dir.join(store.name))?;
             let mut worker = Worker::start(store, &self.dir)?;
             worker.limit_memory(cgroup)?;
@@ -198,13 +201,14 @@ impl Contest<'_> {
         Ok(())
     }
 
-    /// Fills a new store and closes it. The bytes written include the close, and the time does not.
-    fn load(&self, store: &StoreBinary, data: DataSet) -> BenchResult<Sample> {
+    /// Fills a new store for a workload and closes it. The bytes written include the close, and the time does not.
+    fn load(&self, store: &StoreBinary, workload: Workload) -> BenchResult<Sample> {
+        let data = workload.data_set();
         let trace = load_trace(data, self.settings);
         let mut worker = self.open(store, data)?;
         let threads = worker.run(&trace, NO_LIMIT_MS, Validation::Quick)?;
         worker.call("close")?;
-        Ok(self.summarize(Workload::Load, &trace, &threads, worker.bytes_written()?))
+        Ok(self.summarize(workload, &trace, &threads, worker.bytes_written()?))
     }
 
     fn sample(&self, worker: &mut Worker, workload: Workload, trace: &Trace) -> BenchResult<Sample> {
@@ -227,7 +231,7 @@ impl Contest<'_> {
             |kinds: [Operation; 2]| done.clone().filter(|step| kinds.contains(&step.operation)).count();
         let inserts = count([Operation::Stage, Operation::Insert]) as u64;
         let writes = inserts + count([Operation::Update, Operation::ReadModifyWrite]) as u64;
-        let put_bytes = (writes * record_bytes(self.settings)).max(1);
+        let put_bytes = (writes * workload.data_set().record_bytes(self.settings)).max(1);
 
         let measured = if workload == Workload::Readers { &threads[1..] } else { threads };
         let work = |thread: &ThreadStats| if workload == Workload::Scan { thread.rows } else { thread.steps };

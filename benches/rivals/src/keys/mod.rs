@@ -8,6 +8,7 @@
 
 mod cgroup;
 mod contest;
+mod objects;
 mod replay;
 mod report;
 mod stores;
@@ -20,6 +21,7 @@ use std::path::PathBuf;
 use clap::{Parser, value_parser};
 
 pub(crate) use contest::run;
+use objects::Objects;
 pub(crate) use stores::work;
 pub use stores::{KeyEntrant, KeyStore, Tuning};
 use workload::{THREADS_MAX, Workload};
@@ -50,7 +52,11 @@ struct Settings {
     /// Records with generated JSON objects
     #[arg(long, default_value_t = 50_000, value_parser = value_parser!(u64).range(10..1 << 30))]
     json_records: u64,
-    /// Bytes of a value
+    /// Real values for the objects workloads: a file from `cairnctl get --prefix -w protobuf`
+    #[arg(long, value_name = "FILE", value_parser = Objects::read,
+          required_if_eq_any = [("workloads", "objects-load"), ("workloads", "objects-read")])]
+    objects: Option<Objects>,
+    /// Bytes of a generated value
     #[arg(long, default_value_t = 512, value_parser = value_parser!(u64).range(16..=65536))]
     value_bytes: u64,
     /// Records in each commit of a load
@@ -74,4 +80,10 @@ struct Settings {
     /// Write the tables to benches/README.md, and the chart beside it
     #[arg(long)]
     readme: bool,
+}
+
+impl Settings {
+    fn objects(&self) -> &[Vec<u8>] {
+        self.objects.as_ref().map_or(&[], |objects| &objects.0)
+    }
 }

@@ -8,7 +8,7 @@
 //! Its working directory has the files `bodies` and `trace`, and a directory with the store's name. Each request is a
 //! line, and each response ends with the line `ok`:
 //!
-//! - `open VALUE_BYTES CACHE_BYTES IS_LARGE`, `compact`, `close`;
+//! - `open BODY_STRIDE CACHE_BYTES IS_LARGE`, `compact`, `close`;
 //! - `run THREADS LIMIT_MS IS_THOROUGH`, which prints `STEPS ROWS ELAPSED_NS LATENCY_NS...` for each thread.
 
 use std::path::Path;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use super::stores::{KeyStore, Tuning};
-use super::values::{HEADER_BYTES, ID_BYTES, key};
+use super::values::{ID_BYTES, LENGTH_AT, key, stated_length};
 use super::workload::{Operation, STEP_BYTES, Step};
 use crate::store::{BenchResult, Key};
 
@@ -31,17 +31,17 @@ pub fn serve<S: KeyStore>(dir: &Path) -> BenchResult<()> {
         let request = words.next().unwrap_or_default();
         let numbers: Vec<usize> = words.map(str::parse).collect::<Result<_, _>>()?;
         match (request, &numbers[..], &opened) {
-            ("open", &[value_bytes, cache_bytes, is_large], None) => {
+            ("open", &[stride, cache_bytes, is_large], None) => {
                 // Not earlier: by now the process is in its cgroup.
                 bodies = fs::read("bodies")?;
                 let store = S::open(dir, Tuning { cache_bytes, is_large: is_large != 0 })?;
-                opened = Some((store, value_bytes));
+                opened = Some((store, stride));
             }
-            ("run", &[threads, limit_ms, is_thorough], &Some((ref store, value_bytes))) => {
+            ("run", &[threads, limit_ms, is_thorough], &Some((ref store, stride))) => {
                 let replay = Replay {
                     store,
                     bodies: &bodies,
-                    value_bytes,
+                    stride,
                     is_thorough: is_thorough != 0,
                     limit: Duration::from_millis(limit_ms as u64),
                     is_over: AtomicBool::new(false),
@@ -63,7 +63,7 @@ pub fn serve<S: KeyStore>(dir: &Path) -> BenchResult<()> {
 struct Replay<'a, S> {
     store: &'a S,
     bodies: &'a [u8],
-    value_bytes: usize,
+    stride: usize,
     /// Whether to compare every byte and the order of keys, and not only a value's length and id.
     is_thorough: bool,
     limit: Duration,
@@ -156,15 +156,15 @@ impl<S: KeyStore> Replay<'_, S> {
     }
 
     fn is_valid(&self, key: &[u8], value: &[u8]) -> bool {
-        if value.len() != self.value_bytes || value[..ID_BYTES] != key[..ID_BYTES] {
+        if stated_length(value) != Some(value.len()) || value[..ID_BYTES] != key[..ID_BYTES] {
             return false;
         }
-        let body = u32::from_le_bytes(value[ID_BYTES..HEADER_BYTES].try_into().expect("four bytes"));
-        !self.is_thorough || self.rest_of(body) == Some(&value[HEADER_BYTES..])
+        let body = u32::from_le_bytes(value[ID_BYTES..LENGTH_AT].try_into().expect("four bytes"));
+        !self.is_thorough || self.rest_of(body) == Some(&value[LENGTH_AT..])
     }
 
     fn rest_of(&self, body: u32) -> Option<&[u8]> {
-        let start = body as usize * self.value_bytes;
-        self.bodies.get(start + HEADER_BYTES..start + self.value_bytes)
+        let padded = self.bodies.get(body as usize * self.stride..)?;
+        padded.get(LENGTH_AT..stated_length(padded)?)
     }
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 use super::Settings;
 use super::contest::{Sample, Samples};
 use super::stores::{SQLITE, StoreBinary};
-use super::values::record_bytes;
+use super::values::DataSet;
 use super::worker::MEMORY_TO_CACHE;
 use super::workload::Workload;
 use crate::entrants::{BBOLT, CAIRN, LMDB};
@@ -36,7 +36,7 @@ enum Goal {
     Space { max: f64 },
 }
 
-const GOALS: [(Workload, &str, &[&str], Goal); 9] = [
+const GOALS: [(Workload, &str, &[&str], Goal); 10] = [
     (Workload::Load, "throughput, best rival", RIVALS, Goal::Throughput { min: 1.0 }),
     (Workload::Load, "throughput, best B-tree", B_TREES, Goal::Throughput { min: 1.5 }),
     (Workload::Commit, "throughput, best rival", RIVALS, Goal::Throughput { min: 1.0 }),
@@ -46,6 +46,7 @@ const GOALS: [(Workload, &str, &[&str], Goal); 9] = [
     (Workload::Read, "time", &[LMDB], Goal::Time { max: 1.2 }),
     (Workload::Scan, "time", &[LMDB], Goal::Time { max: 1.2 }),
     (Workload::JsonLoad, "data files, best rival", RIVALS, Goal::Space { max: 1.0 }),
+    (Workload::ObjectsLoad, "data files, best rival", RIVALS, Goal::Space { max: 1.0 }),
 ];
 
 pub(super) struct Report<'a> {
@@ -62,7 +63,7 @@ impl Report<'_> {
         let mut tables = vec![("Goals".to_owned(), self.goals())];
         for &workload in &workloads {
             tables.push((format!("{}: {}", workload.name(), workload.title()), self.speeds(workload)));
-            if matches!(workload, Workload::Load | Workload::JsonLoad) {
+            if matches!(workload, Workload::Load | Workload::JsonLoad | Workload::ObjectsLoad) {
                 tables.push((format!("Space after {}", workload.name()), self.space(workload)));
             }
         }
@@ -103,6 +104,11 @@ impl Report<'_> {
             "{records} random values or {json_records} generated JSON objects of {value_bytes} bytes, \
              loaded {batch} at a time; {clients} clients; samples of at most {sample_ms} ms."
         ));
+        if self.settings.objects.is_some() {
+            let count = DataSet::Objects.records(self.settings);
+            let mean = DataSet::Objects.record_bytes(self.settings);
+            lines.push(format!("{count} real objects, with a mean size of {mean} bytes."));
+        }
         let small_cache = bytes((memory_mib << 20) / MEMORY_TO_CACHE);
         lines.push(format!(
             "A rival's cache has {cache_mib} MiB, or {small_cache} when large (memory limit {memory_mib} MiB)."
@@ -190,7 +196,8 @@ impl Report<'_> {
     }
 
     fn space(&self, load: Workload) -> TextTable {
-        let live = (load.data_set().records(self.settings) * record_bytes(self.settings)) as f64;
+        let data_set = load.data_set();
+        let live = (data_set.records(self.settings) * data_set.record_bytes(self.settings)) as f64;
         let mut table = TextTable::new(&["store", "data files", "x live", "WAL", "both, x live"]);
         for &StoreBinary { name, .. } in self.stores {
             let data = self.median(load, name, |sample| sample.size.data as f64).unwrap_or_default();

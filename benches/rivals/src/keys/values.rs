@@ -1,17 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The stored keys and values.
 //!
-//! Owns      the three data sets, and the bodies that their values are made from.
-//! Holds     a value is the first 8 bytes of its key, the number of a body, and the rest of that body. So a reader can
-//!           validate it while other threads overwrite it.
-//! Never     uses a JSON object twice, which would flatter compression.
+//! Owns      the data sets, and the bodies that their values are made from.
+//! Holds     a value is the first 8 bytes of its key, the number of a body, its own length, and the rest of that body.
+//!           So a reader can validate it while other threads overwrite it.
+//! Never     uses an object twice, which would flatter compression.
 
 use super::Settings;
 use crate::store::Key;
 use crate::work::Rng;
 
 pub const ID_BYTES: usize = 8;
-pub const HEADER_BYTES: usize = ID_BYTES + size_of::<u32>();
+pub const LENGTH_AT: usize = ID_BYTES + size_of::<u32>();
+pub const HEADER_BYTES: usize = LENGTH_AT + size_of::<u32>();
 /// Far more than a compressed block or a dictionary, and little of a worker's memory limit.
 const RANDOM_POOL_BYTES: u64 = 4 << 20;
 const LARGE_TO_MEMORY: u64 = 4;
@@ -20,6 +21,8 @@ const LARGE_TO_MEMORY: u64 = 4;
 pub enum DataSet {
     Random,
     Json,
+    /// Those of the flag `--objects`.
+    Objects,
     Large,
 }
 
@@ -28,35 +31,74 @@ impl DataSet {
         match self {
             DataSet::Random => settings.records,
             DataSet::Json => settings.json_records,
-            DataSet::Large => LARGE_TO_MEMORY * (settings.memory_mib << 20) / record_bytes(settings),
+            DataSet::Objects => settings.objects().len() as u64,
+            DataSet::Large => LARGE_TO_MEMORY * (settings.memory_mib << 20) / self.record_bytes(settings),
         }
     }
 
     pub(super) fn body_count(self, settings: &Settings) -> u64 {
-        if self == DataSet::Json { settings.json_records } else { RANDOM_POOL_BYTES / settings.value_bytes }
+        if self.is_compressible() { self.records(settings) } else { RANDOM_POOL_BYTES / settings.value_bytes }
     }
 
-    /// Returns all bodies, each as long as a value.
+    pub(super) fn is_compressible(self) -> bool {
+        matches!(self, DataSet::Json | DataSet::Objects)
+    }
+
+    /// Returns the distance between two bodies, which is the length of the longest value.
+    pub(super) fn stride(self, settings: &Settings) -> usize {
+        match self {
+            DataSet::Objects => HEADER_BYTES + settings.objects().iter().map(Vec::len).max().unwrap_or(0),
+            _ => settings.value_bytes as usize,
+        }
+    }
+
+    /// Returns the mean size of a key with its value.
+    pub(super) fn record_bytes(self, settings: &Settings) -> u64 {
+        let objects = settings.objects();
+        let value_bytes = match self {
+            DataSet::Objects => HEADER_BYTES + objects.iter().map(Vec::len).sum::<usize>() / objects.len(),
+            _ => settings.value_bytes as usize,
+        };
+        (size_of::<Key>() + value_bytes) as u64
+    }
+
+    /// Returns all bodies, each padded to the stride.
     pub(super) fn generate_bodies(self, settings: &Settings) -> Vec<u8> {
+        let stride = self.stride(settings);
         let mut rng = Rng::new(1);
         let mut bodies = Vec::new();
-        for _ in 0..self.body_count(settings) {
-            let end = bodies.len() + settings.value_bytes as usize;
-            bodies.extend([0; HEADER_BYTES]);
-            while bodies.len() < end {
-                match self {
-                    DataSet::Json => bodies.extend(generate_object(&mut rng).bytes()),
-                    _ => bodies.extend(rng.next().to_le_bytes()),
-                }
-            }
-            bodies.truncate(end);
+        for number in 0..self.body_count(settings) as usize {
+            let content = match self {
+                DataSet::Objects => settings.objects()[number].clone(),
+                _ => self.generate_content(&mut rng, stride - HEADER_BYTES),
+            };
+            let length = u32::try_from(HEADER_BYTES + content.len()).expect("a value is below 4 GiB");
+            bodies.extend([0; LENGTH_AT]);
+            bodies.extend(length.to_le_bytes());
+            bodies.extend(content);
+            bodies.resize((number + 1) * stride, 0);
         }
         bodies
     }
+
+    fn generate_content(self, rng: &mut Rng, bytes: usize) -> Vec<u8> {
+        let mut content = Vec::new();
+        while content.len() < bytes {
+            match self {
+                DataSet::Json => content.extend(generate_object(rng).bytes()),
+                _ => content.extend(rng.next().to_le_bytes()),
+            }
+        }
+        content.truncate(bytes);
+        content
+    }
 }
 
-pub(super) fn record_bytes(settings: &Settings) -> u64 {
-    size_of::<Key>() as u64 + settings.value_bytes
+/// Returns the length that the header of a value or a body states.
+#[inline]
+pub fn stated_length(value: &[u8]) -> Option<usize> {
+    let length = value.get(LENGTH_AT..)?.first_chunk()?;
+    Some(u32::from_le_bytes(*length) as usize)
 }
 
 /// Returns the key of an id. Keys sort as their ids do.

@@ -65,7 +65,7 @@ impl Worker {
         if is_large {
             cache_bytes = (settings.memory_mib << 20) / MEMORY_TO_CACHE;
         }
-        self.call(&format!("open {} {cache_bytes} {}", settings.value_bytes, u8::from(is_large)))?;
+        self.call(&format!("open {} {cache_bytes} {}", data.stride(settings), u8::from(is_large)))?;
         Ok(())
     }
 

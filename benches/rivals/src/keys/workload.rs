@@ -41,6 +41,8 @@ pub enum Workload {
     Commit16,
     JsonLoad,
     JsonRead,
+    ObjectsLoad,
+    ObjectsRead,
     LargeRead,
     LargeMixed,
 }
@@ -107,6 +109,8 @@ impl Workload {
             Self::Commit16 => "one new random key in each commit, 16 threads",
             Self::JsonLoad => "generated JSON objects in batches; p99 of a commit",
             Self::JsonRead => "uniform point reads of generated JSON objects, one thread",
+            Self::ObjectsLoad => "real objects in batches; p99 of a commit",
+            Self::ObjectsRead => "uniform point reads of real objects, one thread",
             Self::LargeRead => "uniform point reads, data four times the memory",
             Self::LargeMixed => "50 % reads, 50 % updates, data four times the memory",
         }
@@ -115,6 +119,7 @@ impl Workload {
     pub fn data_set(self) -> DataSet {
         match self {
             Self::JsonLoad | Self::JsonRead => DataSet::Json,
+            Self::ObjectsLoad | Self::ObjectsRead => DataSet::Objects,
             Self::LargeRead | Self::LargeMixed => DataSet::Large,
             _ => DataSet::Random,
         }
@@ -138,7 +143,7 @@ impl Workload {
         // A store that exceeds this rate ends its sample early.
         let (threads, steps_per_ms) = match self {
             Self::Scan => return vec![vec![Step::FULL_SCAN; settings.sample_ms as usize]],
-            Self::Read | Self::JsonRead => (1, 2000),
+            Self::Read | Self::JsonRead | Self::ObjectsRead => (1, 2000),
             Self::Commit => (1, 100),
             Self::Commit16 => (THREADS_MAX, 500),
             Self::YcsbC | Self::Readers => (settings.clients, 4000),
@@ -192,14 +197,21 @@ impl Workload {
 pub(super) fn load_trace(data: DataSet, settings: &Settings) -> Trace {
     let records = data.records(settings);
     let mut ids: Vec<u64> = (0..records).map(id_of).collect();
+    let mut sorted_ids = ids.clone();
+    sorted_ids.sort_unstable();
     if data == DataSet::Large {
         // This load is not measured, and in random order the B-trees would need minutes.
-        ids.sort_unstable();
+        ids.clone_from(&sorted_ids);
     }
     let step = |(id, count): (u64, u64)| {
         let ends_batch = count.is_multiple_of(settings.batch) || count == records;
         let operation = if ends_batch { Operation::Insert } else { Operation::Stage };
-        Step { id, argument: (count % data.body_count(settings)) as u32, operation, is_timed: ends_batch }
+        let body = match data {
+            // Objects keep the order of their real keys, so that a store can compress similar neighbours together.
+            DataSet::Objects => sorted_ids.partition_point(|other| *other < id) as u64,
+            _ => count % data.body_count(settings),
+        };
+        Step { id, argument: body as u32, operation, is_timed: ends_batch }
     };
     vec![ids.into_iter().zip(1..).map(step).collect()]
 }
