@@ -31,7 +31,7 @@ use crate::{
     transport::snapshot::intake::ReceivedStore,
     types::ClientContext,
 };
-use cairn_core::{RpcError, boot::draw, data_dir_owner, repair};
+use cairn_core::{MemberId, RpcError, boot::draw, data_dir_owner, repair};
 use cairn_engine::{InstallId, failpoints::failpoint, internal::without_advice};
 use cairn_host::process::failpoints::pass;
 use cairn_insight::EraseResponse;
@@ -111,7 +111,7 @@ pub async fn publish_member(member: &Member) -> Result<(), StartError> {
         if let Some(reason) = member.shared().life.ended.get() {
             return Err(ended(reason.clone()).await);
         }
-        warn!(error = error.text, "failed to publish local member to cluster through raft");
+        log_failed_publication(member.shared(), error);
         // A follower without room cannot catch up. It still has its reads and its status to offer.
         if member.shared().disk.space.is_short() && member.parts.membership.is_published() {
             warn!("the disk is full: this member serves what it has");
@@ -138,6 +138,20 @@ pub async fn publish_member(member: &Member) -> Result<(), StartError> {
         "published local member to cluster through raft"
     );
     Ok(())
+}
+
+/// The positions show where the write is stuck: before this member's WAL, before the commit, or before the apply.
+fn log_failed_publication(shared: &SharedState, error: RpcError) {
+    let raft = &shared.raft;
+    warn!(
+        error = error.text,
+        health = raft.health().name(),
+        "leader-id" = %MemberId(raft.leader.load(Ordering::Relaxed)),
+        "last-index" = shared.disk.wal.last_index(),
+        "commit-index" = raft.committed.load(Ordering::Relaxed),
+        "applied-index" = raft.applied_index.load(Ordering::Relaxed),
+        "failed to publish local member to cluster through raft"
+    );
 }
 
 fn begin_serving(member: &Member) {

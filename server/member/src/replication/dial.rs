@@ -65,6 +65,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
             continue;
         };
         attempt += 1;
+        let urgent_since = peer.outbox(Lane::Urgent).queue().open;
         let error = match stream_messages(&shared, &peer, lane, url, &mut filter).await {
             Ok(never) => match never {},
             Err(error) => error,
@@ -87,8 +88,15 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
             return;
         }
         let text = error.to_string();
-        if lane == Lane::Urgent && logged.as_ref() != Some(&text) {
+        let is_new = logged.as_ref() != Some(&text);
+        let urgent_has_lasted =
+            urgent_since.is_some() && urgent_since == peer.outbox(Lane::Urgent).queue().open;
+        if is_new && lane == Lane::Urgent {
             warn!("remote-peer-id" = %peer.id, url, error = text, "no connection to a peer");
+            logged = Some(text);
+        } else if is_new && open.is_none() && urgent_has_lasted {
+            // Heartbeats arrive, so nothing else shows why the peer gets no entries.
+            warn!("remote-peer-id" = %peer.id, url, error = text, "cannot open the connection for entries to a peer");
             logged = Some(text);
         }
         // There is no pause after a connection that lasted: the peer may have ended it because this member was

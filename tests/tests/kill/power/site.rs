@@ -35,6 +35,8 @@ const FLAGS: [&str; 3] =
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// A member that has missed this many large writes returns, even if the others still have them in their logs.
 const MISSED_WRITES_MAX: usize = 150;
+/// With this many warnings of each member, a failure fits the summary of CI.
+const WARNINGS_MAX: usize = 6;
 /// The number of acknowledgements before a loss under load.
 const WRITES: Range<usize> = 10..120;
 
@@ -138,7 +140,7 @@ impl Site {
             while !serves(client).await {
                 self.members.iter_mut().try_for_each(keep_running)?;
                 if begin.elapsed() > HUNG {
-                    return Err(Violation::NoStart(self.members[number].log()));
+                    return Err(Violation::NoStart(self.describe_stall(number)));
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -146,6 +148,25 @@ impl Site {
         self.is_founded = true;
         self.writes_checked += self.ledger.check(&clients).await?;
         Ok(())
+    }
+
+    /// A member may wait for any of the others, so this quotes the last warnings of each.
+    fn describe_stall(&self, number: usize) -> String {
+        let mut text = format!("m{number} has not served for {HUNG:?}");
+        for (number, member) in self.members.iter().enumerate() {
+            let log = member.log();
+            let last_start = log.rsplit("starting an etcd server").next().unwrap_or_default();
+            let mut warnings =
+                Vec::from_iter(last_start.lines().filter(|line| line.contains(r#""level":"warn""#)));
+            // A member that waits repeats one warning.
+            warnings
+                .dedup_by_key(|line| line.split_once(r#""msg":"#).map(|(_, rest)| rest.split(',').next()));
+            for warning in &warnings[warnings.len().saturating_sub(WARNINGS_MAX)..] {
+                let message = warning.split_once(r#""msg":"#).map_or(*warning, |(_, message)| message);
+                text += &format!("\nm{number}: {message}");
+            }
+        }
+        text
     }
 
     fn start_writers(&mut self, moment: Moment) -> Writers {
