@@ -121,6 +121,8 @@ pub struct TestFailure {
     pub panic: Vec<String>,
     /// The end of its output, unless `panic` has it.
     pub tail: VecDeque<String>,
+    /// The lines between the two that were not kept.
+    pub omitted_lines: usize,
 }
 
 /// Number of output lines kept of a failed test from its panic on. Logs of servers follow the panic.
@@ -130,7 +132,7 @@ const TAIL_LINES: usize = 20;
 
 impl TestFailure {
     pub fn new(name: String) -> TestFailure {
-        TestFailure { name, panic: Vec::new(), tail: VecDeque::new() }
+        TestFailure { name, panic: Vec::new(), tail: VecDeque::new(), omitted_lines: 0 }
     }
 
     fn push_line(&mut self, line: &str) {
@@ -141,6 +143,7 @@ impl TestFailure {
         }
         if self.tail.len() == TAIL_LINES {
             self.tail.pop_front();
+            self.omitted_lines += 1;
         }
         self.tail.push_back(line.to_owned());
     }
@@ -382,7 +385,12 @@ mod tests {
         script.lines().for_each(|line| parser.push_line(line));
         let lines = |lines: &[&str]| lines.iter().map(|&line| line.to_owned()).collect::<Vec<_>>();
         let panic = lines(&["thread 'a::bad' (7) panicked at a.rs:1:2:", "left: 1"]);
-        let bad = TestFailure { name: "a::bad".to_owned(), panic, tail: lines(&["before"]).into() };
+        let bad = TestFailure {
+            name: "a::bad".to_owned(),
+            panic,
+            tail: lines(&["before"]).into(),
+            omitted_lines: 0,
+        };
         assert_eq!(parser.failures, [bad]);
 
         let mut parser = FailureParser::default();
@@ -397,5 +405,6 @@ mod tests {
             "the log is cut between"
         );
         assert_eq!(failure.tail[0], (PANIC_LINES + 5).to_string());
+        assert_eq!(failure.omitted_lines, 5);
     }
 }

@@ -43,7 +43,10 @@ pub fn summarize(parts: Vec<PartResult>) -> (String, TestCounts) {
 }
 
 fn whole_output(failure: &TestFailure) -> impl Iterator<Item = String> {
-    let output = failure.panic.iter().chain(&failure.tail).map(|line| format!("    {line}"));
+    // The tail may be the log of another server, or of a later start.
+    let gap = (failure.omitted_lines > 0).then(|| format!("[{} lines omitted]", failure.omitted_lines));
+    let lines = failure.panic.iter().cloned().chain(gap).chain(failure.tail.iter().cloned());
+    let output = lines.map(|line| format!("    {line}"));
     std::iter::once(failure.name.clone()).chain(output)
 }
 
