@@ -11,6 +11,7 @@
 //!              store without its log, so an interrupted restore never looks like a member.
 //! Never     writes to the store that it copies.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
@@ -20,6 +21,7 @@ use super::format::{FRAME_BYTES_MAX, HEADER_BYTES, HEADER_MAGIC, StreamHeader};
 use super::receive::{InstalledStore, SnapshotReceiver, sync_parent};
 use super::send::{Snapshot, StreamPosition};
 use crate::error::{Corruption, Error, Result};
+use crate::io::new_file::parent_of;
 use crate::io::{OpenHow, VFile, Vfs};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
@@ -29,6 +31,9 @@ use crate::wal::{HardState, LogBase, LogPart, Wal, WalOptions};
 
 /// The name of a store's file during the transfer.
 const TEMP_NAME: &str = "incoming.tmp";
+
+/// An unfinished backup has this and a random number after its name.
+const UNFINISHED_SUFFIX: &str = ".cairn-unfinished-";
 
 /// Reads a backup in pieces of this size.
 const READ_BYTES: usize = FRAME_BYTES_MAX / 16;
@@ -113,19 +118,48 @@ pub fn backup(
     to: &Path,
     progress: &mut dyn FnMut(CopyProgress),
 ) -> Result<BackupSummary> {
+    let mut temp = to.as_os_str().to_owned();
+    temp.push(UNFINISHED_SUFFIX);
+    remove_leftovers(vfs, Path::new(&temp));
+    temp.push(format!("{:016x}", RandomState::new().hash_one(())));
+    backup_through(snapshot, log, vfs, (Path::new(&temp), OpenHow::CreateNew), to, progress)
+}
+
+/// Removes the files of interrupted backups, whose names begin with `stem`. A backup that still writes one fails.
+fn remove_leftovers(vfs: &dyn Vfs, stem: &Path) {
+    let name_of = |path: &Path| path.file_name().unwrap_or_default().as_encoded_bytes().to_vec();
+    // A leftover that stays costs only space.
+    for file in vfs.list(parent_of(stem)).unwrap_or_default() {
+        if name_of(&file).starts_with(&name_of(stem)) {
+            vfs.remove(&file).ok();
+        }
+    }
+}
+
+/// Does the same as [`backup`], with an empty temporary file that the caller chooses.
+///
+/// # Errors
+/// As [`backup`].
+pub fn backup_through(
+    snapshot: &Snapshot,
+    log: Option<&LogPart>,
+    vfs: &dyn Vfs,
+    (temp, how): (&Path, OpenHow),
+    to: &Path,
+    progress: &mut dyn FnMut(CopyProgress),
+) -> Result<BackupSummary> {
     if vfs.exists(to).map_err(|e| Error::io("look for", to, None, e))? {
         return Err(Error::io("create", to, None, std::io::ErrorKind::AlreadyExists.into()));
     }
-    let temp = temp_of(to);
-    let file = vfs.open(&temp, OpenHow::Create).map_err(|e| Error::io("create", &temp, None, e))?;
-    let copied = write_parts(snapshot, log, &*file, &temp, progress).and_then(|copied| {
-        file.sync_data().map_err(|e| Error::io("sync", &temp, None, e))?;
-        vfs.rename(&temp, to).map_err(|e| Error::io("rename", &temp, None, e))?;
+    let file = vfs.open(temp, how).map_err(|e| Error::io("create", temp, None, e))?;
+    let copied = write_parts(snapshot, log, &*file, temp, progress).and_then(|copied| {
+        file.sync_data().map_err(|e| Error::io("sync", temp, None, e))?;
+        vfs.rename(temp, to).map_err(|e| Error::io("rename", temp, None, e))?;
         Ok(copied)
     });
     if copied.is_err() {
         // The caller needs the first error, so an error while tidying up is ignored.
-        vfs.remove(&temp).ok();
+        vfs.remove(temp).ok();
         return copied;
     }
     sync_parent(vfs, to)?;
@@ -139,7 +173,6 @@ fn write_parts(
     path: &Path,
     progress: &mut dyn FnMut(CopyProgress),
 ) -> Result<BackupSummary> {
-    file.set_len(0).map_err(|e| Error::io("cut", path, None, e))?;
     let header = snapshot.header();
     let mut bytes = 0;
     let mut write = |piece: &[u8]| {
@@ -321,10 +354,4 @@ fn install(
         part.unwrap_or(&nothing).make_log(&log.dir, log.options.clone(), to.install)?;
     }
     received.install(path, to.install)
-}
-
-fn temp_of(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_os_string();
-    name.push(".tmp");
-    PathBuf::from(name)
 }

@@ -11,7 +11,7 @@
 //!           4. memory is two frames at most, and one bit for each page of the file.
 //! Never     starts a thread or opens a connection: the caller carries the bytes.
 
-mod copy;
+pub(crate) mod copy;
 mod files;
 pub mod format;
 mod receive;

@@ -12,8 +12,9 @@ use std::path::Path;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::without_advice;
-use cairn_engine::snapshot::{BackupSummary, CopyPhase, CopyProgress, Snapshot, backup, is_backup};
+use cairn_engine::internal::{backup_through, without_advice};
+use cairn_engine::io::OpenHow;
+use cairn_engine::snapshot::{BackupSummary, CopyPhase, CopyProgress, Snapshot, is_backup};
 use cairn_engine::wal::LogPart;
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
@@ -56,8 +57,7 @@ pub fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
     }
     let mut copies = 0;
     loop {
-        // `backup` writes to the temporary name that this holds.
-        let _partial = PartialFile::begin(&args.file, is_backup)?;
+        let partial = PartialFile::begin(&args.file, is_backup)?;
         let read = match (copies > 0).then(|| PrivateCopy::create(&paths, parent_of(&args.file), 2)) {
             Some(Ok(copy)) => {
                 let (store, part) = copy.fill(&paths, true)?;
@@ -72,7 +72,7 @@ pub fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
             }
             None | Some(Err(_)) => read_newest(&paths),
         };
-        match read.and_then(|(store, part)| write(store, &part, &paths, &args.file)) {
+        match read.and_then(|(store, part)| write(store, &part, &paths, &partial.temp, &args.file)) {
             Ok(report) => {
                 *interrupt::stage() = OutputStage::CompleteFile(args.file.clone());
                 return done(&report, output);
@@ -101,11 +101,19 @@ pub(super) fn read_newest(paths: &MemberPaths) -> Result<(Store, LogPart), Error
     Ok((store, part))
 }
 
-fn write(store: Store, part: &LogPart, paths: &MemberPaths, to: &Path) -> Result<BackupReport, Error> {
+fn write(
+    store: Store,
+    part: &LogPart,
+    paths: &MemberPaths,
+    temp: &Path,
+    to: &Path,
+) -> Result<BackupReport, Error> {
     let stored = CheckpointReport::from_store(&store)?;
     let snapshot = Snapshot::of_store(store)?;
     let mut progress = CopyReporter::new("copying", snapshot.header().pages);
-    let copied = backup(&snapshot, Some(part), &*paths.vfs, to, &mut |step| progress.step(step))?;
+    let temp = (temp, OpenHow::ReadWrite);
+    let copied =
+        backup_through(&snapshot, Some(part), &*paths.vfs, temp, to, &mut |step| progress.step(step))?;
     Ok(BackupReport::new(to, &copied, part, &stored))
 }
 
