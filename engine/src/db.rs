@@ -104,9 +104,7 @@ impl Db {
     /// [`Error::Locked`](crate::Error::Locked); [`Error::Format`](crate::Error::Format) for a file of a newer build;
     /// [`Error::Corrupt`](crate::Error::Corrupt) if no checkpoint can be used.
     pub fn open(dir: &Path, schema: Schema, options: Options) -> Result<(Db, RecoveryReport)> {
-        let trees = Arc::new(ResolvedSchema::new(schema));
-        let opened = recover::open(dir, &trees, &options)?;
-        Ok(Self::start(trees, options, opened))
+        recover::open_if(dir, schema, options, |_| Ok(()))
     }
 
     pub(crate) fn start(

@@ -8,7 +8,7 @@ pub use crate::compression::recode::RecodingGoal;
 pub use crate::compression::selection::IsRepeated;
 pub use crate::db_ext::DbExt;
 pub use crate::dictionaries::DICTIONARIES_MAX;
-pub use crate::embedded::files::{EMBEDDED_TERM, EmbeddedKind, FIRST_INSTALL, StoreFiles};
+pub use crate::embedded::files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles, refuse_foreign_log};
 pub use crate::embedded::revision_log::{replay_revisions, revision_view};
 pub use crate::embedded::revision_tree::REVISION_SCHEMA;
 pub use crate::embedded::upkeep::{Maintenance, MaintenanceStep, UpkeepThread};
@@ -20,6 +20,7 @@ pub use crate::io::new_file::{
 };
 pub use crate::io::replace::{FileAccess, ReplaceOptions, TempName, replace_file};
 pub use crate::recheck::rechecking;
+pub use crate::recover::open_if;
 #[cfg(feature = "sim")]
 pub use crate::sim::vfs::make_unreadable;
 pub use crate::snapshot::copy::backup_through;

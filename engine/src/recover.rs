@@ -8,7 +8,8 @@
 //!              because of its roots, the result says so;
 //!           3. every newer or broken slot is zeroed, and the file synced, before anything else is written. Otherwise
 //!              a rejected slot could come back after the next crash and point into pages that are in use again;
-//!           4. a read error is returned, never taken as a reason to fall back.
+//!           4. a read error is returned, never taken as a reason to fall back;
+//!           5. the caller can refuse the chosen slot before any other is zeroed.
 //! Never     reads more of the trees than their roots, unless the space map is damaged.
 //!
 //! The chosen slot is synced but not written again, because a torn write could destroy the only good slot. It may
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use crate::checkpoint::{Checkpoint, contexts, mapped};
 use crate::checkpointer::{Checkpointer, UnreadMap, WrittenSlot, ZEROS};
 use crate::commit::CommitMeta;
+use crate::db::Db;
 use crate::dictionaries::list_copy;
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::format::crc;
@@ -33,7 +35,7 @@ use crate::marks::hit;
 use crate::mutants::planted;
 use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageId, TreeRoot};
-use crate::schema::{AppendKey, InstallId, ResolvedSchema, TreeKind};
+use crate::schema::{AppendKey, InstallId, ResolvedSchema, Schema, TreeKind};
 use crate::space::{self, LoadedMap, SlotMapInfo, SpaceMap};
 use crate::treefile::TreeFile;
 
@@ -120,13 +122,24 @@ pub(crate) fn create(
         // A crash before the rename leaves no store, and one after it leaves a whole one.
         vfs.rename(&temp, &path).map_err(|e| Error::io("rename", &temp, None, e))?;
     }
-    open_locked(dir, trees, options, lock)
+    open_locked(dir, trees, options, lock, |_| Ok(()))
 }
 
-/// Opens the store in `dir`.
-pub(crate) fn open(dir: &Path, trees: &ResolvedSchema, options: &Options) -> Result<OpenedStore> {
-    let lock = lock(dir, options)?;
-    open_locked(dir, trees, options, lock)
+/// Opens the store in `dir`, as [`Db::open`] does, if `accept` agrees to the checkpoint from which it would continue.
+///
+/// An open erases the newer checkpoints that it has rejected. A salvage needs them if the log cannot replace them.
+///
+/// # Errors
+/// Those of `accept`, after which the file still has all its checkpoints, and those of [`Db::open`].
+pub fn open_if<E: From<Error>>(
+    dir: &Path,
+    schema: Schema,
+    options: Options,
+    accept: impl FnOnce(&RecoveryReport) -> Result<(), E>,
+) -> Result<(Db, RecoveryReport), E> {
+    let trees = Arc::new(ResolvedSchema::new(schema));
+    let opened = open_locked(dir, &trees, &options, lock(dir, &options)?, accept)?;
+    Ok(Db::start(trees, options, opened))
 }
 
 /// Returns the file's own id. It is computed from the install id, which was drawn at random, so the same input gives
@@ -152,12 +165,13 @@ pub(crate) fn exists(path: &Path, options: &Options) -> Result<bool> {
     options.vfs.exists(path).map_err(|e| Error::io("look for", path, None, e))
 }
 
-fn open_locked(
+fn open_locked<E: From<Error>>(
     dir: &Path,
     trees: &ResolvedSchema,
     options: &Options,
     lock: Box<dyn FileLock>,
-) -> Result<OpenedStore> {
+    accept: impl FnOnce(&RecoveryReport) -> Result<(), E>,
+) -> Result<OpenedStore, E> {
     let path: PathBuf = dir.join(FILE_NAME);
     let handle =
         options.vfs.open(&path, OpenHow::ReadWrite).map_err(|e| Error::io("open", &path, None, e))?;
@@ -191,6 +205,16 @@ fn open_locked(
     };
     let LoadedMap { space, newer, rebuilt } = loaded;
 
+    let recovered = RecoveryReport {
+        slot_seq: chosen.seq,
+        fell_back: refused.is_some(),
+        space_map_rebuilt: rebuilt,
+        meta: chosen.meta.clone(),
+        stamp: chosen.stamp,
+        install_id: superblock.install,
+    };
+    accept(&recovered)?;
+
     let twin = broken_twin.map(|page| (page, superblock));
     let rejected = ring.newer_or_broken(chosen.seq);
     repair_and_sync(&file, twin, rejected, &newer)?;
@@ -200,14 +224,6 @@ fn open_locked(
     }
 
     let last_keys = last_keys(&checkpoint, trees)?;
-    let recovered = RecoveryReport {
-        slot_seq: chosen.seq,
-        fell_back: refused.is_some(),
-        space_map_rebuilt: rebuilt,
-        meta: chosen.meta.clone(),
-        stamp: chosen.stamp,
-        install_id: superblock.install,
-    };
     let size_mark = chosen.size_mark;
     let written = ring.written(chosen.seq, superblock.uuid);
     let checkpointer = Checkpointer::new(superblock.uuid, file, space, unread, written, chosen.seq);

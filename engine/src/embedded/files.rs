@@ -4,7 +4,8 @@
 //! Owns      their places, the order in which they are made, and the replay of the log.
 //! Holds     1. the log is made before the tree file, and an open after a crash in between finishes the work;
 //!           2. a store that lost its log or its tree file does not open, so it never looks empty. Nor does a directory
-//!              in which a restore was interrupted.
+//!              in which a restore was interrupted;
+//!           3. an open changes nothing unless the log continues the tree file.
 //! Never     applies an entry.
 
 use std::hash::{BuildHasher, RandomState};
@@ -16,16 +17,14 @@ use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, Vfs};
 use crate::options::Options;
-use crate::recover::{FILE_NAME, lock};
+use crate::recover::{FILE_NAME, RecoveryReport, lock, open_if};
 use crate::schema::{InstallId, Schema};
 use crate::snapshot::{self, RestoreLog, RestoreTo};
 use crate::wal::join::LogSurvey;
-use crate::wal::{Entry, Evidence, HardState, LogBase, LogPart, Wal, WalOptions};
+use crate::wal::{Entry, Evidence, HardState, LogBase, LogInspector, LogPart, Wal, WalOptions};
 
 /// There are no elections, so all entries have one term.
 pub const EMBEDDED_TERM: u64 = 1;
-/// The install id of an embedded store that the library has created or restored.
-pub const FIRST_INSTALL: InstallId = InstallId(1);
 const WAL_DIR: &str = "wal";
 /// The `engine` tool puts a store into this subdirectory, and builds it in the second.
 const TOOL_DIR: &str = "member";
@@ -62,7 +61,7 @@ impl EmbeddedKind {
     }
 
     fn wal_options(self, options: &Options) -> WalOptions {
-        let mut wal = WalOptions::new(options.vfs.clone(), self as u64, RandomState::new().hash_one(()));
+        let mut wal = WalOptions::new(options.vfs.clone(), self as u64, random());
         // Only a replay reads the log.
         wal.cache_bytes = 0;
         wal
@@ -85,10 +84,6 @@ impl StoreFiles {
         let wal_dir = dir.join(WAL_DIR);
         let tree_file = dir.join(FILE_NAME);
         let wal_options = kind.wal_options(&options);
-        let open_log = |&CommitMeta { applied_index, applied_term, .. }: &CommitMeta, install| {
-            let evidence = Evidence { applied_index, applied_term, install };
-            Wal::open(&wal_dir, wal_options.clone(), evidence).map(|(wal, _)| wal)
-        };
         vfs.create_dir(dir).map_err(|e| Error::io("create", dir, None, e))?;
         // The tree file takes this lock itself, but the log is made before it.
         let locked = lock(dir, &options)?;
@@ -97,29 +92,28 @@ impl StoreFiles {
         }
         if exists(&*vfs, &tree_file)? {
             drop(locked);
-            let (db, recovered) = Db::open(dir, schema, options)?;
-            return Ok(StoreFiles {
-                wal: open_log(&recovered.meta, recovered.install_id)?,
-                db,
-                wal_dir,
-                kind,
-            });
+            let (db, recovered) = open_if(dir, schema, options, |found| check_log(&*vfs, &wal_dir, found))?;
+            let (wal, _) = Wal::open(&wal_dir, wal_options, evidence_of(&recovered))?;
+            if kind == EmbeddedKind::Database {
+                // A restore has ended before its last step.
+                remove_restore_mark(&*vfs, dir)?;
+            }
+            return Ok(StoreFiles { wal, db, wal_dir, kind });
         }
         refuse_unfinished_copy(&*vfs, dir)?;
-        let wal = if Wal::exists(&*vfs, &wal_dir)? {
-            // An open would void the log of a copied store, whose install id is unknown without its tree file.
-            if LogSurvey::read(&*vfs, &wal_dir)?.first_index > 1 {
+        let (wal, install) = if Wal::exists(&*vfs, &wal_dir)? {
+            let end = LogSurvey::read(&*vfs, &wal_dir)?.end;
+            if end.last_index > 0 {
                 return Err(Error::io("open", &tree_file, None, ErrorKind::NotFound.into()));
             }
-            open_log(&CommitMeta::default(), FIRST_INSTALL)?
+            let evidence = Evidence { applied_index: 0, applied_term: 0, install: end.base.install };
+            (Wal::open(&wal_dir, wal_options, evidence)?.0, evidence.install)
         } else {
-            Wal::create(&wal_dir, wal_options.clone(), LogBase { index: 0, term: 0, install: FIRST_INSTALL })?
+            let install = InstallId(random());
+            (Wal::create(&wal_dir, wal_options, LogBase { index: 0, term: 0, install })?, install)
         };
-        if wal.last_index() > 0 {
-            return Err(Error::io("open", &tree_file, None, ErrorKind::NotFound.into()));
-        }
         drop(locked);
-        Ok(StoreFiles { wal, db: Db::create(dir, schema, FIRST_INSTALL, options)?, wal_dir, kind })
+        Ok(StoreFiles { wal, db: Db::create(dir, schema, install, options)?, wal_dir, kind })
     }
 
     /// Passes the entries that the tree file lacks to `apply`, in bounded parts.
@@ -165,6 +159,7 @@ impl StoreFiles {
     ) -> Result<()> {
         let vfs = options.vfs.clone();
         let dir = locate(&*vfs, dir, kind)?;
+        discard_unfinished_restore(&dir, &options)?;
         if exists(&*vfs, &dir.join(FILE_NAME))? || Wal::exists(&*vfs, &dir.join(WAL_DIR))? {
             return Err(unusable(&dir, "it has a store already: restore into an empty directory"));
         }
@@ -177,14 +172,67 @@ impl StoreFiles {
         marked.map_err(|e| Error::io("create", &mark, None, e))?;
         kind.check_owner(from, snapshot::read_head(&*vfs, from)?.log.map_or(0, |log| log.member_id))?;
         let log = RestoreLog { dir: dir.join(WAL_DIR), options: kind.wal_options(&options), then: None };
-        let to = RestoreTo { dir, schema, options, install: FIRST_INSTALL, log: Some(log) };
+        let to = RestoreTo { dir, schema, options, install: InstallId(random()), log: Some(log) };
         snapshot::restore(from, &to, &mut |_| {})?;
-        vfs.remove(&mark).map_err(|e| Error::io("remove", &mark, None, e))
+        remove_restore_mark(&*vfs, &to.dir)
     }
+}
+
+fn random() -> u64 {
+    RandomState::new().hash_one(())
+}
+
+fn evidence_of(found: &RecoveryReport) -> Evidence {
+    let CommitMeta { applied_index, applied_term, .. } = found.meta;
+    Evidence { applied_index, applied_term, install: found.install_id }
+}
+
+fn check_log(vfs: &dyn Vfs, wal_dir: &Path, found: &RecoveryReport) -> Result<()> {
+    let evidence = evidence_of(found);
+    let log = LogInspector::open_after(vfs, wal_dir, evidence.applied_index, || Ok(Some(evidence)))?;
+    refuse_foreign_log(wal_dir, &log)
+}
+
+/// A snapshot replaces the tree file of a member, and voids its log. Only a mistake does that to an embedded store.
+///
+/// # Errors
+/// [`Error::Corrupt`] if the log is of an embedded store, and was compared with the tree file of another one.
+pub fn refuse_foreign_log(wal_dir: &Path, log: &LogInspector) -> Result<()> {
+    if log.void && EmbeddedKind::of_log_owner(log.member_id).is_some() {
+        let what = format!("the WAL belongs to another `{FILE_NAME}`: keep the files of a store together");
+        return Err(Corruption::new(wal_dir, what).into());
+    }
+    Ok(())
+}
+
+/// Removes the log of a restore that was interrupted before its tree file was complete.
+fn discard_unfinished_restore(dir: &Path, options: &Options) -> Result<()> {
+    let vfs = &*options.vfs;
+    let wal_dir = dir.join(WAL_DIR);
+    if !exists(vfs, &dir.join(RESTORE_MARK))? || !exists(vfs, &wal_dir)? {
+        return Ok(());
+    }
+    let _locked = lock(dir, options)?;
+    if exists(vfs, &dir.join(FILE_NAME))? {
+        return Ok(());
+    }
+    let removed = vfs.list(&wal_dir).and_then(|files| files.iter().try_for_each(|file| vfs.remove(file)));
+    removed.and_then(|()| vfs.sync_dir(&wal_dir)).map_err(|e| Error::io("empty", &wal_dir, None, e))
+}
+
+fn remove_restore_mark(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
+    let mark = dir.join(RESTORE_MARK);
+    if !exists(vfs, &mark)? {
+        return Ok(());
+    }
+    vfs.remove(&mark).and_then(|()| vfs.sync_dir(dir)).map_err(|e| Error::io("remove", &mark, None, e))
 }
 
 /// Returns the directory of the tree file: `dir`, or the subdirectory that the `engine` tool has made.
 fn locate(vfs: &dyn Vfs, dir: &Path, kind: EmbeddedKind) -> Result<PathBuf> {
+    if dir.as_os_str().is_empty() && kind == EmbeddedKind::Database {
+        return Err(unusable(dir, "the path is empty: name a directory"));
+    }
     // The log creates files long after the open, and the program may have changed its working directory by then.
     let dir = &*vfs.absolute(dir);
     let inner = dir.join(TOOL_DIR);

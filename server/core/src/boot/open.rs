@@ -27,8 +27,8 @@ use crate::{
     state::{State, bounded::StateExt as _},
 };
 use cairn_engine::{
-    Db, Error as EngineError, InstallId,
-    internal::{END_MARKER_FILE, EntryPool, LogSurvey, LostEnd},
+    Db, Error as EngineError, InstallId, RecoveryReport,
+    internal::{END_MARKER_FILE, EntryPool, LogSurvey, LostEnd, open_if},
     wal::{Evidence, HardState, LogBase, Wal, WalOptions},
 };
 use cairn_mvcc::{SCHEMA, Store};
@@ -168,7 +168,9 @@ fn force(
 }
 
 fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles, BootError> {
-    let (db, recovered) = Db::open(&config.dir, SCHEMA, config.options.clone())?;
+    let (db, recovered) = open_if(&config.dir, SCHEMA, config.options.clone(), |found| {
+        refuse_fallback_beyond_log(config, found)
+    })?;
     let applied_index = recovered.meta.applied_index;
     let applied_term = recovered.meta.applied_term;
     if let Some(lost) = LogSurvey::lost_end_of_copy(&*config.options.vfs, &config.wal_dir) {
@@ -179,6 +181,19 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
         if error.is_corrupt() { classify_damage(config, applied_index, error) } else { error.into() }
     })?;
     Ok(MemberFiles { db, wal, applied: EntryId::from(&recovered.meta) })
+}
+
+/// Leaves the damaged, newer checkpoints to a salvage if the log no longer has their entries.
+fn refuse_fallback_beyond_log(config: &BootConfig, found: &RecoveryReport) -> Result<(), BootError> {
+    let applied = found.meta.applied_index;
+    match found.fell_back.then(|| LogSurvey::read_own(&*config.options.vfs, &config.wal_dir)) {
+        Some(Ok(LogSurvey { first_index: first, gap: None, end, .. }))
+            if end.base.install == found.install_id && applied + 1 < first =>
+        {
+            Err(BootError::StoreBehind { dir: config.dir.clone(), applied, first })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Refuses a copy that would vote without what its original has acknowledged. A lone member has no other source.

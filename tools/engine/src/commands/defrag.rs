@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::follow::log_behind;
 use super::peers::refuse_incomplete_copy;
 use super::{CheckpointReport, PAGE, next_step, vfs};
-use crate::bytes::{percent, size};
+use crate::bytes::{grouped, percent, size};
 use crate::command_line::DefragArgs;
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
@@ -102,6 +102,9 @@ pub fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
         facts.add("format", format!("{}, and before {}", report.after.format, report.before.format));
     }
     facts.add("revision", report.checkpoint.revision.to_string());
+    if !part.entries.is_empty() {
+        facts.add("log", format!("the writes after that revision, to index {}", grouped(part.last_index())));
+    }
     facts.print(output)?;
     output.line("")?;
     output.line(&format!("loaded into {}: {}", report.to, next_step(&args.to)))?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::harmless_log_damage;
+use cairn_engine::internal::{harmless_log_damage, refuse_foreign_log};
 use cairn_engine::wal::{Evidence, LogInspector, TailState};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
@@ -92,7 +92,9 @@ pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspec
         applied = Some(evidence.applied_index);
         Ok(Some(evidence))
     });
-    Ok((opened?, applied))
+    let opened = opened?;
+    refuse_foreign_log(log, &opened)?;
+    Ok((opened, applied))
 }
 
 /// Returns what the newest checkpoint proves about the log.

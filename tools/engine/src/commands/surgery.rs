@@ -8,7 +8,7 @@
 
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind, FIRST_INSTALL, LogSurvey, without_advice};
+use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind, LogSurvey, without_advice};
 use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage, salvage};
 use cairn_engine::{Error, Options, surgery};
 use cairn_mvcc::SCHEMA;
@@ -282,8 +282,8 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
 
 /// A member's first entries add it to its cluster, so only a `Database` has applied entries and lists no member.
 fn embedded_kind_of(store: &Store, members: &[u64]) -> Option<EmbeddedKind> {
-    let is_unreplicated =
-        store.slot().meta.applied_term == EMBEDDED_TERM && store.superblock().install == FIRST_INSTALL;
+    let has_leases = SCHEMA.iter().any(|tree| tree.name == "attach" && store.view().root(tree).entries > 0);
+    let is_unreplicated = store.slot().meta.applied_term == EMBEDDED_TERM && !has_leases;
     match StoreKind::of(store) {
         StoreKind::Revisions => Some(EmbeddedKind::RevisionStore),
         _ => (members.is_empty() && is_unreplicated).then_some(EmbeddedKind::Database),

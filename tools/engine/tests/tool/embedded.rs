@@ -168,3 +168,18 @@ fn a_store_that_has_lost_its_log_opens_again_with_its_last_checkpoint() {
     assert_eq!(Database::open(database.path().join("cut")).expect("it opens").range(..).count(), 3);
     assert_eq!(RevisionStore::open(revisions.path().join("cut")).expect("it opens").read().newest(), 1);
 }
+
+#[test]
+fn a_tree_file_beside_the_log_of_another_is_damage_that_a_cut_repairs() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    make_database(&dir.join("store"));
+    run(dir, "defrag store smaller").with(0);
+    fs::rename(dir.join("smaller/member/engine.db"), dir.join("store/engine.db")).expect("it exists");
+    assert!(run(dir, "check store").with(1).contains("belongs to another"));
+    assert_ne!(run(dir, "backup store saved").code, 0);
+
+    fs::remove_dir_all(dir.join("store/wal")).expect("it exists");
+    run(dir, "surgery cut-wal store cut --i-accept-data-loss").with(0);
+    assert_eq!(Database::open(dir.join("cut")).expect("it opens").range(..).count(), 3);
+}
