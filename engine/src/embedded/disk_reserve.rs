@@ -23,6 +23,11 @@ impl StoreFiles {
         self.writable_bytes() < self.db.shared().options().growth.step_pages(pages) * PAGE_BYTES as u64
     }
 
+    /// Returns how much [`writable_bytes`](StoreFiles::writable_bytes) falls when the ordered trees grow by `bytes`.
+    pub fn cost_of_ordered(bytes: u64) -> u64 {
+        ((1 + ORDERED_TREE_COPIES) * bytes).div_ceil(2)
+    }
+
     /// Returns how many bytes of further writes leave the reserve intact. Each goes to the log and to the tree file.
     pub fn writable_bytes(&self) -> u64 {
         // If the file system does not say, a write finds out.
@@ -30,7 +35,10 @@ impl StoreFiles {
         let stats = self.db.stats();
         let view = self.db.view();
         let ordered = self.db.shared().trees().schema().iter().filter(|tree| tree.kind == TreeKind::Ordered);
-        let ordered_bytes: u64 = ordered.map(|tree| view.root(tree).bytes).sum();
+        let in_file: u64 = ordered.map(|tree| view.root(tree).bytes).sum();
+        let in_memory: u64 =
+            self.db.shared().published().overlays().map(|layer| layer.overlay.ordered_bytes()).sum();
+        let ordered_bytes = in_file + in_memory;
         let margin = (stats.used_bytes / STORE_TO_MARGIN).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
         let for_checkpoints = margin + stats.overlay_bytes + ORDERED_TREE_COPIES * ordered_bytes;
         let reusable = stats.free_bytes.saturating_sub(stats.hole_bytes);

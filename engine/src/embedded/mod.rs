@@ -78,6 +78,7 @@ impl RevisionStore {
             purge(&store.files.db, oldest, CommitSeq(0));
         }
         store.files.replay(|entries| store.apply(entries))?;
+        store.upkeep.trim_old_log();
         Ok(store)
     }
 

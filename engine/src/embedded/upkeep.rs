@@ -29,6 +29,8 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 const FREEING_CHECKPOINTS_MAX: usize = 16;
 /// A smaller log is not worth a new segment at the close.
 const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
+/// An open that finds more segments releases them.
+const OPENED_SEGMENTS_MAX: u64 = 8;
 const STEP: Budget = Budget::bytes(4 << 20);
 
 /// What a store adds to the work of the thread.
@@ -62,6 +64,8 @@ enum UpkeepCommand {
     MakeRoom(SyncSender<()>),
     /// Reply once the files are as small as they can quickly be made.
     FreeDiskSpace(SyncSender<()>),
+    /// Reply once the log has only its newest segment.
+    TrimLog(SyncSender<()>),
     Stop,
 }
 
@@ -134,6 +138,14 @@ impl UpkeepThread {
 
     pub fn free_disk_space(&self) -> Result<()> {
         self.call(UpkeepCommand::FreeDiskSpace)
+    }
+
+    /// Follows the replay. Each open adds a segment, and a short program that never closes its store releases none.
+    pub fn trim_old_log(&self) {
+        if self.shared.files.wal.stats().segments > OPENED_SEGMENTS_MAX {
+            // Reads work after a failure, and the first write reports it.
+            self.call(UpkeepCommand::TrimLog).ok();
+        }
     }
 
     /// Waits until no commit, purge or maintenance is left. The caller must not write meanwhile.
@@ -227,8 +239,9 @@ impl UpkeepWorker {
                     (self.round(true), Some(reply))
                 }
                 Ok(UpkeepCommand::FreeDiskSpace(reply)) => {
-                    (self.free_disk_space().map(|()| Progress::Done), Some(reply))
+                    (self.free_disk_space().map(|()| Progress::More), Some(reply))
                 }
+                Ok(UpkeepCommand::TrimLog(reply)) => (self.empty_log().map(|()| Progress::Done), Some(reply)),
                 Ok(UpkeepCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             };
             pause = match round {
@@ -285,8 +298,9 @@ impl UpkeepWorker {
 
     fn free_disk_space(&self) -> Result<()> {
         let files = &*self.shared.files;
-        self.checkpoint()?;
-        trim_log(files)?;
+        // A writer that retries without a pause leaves no time for a round.
+        self.finish_maintenance()?;
+        self.empty_log()?;
         for _ in 0..FREEING_CHECKPOINTS_MAX {
             let shrinks =
                 files.db.shrink(self.shared.now_ms(), ShrinkUrgency::Goal)? == ShrinkStep::Checkpoint;
@@ -296,6 +310,23 @@ impl UpkeepWorker {
             self.checkpoint()?;
         }
         files.db.cut().map(drop)
+    }
+
+    /// The writer waits meanwhile, so no new work arrives.
+    fn finish_maintenance(&self) -> Result<()> {
+        let db = &self.shared.files.db;
+        loop {
+            match self.shared.maintenance.step()? {
+                MaintenanceStep::Idle => return Ok(()),
+                MaintenanceStep::More if db.checkpoint_due(self.shared.now_ms()).is_none() => {}
+                MaintenanceStep::More | MaintenanceStep::AwaitsCheckpoint => self.checkpoint()?,
+            }
+        }
+    }
+
+    fn empty_log(&self) -> Result<()> {
+        self.checkpoint()?;
+        trim_log(&self.shared.files)
     }
 
     fn checkpoint(&self) -> Result<()> {

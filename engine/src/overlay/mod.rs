@@ -138,6 +138,11 @@ impl Overlay {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns the part of [`bytes`](Overlay::bytes) that is in ordered trees.
+    pub(crate) fn ordered_bytes(&self) -> u64 {
+        self.ordered().size().bytes as u64
+    }
+
     pub(crate) fn entries(&self) -> u64 {
         self.entries.load(Ordering::Relaxed)
     }

@@ -9,12 +9,15 @@ use cairn_engine::Result;
 use cairn_engine::internal::{StoreFiles, UpkeepThread};
 
 use super::command::{Command, Request};
+use crate::ops::Op;
 
 const UNMEASURED_PUT_BYTES_MAX: u64 = 256 << 10;
 /// On a full disk, the log is trimmed each time that deletions have added this much to it.
 const UNMEASURED_DELETE_BYTES_MAX: u64 = 1 << 20;
 /// The entries of a write in `hist` and `idx`.
 const WRITE_OVERHEAD_BYTES: usize = 64;
+/// What `idx` has for a key, besides the key.
+const INDEX_ENTRY_BYTES: usize = 32;
 /// A group begins on a new block of the log.
 const GROUP_OVERHEAD_BYTES: u64 = 4096;
 
@@ -75,6 +78,9 @@ pub(super) fn widen_compaction(next: &mut Command, files: &StoreFiles) {
 }
 
 fn disk_bytes(command: &Command) -> u64 {
-    let writes = if let Request::Txn(txn) = &command.request { txn.success.len() } else { 0 };
-    (command.entry.len() + writes * WRITE_OVERHEAD_BYTES) as u64
+    let writes = if let Request::Txn(txn) = &command.request { &txn.success[..] } else { &[] };
+    let index_bytes =
+        |write: &Op| if let Op::Put(put) = write { put.key.len() + INDEX_ENTRY_BYTES } else { 0 };
+    let for_index = StoreFiles::cost_of_ordered(writes.iter().map(index_bytes).sum::<usize>() as u64);
+    (command.entry.len() + writes.len() * WRITE_OVERHEAD_BYTES) as u64 + for_index
 }

@@ -46,7 +46,7 @@ pub(super) struct Writer {
     store: Arc<LockedStore>,
     files: Arc<StoreFiles>,
     disk_guard: Mutex<DiskGuard>,
-    /// Two backups to one path would share their temporary file.
+    /// Of two backups to one path, the second must find the first one's file.
     backup_turn: Mutex<()>,
 }
 
@@ -69,6 +69,7 @@ impl Writer {
             backup_turn: Mutex::default(),
         };
         writer.files.replay(|entries| writer.replay(entries))?;
+        writer.upkeep.trim_old_log();
         if writer.files.wal.last_index() == 0 {
             writer.commit(vec![Command::begin()])?;
         }

@@ -12,12 +12,8 @@ use super::all;
 /// Fills and empties a disk twice. The second round must have room for a quarter of the first one's keys.
 fn fill_and_empty(fill: impl Fn(&Database), empty: impl Fn(&Database)) {
     let disk = SimVfs::new();
-    disk.set_capacity(Some(40 << 20));
-    let mut options = Database::default_options();
-    options.vfs = Arc::new(disk);
-    options.compress_values = false;
     let [first, second] = [(); 2].map(|()| {
-        let db = Database::open_with("/store", options.clone()).expect("it opens");
+        let db = open_small(&disk);
         fill(&db);
         let keys = db.range(..).count();
         empty(&db);
@@ -76,4 +72,29 @@ fn concurrent_puts_do_not_count_on_the_same_space() {
         })
     };
     fill_and_empty(fill, delete_all);
+}
+
+fn open_small(disk: &SimVfs) -> Database {
+    disk.set_capacity(Some(40 << 20));
+    let mut options = Database::default_options();
+    options.vfs = Arc::new(disk.clone());
+    options.compress_values = false;
+    Database::open_with("/store", options).expect("it opens")
+}
+
+#[test]
+fn the_first_put_after_a_compaction_finds_its_space() {
+    let db = open_small(&SimVfs::new());
+    put_until_full(&db, 1, 8, 100_000, 1);
+    delete_all(&db);
+    db.compact(db.revision()).expect("it compacts");
+    db.put("next", vec![7; 1 << 20]).expect("the space is free again");
+}
+
+#[test]
+fn one_transaction_whose_index_would_fill_the_disk_is_refused() {
+    let db = open_small(&SimVfs::new());
+    let mut transaction = Transaction::new();
+    (0..12_000_u64).for_each(|key| _ = transaction.put(key.to_be_bytes().repeat(125), ""));
+    assert!(matches!(db.commit(&transaction), Err(DatabaseError::DiskFull)));
 }

@@ -3,6 +3,7 @@
 
 mod calls;
 mod crashes;
+mod files;
 mod full_disk;
 mod threads;
 

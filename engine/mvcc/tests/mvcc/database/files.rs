@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A database beside files that are damaged, left over, or of another database.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::sync::Arc;
+
+use cairn_engine::inspect::Store;
+use cairn_engine::io::Vfs;
+use cairn_engine::sim::SimVfs;
+use cairn_mvcc::{Database, SCHEMA};
+
+use super::{open, try_open};
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+#[test]
+fn an_open_that_is_refused_leaves_the_newer_checkpoints_to_a_salvage() -> TestResult {
+    let disk = SimVfs::new();
+    for key in ["old", "new"] {
+        open(&disk).put(key, "")?;
+    }
+    drop(open(&disk));
+    let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
+    let index = SCHEMA.iter().find(|tree| tree.name == "idx").expect("a tree");
+    let root = Store::open(&vfs, "/store".as_ref(), SCHEMA)?.view().root(index).ptr.expect("a root").page;
+    let file = Path::new("/store/engine.db");
+    disk.flip(file, root.byte_offset() + 100, 1);
+    let before = disk.contents(file)?;
+
+    assert!(try_open(&disk).is_err());
+    assert!(disk.contents(file)? == before, "the open has changed the tree file");
+    Ok(())
+}
+
+#[test]
+fn the_files_of_two_databases_do_not_open_together() -> TestResult {
+    let root = tempfile::tempdir()?;
+    let [own, other] = ["own", "other"].map(|name| root.path().join(name));
+    Database::open(&own)?.put("k", "own")?;
+    Database::open(&other)?.put("k", "other")?;
+    fs::rename(own.join("engine.db"), own.join("kept"))?;
+    fs::copy(other.join("engine.db"), own.join("engine.db"))?;
+    let refusal = Database::open(&own).expect_err("the WAL is of another tree file");
+    assert!(refusal.to_string().contains("belongs to another `engine.db`"), "{refusal}");
+
+    fs::rename(own.join("kept"), own.join("engine.db"))?;
+    assert_eq!(Database::open(&own)?.get("k")?, Some(b"own".to_vec()));
+    Ok(())
+}
+
+#[test]
+fn a_program_that_never_closes_its_database_collects_no_segments() -> TestResult {
+    let mut disk = SimVfs::new();
+    let mut options = Database::default_options();
+    for run in 0..25_u8 {
+        options.vfs = Arc::new(disk.clone());
+        let db = Database::open_with("/store", options.clone())?;
+        assert_eq!(db.put([run], "")?, i64::from(run) + 2);
+        disk = disk.restarted();
+    }
+    assert!(disk.list("/store/wal".as_ref())?.len() <= 12);
+    Ok(())
+}
+
+#[test]
+fn a_backup_is_private_and_removes_only_its_own_leftovers() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let path = |name| dir.path().join(name);
+    fs::write(path("saved.tmp"), "another program's")?;
+    symlink(path("saved.tmp"), path("saved.cairn-unfinished-0"))?;
+    Database::open(path("data"))?.backup(path("saved"))?;
+
+    assert_eq!(fs::read_to_string(path("saved.tmp"))?, "another program's");
+    assert_eq!(fs::symlink_metadata(path("saved"))?.permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::read_dir(&dir)?.count(), 3);
+    Ok(())
+}
+
+#[test]
+fn an_interrupted_restore_can_be_repeated() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let path = |name| dir.path().join(name);
+    let db = Database::open(path("data"))?;
+    db.put("k", "v")?;
+    db.backup(path("saved"))?;
+    Database::restore(path("saved"), path("copy"))?;
+    fs::remove_file(path("copy/engine.db"))?;
+    assert!(Database::restore(path("saved"), path("copy")).is_err(), "this WAL may have later writes");
+
+    fs::write(path("copy/RESTORING"), "")?;
+    assert_eq!(Database::restore(path("saved"), path("copy"))?.get("k")?, Some(b"v".to_vec()));
+    assert!(Database::open("").is_err());
+    Ok(())
+}
