@@ -5,7 +5,7 @@
 //! Holds     calls that find the same token ended share one login.
 //! Never     shows a password or a token in a debug text.
 
-use cairn_proto::errors::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
+use cairn_proto::errors::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENIED, USER_EMPTY};
 use http::HeaderValue;
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -75,6 +75,12 @@ impl TokenCache {
             Credentials::AuthToken(_) => &[],
         };
         recoverable.iter().any(|error| text.ends_with(error.text))
+    }
+
+    /// Returns true for the reason with which older releases of etcd also refuse a watch whose token has expired.
+    pub fn may_have_expired(&self, cancel_reason: &str) -> bool {
+        matches!(self.credentials, Credentials::Password { .. })
+            && cancel_reason.ends_with(PERMISSION_DENIED.text)
     }
 
     /// Makes the next call log in. With `ended`, it does so only if that is still the present token.

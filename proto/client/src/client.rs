@@ -2,11 +2,11 @@
 //! The client that most programs need: one line to connect, and a method for each common call.
 //!
 //! Owns      the defaults of its channel, and the time limit of a call.
-//! Holds     a client that was given TLS files never connects without TLS.
+//! Holds     a client that was given TLS files, or one endpoint with TLS, never connects without TLS.
 //! Never     retries by itself: the channel does, where that is safe.
 
 use crate::{
-    Channel, ConnectionOptions, Credentials, Endpoint, LeaseSession, Lock, ResumingWatcher,
+    Channel, ConnectionOptions, Credentials, Endpoint, EndpointAddress, LeaseSession, Lock, ResumingWatcher,
     tls_dialer::TlsDialer,
     tls_files::TlsFiles,
     transaction::{Transaction, copy, put_request},
@@ -104,16 +104,9 @@ impl ClientBuilder {
     /// If a file is unusable, no member accepts the connection within the timeout, or the password is wrong.
     pub async fn connect(self) -> Result<Client, Status> {
         let ClientBuilder { endpoints, files, credentials, timeout } = self;
+        endpoints.iter().try_for_each(check_no_login)?;
         endpoints.iter().try_for_each(check_scheme)?;
-        let mut dialer = TlsDialer { tls_by_default: !files.is_empty(), ..TlsDialer::default() };
-        if let Some(plain) =
-            endpoints.iter().find(|endpoint| dialer.tls_by_default && !endpoint.uses_tls(true))
-        {
-            return Err(Status::invalid_argument(format!("{plain} would not use the TLS files: use https")));
-        }
-        if endpoints.iter().any(|endpoint| endpoint.uses_tls(dialer.tls_by_default)) {
-            dialer.tls = Some(Box::new(files.follow()?));
-        }
+        let dialer = dialer_for(&endpoints, files)?;
         let options = ConnectionOptions {
             keep_alive_interval: Some(KEEP_ALIVE_INTERVAL),
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
@@ -221,6 +214,9 @@ impl Client {
     /// Waits for a lock, without a time limit. If this program dies, the lock is free again after `ttl`.
     ///
     /// As in etcd, the lock owns all keys that begin with `name/`. Any other key there, or a lock `name/x`, blocks it.
+    ///
+    /// # Errors
+    /// "session is expired" if the cluster was out of reach for `ttl` during the wait. Call it again.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, Status> {
         Lock::acquire(self.lease(ttl).await?, name.as_ref()).await
     }
@@ -275,6 +271,29 @@ impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Client").field("endpoints", &self.channel.endpoints()).finish_non_exhaustive()
     }
+}
+
+fn dialer_for(endpoints: &[Endpoint], files: TlsFiles) -> Result<TlsDialer, Status> {
+    if files.is_empty() && !endpoints.iter().any(|endpoint| endpoint.uses_tls(false)) {
+        return Ok(TlsDialer::default());
+    }
+    if let Some(plain) = endpoints.iter().find(|endpoint| !endpoint.uses_tls(true)) {
+        return Err(Status::invalid_argument(format!(
+            "{plain} would not use TLS: use https for all endpoints"
+        )));
+    }
+    let tls = Some(Box::new(files.follow()?) as _);
+    Ok(TlsDialer { tls, requires_tls: true, tls_by_default: true, ..TlsDialer::default() })
+}
+
+/// A login in a URL would be ignored, and error messages would show its password.
+fn check_no_login(endpoint: &Endpoint) -> Result<(), Status> {
+    if matches!(endpoint.address(), EndpointAddress::Tcp(_)) && endpoint.name().contains('@') {
+        return Err(Status::invalid_argument(
+            "an endpoint has a user in its URL: use `ClientBuilder::login`",
+        ));
+    }
+    Ok(())
 }
 
 /// A mistyped `https` must not send the password in plain text.

@@ -48,6 +48,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// A connection that has missed a probe is closed once it has been silent this long, and for the time that its
 /// requests may need. Its writes then fail.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest window of HTTP/2. It reserves no memory.
+const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
+/// A connection whose window has room for fewer streams lets them share it.
+const INDEPENDENT_STREAMS_MIN: u32 = 32;
 const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
 /// An empty message of gRPC.
 const PROBE_BODY: &[u8] = &[0; 5];
@@ -67,7 +71,8 @@ pub struct ConnectionOptions {
     /// True for pings also while no stream is open.
     pub keep_alive_while_idle: bool,
     pub stream_window_bytes: u32,
-    /// Far more than the window of a stream, so that a stream that is not read holds up no other.
+    /// If this is at least 32 windows of a stream, streams that are not read hold up no others: further calls then use
+    /// another connection.
     pub connection_window_bytes: u32,
     /// A unary call can be repeated until this much of its response has arrived. The channel holds that much.
     pub prefetch_bytes: usize,
@@ -83,9 +88,19 @@ impl Default for ConnectionOptions {
             keep_alive_timeout: Duration::from_secs(20),
             keep_alive_while_idle: false,
             stream_window_bytes: 2 << 20,
-            connection_window_bytes: 64 << 20,
+            connection_window_bytes: WINDOW_BYTES_MAX,
             prefetch_bytes: 4 << 20,
             frame_bytes_max: 16 << 10,
+        }
+    }
+}
+
+impl ConnectionOptions {
+    /// Returns how many streams can fill their windows at once.
+    fn streams_max(&self) -> usize {
+        match self.connection_window_bytes / self.stream_window_bytes.max(1) {
+            streams @ INDEPENDENT_STREAMS_MIN.. => streams as usize,
+            _ => usize::MAX,
         }
     }
 }
@@ -94,6 +109,7 @@ impl Default for ConnectionOptions {
 pub struct Connection {
     shared: Arc<ConnectionState>,
     task: AbortHandle,
+    streams_max: usize,
 }
 
 struct ConnectionState {
@@ -160,7 +176,7 @@ impl Connection {
         });
         let pings = driver.ping_pong().expect("nothing else has taken it");
         let task = tokio::spawn(shared.clone().drive(driver, pings, options)).abort_handle();
-        Ok(Connection { shared, task })
+        Ok(Connection { shared, task, streams_max: options.streams_max() })
     }
 
     /// Returns a handle for raw requests. A load generator uses it, because it must neither repeat nor move a call.
@@ -184,7 +200,8 @@ impl Connection {
     }
 
     pub(crate) fn is_retired(&self) -> bool {
-        self.shared.retired.load(Relaxed)
+        // The task also ends with its runtime.
+        self.shared.retired.load(Relaxed) || self.task.is_finished()
     }
 
     pub(crate) fn streams(&self) -> usize {
@@ -193,7 +210,8 @@ impl Connection {
 
     /// Returns whether a call would be sent at once. The last stream is left for a probe.
     pub(crate) fn has_free_stream(&self) -> bool {
-        self.streams() < self.shared.sender.current_max_send_streams().saturating_sub(1).max(1)
+        let streams_max = self.shared.sender.current_max_send_streams().min(self.streams_max);
+        self.streams() < streams_max.saturating_sub(1).max(1)
     }
 }
 

@@ -36,19 +36,19 @@ pub struct Lock {
     head: queue::QueueHead,
 }
 
-/// The session is only taken at the end.
-struct RevokeOnDrop(Option<LeaseSession>);
+/// The session is only taken at the end, which may come on a thread outside its runtime.
+struct RevokeOnDrop(Option<LeaseSession>, Handle);
 
 impl Lock {
     pub(crate) async fn acquire(session: LeaseSession, name: &[u8]) -> Result<Lock, Status> {
-        let mut guard = RevokeOnDrop(None);
+        let mut guard = RevokeOnDrop(None, Handle::current());
         let head = queue::wait_until_first(guard.0.insert(session), name, Bytes::new()).await?;
         Ok(Lock { session: guard, head })
     }
 
     /// Returns the condition that the lock is still held.
     pub fn held_condition(&self) -> Condition {
-        Condition::exists(&self.head.key)
+        Condition::create_revision_is(self.head.key.clone(), self.head.create_revision)
     }
 
     /// Returns a number that grows with each holder, by which another system can refuse an earlier one.
@@ -89,8 +89,8 @@ impl fmt::Debug for Lock {
 impl Drop for RevokeOnDrop {
     fn drop(&mut self) {
         // If this fails, the lease expires.
-        if let (Some(session), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
-            runtime.spawn(session.end());
+        if let Some(session) = self.0.take() {
+            self.1.spawn(session.end());
         }
     }
 }

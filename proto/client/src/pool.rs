@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use std::{io, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::Notify,
+    task::AbortHandle,
     time::{Instant, timeout},
 };
 
@@ -39,7 +40,8 @@ struct EndpointSlot {
     endpoint: Endpoint,
     link: LinkStats,
     connections: Vec<Arc<Connection>>,
-    is_dialling: bool,
+    /// The task of a dial. It ends without a result if its runtime does.
+    dial: Option<AbortHandle>,
     /// The last dial, if it has failed.
     failure: Option<DialFailure>,
 }
@@ -148,29 +150,31 @@ impl ConnectionPool {
     }
 
     fn start_dial(self: &Arc<Self>, slot: &mut EndpointSlot) {
-        if slot.is_dialling || slot.connections.len() >= CONNECTIONS_MAX {
+        let is_dialling = slot.dial.as_ref().is_some_and(|task| !task.is_finished());
+        if is_dialling || slot.connections.len() >= CONNECTIONS_MAX {
             return;
         }
-        slot.is_dialling = true;
         let pool = Arc::downgrade(self);
         let dialer = self.dialer.clone();
         let options = self.options;
         let endpoint = slot.endpoint.clone();
         let link = slot.link.clone();
-        tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let opened = Connection::open_on(link, &endpoint, dialer, options).await;
             if let Some(pool) = pool.upgrade() {
                 pool.end_dial(&endpoint, opened);
             }
         });
+        slot.dial = Some(task.abort_handle());
     }
 
     fn end_dial(&self, endpoint: &Endpoint, opened: io::Result<Connection>) {
         let mut state = self.state.lock();
         // The list may name an endpoint twice, or no longer.
-        if let Some(slot) = state.slots.iter_mut().find(|slot| slot.is_dialling && slot.endpoint == *endpoint)
+        if let Some(slot) =
+            state.slots.iter_mut().find(|slot| slot.dial.is_some() && slot.endpoint == *endpoint)
         {
-            slot.is_dialling = false;
+            slot.dial = None;
             match (opened, slot.failure.take()) {
                 (Ok(connection), _) => {
                     self.dialer.report(endpoint, EndpointEvent::Connected);
@@ -202,7 +206,7 @@ impl EndpointSlot {
             endpoint,
             link: LinkStats::default(),
             connections: Vec::new(),
-            is_dialling: false,
+            dial: None,
             failure: None,
         }
     }

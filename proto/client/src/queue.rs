@@ -32,6 +32,7 @@ pub struct QueueHead {
     pub key: Bytes,
     /// A revision at which the session had its turn. It grows from one turn to the next.
     pub revision: i64,
+    pub(crate) create_revision: i64,
 }
 
 /// Joins the queue `name` with `value`, and waits for the session's turn.
@@ -51,11 +52,11 @@ pub async fn wait_until_first(
         let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
         let (create_revision, first, revision) = enqueue(&channel, name, put).await?;
         if first.is_some_and(|first| first.key == key) {
-            return Ok(QueueHead { key, revision });
+            return Ok(QueueHead { key, revision, create_revision });
         }
         while wait_for_predecessor(&channel, name, create_revision).await? {}
         match read_one(&channel, pb::RangeRequest { key: key.clone(), ..Default::default() }).await? {
-            (Some(_), header) => Ok(QueueHead { key, revision: header.revision }),
+            (Some(_), header) => Ok(QueueHead { key, revision: header.revision, create_revision }),
             (None, _) => Err(expired()),
         }
     };

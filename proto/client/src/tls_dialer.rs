@@ -15,8 +15,10 @@ type TlsSource = dyn Fn() -> Arc<ClientConfig> + Send + Sync;
 
 #[derive(Default)]
 pub struct TlsDialer {
-    /// Without it, all connections are plain.
+    /// Without it, all connections are plain, and an endpoint that asks for TLS is refused.
     pub tls: Option<Box<TlsSource>>,
+    /// True to refuse an endpoint that asks for no TLS.
+    pub requires_tls: bool,
     /// True for TLS also where the endpoint does not say so.
     pub tls_by_default: bool,
     /// The name that every certificate must have, in place of its endpoint's host.
@@ -38,6 +40,12 @@ impl TlsDialer {
         address: Option<SocketAddr>,
         http2: bool,
     ) -> io::Result<Box<dyn Io>> {
+        // Endpoints can be added later, for example from the list of members.
+        if !self.uses_tls(endpoint) && (self.requires_tls || endpoint.uses_tls(false)) {
+            return Err(io::Error::other(
+                "the client was made for endpoints of another scheme: make a new one",
+            ));
+        }
         let socket = self.step(open_socket(endpoint, address)).await?;
         let tls = match &self.tls {
             Some(tls) if self.uses_tls(endpoint) => tls,

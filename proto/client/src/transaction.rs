@@ -112,6 +112,10 @@ impl Condition {
         Condition::equals(copy(key), CompareTarget::Mod, TargetUnion::ModRevision(revision))
     }
 
+    pub(crate) fn create_revision_is(key: Bytes, revision: i64) -> Condition {
+        Condition::equals(key, CompareTarget::Create, TargetUnion::CreateRevision(revision))
+    }
+
     fn equals(key: Bytes, target: CompareTarget, operand: TargetUnion) -> Condition {
         Condition(pb::Compare {
             key,

@@ -12,7 +12,7 @@ use cairn_proto::{
 };
 use futures_util::{Stream, StreamExt as _, stream};
 use std::{sync::Arc, time::Duration};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, task::JoinSet};
 use tonic::{Status, Streaming};
 
 /// A running watch that requires a leader ends when no member has had one for this long, in a near cluster.
@@ -37,6 +37,8 @@ pub struct ResumingWatcher {
     create: pb::WatchCreateRequest,
     response_bytes_max: usize,
     responses: Option<Streaming<pb::WatchResponse>>,
+    /// The call that opens the next stream, if one is under way. It goes on when a wait for it is cancelled.
+    opening: JoinSet<Result<Streaming<pb::WatchResponse>, Status>>,
     has_begun: bool,
     progress: Arc<Notify>,
 }
@@ -50,6 +52,7 @@ impl ResumingWatcher {
             create: pb::WatchCreateRequest { fragment: false, ..create },
             response_bytes_max: usize::MAX,
             responses: None,
+            opening: JoinSet::new(),
             has_begun: false,
             progress: Arc::default(),
         }
@@ -80,10 +83,13 @@ impl ResumingWatcher {
                 Err(status) => status.message(),
             };
             self.responses = None;
+            let tokens = &self.channel.tokens;
+            let may_log_in =
+                tokens.can_recover_from(reason) || (logins == 0 && tokens.may_have_expired(reason));
             let goes_on = match &received {
-                _ if self.channel.tokens.can_recover_from(reason) && logins < LOGINS_MAX => {
+                _ if may_log_in && logins < LOGINS_MAX => {
                     logins += 1;
-                    self.channel.tokens.forget(None).await;
+                    tokens.forget(None).await;
                     true
                 }
                 Err(status) if self.channel.requires_leader && retry::is_error(status, errors::NO_LEADER) => {
@@ -98,7 +104,7 @@ impl ResumingWatcher {
         }
     }
 
-    /// Returns the next response that has events.
+    /// Returns the next response that has events. A call that is cancelled, as by `select!`, loses none.
     ///
     /// # Errors
     /// Those of [`ResumingWatcher::next`], and the reason of a cancellation.
@@ -117,9 +123,7 @@ impl ResumingWatcher {
 
     async fn receive(&mut self) -> Result<pb::WatchResponse, Status> {
         if self.responses.is_none() {
-            let mut client = WatchClient::new(self.channel.for_resumable_stream())
-                .max_decoding_message_size(self.response_bytes_max);
-            self.responses = Some(client.watch(self.requests()).await?.into_inner());
+            self.responses = Some(self.open().await?);
         }
         let response = self.responses.as_mut().expect("it was just opened").message().await?;
         let response = response.ok_or_else(|| TransportError::broken("the member ended the watch"))?;
@@ -128,6 +132,17 @@ impl ResumingWatcher {
             self.has_begun = true;
         }
         Ok(response)
+    }
+
+    async fn open(&mut self) -> Result<Streaming<pb::WatchResponse>, Status> {
+        if self.opening.is_empty() {
+            let mut client = WatchClient::new(self.channel.for_resumable_stream())
+                .max_decoding_message_size(self.response_bytes_max);
+            let requests = self.requests();
+            self.opening.spawn(async move { Ok(client.watch(requests).await?.into_inner()) });
+        }
+        let opened = self.opening.join_next().await.expect("a call is under way");
+        opened.map_err(|_| TransportError::broken("the runtime of the watch has ended"))?
     }
 
     /// Moves the revision at which the next stream begins.

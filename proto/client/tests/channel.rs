@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use cairn_client::{
-    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, TransportError, race, renew_lease,
+    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, ResumingWatcher, TransportError, race,
+    renew_lease,
 };
 use cairn_proto::{
     errors::{self, WireError},
@@ -231,6 +232,13 @@ impl FakeMember {
                     pb::AuthenticateResponse { header: None, token: token.expect("a token") }.encode_to_vec();
                 None
             }
+            // This is how etcd 3.5.1 refuses an expired token.
+            _ if method == "Watch" && token.as_deref() != sent_token => {
+                let cancel_reason = errors::CANCEL_PERMISSION_DENIED.text.to_owned();
+                message =
+                    pb::WatchResponse { canceled: true, cancel_reason, ..Default::default() }.encode_to_vec();
+                None
+            }
             _ => (token.is_some() && token.as_deref() != sent_token).then_some(errors::INVALID_AUTH_TOKEN),
         };
         let mut trailers = HeaderMap::new();
@@ -422,6 +430,41 @@ async fn calls_whose_token_has_ended_share_one_login() {
     }
     let fixed = channel.with_credentials(Credentials::AuthToken("first".into()));
     assert_eq!(put(&fixed).await.expect_err("it cannot log in").code(), Code::Unauthenticated);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_is_denied_logs_in_once_more() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
+    let channel = channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() });
+    *lock(&cluster.0[0].token) = Some("first".to_owned());
+    channel.log_in().await.expect("the password is right");
+    *lock(&cluster.0[0].token) = Some("second".to_owned());
+    let mut watcher = ResumingWatcher::new(&channel, pb::WatchCreateRequest::default());
+    assert!(!watcher.next().await.expect("a response").canceled);
+    assert_eq!(cluster.count("Authenticate"), [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_opens_although_each_wait_for_it_is_cancelled() {
+    let (_cluster, channel) = FakeCluster::start(&[MemberHealth::Slow(Duration::from_millis(300))], 100);
+    let mut watcher = ResumingWatcher::new(&channel, pb::WatchCreateRequest::default());
+    let began = Instant::now();
+    while timeout(Duration::from_millis(50), watcher.next()).await.is_err() {
+        assert!(began.elapsed() < Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_channel_outlives_the_runtime_of_its_dial() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let (_cluster, channel) = FakeCluster::distant(1, Duration::from_millis(100));
+    let get_within = |limit| {
+        runtime()
+            .expect("a runtime")
+            .block_on(async { timeout(limit, get(&channel)).await.is_ok_and(|got| got.is_ok()) })
+    };
+    assert!(!get_within(Duration::from_millis(10)));
+    assert!(get_within(Duration::from_secs(5)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //! `Client` against a `TestServer`. It is one test, because it looks at the whole process.
 
 use cairn::{TestServer, commands::cert};
-use cairn_client::Client;
+use cairn_client::{Client, Endpoint, Transaction};
 use cairn_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use std::{
     fs,
@@ -38,6 +38,9 @@ fn servers_and_clients_work_and_leave_the_process_as_it_was() -> TestResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         Box::pin(tls_and_a_login_admit_only_the_right_client(dir.path())).await?;
+        let server = TestServer::start_with(&["-auto-tls=false"])?;
+        Box::pin(a_later_endpoint_with_tls_is_never_dialled_without_it(&server)).await?;
+        Box::pin(watchers_that_are_not_read_hold_up_no_call(&server)).await?;
         Box::pin(a_watch_and_a_lock_outlive_a_restart(dir.path())).await
     })?;
     drop(runtime);
@@ -89,7 +92,28 @@ async fn tls_and_a_login_admit_only_the_right_client(dir: &Path) -> TestResult {
         "an unknown CA"
     );
     let plain = certified(&server.url().replace("https", "http")).connect().await;
-    assert!(plain.is_err_and(|status| status.message().contains("would not use the TLS files")));
+    assert!(plain.is_err_and(|status| status.message().contains("would not use TLS")));
+    let mixed = Client::connect(&format!("{},http://127.0.0.1:1", server.url())).await;
+    assert!(mixed.is_err_and(|status| status.message().contains("would not use TLS")));
+    let in_url = Client::connect(&server.url().replace("//", "//root:right@")).await;
+    assert!(in_url.is_err_and(|status| !status.message().contains("right")));
+    Ok(())
+}
+
+async fn a_later_endpoint_with_tls_is_never_dialled_without_it(server: &TestServer) -> TestResult {
+    let client = Client::builder(server.url()).timeout(Duration::from_secs(1)).connect().await?;
+    client.channel().set_endpoints(Endpoint::list(&server.url().replace("http", "https")));
+    assert!(client.get("k").await.is_err_and(|status| status.message().contains("another scheme")));
+    Ok(())
+}
+
+async fn watchers_that_are_not_read_hold_up_no_call(server: &TestServer) -> TestResult {
+    let client = Client::builder(server.url()).timeout(HUNG).connect().await?;
+    let _unread = futures_util::future::try_join_all((0..40).map(|_| client.watch("large", None))).await?;
+    for _ in 0..4 {
+        client.put("large", vec![7; 1 << 20]).await?;
+        assert!(client.get("large").await?.is_some());
+    }
     Ok(())
 }
 
@@ -111,12 +135,16 @@ async fn a_watch_and_a_lock_outlive_a_restart(dir: &Path) -> TestResult {
     assert!(tokio::time::timeout(Duration::from_millis(200), client.lock("deploy", TTL)).await.is_err());
     // Neither the dropped lock nor the abandoned wait lasts for its TTL.
     let first_token = first.fencing_token();
-    drop(first);
+    std::thread::spawn(|| drop(first)).join().expect("it needs no runtime");
     let second = tokio::time::timeout(HUNG, client.lock("deploy", TTL)).await??;
     assert!(second.fencing_token() > first_token && second.unlock().await?);
     let mut third = client.lock("deploy", TTL).await?;
-    client.delete(&client.get_prefix("deploy/").await?.0[0].key).await?;
+    let key = client.get_prefix("deploy/").await?.0.remove(0).key;
+    client.delete(&key).await?;
     tokio::time::timeout(HUNG, third.lost()).await?;
+    client.put(&key, "").await?;
+    assert!(client.txn(Transaction::new().when(third.held_condition())).await.is_err());
+    client.delete(&key).await?;
     assert!(!third.unlock().await?);
     assert!(client.delete("k").await? && !client.delete("k").await?);
     Ok(())

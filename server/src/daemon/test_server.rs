@@ -17,7 +17,7 @@ use crate::{
 };
 use std::{
     io::{self, ErrorKind},
-    net::{Ipv4Addr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     path::Path,
     sync::mpsc,
     thread::{self, JoinHandle},
@@ -30,9 +30,8 @@ use tokio::{runtime::Builder, sync::oneshot, time::timeout};
 const STARTS_MAX: usize = 10;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECTIONS_MAX: usize = 10_000;
-const TLS_FLAGS: [&str; 3] = ["--cert-file", "--auto-tls", "--client-cert-auth"];
 /// A config file would replace the flags for the ports and the directory.
-const PROCESS_FLAGS: [&str; 4] = ["--log-", "--enable-log-rotation", "--memory-mlock", "--config-file"];
+const PROCESS_FLAGS: [&str; 4] = ["log-", "enable-log-rotation", "memory-mlock", "config-file"];
 
 /// A single-member cluster inside this process, on a free loopback port. It stops when it is dropped.
 ///
@@ -109,13 +108,19 @@ impl Drop for TestServer {
 }
 
 fn read_options(dir: &Path, flags: &[&str]) -> io::Result<DaemonOptions> {
+    let needs_process = |name: &str| PROCESS_FLAGS.iter().any(|start| name.starts_with(start));
+    if let Some(flag) =
+        flags.iter().find(|flag| flag.starts_with('-') && needs_process(flag.trim_start_matches('-')))
+    {
+        return Err(invalid(format!("{flag} needs a process of its own: leave it out")));
+    }
+    let flags = Vec::from_iter(flags.iter().map(ToString::to_string));
+    let given = parse(&flags)?;
+    let has_certificate = given.text("cert-file").is_some_and(|file| !file.is_empty());
+    let has_tls = has_certificate || given.is_true("auto-tls") || given.is_true("client-cert-auth");
     let reserved =
         [TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?];
-    let scheme = if flags.iter().any(|flag| TLS_FLAGS.iter().any(|name| flag.starts_with(name))) {
-        "https"
-    } else {
-        "http"
-    };
+    let scheme = if has_tls { "https" } else { "http" };
     let client_url = format!("{scheme}://{}", reserved[0].local_addr()?);
     // A lone member dials no peer, so it advertises the default peer URL. That also fits a restored directory.
     let mut arguments = vec![
@@ -124,20 +129,24 @@ fn read_options(dir: &Path, flags: &[&str]) -> io::Result<DaemonOptions> {
         format!("--advertise-client-urls={client_url}"),
         format!("--listen-peer-urls=http://{}", reserved[1].local_addr()?),
     ];
-    arguments.extend(flags.iter().map(ToString::to_string));
-    let invalid = |text: String| io::Error::new(ErrorKind::InvalidInput, text);
-    if let Some(flag) = flags.iter().find(|flag| PROCESS_FLAGS.iter().any(|name| flag.starts_with(name))) {
-        return Err(invalid(format!("{flag} needs a process of its own: leave it out")));
-    }
-    let raw = match RawConfig::read(&arguments, std::iter::empty()) {
-        Ok(Invocation::Serve(raw)) => raw,
-        Ok(_) => return Err(invalid("these flags start no server".to_owned())),
-        Err(RawConfigError::Syntax(text) | RawConfigError::Refused(text)) => return Err(invalid(text)),
-    };
+    arguments.extend(flags);
+    let raw = parse(&arguments)?;
     let (mut options, _warnings) = DaemonOptions::new(&raw).map_err(|error| invalid(error.to_string()))?;
     options.log.outputs.clear();
     options.owns_process = false;
     Ok(options)
+}
+
+fn parse(arguments: &[String]) -> io::Result<RawConfig> {
+    match RawConfig::read(arguments, std::iter::empty()) {
+        Ok(Invocation::Serve(raw)) => Ok(raw),
+        Ok(_) => Err(invalid("these flags start no server".to_owned())),
+        Err(RawConfigError::Syntax(text) | RawConfigError::Refused(text)) => Err(invalid(text)),
+    }
+}
+
+fn invalid(text: String) -> io::Error {
+    io::Error::new(ErrorKind::InvalidInput, text)
 }
 
 async fn run(
@@ -167,6 +176,7 @@ async fn run(
 }
 
 fn url_of(listener: &Listener) -> String {
-    let scheme = if listener.protection() == ListenerSecurity::Plain { "http" } else { "https" };
-    format!("{scheme}://{}", listener.address)
+    let scheme = if listener.address.parse::<SocketAddr>().is_ok() { "http" } else { "unix" };
+    let suffix = if listener.protection() == ListenerSecurity::Plain { "" } else { "s" };
+    format!("{scheme}{suffix}://{}", listener.address)
 }

@@ -29,6 +29,7 @@ pub fn from_flags(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<TlsDia
     let credentials = if needs_tls { Some(TlsCredentials::load(values)?) } else { None };
     Ok(TlsDialer {
         tls: credentials.map(|credentials| Box::new(move || credentials.current()) as _),
+        requires_tls: false,
         tls_by_default,
         server_name,
         step_timeout: step_timeout(values),
