@@ -78,7 +78,7 @@ impl RevisionStore {
             purge(&store.files.db, oldest, CommitSeq(0));
         }
         store.files.replay(|entries| store.apply(entries))?;
-        store.upkeep.trim_old_log();
+        store.upkeep.catch_up_after_short_runs();
         Ok(store)
     }
 

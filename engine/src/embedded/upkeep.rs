@@ -29,7 +29,7 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 const FREEING_CHECKPOINTS_MAX: usize = 16;
 /// A smaller log is not worth a new segment at the close.
 const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
-/// An open that finds more segments releases them.
+/// An open that finds more segments does the work that earlier runs have left.
 const OPENED_SEGMENTS_MAX: u64 = 8;
 const STEP: Budget = Budget::bytes(4 << 20);
 
@@ -64,8 +64,8 @@ enum UpkeepCommand {
     MakeRoom(SyncSender<()>),
     /// Reply once the files are as small as they can quickly be made.
     FreeDiskSpace(SyncSender<()>),
-    /// Reply once the log has only its newest segment.
-    TrimLog(SyncSender<()>),
+    /// Reply once no maintenance is left, and the log has only its newest segment.
+    CatchUp(SyncSender<()>),
     Stop,
 }
 
@@ -140,11 +140,12 @@ impl UpkeepThread {
         self.call(UpkeepCommand::FreeDiskSpace)
     }
 
-    /// Follows the replay. Each open adds a segment, and a short program that never closes its store releases none.
-    pub fn trim_old_log(&self) {
+    /// Follows the replay. A short program that never closes its store leaves this thread no time for its work. Each
+    /// open adds a segment, so their number tells.
+    pub fn catch_up_after_short_runs(&self) {
         if self.shared.files.wal.stats().segments > OPENED_SEGMENTS_MAX {
             // Reads work after a failure, and the first write reports it.
-            self.call(UpkeepCommand::TrimLog).ok();
+            self.call(UpkeepCommand::CatchUp).ok();
         }
     }
 
@@ -241,7 +242,7 @@ impl UpkeepWorker {
                 Ok(UpkeepCommand::FreeDiskSpace(reply)) => {
                     (self.free_disk_space().map(|()| Progress::More), Some(reply))
                 }
-                Ok(UpkeepCommand::TrimLog(reply)) => (self.empty_log().map(|()| Progress::Done), Some(reply)),
+                Ok(UpkeepCommand::CatchUp(reply)) => (self.catch_up().map(|()| Progress::Done), Some(reply)),
                 Ok(UpkeepCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             };
             pause = match round {
@@ -299,8 +300,7 @@ impl UpkeepWorker {
     fn free_disk_space(&self) -> Result<()> {
         let files = &*self.shared.files;
         // A writer that retries without a pause leaves no time for a round.
-        self.finish_maintenance()?;
-        self.empty_log()?;
+        self.catch_up()?;
         for _ in 0..FREEING_CHECKPOINTS_MAX {
             let shrinks =
                 files.db.shrink(self.shared.now_ms(), ShrinkUrgency::Goal)? == ShrinkStep::Checkpoint;
@@ -324,7 +324,8 @@ impl UpkeepWorker {
         }
     }
 
-    fn empty_log(&self) -> Result<()> {
+    fn catch_up(&self) -> Result<()> {
+        self.finish_maintenance()?;
         self.checkpoint()?;
         trim_log(&self.shared.files)
     }

@@ -59,7 +59,10 @@ fn describe(error: &Error) -> String {
             format!("{}; restore a backup, or see `engine surgery --help`", without_advice(error))
         }
         Error::NoSpace { file } => {
-            format!("no space left for {}: free some, and open the database again", file.display())
+            format!(
+                "no space left for {}: free some, and open the database again if writes fail",
+                file.display()
+            )
         }
         Error::Io(failure) if failure.source.kind() == ErrorKind::AlreadyExists => {
             format!("{} exists already: choose another name", failure.file.display())

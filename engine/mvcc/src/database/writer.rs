@@ -9,6 +9,7 @@
 use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use cairn_engine::internal::{
@@ -31,6 +32,9 @@ use crate::store::Store;
 const REQUEST: u8 = 0;
 const BULK_WRITES_MIN: usize = 128;
 const PURGE_STEP: PurgeBudget = PurgeBudget { entries: 4096, break_holds: false };
+/// A commit of any size has one turn, and so has the purge. With a step for each so many changes, it still catches up.
+const CHANGES_PER_PURGE_STEP: u64 = PURGE_STEP.entries as u64 / 4;
+const PURGE_STEPS_PER_TURN_MAX: usize = 1024;
 
 type CommandResult = Result<Applied, DatabaseError>;
 
@@ -38,6 +42,7 @@ type CommandResult = Result<Applied, DatabaseError>;
 pub(super) struct Applied {
     pub revision: i64,
     pub deleted: u64,
+    changes: u64,
     needs_entry: bool,
 }
 
@@ -51,7 +56,11 @@ pub(super) struct Writer {
 }
 
 /// A commit keeps the engine's writer lock during its sync. That lock is not fair, so all take this fair one first.
-struct LockedStore(Mutex<Store>);
+struct LockedStore {
+    store: Mutex<Store>,
+    /// The changes for which the purge has not yet made a step.
+    unpurged_changes: AtomicU64,
+}
 
 impl Writer {
     /// Replays the log, and starts the background thread.
@@ -60,7 +69,7 @@ impl Writer {
         let store = Store::open(files.db.clone())?.without_compaction_hashes();
         let reader = store.reader();
         let files = Arc::new(files);
-        let store = Arc::new(LockedStore(Mutex::new(store)));
+        let store = Arc::new(LockedStore { store: Mutex::new(store), unpurged_changes: AtomicU64::new(0) });
         let writer = Writer {
             upkeep: UpkeepThread::start(Arc::clone(&files), store.clone())?,
             store,
@@ -69,7 +78,7 @@ impl Writer {
             backup_turn: Mutex::default(),
         };
         writer.files.replay(|entries| writer.replay(entries))?;
-        writer.upkeep.trim_old_log();
+        writer.upkeep.catch_up_after_short_runs();
         if writer.files.wal.last_index() == 0 {
             writer.commit(vec![Command::begin()])?;
         }
@@ -94,7 +103,7 @@ impl Writer {
         let Some(first) = group.first_mut() else { return Ok(Vec::new()) };
         widen_compaction(first, &self.files);
         self.upkeep.wait_for_room()?;
-        let mut store = self.store.0.lock();
+        let mut store = self.store.store.lock();
         let mut batch = store.batch()?;
         let logged_before = self.files.wal.last_index();
         let results = if group.iter().all(is_bulk_write) {
@@ -106,6 +115,8 @@ impl Writer {
         if durable > logged_before {
             self.files.db.log_durable(durable);
             batch.commit(durable, EMBEDDED_TERM)?;
+            let changes = results.iter().flatten().map(|applied| applied.changes).sum();
+            self.store.unpurged_changes.fetch_add(changes, Relaxed);
         }
         Ok(results)
     }
@@ -164,7 +175,7 @@ impl Writer {
 
     fn replay(&self, entries: &[Entry]) -> Result<()> {
         self.upkeep.wait_for_room()?;
-        let mut store = self.store.0.lock();
+        let mut store = self.store.store.lock();
         let mut batch = store.batch()?;
         for entry in entries {
             let request = Request::decode(&entry.data).filter(|_| entry.kind == REQUEST);
@@ -196,6 +207,7 @@ fn execute_all(batch: &mut Batch<'_>, group: &[Command]) -> Result<Vec<CommandRe
 fn execute(batch: &mut Batch<'_>, request: &Request) -> CommandResult {
     let before = (batch.revision(), batch.compact_revision());
     let mut deleted = 0;
+    let mut writes = 0;
     match request {
         Request::Begin => {}
         Request::Compact(revision) if *revision <= batch.compact_revision().max(1) => {}
@@ -206,6 +218,7 @@ fn execute(batch: &mut Batch<'_>, request: &Request) -> CommandResult {
             if !done.succeeded {
                 return Err(DatabaseError::ConditionFailed);
             }
+            writes = done.responses.len() as u64;
             for response in done.responses {
                 if let OpDone::Delete(deletion) = response {
                     deleted += deletion.deleted.unsigned_abs();
@@ -217,21 +230,34 @@ fn execute(batch: &mut Batch<'_>, request: &Request) -> CommandResult {
     Ok(Applied {
         revision: batch.revision(),
         deleted,
+        changes: writes + deleted,
         needs_entry: has_changed || *request == Request::Begin,
     })
 }
 
 impl Maintenance for LockedStore {
     fn step(&self) -> Result<MaintenanceStep> {
-        Ok(match self.0.lock().purge_step(PURGE_STEP)? {
-            PurgeProgress::Idle | PurgeProgress::Held(_) => MaintenanceStep::Idle,
-            PurgeProgress::More | PurgeProgress::Done(_) => MaintenanceStep::More,
-            PurgeProgress::AwaitsCheckpoint => MaintenanceStep::AwaitsCheckpoint,
-        })
+        let mut store = self.store.lock();
+        for _ in 0..PURGE_STEPS_PER_TURN_MAX {
+            match store.purge_step(PURGE_STEP)? {
+                PurgeProgress::Idle | PurgeProgress::Held(_) => {
+                    self.unpurged_changes.store(0, Relaxed);
+                    return Ok(MaintenanceStep::Idle);
+                }
+                PurgeProgress::AwaitsCheckpoint => return Ok(MaintenanceStep::AwaitsCheckpoint),
+                PurgeProgress::More | PurgeProgress::Done(_) => {}
+            }
+            let left = self.unpurged_changes.load(Relaxed).saturating_sub(CHANGES_PER_PURGE_STEP);
+            self.unpurged_changes.store(left, Relaxed);
+            if left == 0 {
+                break;
+            }
+        }
+        Ok(MaintenanceStep::More)
     }
 
     fn freeze(&self, db: &Db) -> Result<bool> {
-        let _turn = self.0.lock();
+        let _turn = self.store.lock();
         db.freeze()
     }
 }
