@@ -11,7 +11,9 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::anchor::AnchoredVfs;
 use crate::commit::CommitMeta;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
@@ -21,6 +23,7 @@ use crate::recover::{FILE_NAME, RecoveryReport, lock, open_if};
 use crate::schema::{InstallId, Schema};
 use crate::snapshot::{self, RestoreLog, RestoreTo};
 use crate::wal::join::LogSurvey;
+use crate::wal::segment::seq_of;
 use crate::wal::{Entry, Evidence, HardState, LogBase, LogInspector, LogPart, Wal, WalOptions};
 
 /// There are no elections, so all entries have one term.
@@ -60,8 +63,8 @@ impl EmbeddedKind {
         Err(unusable(file, format!("it is {found}, and not a {self:?}: check the path")))
     }
 
-    fn wal_options(self, options: &Options) -> WalOptions {
-        let mut wal = WalOptions::new(options.vfs.clone(), self as u64, random());
+    fn wal_options(self, vfs: Arc<dyn Vfs>) -> WalOptions {
+        let mut wal = WalOptions::new(vfs, self as u64, random());
         // Only a replay reads the log.
         wal.cache_bytes = 0;
         wal
@@ -83,7 +86,8 @@ impl StoreFiles {
         let dir = &locate(&*vfs, dir, kind)?;
         let wal_dir = dir.join(WAL_DIR);
         let tree_file = dir.join(FILE_NAME);
-        let wal_options = kind.wal_options(&options);
+        let log_vfs = Arc::new(AnchoredVfs::new(vfs.clone(), tree_file.clone()));
+        let wal_options = kind.wal_options(log_vfs.clone());
         vfs.create_dir(dir).map_err(|e| Error::io("create", dir, None, e))?;
         // The tree file takes this lock itself, but the log is made before it.
         let locked = lock(dir, &options)?;
@@ -93,6 +97,7 @@ impl StoreFiles {
         if exists(&*vfs, &tree_file)? {
             drop(locked);
             let (db, recovered) = open_if(dir, schema, options, |found| check_log(&*vfs, &wal_dir, found))?;
+            log_vfs.anchor()?;
             let (wal, _) = Wal::open(&wal_dir, wal_options, evidence_of(&recovered))?;
             if kind == EmbeddedKind::Database {
                 // A restore has ended before its last step.
@@ -113,7 +118,9 @@ impl StoreFiles {
             (Wal::create(&wal_dir, wal_options, LogBase { index: 0, term: 0, install })?, install)
         };
         drop(locked);
-        Ok(StoreFiles { wal, db: Db::create(dir, schema, install, options)?, wal_dir, kind })
+        let db = Db::create(dir, schema, install, options)?;
+        log_vfs.anchor()?;
+        Ok(StoreFiles { wal, db, wal_dir, kind })
     }
 
     /// Passes the entries that the tree file lacks to `apply`, in bounded parts.
@@ -171,7 +178,7 @@ impl StoreFiles {
             .and_then(|_| vfs.sync_dir(&dir));
         marked.map_err(|e| Error::io("create", &mark, None, e))?;
         kind.check_owner(from, snapshot::read_head(&*vfs, from)?.log.map_or(0, |log| log.member_id))?;
-        let log = RestoreLog { dir: dir.join(WAL_DIR), options: kind.wal_options(&options), then: None };
+        let log = RestoreLog { dir: dir.join(WAL_DIR), options: kind.wal_options(vfs.clone()), then: None };
         let to = RestoreTo { dir, schema, options, install: InstallId(random()), log: Some(log) };
         snapshot::restore(from, &to, &mut |_| {})?;
         remove_restore_mark(&*vfs, &to.dir)
@@ -216,7 +223,10 @@ fn discard_unfinished_restore(dir: &Path, options: &Options) -> Result<()> {
     if exists(vfs, &dir.join(FILE_NAME))? {
         return Ok(());
     }
-    let removed = vfs.list(&wal_dir).and_then(|files| files.iter().try_for_each(|file| vfs.remove(file)));
+    let is_segment = |file: &&PathBuf| seq_of(file).is_some();
+    let removed = vfs
+        .list(&wal_dir)
+        .and_then(|files| files.iter().filter(is_segment).try_for_each(|file| vfs.remove(file)));
     removed.and_then(|()| vfs.sync_dir(&wal_dir)).map_err(|e| Error::io("empty", &wal_dir, None, e))
 }
 

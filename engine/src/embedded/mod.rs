@@ -20,6 +20,7 @@
 //!           3. after a failed write the store takes no more writes, because its log may be ahead of its tree.
 //! Never     makes a checkpoint itself: `upkeep` does.
 
+mod anchor;
 mod disk_reserve;
 pub(crate) mod files;
 mod read;

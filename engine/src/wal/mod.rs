@@ -28,7 +28,7 @@ mod reader;
 mod recover;
 mod repair;
 mod salvage;
-mod segment;
+pub(crate) mod segment;
 pub(crate) mod upkeep;
 mod writer;
 

@@ -18,6 +18,7 @@ use super::load::read_segment;
 use super::part::LogPart;
 use super::repair::repair_segment;
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
+use crate::embedded::files::EmbeddedKind;
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, Vfs};
 use crate::schema::InstallId;
@@ -91,6 +92,12 @@ pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
     salvage.complete &= salvage.known_index <= salvage.part.last_index();
     if install.is_some_and(|install| install != base.install) {
         salvage.part.entries.clear();
+        // No snapshot voids the log of an embedded store. This one is another store's, and proves nothing.
+        if EmbeddedKind::of_log_owner(salvage.part.member_id).is_some() {
+            salvage.part.member_id = 0;
+            salvage.known_index = 0;
+            salvage.complete = false;
+        }
     }
     if segments.is_empty() {
         salvage.damage.push(Corruption::new(dir, "there is no log segment"));

@@ -118,7 +118,7 @@ pub(super) fn segment_name(seq: u64, first_index: u64) -> String {
 }
 
 /// Returns the sequence number in a segment's name, or `None` for any other file.
-pub(super) fn seq_of(path: &Path) -> Option<u64> {
+pub(crate) fn seq_of(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?.strip_suffix(".wal")?;
     let (seq, first_index) = name.split_once('-')?;
     let hex = |s: &str| s.len() == 16 && s.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));

@@ -179,7 +179,7 @@ fn a_tree_file_beside_the_log_of_another_is_damage_that_a_cut_repairs() {
     assert!(run(dir, "check store").with(1).contains("belongs to another"));
     assert_ne!(run(dir, "backup store saved").code, 0);
 
-    fs::remove_dir_all(dir.join("store/wal")).expect("it exists");
-    run(dir, "surgery cut-wal store cut --i-accept-data-loss").with(0);
+    let report = run(dir, "surgery cut-wal store cut --i-accept-data-loss").with(0).to_owned();
+    assert!(!report.lines().any(|line| line.starts_with("lost") && line.ends_with("nothing")), "{report}");
     assert_eq!(Database::open(dir.join("cut")).expect("it opens").range(..).count(), 3);
 }

@@ -51,16 +51,19 @@ fn the_files_of_two_databases_do_not_open_together() -> TestResult {
 }
 
 #[test]
-fn a_program_that_never_closes_its_database_collects_no_segments() -> TestResult {
+fn a_program_that_never_closes_its_database_collects_neither_segments_nor_history() -> TestResult {
     let mut disk = SimVfs::new();
     let mut options = Database::default_options();
-    for run in 0..25_u8 {
+    options.compress_values = false;
+    for run in 0..60 {
         options.vfs = Arc::new(disk.clone());
         let db = Database::open_with("/store", options.clone())?;
-        assert_eq!(db.put([run], "")?, i64::from(run) + 2);
+        assert_eq!(db.put("k", vec![7; 500_000])?, run + 2);
+        db.compact(db.revision())?;
         disk = disk.restarted();
     }
     assert!(disk.list("/store/wal".as_ref())?.len() <= 12);
+    assert!(disk.contents("/store/engine.db".as_ref())?.len() < 15_000_000, "half of all that was written");
     Ok(())
 }
 
@@ -92,5 +95,24 @@ fn an_interrupted_restore_can_be_repeated() -> TestResult {
     fs::write(path("copy/RESTORING"), "")?;
     assert_eq!(Database::restore(path("saved"), path("copy"))?.get("k")?, Some(b"v".to_vec()));
     assert!(Database::open("").is_err());
+    Ok(())
+}
+
+#[test]
+fn a_database_that_was_moved_away_leaves_the_files_of_its_successor_alone() -> TestResult {
+    let root = tempfile::tempdir()?;
+    let dir = root.path().join("data");
+    let old = Database::open(&dir)?;
+    for key in 0..8 {
+        old.put([key], vec![7; 1 << 20])?;
+    }
+    fs::rename(&dir, root.path().join("moved"))?;
+    let new = Database::open(&dir)?;
+    drop(old);
+    new.put("k", "v")?;
+    drop(new);
+
+    assert_eq!(Database::open(&dir)?.range(..).count(), 1);
+    assert_eq!(Database::open(root.path().join("moved"))?.range(..).count(), 8);
     Ok(())
 }
