@@ -5,9 +5,12 @@
 //! Holds     calls that find the same token ended share one login.
 //! Never     shows a password or a token in a debug text.
 
+use crate::single_flight::SingleFlight;
 use cairn_proto::errors::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENIED, USER_EMPTY};
+use futures_util::future::BoxFuture;
 use http::HeaderValue;
-use tokio::sync::Mutex;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use tonic::Status;
 
 /// How a client proves who it is.
@@ -36,6 +39,7 @@ pub struct AuthToken {
 pub struct TokenCache {
     pub credentials: Credentials,
     state: Mutex<TokenState>,
+    login: SingleFlight<Result<AuthToken, Status>>,
 }
 
 #[derive(Default)]
@@ -46,21 +50,42 @@ struct TokenState {
 
 impl TokenCache {
     pub fn new(credentials: Credentials) -> TokenCache {
-        TokenCache { credentials, state: Mutex::default() }
+        TokenCache { credentials, ..TokenCache::default() }
     }
 
     /// Returns the token. If there is none, `log_in` gets one.
     pub async fn get(
-        &self,
-        log_in: impl Future<Output = Result<Option<String>, Status>>,
+        self: &Arc<Self>,
+        log_in: impl Fn() -> BoxFuture<'static, Result<Option<String>, Status>>,
     ) -> Result<AuthToken, Status> {
-        let mut state = self.state.lock().await;
-        if let Some(token) = &state.token {
-            return Ok(token.clone());
+        loop {
+            if let Some(token) = self.current() {
+                return Ok(token);
+            }
+            let (login, is_own) = self.login.join(|| Box::pin(self.clone().renew(log_in())));
+            match login.await {
+                // The other call may have had less patience, or other endpoints.
+                Err(_) if !is_own => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn current(&self) -> Option<AuthToken> {
+        self.state.lock().token.clone()
+    }
+
+    async fn renew(
+        self: Arc<Self>,
+        log_in: BoxFuture<'static, Result<Option<String>, Status>>,
+    ) -> Result<AuthToken, Status> {
+        if let Some(token) = self.current() {
+            return Ok(token);
         }
         let header = log_in.await?.map(HeaderValue::try_from).transpose();
         let mut header = header.map_err(|_| Status::invalid_argument("the token can be in no header"))?;
         header.iter_mut().for_each(|header| header.set_sensitive(true));
+        let mut state = self.state.lock();
         state.logins += 1;
         let token = AuthToken { header, generation: state.logins };
         Ok(state.token.insert(token).clone())
@@ -84,8 +109,8 @@ impl TokenCache {
     }
 
     /// Makes the next call log in. With `ended`, it does so only if that is still the present token.
-    pub async fn forget(&self, ended: Option<&AuthToken>) {
-        let mut state = self.state.lock().await;
+    pub fn forget(&self, ended: Option<&AuthToken>) {
+        let mut state = self.state.lock();
         if ended.is_none_or(|ended| ended.generation == state.logins) {
             state.token = None;
         }

@@ -13,6 +13,7 @@
 use crate::{
     Backoff, ConnectionOptions, Credentials, Dialer, Endpoint, TransportError,
     auth::{AuthToken, TokenCache},
+    connection::StreamPermit,
     exchange::{AttemptError, RequestBody, attempt},
     link::LinkStats,
     pool::ConnectionPool,
@@ -25,6 +26,7 @@ use cairn_proto::{
 };
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, header, uri::PathAndQuery};
+use parking_lot::Mutex;
 use std::{
     pin::pin,
     sync::Arc,
@@ -65,6 +67,7 @@ pub struct Channel {
     pub(crate) retry_timeout: Duration,
     pub(crate) requires_leader: bool,
     repeats_writes: bool,
+    used_endpoints: Option<Arc<Mutex<Vec<Endpoint>>>>,
 }
 
 impl Channel {
@@ -76,6 +79,7 @@ impl Channel {
             retry_timeout: Duration::ZERO,
             requires_leader: false,
             repeats_writes: false,
+            used_endpoints: None,
         }
     }
 
@@ -175,23 +179,42 @@ impl Channel {
         Channel { requires_leader, ..self.clone() }
     }
 
+    /// Returns a channel whose calls prefer an endpoint that none of them has used yet.
+    pub(crate) fn spreading_calls(&self) -> Channel {
+        Channel { used_endpoints: Some(Arc::default()), ..self.clone() }
+    }
+
     async fn token(&self) -> Result<AuthToken, Status> {
-        let log_in = async {
-            let request = match &self.tokens.credentials {
-                Credentials::None => return Ok(None),
-                Credentials::AuthToken(token) => return Ok(Some(token.clone())),
-                Credentials::Password { user, password } => {
-                    AuthenticateRequest { name: user.clone(), password: password.clone() }
-                }
-            };
-            match AuthClient::new(self.with_credentials(Credentials::None)).authenticate(request).await {
-                Ok(response) => Ok(Some(response.into_inner().token)),
-                // Like etcd's client, this one ignores its user while the cluster has authentication off.
-                Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
-                Err(status) => Err(status),
+        self.tokens.get(|| Box::pin(self.clone().authenticate())).await
+    }
+
+    async fn authenticate(self) -> Result<Option<String>, Status> {
+        let request = match &self.tokens.credentials {
+            Credentials::None => return Ok(None),
+            Credentials::AuthToken(token) => return Ok(Some(token.clone())),
+            Credentials::Password { user, password } => {
+                AuthenticateRequest { name: user.clone(), password: password.clone() }
             }
         };
-        self.tokens.get(log_in).await
+        match AuthClient::new(self.with_credentials(Credentials::None)).authenticate(request).await {
+            Ok(response) => Ok(Some(response.into_inner().token)),
+            // Like etcd's client, this one ignores its user while the cluster has authentication off.
+            Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
+        let Some(used) = &self.used_endpoints else { return self.pool.acquire(skipped).await };
+        let avoided = [&used.lock()[..], skipped].concat();
+        let permit = match self.pool.acquire_ready(&avoided) {
+            Some(permit) => permit,
+            None => self.pool.acquire(skipped).await?,
+        };
+        if !avoided.contains(permit.endpoint()) {
+            used.lock().push(permit.endpoint().clone());
+        }
+        Ok(permit)
     }
 
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -272,14 +295,14 @@ impl<'a> PendingCall<'a> {
         loop {
             let token = self.channel.token().await?;
             let permit = match &failure {
-                None => match pool.acquire(&skipped).await {
+                None => match self.channel.acquire(&skipped).await {
                     Ok(permit) => permit,
                     Err(error) => return Ok(Err(error.into())),
                 },
                 // A frozen endpoint must not keep the call from those that have failed once.
-                Some(status) => match timeout(HEAD_START, pool.acquire(&skipped)).await {
+                Some(status) => match timeout(HEAD_START, self.channel.acquire(&skipped)).await {
                     Ok(Ok(permit)) => permit,
-                    Err(_) if self.is_final(status) => match pool.acquire(&skipped).await {
+                    Err(_) if self.is_final(status) => match self.channel.acquire(&skipped).await {
                         Ok(permit) => permit,
                         Err(_) => return Ok(Err(status.clone())),
                     },
@@ -299,7 +322,7 @@ impl<'a> PendingCall<'a> {
                     Err(AttemptError::Unprocessed(status)) => status,
                     Err(AttemptError::Failed(status)) if self.may_log_in_after(&status) => {
                         self.logins += 1;
-                        tokens.forget(Some(&token)).await;
+                        tokens.forget(Some(&token));
                         continue;
                     }
                     Err(AttemptError::Failed(status)) if self.may_repeat_after(&status) => status,

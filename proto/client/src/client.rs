@@ -7,12 +7,14 @@
 
 use crate::{
     Channel, ConnectionOptions, Credentials, Endpoint, EndpointAddress, LeaseSession, Lock, ResumingWatcher,
+    retry,
     tls_dialer::TlsDialer,
     tls_files::TlsFiles,
     transaction::{Transaction, copy, put_request},
 };
 use bytes::Bytes;
 use cairn_proto::{
+    errors::PERMISSION_DENIED,
     etcdserverpb::{self as pb, kv_client::KvClient},
     keys::end_of_prefix,
     mvccpb::KeyValue,
@@ -230,7 +232,14 @@ impl Client {
         (key, range_end): (Bytes, Bytes),
         revision: Option<i64>,
     ) -> Result<ResumingWatcher, Status> {
-        let start_revision = revision.map_or(0, |revision| revision.max(1));
+        let start_revision = match revision {
+            Some(revision) => revision.max(1),
+            // To a follower, "now" may be before a write that has returned.
+            None => {
+                let read = pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
+                self.call(self.kv().range(read)).await?.header.unwrap_or_default().revision + 1
+            }
+        };
         // Progress reports keep the revision at which an idle watch would resume above the compactions.
         let create = pb::WatchCreateRequest {
             key,
@@ -240,8 +249,10 @@ impl Client {
             ..Default::default()
         };
         let mut watcher = ResumingWatcher::new(&self.patient_channel(), create);
-        // A write after this call must not come before the watch exists.
         match self.limit(watcher.next()).await? {
+            refusal if refusal.cancel_reason.ends_with(PERMISSION_DENIED.text) => {
+                Err(retry::to_status(PERMISSION_DENIED))
+            }
             refusal if refusal.canceled => Err(Status::failed_precondition(refusal.cancel_reason)),
             _ => Ok(watcher),
         }

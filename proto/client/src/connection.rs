@@ -14,6 +14,7 @@ use crate::{
     error::timed_out,
     link::LinkStats,
     race,
+    single_flight::SingleFlight,
     socket::{LastRead, TrackedSocket},
 };
 use bytes::Bytes;
@@ -32,7 +33,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{Mutex, watch},
+    sync::watch,
     task::AbortHandle,
     time::{Instant, sleep, timeout},
 };
@@ -124,8 +125,7 @@ struct ConnectionState {
     retired: AtomicBool,
     /// True if calls could go to another endpoint. Only then is a probe of any use.
     has_alternative: AtomicBool,
-    /// Held during a probe.
-    probing: Mutex<()>,
+    probing: SingleFlight<()>,
     unresponsive: watch::Sender<bool>,
 }
 
@@ -171,7 +171,7 @@ impl Connection {
             streams: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
             has_alternative: AtomicBool::new(false),
-            probing: Mutex::new(()),
+            probing: SingleFlight::default(),
             unresponsive: watch::Sender::new(false),
         });
         let pings = driver.ping_pong().expect("nothing else has taken it");
@@ -311,7 +311,7 @@ impl ConnectionState {
     }
 
     /// Returns when the member has missed a probe, and has stayed silent.
-    async fn probe_open_streams(&self) {
+    async fn probe_open_streams(self: &Arc<Self>) {
         loop {
             sleep(PROBE_INTERVAL).await;
             if self.streams.load(Relaxed) > 0
@@ -328,27 +328,27 @@ impl ConnectionState {
     }
 
     /// Probes a member that has been silent. Callers that come meanwhile share the result.
-    async fn is_responsive(&self) -> bool {
-        let is_settled = || {
-            !self.has_alternative.load(Relaxed)
-                || *self.unresponsive.borrow()
-                || self.last_read.get().elapsed() < SILENCE_MAX + self.link.round_trip()
-                // Without a free stream the probe would not leave.
-                || self.streams.load(Relaxed) >= self.sender.current_max_send_streams()
-        };
-        if !is_settled() {
-            let _guard = self.probing.lock().await;
-            let last_read = self.last_read.get();
-            if !is_settled()
-                && timeout(PROBE_TIMEOUT + self.probe_allowance(), self.probe()).await.is_err()
-                && self.last_read.get() == last_read
-            {
-                self.retired.store(true, Relaxed);
-                self.unresponsive.send_replace(true);
-                self.dialer.report(&self.endpoint, EndpointEvent::Failed(&timed_out()));
-            }
+    async fn is_responsive(self: &Arc<Self>) -> bool {
+        let is_settled = !self.has_alternative.load(Relaxed)
+            || *self.unresponsive.borrow()
+            || self.last_read.get().elapsed() < SILENCE_MAX + self.link.round_trip()
+            // Without a free stream the probe would not leave.
+            || self.streams.load(Relaxed) >= self.sender.current_max_send_streams();
+        if !is_settled {
+            let (probe, _) = self.probing.join(|| Box::pin(self.clone().retire_unless_it_answers()));
+            probe.await;
         }
         !*self.unresponsive.borrow()
+    }
+
+    async fn retire_unless_it_answers(self: Arc<Self>) {
+        let last_read = self.last_read.get();
+        let answer = timeout(PROBE_TIMEOUT + self.probe_allowance(), self.probe()).await;
+        if answer.is_err() && self.last_read.get() == last_read {
+            self.retired.store(true, Relaxed);
+            self.unresponsive.send_replace(true);
+            self.dialer.report(&self.endpoint, EndpointEvent::Failed(&timed_out()));
+        }
     }
 
     async fn probe(&self) -> Result<(), h2::Error> {

@@ -31,6 +31,7 @@ mod observer;
 mod pool;
 mod retry;
 mod session;
+mod single_flight;
 mod socket;
 mod tls_dialer;
 mod tls_files;

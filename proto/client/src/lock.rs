@@ -67,6 +67,9 @@ impl Lock {
     }
 
     /// Releases the lock. Returns `false` if it had been lost before.
+    ///
+    /// # Errors
+    /// If no member answers. That takes up to twice the TTL, plus 20 s.
     pub async fn unlock(mut self) -> Result<bool, Status> {
         let session = self.session.0.as_mut().expect("it has not ended");
         let channel = session.channel().clone();

@@ -113,6 +113,11 @@ impl ConnectionPool {
         }
     }
 
+    /// Like [`acquire`](ConnectionPool::acquire), but does not wait for a dial.
+    pub fn acquire_ready(self: &Arc<Self>, skipped: &[Endpoint]) -> Option<StreamPermit> {
+        self.try_acquire(skipped, Instant::now()).ok().flatten()
+    }
+
     fn try_acquire(
         self: &Arc<Self>,
         skipped: &[Endpoint],

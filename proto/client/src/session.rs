@@ -20,7 +20,8 @@ use tokio::{
 use tonic::Status;
 
 const RENEWALS_PER_TTL: u32 = 3;
-/// The longest time for which the first attempt of a renewal runs alone. It doubles whenever it passes.
+/// The longest time for which the first attempt of a renewal runs alone. It doubles once each endpoint has
+/// an attempt.
 const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
 const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
@@ -166,6 +167,7 @@ pub async fn renew_lease(
     id: i64,
     time_left: Duration,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    let channel = &channel.spreading_calls();
     let attempts = async {
         let mut head_start = FIRST_HEAD_START.min(time_left / RENEWALS_PER_TTL);
         let mut backoff = Backoff::new(time_left);
@@ -176,11 +178,12 @@ pub async fn renew_lease(
             running.push(renew_once(channel, id));
             match timeout(head_start, running.next()).await.ok().flatten().transpose() {
                 Ok(Some(response)) => return Ok(response),
+                Ok(None) if running.len() < channel.endpoints().len() => {}
                 Ok(None) => head_start *= 2,
                 Err(status) if channel.tokens.can_recover_from(status.message()) && logins < LOGINS_MAX => {
                     logins += 1;
                     running.clear();
-                    channel.tokens.forget(None).await;
+                    channel.tokens.forget(None);
                 }
                 Err(status) if retry::is_transient(&status) && backoff.wait().await => {}
                 Err(status) => return Err(status),

@@ -17,6 +17,8 @@ use tonic::{Status, Streaming};
 
 /// A running watch that requires a leader ends when no member has had one for this long, in a near cluster.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The watch ID of the response to a request for progress.
+const ALL_WATCHES: i64 = -1;
 
 /// One watch on a stream of its own.
 ///
@@ -89,7 +91,7 @@ impl ResumingWatcher {
             let goes_on = match &received {
                 _ if may_log_in && logins < LOGINS_MAX => {
                     logins += 1;
-                    tokens.forget(None).await;
+                    tokens.forget(None);
                     true
                 }
                 Err(status) if self.channel.requires_leader && retry::is_error(status, errors::NO_LEADER) => {
@@ -150,6 +152,10 @@ impl ResumingWatcher {
         let start = &mut self.create.start_revision;
         // A new stream names the store's revision before it has sent the history. Only a watch from "now" has none.
         if response.created && *start != 0 {
+            return;
+        }
+        // Older releases of etcd answer a request for progress before they have sent the history.
+        if response.watch_id == ALL_WATCHES {
             return;
         }
         let last = response.events.last().and_then(|event| event.kv.as_ref());

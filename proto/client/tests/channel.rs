@@ -11,7 +11,7 @@ use cairn_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
     mvccpb::KeyValue,
 };
-use futures_util::{StreamExt as _, future::BoxFuture, future::join_all, stream};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, future::join_all, stream};
 use h2::{RecvStream, server::SendResponse};
 use http::{HeaderMap, Request, Response};
 use prost::Message as _;
@@ -43,6 +43,8 @@ enum MemberHealth {
     Refusing,
     /// Answers each call after this time.
     Slow(Duration),
+    /// Reports a progress that its watch has not made, as etcd 3.5.1 does, and ends the watch.
+    AheadOfItsWatches,
 }
 
 /// 2 Mbit/s.
@@ -62,6 +64,7 @@ struct FakeMember {
     round_trip: Mutex<Option<Duration>>,
     /// The size of the value in each response to a read.
     value_bytes: Mutex<usize>,
+    watched_from: Mutex<Vec<i64>>,
 }
 
 struct FakeCluster(Vec<Arc<FakeMember>>);
@@ -78,6 +81,7 @@ impl FakeCluster {
                 token,
                 round_trip: Mutex::default(),
                 value_bytes: Mutex::default(),
+                watched_from: Mutex::default(),
             })
         };
         let cluster = Arc::new(FakeCluster(healths.iter().map(member).collect()));
@@ -222,6 +226,17 @@ impl FakeMember {
                 sleep(time).await;
                 None
             }
+            MemberHealth::AheadOfItsWatches => {
+                let frame = request.body_mut().data().await.expect("a request")?;
+                let first = pb::WatchRequest::decode(&frame[5..]).expect("a whole one").request_union;
+                let Some(pb::watch_request::RequestUnion::CreateRequest(create)) = first else {
+                    panic!("{first:?}")
+                };
+                lock(&self.watched_from).push(create.start_revision);
+                let header = Some(pb::ResponseHeader { revision: 100, ..Default::default() });
+                message = pb::WatchResponse { header, watch_id: -1, ..Default::default() }.encode_to_vec();
+                None
+            }
             _ if method == "Range" => {
                 let pair = KeyValue { value: vec![0; *lock(&self.value_bytes)].into(), ..Default::default() };
                 message = pb::RangeResponse { kvs: vec![pair], ..Default::default() }.encode_to_vec();
@@ -253,7 +268,7 @@ impl FakeMember {
         }
         let mut body = respond.send_response(Response::new(()), false)?;
         body.send_data([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into(), false)?;
-        if method == "Watch" {
+        if method == "Watch" && health != MemberHealth::AheadOfItsWatches {
             return std::future::poll_fn(|cx| body.poll_reset(cx)).await.map(drop);
         }
         body.send_trailers(trailers)
@@ -452,6 +467,49 @@ async fn a_watch_opens_although_each_wait_for_it_is_cancelled() {
     while timeout(Duration::from_millis(50), watcher.next()).await.is_err() {
         assert!(began.elapsed() < Duration::from_secs(1));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_no_longer_polled_holds_up_neither_a_login_nor_a_probe() {
+    let (cluster, channel) = FakeCluster::connected(3).await;
+    cluster.0.iter().for_each(|member| *lock(&member.token) = Some("good".to_owned()));
+    let channel = channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() });
+    for waits_for in ["a login", "a probe"] {
+        sleep(Duration::from_secs(2)).await;
+        let mut suspended = std::pin::pin!(put(&channel));
+        assert!(suspended.as_mut().now_or_never().is_none());
+        for _ in 0..3 {
+            timeout(Duration::from_secs(1), put(&channel)).await.expect(waits_for).expect("all are well");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_asks_another_member_whatever_other_calls_do() {
+    let (cluster, channel) = FakeCluster::connected(3).await;
+    cluster
+        .0
+        .iter()
+        .for_each(|member| _ = member.health.send_replace(MemberHealth::Slow(Duration::from_secs(9))));
+    // Two reads between two attempts would bring the turn back to the same member.
+    let reads = async {
+        sleep(Duration::from_millis(100)).await;
+        timeout(Duration::from_millis(100), join_all([get(&channel), get(&channel)])).await.ok();
+    };
+    let (renewal, ()) = tokio::join!(renew_lease(&channel, 1, Duration::from_millis(1200)), reads);
+    assert!(renewal.is_err());
+    assert_eq!(cluster.count("LeaseKeepAlive"), [1, 1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_to_a_request_for_progress_does_not_move_a_watch_past_its_history() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::AheadOfItsWatches], 100);
+    let create = pb::WatchCreateRequest { start_revision: 1, ..Default::default() };
+    let mut watcher = ResumingWatcher::new(&channel.with_retry_timeout(Duration::MAX), create);
+    for _ in 0..2 {
+        watcher.next().await.expect("a response");
+    }
+    assert_eq!(*lock(&cluster.0[0].watched_from), [1, 1]);
 }
 
 #[test]
