@@ -17,7 +17,7 @@ use super::anchor::AnchoredVfs;
 use crate::commit::CommitMeta;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
-use crate::io::{OpenHow, Vfs};
+use crate::io::{FileLock, OpenHow, Vfs};
 use crate::options::Options;
 use crate::recover::{FILE_NAME, RecoveryReport, lock, open_if};
 use crate::schema::{InstallId, Schema};
@@ -77,6 +77,7 @@ pub struct StoreFiles {
     pub db: Db,
     pub wal_dir: PathBuf,
     kind: EmbeddedKind,
+    _dir_lock: Option<Box<dyn FileLock>>,
 }
 
 impl StoreFiles {
@@ -89,6 +90,7 @@ impl StoreFiles {
         let log_vfs = Arc::new(AnchoredVfs::new(vfs.clone(), tree_file.clone()));
         let wal_options = kind.wal_options(log_vfs.clone());
         vfs.create_dir(dir).map_err(|e| Error::io("create", dir, None, e))?;
+        let dir_lock = if kind == EmbeddedKind::Database { lock_dir(&*vfs, dir)? } else { None };
         // The tree file takes this lock itself, but the log is made before it.
         let locked = lock(dir, &options)?;
         if let Some(owner) = Wal::owner(&*vfs, &wal_dir)? {
@@ -103,7 +105,7 @@ impl StoreFiles {
                 // A restore has ended before its last step.
                 remove_restore_mark(&*vfs, dir)?;
             }
-            return Ok(StoreFiles { wal, db, wal_dir, kind });
+            return Ok(StoreFiles { wal, db, wal_dir, kind, _dir_lock: dir_lock });
         }
         refuse_unfinished_copy(&*vfs, dir)?;
         let (wal, install) = if Wal::exists(&*vfs, &wal_dir)? {
@@ -120,7 +122,7 @@ impl StoreFiles {
         drop(locked);
         let db = Db::create(dir, schema, install, options)?;
         log_vfs.anchor()?;
-        Ok(StoreFiles { wal, db, wal_dir, kind })
+        Ok(StoreFiles { wal, db, wal_dir, kind, _dir_lock: dir_lock })
     }
 
     /// Passes the entries that the tree file lacks to `apply`, in bounded parts.
@@ -182,6 +184,14 @@ impl StoreFiles {
         let to = RestoreTo { dir, schema, options, install: InstallId(random()), log: Some(log) };
         snapshot::restore(from, &to, &mut |_| {})?;
         remove_restore_mark(&*vfs, &to.dir)
+    }
+}
+
+/// Keeps a second writer out even if an operator has removed the lock file. NFS cannot lock a directory.
+fn lock_dir(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Box<dyn FileLock>>> {
+    match vfs.lock(dir) {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Locked { file: dir.to_owned() }),
+        locked => Ok(locked.ok()),
     }
 }
 

@@ -131,6 +131,7 @@ impl RevisionStore {
         }
         wal.append(entries.iter().cloned().map(Record::Entry).collect())?;
         let applied = wal.sync().and_then(|durable| {
+            self.upkeep.mark_end_if_due();
             db.log_durable(durable.last_index);
             self.apply(&entries)
         });

@@ -8,6 +8,7 @@
 //!           3. the thread has ended when the drop of [`UpkeepThread`] returns.
 //! Never     changes a value.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
@@ -26,6 +27,8 @@ use crate::wal::upkeep::WalExt as _;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time between two checkpoints that only free space.
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
+/// A busy log moves its end marker this often, as a member does.
+const MARK_INTERVAL_MS: u64 = 10;
 const FREEING_CHECKPOINTS_MAX: usize = 16;
 /// A smaller log is not worth a new segment at the close.
 const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
@@ -73,6 +76,7 @@ pub struct UpkeepThread {
     shared: Arc<UpkeepShared>,
     commands: SyncSender<UpkeepCommand>,
     thread: Option<JoinHandle<()>>,
+    next_mark_ms: AtomicU64,
 }
 
 /// What the thread shares with the writer.
@@ -107,11 +111,21 @@ impl UpkeepThread {
         let (commands, inbox) = sync_channel(1);
         let thread = Builder::new().name("upkeep".to_owned()).spawn(move || worker.run(&inbox));
         let thread = thread.map_err(|e| Error::io("start a thread for", &shared.files.wal_dir, None, e))?;
-        Ok(UpkeepThread { shared, commands, thread: Some(thread) })
+        Ok(UpkeepThread { shared, commands, thread: Some(thread), next_mark_ms: AtomicU64::new(0) })
     }
 
     pub fn failure(&self) -> Option<Error> {
         self.shared.failure.get().cloned()
+    }
+
+    /// Follows a sync of the log. The thread itself marks the end only when the writer pauses.
+    pub fn mark_end_if_due(&self) {
+        let now_ms = self.shared.now_ms();
+        if now_ms >= self.next_mark_ms.load(Relaxed) {
+            self.next_mark_ms.store(now_ms + MARK_INTERVAL_MS, Relaxed);
+            // The marker is only a second witness.
+            self.shared.files.wal.mark_end().ok();
+        }
     }
 
     /// Wakes the thread if a checkpoint is due, and waits while the overlays are full.

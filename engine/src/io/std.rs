@@ -202,10 +202,11 @@ impl Vfs for StdVfs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
+        let is_file = !path.is_dir();
         let file = OpenOptions::new()
             .read(true)
-            .write(true)
-            .create(true)
+            .write(is_file)
+            .create(is_file)
             .truncate(false)
             .mode(FILE_MODE)
             .open(path)?;

@@ -154,7 +154,9 @@ impl Writer {
             let entry = Entry { index, term: EMBEDDED_TERM, kind: REQUEST, data: command.entry.clone() };
             self.files.wal.append(std::iter::once(Record::Entry(entry)).collect())?;
         }
-        self.files.wal.sync().map(drop)
+        self.files.wal.sync()?;
+        self.upkeep.mark_end_if_due();
+        Ok(())
     }
 
     /// Returns the revision of the backup.

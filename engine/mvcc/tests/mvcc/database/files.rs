@@ -116,3 +116,24 @@ fn a_database_that_was_moved_away_leaves_the_files_of_its_successor_alone() -> T
     assert_eq!(Database::open(root.path().join("moved"))?.range(..).count(), 8);
     Ok(())
 }
+
+#[test]
+fn a_second_writer_is_refused_even_without_the_lock_file() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let _first = Database::open(&dir)?;
+    fs::remove_file(dir.path().join("LOCK"))?;
+    assert!(Database::open(&dir).is_err());
+    Ok(())
+}
+
+#[test]
+fn the_end_of_the_wal_is_marked_without_a_pause_of_the_writer() -> TestResult {
+    let disk = SimVfs::new();
+    open(&disk).put("first", "")?;
+    let marker = Path::new("/store/wal/end");
+    let db = open(&disk);
+    let before = disk.contents(marker)?;
+    db.put("second", "")?;
+    assert_ne!(disk.contents(marker)?, before);
+    Ok(())
+}
