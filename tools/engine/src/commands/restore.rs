@@ -217,12 +217,15 @@ pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
 
 fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     let file = &args.file;
-    let from_flags = ClusterPlan::from_flags(args)?;
+    let mut from_flags = ClusterPlan::from_flags(args)?;
     let head = read_head(&*vfs(), file)?;
     let Some(mut part) = head.log else {
         let file = file.display();
         return Err(Failure::Unable(format!("{file} has no log with it: it was not made by engine backup")));
     };
+    if let (Some(plan), Some(_)) = (&mut from_flags, EmbeddedKind::of_log_owner(part.member_id)) {
+        plan.bind_to_state(&format!("{:x}-{}", part.base.install.0, part.last_index()));
+    }
     let stays_embedded = EmbeddedKind::of_log_owner(part.member_id).is_some() && from_flags.is_none();
     if stays_embedded && args.wal_dir.is_some() {
         return Err(Failure::Usage(
@@ -317,38 +320,15 @@ pub(super) fn found_on_loaded(
     Ok(new_cluster)
 }
 
-/// Applies the whole log to the store in `target`, turns it into a member of a new cluster, and makes a log that
-/// begins there.
+/// Turns the store in `target`, with its whole log applied, into a member of a new cluster.
 pub(super) fn found(
     target: &NewDataDir,
     part: LogPart,
     plan: &ClusterPlan,
     install: InstallId,
 ) -> Outcome<NewCluster> {
-    let (db, _) = Db::open(target.store(), SCHEMA, Options::default())?;
-    db.set_compression(db.stats().dictionaries > 0);
-    let mut progress =
-        Progress::new("applying the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
-    let mut state = replay(&db, part.entries, |entries| {
-        progress.tick(entries);
-        load::fold(&db)
-    })?;
-    drop(progress);
-    state.refound(&plan.founders)?;
-    let EntryId { index: LogIndex(index), term: Term(term) } = state.last_applied();
-    drop(state);
-    load::settle(&db)?;
-    db.confirm()?;
-    let stored = InspectedStore::new(db.view())?;
-    let revision = stored.revision();
-    let compact_revision = stored.compact_revision();
-    drop(stored);
-    drop(db);
     let member_id = plan.member_id();
-    let base = LogBase { index, term, install };
-    let hard_state = HardState { term, vote: 0, commit: index };
-    let nothing = LogPart { member_id, base, hard_state, entries: Vec::new() };
-    nothing.make_log(&target.log(), target::wal_options(member_id)?, install)?;
+    let (revision, compact_revision) = apply_log(target, LogPart { member_id, ..part }, Some(plan), install)?;
     let members = plan.founders.members.iter().map(|member| NewMember {
         name: name_of(member).to_owned(),
         member_id: format!("{:x}", member.id),
@@ -362,6 +342,43 @@ pub(super) fn found(
         compact_revision,
         members: members.collect(),
     })
+}
+
+/// Applies the whole log to the store in `target`, and makes a log that begins there. Returns the store's revision and
+/// its compact revision.
+pub(super) fn apply_log(
+    target: &NewDataDir,
+    part: LogPart,
+    plan: Option<&ClusterPlan>,
+    install: InstallId,
+) -> Outcome<(i64, i64)> {
+    let (db, _) = Db::open(target.store(), SCHEMA, Options::default())?;
+    db.set_compression(db.stats().dictionaries > 0);
+    let mut progress =
+        Progress::new("applying the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
+    let mut state = replay(&db, part.entries, |entries| {
+        progress.tick(entries);
+        load::fold(&db)
+    })?;
+    drop(progress);
+    if let Some(plan) = plan {
+        state.refound(&plan.founders)?;
+    }
+    let EntryId { index: LogIndex(index), term: Term(term) } = state.last_applied();
+    drop(state);
+    load::settle(&db)?;
+    db.confirm()?;
+    let stored = InspectedStore::new(db.view())?;
+    let revision = stored.revision();
+    let compact_revision = stored.compact_revision();
+    drop(stored);
+    drop(db);
+    let member_id = part.member_id;
+    let base = LogBase { index, term, install };
+    let hard_state = HardState { term, vote: 0, commit: index };
+    let nothing = LogPart { member_id, base, hard_state, entries: Vec::new() };
+    nothing.make_log(&target.log(), target::wal_options(member_id)?, install)?;
+    Ok((revision, compact_revision))
 }
 
 fn done(restored: &RestoreReport, dir: &Path, output: &mut Output) -> Outcome {

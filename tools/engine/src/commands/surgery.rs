@@ -281,7 +281,7 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
 }
 
 /// A member's first entries add it to its cluster, so only a `Database` has applied entries and lists no member.
-fn embedded_kind_of(store: &Store, members: &[u64]) -> Option<EmbeddedKind> {
+pub(super) fn embedded_kind_of(store: &Store, members: &[u64]) -> Option<EmbeddedKind> {
     let has_leases = SCHEMA.iter().any(|tree| tree.name == "attach" && store.view().root(tree).entries > 0);
     let is_unreplicated = store.slot().meta.applied_term == EMBEDDED_TERM && !has_leases;
     match StoreKind::of(store) {

@@ -183,3 +183,23 @@ fn a_tree_file_beside_the_log_of_another_is_damage_that_a_cut_repairs() {
     assert!(!report.lines().any(|line| line.starts_with("lost") && line.ends_with("nothing")), "{report}");
     assert_eq!(Database::open(dir.join("cut")).expect("it opens").range(..).count(), 3);
 }
+
+#[test]
+fn a_salvaged_database_is_a_database_with_a_later_revision() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    make_database(&dir.join("store"));
+    let salvage = |to: &str| run(dir, &format!("surgery salvage store {to} --i-accept-data-loss"));
+    assert!(salvage("whole").with(0).ends_with("open it as a Database\n"));
+    salvage("member --name m1").with(0);
+    assert!(Database::open(dir.join("member")).is_err());
+    fs::remove_dir_all(dir.join("store/wal")).expect("it exists");
+    fs::create_dir(dir.join("store/wal")).expect("it is gone");
+    salvage("partial").with(1);
+
+    for (copy, keys) in [("whole", 2), ("partial", 3)] {
+        let db = Database::open(dir.join(copy)).expect(copy);
+        assert_eq!(db.range(..).map(|entry| entry.expect("it reads")).count(), keys, "{copy}");
+        assert!(db.put("next", "").expect("it writes") > 1_000_000_000, "{copy}");
+    }
+}

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `engine surgery salvage`: makes a new cluster from all that can be read of a damaged member.
+//! `engine surgery salvage`: makes a new cluster from all that can be read of a damaged member, or a new `Database`
+//! from a damaged one.
 //!
 //! Owns      the choice of the checkpoint, the use of the log after it, and what replaces lost records.
 //! Holds     1. the result has other ids and a bumped revision, so no member or client takes it for the old cluster;
@@ -19,7 +20,7 @@ use cairn_core::founders::name_of;
 use cairn_core::lessor::StoredLease;
 use cairn_core::state::lease_entry;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EntryPool, ReplaceOptions, StoreExt as _, replace_file};
+use cairn_engine::internal::{EmbeddedKind, EntryPool, ReplaceOptions, StoreExt as _, replace_file};
 use cairn_engine::wal::{self, LogPart, Salvage};
 use cairn_mvcc::internal::SalvagePlan;
 use cairn_mvcc::{Batch, SCHEMA, SmallTree};
@@ -30,9 +31,9 @@ use self::report::SalvageReport;
 use super::join::{base_of, load_plan, refuse_foreign_log, verify};
 use super::peers::has_other_members;
 use super::requests::{RequestRow, earlier_leases, rows_of};
-use super::restore::{ClusterPlan, REQUEST, found};
+use super::restore::{ClusterPlan, REQUEST, apply_log, found};
 use super::start_flags::start_flags;
-use super::surgery::LostEntries;
+use super::surgery::{LostEntries, embedded_kind_of};
 use super::vfs;
 use crate::cli;
 use crate::command_line::SalvageArgs;
@@ -77,6 +78,12 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
         plan.loss.small_trees.contains(&SmallTree::Member) || has_other_members(&old_ids, &log_dir, base)?;
     let new = new_member(args, old_members.iter().find(|member| member.id == part.member_id))?;
     let founding = ClusterPlan::from_args(&new)?;
+    let kind = match part.member_id {
+        0 if !may_be_behind => embedded_kind_of(base, &old_ids),
+        owner => EmbeddedKind::of_log_owner(owner),
+    };
+    let names_member = args.name.is_some() || args.initial_advertise_peer_urls.is_some();
+    let stays_embedded = kind == Some(EmbeddedKind::Database) && !names_member;
 
     let install = target::install()?;
     let mut leases = load_plan(&plan, base, target.store(), install)?;
@@ -86,7 +93,12 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     let regranted = edit_store(target.store(), |batch| grant_missing(batch, leases))?;
     let applied_entries = part.entries.len() as u64;
     part.append(REQUEST, Command::Skip { by: BUMP }.encode(0));
-    let cluster = found(&target, part, &founding, install)?;
+    let cluster = if stays_embedded {
+        apply_log(&target, LogPart { member_id: EmbeddedKind::Database as u64, ..part }, None, install)?;
+        None
+    } else {
+        Some(found(&target, part, &founding, install)?)
+    };
     // A lost entry may have been a revocation too.
     let may_lack_rules = lost_entries.is_some()
         || may_be_behind
@@ -95,7 +107,7 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
         for (alarm, _) in batch.small_scan(SmallTree::Alarm)? {
             batch.small_delete(SmallTree::Alarm, &alarm)?;
         }
-        may_lack_rules.then(|| lockout::lock_out(batch, target.store())).transpose()
+        (may_lack_rules && !stays_embedded).then(|| lockout::lock_out(batch, target.store())).transpose()
     })?;
     verify(&Store::open(&vfs(), target.store(), SCHEMA)?)?;
 
@@ -106,7 +118,7 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
         skipped_requests: skipped,
         regranted_leases: regranted,
         lockout,
-        start_flags: start_flags(&new, &old_members)?,
+        start_flags: if stays_embedded { Vec::new() } else { start_flags(&new, &old_members)? },
         ..SalvageReport::new(&args.surgery, base, plan.loss, cluster)?
     };
     write_private(

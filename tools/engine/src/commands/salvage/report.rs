@@ -12,12 +12,12 @@ use serde::{Serialize, Serializer};
 use super::lockout::{LOGIN_FILE, Lockout};
 use super::{LOST_LEASE_TTL_S, REPORT_FILE};
 use crate::bytes::{escaped, grouped, put};
-use crate::commands::CheckpointReport;
 use crate::commands::damage::{KeyRange, TreeKey};
 use crate::commands::join::records_of;
 use crate::commands::requests::{self, RequestRow};
 use crate::commands::restore::NewCluster;
 use crate::commands::surgery::LostEntries;
+use crate::commands::{CheckpointReport, next_step};
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 use crate::{cli, shell};
@@ -44,7 +44,9 @@ pub(super) struct SalvageReport {
     /// Other members may have acknowledged later writes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_be_behind: bool,
-    pub new_cluster: NewCluster,
+    /// `None` for a `Database`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_cluster: Option<NewCluster>,
     pub start_flags: Vec<String>,
 }
 
@@ -80,7 +82,7 @@ impl SalvageReport {
         args: &cli::SurgeryArgs,
         base: &Store,
         loss: StoreLoss,
-        new_cluster: NewCluster,
+        new_cluster: Option<NewCluster>,
     ) -> Outcome<Self> {
         let range = |keys: HiddenKeys| KeyRange {
             low: TreeKey::Bytes(keys.low),
@@ -145,11 +147,13 @@ impl SalvageReport {
             let file = shell::quote(&format!("{}/member/{LOGIN_FILE}", self.to));
             output.line(&format!("  cairnctl --user \"$(cat {file})\" ...\n"))?;
         }
-        let flags = Vec::from_iter(self.start_flags.iter().map(|flag| shell::quote(flag)));
-        output.line("Check the URLs below, and add the old member's other flags, such as TLS:")?;
-        output.line(&format!("  cairn {}\n", flags.join(" \\\n    ")))?;
+        if self.new_cluster.is_some() {
+            let flags = Vec::from_iter(self.start_flags.iter().map(|flag| shell::quote(flag)));
+            output.line("Check the URLs below, and add the old member's other flags, such as TLS:")?;
+            output.line(&format!("  cairn {}\n", flags.join(" \\\n    ")))?;
+        }
         let result = if verdict == Soundness::Sound { "only history is lost" } else { "with losses" };
-        output.line(&format!("salvaged to {}, {result}: start the member on it", self.to))?;
+        output.line(&format!("salvaged to {}, {result}: {}", self.to, next_step(&self.to)))?;
         Ok(verdict)
     }
 
@@ -189,7 +193,9 @@ impl SalvageReport {
         for user in self.lockout.iter().flat_map(|lockout| &lockout.suspended) {
             user.add_to(&mut facts);
         }
-        self.new_cluster.facts(&mut facts);
+        if let Some(cluster) = &self.new_cluster {
+            cluster.facts(&mut facts);
+        }
         facts.add("this report", format!("{}/member/{REPORT_FILE}", self.to));
         facts
     }
