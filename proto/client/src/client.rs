@@ -310,10 +310,9 @@ fn check_no_login(endpoint: &Endpoint) -> Result<(), Status> {
 /// A mistyped `https` must not send the password in plain text.
 fn check_scheme(endpoint: &Endpoint) -> Result<(), Status> {
     match endpoint.name().split_once("://") {
-        Some((scheme, _)) if !SCHEMES.contains(&scheme) => Err(Status::invalid_argument(format!(
-            "{endpoint} has an unknown scheme: use {}",
-            SCHEMES.join(", ")
-        ))),
+        Some((scheme, _)) if !SCHEMES.contains(&scheme.to_ascii_lowercase().as_str()) => Err(
+            Status::invalid_argument(format!("{endpoint} has an unknown scheme: use {}", SCHEMES.join(", "))),
+        ),
         _ => Ok(()),
     }
 }

@@ -20,11 +20,12 @@ use crate::{
 use bytes::Bytes;
 use h2::{Ping, PingPong, client::SendRequest};
 use http::{HeaderValue, Method, Request, Uri, Version, header, uri::PathAndQuery};
+use parking_lot::Mutex;
 use std::{
     future::{pending, poll_fn},
     io,
     net::SocketAddr,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -44,7 +45,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A probe and a ping get this many round trips beyond their timeout. That covers a lost packet each way.
 const PROBE_ROUND_TRIPS: u32 = 4;
-/// How often a silent connection with open streams gets a probe.
+/// How often a silent connection with open streams, or with an unanswered call, gets a probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// A connection that has missed a probe is closed once it has been silent this long, and for the time that its
 /// requests may need. Its writes then fail.
@@ -119,6 +120,7 @@ struct ConnectionState {
     origin: Uri,
     sender: SendRequest<Bytes>,
     last_read: LastRead,
+    last_request: Mutex<Option<Instant>>,
     link: LinkStats,
     streams: AtomicUsize,
     /// True once the connection takes no new call.
@@ -167,6 +169,7 @@ impl Connection {
             dialer,
             sender,
             last_read,
+            last_request: Mutex::new(None),
             link,
             streams: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
@@ -186,6 +189,7 @@ impl Connection {
 
     /// Returns the head of a call.
     pub fn request(&self, path: PathAndQuery) -> Request<()> {
+        *self.shared.last_request.lock() = Some(Instant::now());
         self.shared.request(path)
     }
 
@@ -299,22 +303,39 @@ impl ConnectionState {
                 continue;
             }
             pause = interval;
-            if options.keep_alive_while_idle || self.streams.load(Relaxed) > 0 {
+            if options.keep_alive_while_idle || self.is_awaited() {
                 // A ping waits behind the requests that are on their way.
                 let limit = options.keep_alive_timeout + self.probe_allowance() + self.link.sending_time();
-                let pong = timeout(limit, pings.ping(Ping::opaque())).await;
-                if pong.is_err() && self.last_read.get() == last_read {
+                if !self.answers_ping(&mut pings, limit).await {
                     return;
                 }
             }
         }
     }
 
+    /// Waits for as long as other bytes arrive, because no second ping can leave before this one is answered.
+    async fn answers_ping(&self, pings: &mut PingPong, silence_max: Duration) -> bool {
+        let mut pong = pin!(pings.ping(Ping::opaque()));
+        loop {
+            let last_read = self.last_read.get();
+            match timeout(silence_max, &mut pong).await {
+                Ok(pong) => return pong.is_ok(),
+                Err(_) if self.last_read.get() == last_read => return false,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Returns true if a stream is open, or if nothing has arrived since a call whose caller has given up.
+    fn is_awaited(&self) -> bool {
+        self.streams.load(Relaxed) > 0 || *self.last_request.lock() > Some(self.last_read.get())
+    }
+
     /// Returns when the member has missed a probe, and has stayed silent.
     async fn probe_open_streams(self: &Arc<Self>) {
         loop {
             sleep(PROBE_INTERVAL).await;
-            if self.streams.load(Relaxed) > 0
+            if self.is_awaited()
                 && !self.is_responsive().await
                 && self.last_read.get().elapsed() >= UNRESPONSIVE_TIMEOUT + self.link.sending_time()
             {

@@ -142,11 +142,18 @@ impl Drop for LeaseSession {
 
 async fn keep_alive(channel: Channel, id: i64, mut time_left: Duration, renewals: watch::Sender<Instant>) {
     let mut sent_at = Instant::now();
-    while let Ok(response) = renew_lease(&channel, id, time_left).await
-        && response.ttl > 0
-    {
-        renewals.send_replace(sent_at);
-        time_left = wait_for_renewal(response.ttl).await;
+    let mut granted_s = Some(time_left.as_secs().cast_signed());
+    while let Ok(response) = renew_lease(&channel, id, time_left).await {
+        let ttl_s = match (response.ttl, granted_s.take()) {
+            (1.., _) => {
+                renewals.send_replace(sent_at);
+                response.ttl
+            }
+            // The leader of an etcd cluster may not yet have applied a grant that a follower has acknowledged.
+            (_, Some(granted_s)) => granted_s,
+            (_, None) => return,
+        };
+        time_left = wait_for_renewal(ttl_s).await;
         sent_at = Instant::now();
     }
 }

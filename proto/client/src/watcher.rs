@@ -42,6 +42,8 @@ pub struct ResumingWatcher {
     /// The call that opens the next stream, if one is under way. It goes on when a wait for it is cancelled.
     opening: JoinSet<Result<Streaming<pb::WatchResponse>, Status>>,
     has_begun: bool,
+    /// The logins since the last good response, also in waits that were cancelled.
+    logins: u32,
     progress: Arc<Notify>,
 }
 
@@ -56,6 +58,7 @@ impl ResumingWatcher {
             responses: None,
             opening: JoinSet::new(),
             has_begun: false,
+            logins: 0,
             progress: Arc::default(),
         }
     }
@@ -76,7 +79,6 @@ impl ResumingWatcher {
     pub async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
         let mut backoff = Backoff::new(self.channel.retry_timeout);
         let mut election = Backoff::new(self.channel.allow_for_distance(ELECTION_TIMEOUT));
-        let mut logins = 0;
         loop {
             let received = self.receive().await;
             let reason = match &received {
@@ -87,10 +89,10 @@ impl ResumingWatcher {
             self.responses = None;
             let tokens = &self.channel.tokens;
             let may_log_in =
-                tokens.can_recover_from(reason) || (logins == 0 && tokens.may_have_expired(reason));
+                tokens.can_recover_from(reason) || (self.logins == 0 && tokens.may_have_expired(reason));
             let goes_on = match &received {
-                _ if may_log_in && logins < LOGINS_MAX => {
-                    logins += 1;
+                _ if may_log_in && self.logins < LOGINS_MAX => {
+                    self.logins += 1;
                     tokens.forget(None);
                     true
                 }
@@ -101,6 +103,7 @@ impl ResumingWatcher {
                 Ok(_) => false,
             };
             if !goes_on {
+                self.logins = 0;
                 return received;
             }
         }
@@ -132,6 +135,7 @@ impl ResumingWatcher {
         if !response.canceled {
             self.advance_past(&response);
             self.has_begun = true;
+            self.logins = 0;
         }
         Ok(response)
     }

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use cairn_client::{
-    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, ResumingWatcher, TransportError, race,
-    renew_lease,
+    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, LeaseSession, ResumingWatcher,
+    TransportError, race, renew_lease,
 };
 use cairn_proto::{
     errors::{self, WireError},
@@ -510,6 +510,67 @@ async fn a_response_to_a_request_for_progress_does_not_move_a_watch_past_its_his
         watcher.next().await.expect("a response");
     }
     assert_eq!(*lock(&cluster.0[0].watched_from), [1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_give_up_before_a_probe_ends_still_leave_a_frozen_member() {
+    let (cluster, channel) = FakeCluster::connected(3).await;
+    cluster.set(0, MemberHealth::Frozen);
+    sleep(Duration::from_millis(700)).await;
+    for second in 0..20 {
+        let answered =
+            tokio::join!(timeout(Duration::from_millis(100), get(&channel)), sleep(Duration::from_secs(1))).0;
+        assert!(answered.is_ok() || second < 8, "at second {second}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_pong_does_not_end_the_pings() {
+    let (cluster, _) = FakeCluster::start(&[MemberHealth::Well], 100);
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (member, server) = tokio::io::duplex(1 << 16);
+    tokio::spawn(cluster.0[0].clone().run(server));
+    let (mut from_client, mut to_client) = tokio::io::split(far);
+    let (mut from_member, mut to_member) = tokio::io::split(member);
+    // The first ping leaves after 10 s, and is held up for longer than its timeout, while a frame arrives.
+    tokio::spawn(async move {
+        timeout(Duration::from_secs(9), tokio::io::copy(&mut from_client, &mut to_member)).await.ok();
+        sleep(Duration::from_secs(7)).await;
+        timeout(Duration::from_secs(1), tokio::io::copy(&mut from_client, &mut to_member)).await.ok();
+        pending::<()>().await
+    });
+    tokio::spawn(async move {
+        const UNKNOWN_FRAME: [u8; 9] = [0, 0, 0, 0xee, 0, 0, 0, 0, 0];
+        timeout(Duration::from_secs(12), tokio::io::copy(&mut from_member, &mut to_client)).await.ok();
+        to_client.write_all(&UNKNOWN_FRAME).await.expect("it is open");
+        tokio::io::copy(&mut from_member, &mut to_client).await
+    });
+    let mut options = ConnectionOptions::default();
+    options.keep_alive_interval = Some(Duration::from_secs(10));
+    options.keep_alive_timeout = Duration::from_secs(5);
+    let channel =
+        Channel::new(vec![Endpoint::new("unix:0")], Arc::new(OneSocket(Mutex::new(Some(near)))), options);
+    let began = Instant::now();
+    let mut stream = watch(&channel).await;
+    assert!(timeout(Duration::from_secs(60), stream.message()).await.expect("a ping ends it").is_err());
+    assert!(began.elapsed() > Duration::from_secs(20), "the late pong counts");
+}
+
+struct OneSocket(Mutex<Option<DuplexStream>>);
+
+impl Dialer for OneSocket {
+    fn dial<'a>(&'a self, _: &'a Endpoint, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        let socket = lock(&self.0).take().ok_or(io::ErrorKind::ConnectionRefused);
+        Box::pin(async move { Ok(Box::new(socket?) as Box<dyn Io>) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_lease_is_lost_only_if_its_second_renewal_does_not_find_it_either() {
+    // The member answers each renewal with a TTL of 0.
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
+    LeaseSession::begin(&channel, 1).await.expect("a lease").lost().await;
+    assert_eq!(cluster.count("LeaseKeepAlive"), [2]);
 }
 
 #[test]
