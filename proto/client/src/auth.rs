@@ -10,8 +10,17 @@ use cairn_proto::errors::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENI
 use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout};
 use tonic::Status;
+
+/// A client with a password asks again after this time whether authentication is still off. Its certificate would
+/// otherwise stand in for its user.
+const AUTH_OFF_RECHECK: Duration = Duration::from_secs(2);
+/// A login goes on for this long without a caller, so that calls with a shorter deadline get a token too.
+const UNATTENDED_LOGIN_MAX: Duration = Duration::from_secs(10);
+/// The text of `AUTH_OLD_REVISION` in etcd 3.5.1.
+const EARLIER_OLD_REVISION: &str = "auth: revision in header is old";
 
 /// How a client proves who it is.
 #[derive(Clone, Default)]
@@ -46,6 +55,7 @@ pub struct TokenCache {
 struct TokenState {
     token: Option<AuthToken>,
     logins: u64,
+    recheck_at: Option<Instant>,
 }
 
 impl TokenCache {
@@ -63,6 +73,9 @@ impl TokenCache {
                 return Ok(token);
             }
             let (login, is_own) = self.login.join(|| Box::pin(self.clone().renew(log_in())));
+            if is_own && self.has_password() {
+                tokio::spawn(timeout(UNATTENDED_LOGIN_MAX, login.clone()));
+            }
             match login.await {
                 // The other call may have had less patience, or other endpoints.
                 Err(_) if !is_own => {}
@@ -72,7 +85,12 @@ impl TokenCache {
     }
 
     fn current(&self) -> Option<AuthToken> {
-        self.state.lock().token.clone()
+        let state = self.state.lock();
+        if state.recheck_at.is_some_and(|at| at <= Instant::now()) { None } else { state.token.clone() }
+    }
+
+    fn has_password(&self) -> bool {
+        matches!(self.credentials, Credentials::Password { .. })
     }
 
     async fn renew(
@@ -87,12 +105,15 @@ impl TokenCache {
         header.iter_mut().for_each(|header| header.set_sensitive(true));
         let mut state = self.state.lock();
         state.logins += 1;
+        state.recheck_at =
+            (header.is_none() && self.has_password()).then(|| Instant::now() + AUTH_OFF_RECHECK);
         let token = AuthToken { header, generation: state.logins };
         Ok(state.token.insert(token).clone())
     }
 
     /// Returns true if an attempt after [`TokenCache::forget`] may mend the error with this text.
     pub fn can_recover_from(&self, text: &str) -> bool {
+        let text = if text.ends_with(EARLIER_OLD_REVISION) { AUTH_OLD_REVISION.text } else { text };
         let recoverable: &[_] = match self.credentials {
             Credentials::Password { .. } => &[INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, USER_EMPTY],
             // The users have changed while a call with a certificate was under way.
@@ -104,8 +125,7 @@ impl TokenCache {
 
     /// Returns true for the reason with which older releases of etcd also refuse a watch whose token has expired.
     pub fn may_have_expired(&self, cancel_reason: &str) -> bool {
-        matches!(self.credentials, Credentials::Password { .. })
-            && cancel_reason.ends_with(PERMISSION_DENIED.text)
+        self.has_password() && cancel_reason.ends_with(PERMISSION_DENIED.text)
     }
 
     /// Makes the next call log in. With `ended`, it does so only if that is still the present token.

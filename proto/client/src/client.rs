@@ -183,7 +183,7 @@ impl Client {
     /// # Errors
     /// The code `Aborted` if a condition does not hold. Nothing was written then.
     pub async fn txn(&self, transaction: &Transaction) -> Result<i64, Status> {
-        let response = self.call(self.kv().txn(transaction.0.clone())).await?;
+        let response = self.call(self.kv().txn(transaction.to_request())).await?;
         if !response.succeeded {
             return Err(Status::aborted("a condition of the transaction does not hold"));
         }

@@ -5,12 +5,15 @@
 //! Holds     a lock or a wait for one that is dropped gives up its place at once, while the runtime lives.
 //! Never     knows for certain that it is still held: only a transaction with its condition does.
 
-use crate::{Condition, LeaseSession, SessionEnd, queue};
+use crate::{Backoff, Channel, Condition, LeaseSession, SessionEnd, queue};
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::RangeRequest;
-use std::fmt;
-use tokio::runtime::Handle;
+use std::{fmt, time::Duration};
+use tokio::{runtime::Handle, time::Instant};
 use tonic::Status;
+
+/// A lock is in doubt once the cluster has refused to show its key for this long.
+const UNREADABLE_MAX: Duration = Duration::from_secs(5);
 
 /// A lock that this program holds. It excludes `etcdctl lock` and the mutex of etcd's Go client too.
 ///
@@ -51,18 +54,20 @@ impl Lock {
         Condition::create_revision_is(self.head.key.clone(), self.head.create_revision)
     }
 
-    /// Returns a number that grows with each holder, by which another system can refuse an earlier one.
+    /// Returns the revision that created the lock's key. It grows with each holder, so another system can use it to
+    /// refuse an earlier one.
     pub fn fencing_token(&self) -> i64 {
-        self.head.revision
+        self.head.create_revision
     }
 
-    /// Waits until another program may have the lock: its key was deleted, or its lease was not renewed in time.
+    /// Waits until another program may have the lock: its key was deleted or cannot be read, or its lease was not
+    /// renewed in time.
     pub async fn lost(&mut self) {
         let session = self.session.0.as_mut().expect("it has not ended");
         let channel = session.channel().clone();
         tokio::select! {
             () = session.in_doubt() => {}
-            Ok(()) = queue::wait_for_deletion(&channel, &self.head.key) => {}
+            () = deleted_or_unreadable(&channel, &self.head.key) => {}
         }
     }
 
@@ -83,6 +88,22 @@ impl Lock {
     }
 }
 
+async fn deleted_or_unreadable(channel: &Channel, key: &Bytes) {
+    let mut backoff = Backoff::new(UNREADABLE_MAX);
+    loop {
+        let began = Instant::now();
+        if queue::wait_for_deletion(channel, key).await.is_ok() {
+            return;
+        }
+        if began.elapsed() > UNREADABLE_MAX {
+            backoff = Backoff::new(UNREADABLE_MAX);
+        }
+        if !backoff.wait().await {
+            return;
+        }
+    }
+}
+
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock").field("key", &self.head.key).finish_non_exhaustive()
@@ -95,5 +116,19 @@ impl Drop for RevokeOnDrop {
         if let Some(session) = self.0.take() {
             self.1.spawn(session.end());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls_dialer::TlsDialer;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_whose_key_cannot_be_read_is_in_doubt_after_some_attempts() {
+        let channel = Channel::new(Vec::new(), std::sync::Arc::new(TlsDialer::default()), Default::default());
+        let began = Instant::now();
+        deleted_or_unreadable(&channel, &Bytes::from_static(b"key")).await;
+        assert!(began.elapsed() > UNREADABLE_MAX / 2);
     }
 }

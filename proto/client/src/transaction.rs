@@ -31,7 +31,7 @@ use cairn_proto::etcdserverpb::{
 /// ```
 #[derive(Clone, Default, Debug)]
 #[must_use = "pass it to `Client::txn`"]
-pub struct Transaction(pub(crate) pb::TxnRequest);
+pub struct Transaction(pb::TxnRequest);
 
 impl Transaction {
     /// Returns a transaction without conditions and writes.
@@ -66,6 +66,16 @@ impl Transaction {
             key: copy(key),
             ..Default::default()
         }))
+    }
+
+    pub(crate) fn to_request(&self) -> pb::TxnRequest {
+        let mut transaction = self.clone();
+        // etcd checks conditions without an operation against a member's own store, which may be stale.
+        if let ([], [first, ..]) = (&self.0.success[..], &self.0.compare[..]) {
+            let read = pb::RangeRequest { key: first.key.clone(), count_only: true, ..Default::default() };
+            transaction.then(Request::RequestRange(read));
+        }
+        transaction.0
     }
 
     fn then(&mut self, request: Request) -> &mut Transaction {
@@ -132,4 +142,18 @@ pub(crate) fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
 
 pub(crate) fn put_request(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: i64) -> pb::PutRequest {
     pb::PutRequest { key: copy(key), value: copy(value), lease, ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_alone_are_checked_by_a_linearizable_read() {
+        let request = Transaction::new().when(Condition::exists("k")).to_request();
+        let [pb::RequestOp { request: Some(Request::RequestRange(read)) }] = &request.success[..] else {
+            panic!("{request:?}")
+        };
+        assert!(!read.serializable);
+    }
 }

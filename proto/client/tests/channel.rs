@@ -437,7 +437,7 @@ async fn attempts_pause_and_end_with_the_cause() {
 #[tokio::test(start_paused = true)]
 async fn calls_whose_token_has_ended_share_one_login() {
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
-    let channel = channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() });
+    let channel = with_password(&channel);
     for (token, logins) in [("first", 1), ("second", 2)] {
         *lock(&cluster.0[0].token) = Some(token.to_owned());
         assert!(join_all((0..20).map(|_| put(&channel))).await.iter().all(Result::is_ok));
@@ -450,7 +450,7 @@ async fn calls_whose_token_has_ended_share_one_login() {
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_is_denied_logs_in_once_more() {
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
-    let channel = channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() });
+    let channel = with_password(&channel);
     *lock(&cluster.0[0].token) = Some("first".to_owned());
     channel.log_in().await.expect("the password is right");
     *lock(&cluster.0[0].token) = Some("second".to_owned());
@@ -473,7 +473,7 @@ async fn a_watch_opens_although_each_wait_for_it_is_cancelled() {
 async fn a_call_that_is_no_longer_polled_holds_up_neither_a_login_nor_a_probe() {
     let (cluster, channel) = FakeCluster::connected(3).await;
     cluster.0.iter().for_each(|member| *lock(&member.token) = Some("good".to_owned()));
-    let channel = channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() });
+    let channel = with_password(&channel);
     for waits_for in ["a login", "a probe"] {
         sleep(Duration::from_secs(2)).await;
         let mut suspended = std::pin::pin!(put(&channel));
@@ -571,6 +571,49 @@ async fn a_new_lease_is_lost_only_if_its_second_renewal_does_not_find_it_either(
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
     LeaseSession::begin(&channel, 1).await.expect("a lease").lost().await;
     assert_eq!(cluster.count("LeaseKeepAlive"), [2]);
+}
+
+fn with_password(channel: &Channel) -> Channel {
+    channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() })
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_give_up_before_a_login_ends_still_get_its_token() {
+    let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(100));
+    *lock(&cluster.0[0].token) = Some("good".to_owned());
+    let channel = with_password(&channel);
+    channel.connect().await.expect("it is well");
+    assert!(timeout(Duration::from_millis(10), put(&channel)).await.is_err());
+    sleep(Duration::from_secs(1)).await;
+    timeout(Duration::from_millis(150), put(&channel))
+        .await
+        .expect("one round trip")
+        .expect("it has a token");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_with_a_password_notices_that_authentication_was_turned_on() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(errors::AUTH_NOT_ENABLED)], 100);
+    let channel = with_password(&channel);
+    channel.log_in().await.expect("it needs no token");
+    cluster.set(0, MemberHealth::Well);
+    *lock(&cluster.0[0].token) = Some("good".to_owned());
+    sleep(Duration::from_secs(2)).await;
+    put(&channel).await.expect("it logs in");
+    assert_eq!(cluster.count("Put"), [1], "no call goes out without the token");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outdated_token_is_also_known_by_the_words_of_etcd_3_5_1() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
+    *lock(&cluster.0[0].token) = Some("good".to_owned());
+    let channel = with_password(&channel);
+    channel.log_in().await.expect("the password is right");
+    let mut outdated = errors::AUTH_OLD_REVISION;
+    outdated.text = "auth: revision in header is old";
+    cluster.set(0, MemberHealth::Failing(outdated));
+    put(&channel).await.expect_err("the member fails each call");
+    assert!(cluster.count("Authenticate")[0] > 1);
 }
 
 #[test]
