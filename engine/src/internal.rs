@@ -8,7 +8,7 @@ pub use crate::compression::recode::RecodingGoal;
 pub use crate::compression::selection::IsRepeated;
 pub use crate::db_ext::DbExt;
 pub use crate::dictionaries::DICTIONARIES_MAX;
-pub use crate::embedded::files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles, refuse_foreign_log};
+pub use crate::embedded::files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles, check_embedded_log};
 pub use crate::embedded::revision_log::{replay_revisions, revision_view};
 pub use crate::embedded::revision_tree::REVISION_SCHEMA;
 pub use crate::embedded::upkeep::{Maintenance, MaintenanceStep, UpkeepThread};

@@ -207,17 +207,24 @@ fn evidence_of(found: &RecoveryReport) -> Evidence {
 fn check_log(vfs: &dyn Vfs, wal_dir: &Path, found: &RecoveryReport) -> Result<()> {
     let evidence = evidence_of(found);
     let log = LogInspector::open_after(vfs, wal_dir, evidence.applied_index, || Ok(Some(evidence)))?;
-    refuse_foreign_log(wal_dir, &log)
+    check_embedded_log(vfs, wal_dir, &log)
 }
 
-/// A snapshot replaces the tree file of a member, and voids its log. Only a mistake does that to an embedded store.
+/// Refuses two logs that a member accepts, because its cluster replaces their entries.
 ///
 /// # Errors
-/// [`Error::Corrupt`] if the log is of an embedded store, and was compared with the tree file of another one.
-pub fn refuse_foreign_log(wal_dir: &Path, log: &LogInspector) -> Result<()> {
-    if log.void && EmbeddedKind::of_log_owner(log.member_id).is_some() {
+/// [`Error::Corrupt`] if the log of an embedded store was compared with the tree file of another one, or if that of a
+/// `Database` is a copy that lacks the end of its original.
+pub fn check_embedded_log(vfs: &dyn Vfs, wal_dir: &Path, log: &LogInspector) -> Result<()> {
+    let Some(kind) = EmbeddedKind::of_log_owner(log.member_id) else { return Ok(()) };
+    if log.void {
         let what = format!("the WAL belongs to another `{FILE_NAME}`: keep the files of a store together");
         return Err(Corruption::new(wal_dir, what).into());
+    }
+    if kind == EmbeddedKind::Database
+        && let Some(lost) = LogSurvey::lost_end_of_copy(vfs, wal_dir)
+    {
+        return Err(lost.damage.into());
     }
     Ok(())
 }

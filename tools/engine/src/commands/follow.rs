@@ -20,7 +20,7 @@ use cairn_core::state::FatalError;
 use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
 use cairn_engine::inspect::{self, Store};
-use cairn_engine::internal::refuse_foreign_log;
+use cairn_engine::internal::check_embedded_log;
 use cairn_engine::wal::{LogBase, LogInspector, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
@@ -290,7 +290,7 @@ pub fn log_behind(paths: &MemberPaths, store: &Store) -> Result<LogPart, Error> 
     let meta = &store.slot().meta;
     let view =
         LogInspector::open_after(&*paths.vfs, dir, meta.applied_index, || log::evidence(paths).map(Some))?;
-    refuse_foreign_log(dir, &view)?;
+    check_embedded_log(&*paths.vfs, dir, &view)?;
     let install = store.superblock().install;
     LogPart::behind(&view, LogBase { index: meta.applied_index, term: meta.applied_term, install })
 }

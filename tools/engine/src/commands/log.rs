@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{harmless_log_damage, refuse_foreign_log};
+use cairn_engine::internal::{check_embedded_log, harmless_log_damage};
 use cairn_engine::wal::{Evidence, LogInspector, TailState};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
@@ -93,7 +93,7 @@ pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspec
         Ok(Some(evidence))
     });
     let opened = opened?;
-    refuse_foreign_log(log, &opened)?;
+    check_embedded_log(&*vfs, log, &opened)?;
     Ok((opened, applied))
 }
 

@@ -203,3 +203,25 @@ fn a_salvaged_database_is_a_database_with_a_later_revision() {
         assert!(db.put("next", "").expect("it writes") > 1_000_000_000, "{copy}");
     }
 }
+
+#[test]
+fn a_copy_that_has_lost_the_end_of_its_log_opens_only_after_a_cut() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    let db = Database::open(dir.join("running")).expect("it opens");
+    let copy = |words: &[&str]| {
+        assert!(Command::new("cp").args(words).current_dir(dir).status().expect("cp runs").success())
+    };
+    db.put("kept", "").expect("it writes");
+    copy(&["-r", "running", "store"]);
+    db.put("lost", "").expect("it writes");
+    drop(db);
+    Database::open(dir.join("running")).expect("it opens").put("marked", "").expect("it writes");
+    copy(&["running/wal/end", "store/wal/end"]);
+
+    let refusal = Database::open(dir.join("store")).expect_err("it lacks a write");
+    assert!(refusal.to_string().contains("has lost its end"), "{refusal}");
+    run(dir, "check store").with(1);
+    run(dir, "surgery cut-wal store cut --i-accept-data-loss").with(0);
+    assert_eq!(Database::open(dir.join("cut")).expect("it opens").range(..).count(), 1);
+}
