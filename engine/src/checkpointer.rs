@@ -258,6 +258,7 @@ impl Checkpointer {
         let state = shared.published();
         let tight = shared.tight.load(Ordering::Relaxed);
         self.space.set_tight(tight);
+        let purge_bytes_max = shared.purge_bytes_max.load(Ordering::Relaxed);
         let seq = self.newest().seq + 1;
         // A reader can get only the published checkpoint, so no older one gains a reader after this.
         self.forget_unheld();
@@ -283,8 +284,8 @@ impl Checkpointer {
             source: state.checkpoint.source().clone(),
             queue: RefCell::new(WriteQueue::default()),
             at: FoldAt::Start,
-            purge_bytes_left: self.purge_bytes(shared.options()),
-            purge_budget_rises: self.cut_short == 0 && !tight,
+            purge_bytes_left: self.purge_bytes(shared.options()).min(purge_bytes_max),
+            purge_budget_rises: self.cut_short == 0 && !tight && purge_bytes_max == u64::MAX,
             relocation,
             rewritten_bytes: 0,
             compression: None,

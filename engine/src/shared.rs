@@ -44,6 +44,8 @@ pub(crate) struct DbShared {
     pub(crate) overlay_limit: AtomicU64,
     /// True while the disk is nearly full.
     pub(crate) tight: AtomicBool,
+    /// The most bytes that the disk lets one checkpoint rewrite for purges.
+    pub(crate) purge_bytes_max: AtomicU64,
     /// True while checkpoints compress new values.
     pub(crate) compresses: AtomicBool,
     /// True while the owner slows writers down until a checkpoint has ended.
@@ -121,6 +123,7 @@ impl DbShared {
             log_floor: AtomicU64::new(0),
             size: SizeMark::new(size_mark),
             tight: AtomicBool::new(false),
+            purge_bytes_max: AtomicU64::new(u64::MAX),
             is_repeated: OnceLock::new(),
             log_rests: AtomicBool::new(false),
             holds,

@@ -4,6 +4,8 @@
 //! Owns      the estimate of what the next checkpoints need.
 //! Never     keeps another program from taking that space.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::files::StoreFiles;
 use crate::page::PAGE_BYTES;
 use crate::schema::TreeKind;
@@ -15,10 +17,30 @@ const STORE_TO_MARGIN: u64 = 4;
 /// A checkpoint may rewrite all ordered trees, whose leaves are not full. Deleting all keys writes each to three
 /// trees, and the purge rewrites two of them.
 const ORDERED_TREE_COPIES: u64 = 5;
+/// What the log needs for a deletion, and for the segment of the next open.
+const LOG_FLOOR_BYTES: u64 = 2 << 20;
+/// The pages that a purge frees can be used only some checkpoints later, so each takes a part of the free space.
+const FREE_TO_PURGE: u64 = 4;
+/// A purge must always advance.
+const PURGE_BYTES_MIN: u64 = 64 << 10;
+/// With this much free space, the disk sets no limit to a purge.
+const AMPLE_FREE_BYTES: u64 = 1 << 30;
 
 impl StoreFiles {
+    /// Tells the next checkpoint how much of the disk it may take.
+    pub(super) fn limit_checkpoint(&self) {
+        self.db.set_tight(self.is_disk_tight());
+        let purge_bytes_max = match self.db.shared().options().vfs.room(&self.wal_dir) {
+            Ok(Some(disk)) if disk.free_bytes < AMPLE_FREE_BYTES => {
+                (disk.free_bytes.saturating_sub(LOG_FLOOR_BYTES) / FREE_TO_PURGE).max(PURGE_BYTES_MIN)
+            }
+            _ => u64::MAX,
+        };
+        self.db.shared().purge_bytes_max.store(purge_bytes_max, Relaxed);
+    }
+
     /// Returns whether one ordinary step of the file's growth could take the reserve.
-    pub(super) fn is_disk_tight(&self) -> bool {
+    fn is_disk_tight(&self) -> bool {
         let pages = self.db.stats().file_bytes / PAGE_BYTES as u64;
         self.writable_bytes() < self.db.shared().options().growth.step_pages(pages) * PAGE_BYTES as u64
     }

@@ -346,7 +346,7 @@ impl UpkeepWorker {
 
     fn checkpoint(&self) -> Result<()> {
         let StoreFiles { db, wal, .. } = &*self.shared.files;
-        db.set_tight(self.shared.files.is_disk_tight());
+        self.shared.files.limit_checkpoint();
         self.shared.maintenance.freeze(db)?;
         let mut is_disk_full = false;
         loop {

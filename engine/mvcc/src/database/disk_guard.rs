@@ -25,6 +25,7 @@ const GROUP_OVERHEAD_BYTES: u64 = 4096;
 pub(super) struct DiskGuard {
     put_allowance: u64,
     unmeasured_delete_bytes: u64,
+    was_last_put_refused: bool,
 }
 
 impl DiskGuard {
@@ -52,6 +53,9 @@ impl DiskGuard {
                 self.unmeasured_delete_bytes += bytes;
             }
             let is_admitted = !has_put || bytes <= self.put_allowance;
+            if has_put {
+                self.was_last_put_refused = !is_admitted;
+            }
             if is_admitted {
                 self.put_allowance = self.put_allowance.saturating_sub(bytes);
                 admitted_bytes += bytes;
@@ -64,16 +68,16 @@ impl DiskGuard {
         }
         Ok(verdicts)
     }
-}
 
-/// A compaction keeps the tombstones of its own revision. They can be what fills the disk, and then no put can make a
-/// later revision. So a compaction of all history on a full disk makes an empty one.
-pub(super) fn widen_compaction(next: &mut Command, files: &StoreFiles) {
-    if let Request::Compact(revision) = next.request
-        && revision == files.db.view().stamp() as i64
-        && files.writable_bytes() < UNMEASURED_PUT_BYTES_MAX
-    {
-        *next = Command::skip_revision();
+    /// A compaction keeps the tombstones of its own revision. They can be what fills the disk, and then no put can make a
+    /// later revision. So a compaction of all history on a full disk makes an empty one.
+    pub fn widen_compaction(&self, next: &mut Command, files: &StoreFiles) {
+        if let Request::Compact(revision) = next.request
+            && revision == files.db.view().stamp() as i64
+            && (self.was_last_put_refused || files.writable_bytes() < UNMEASURED_PUT_BYTES_MAX)
+        {
+            *next = Command::skip_revision();
+        }
     }
 }
 

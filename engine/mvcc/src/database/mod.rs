@@ -214,6 +214,7 @@ impl Database {
     /// once no snapshot, iterator or watcher needs it. A revision that is already compacted is ignored.
     ///
     /// On a nearly full disk, compacting the current revision adds an empty one, so that the last tombstones go too.
+    /// Only that new revision stays readable.
     ///
     /// # Errors
     /// [`DatabaseError::FutureRevision`].

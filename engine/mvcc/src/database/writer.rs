@@ -20,7 +20,7 @@ use cairn_engine::{Db, Result};
 use parking_lot::Mutex;
 
 use super::command::{Command, Request};
-use super::disk_guard::{DiskGuard, widen_compaction};
+use super::disk_guard::DiskGuard;
 use super::error::DatabaseError;
 use crate::batch::Batch;
 use crate::outcome::OpDone;
@@ -101,7 +101,7 @@ impl Writer {
 
     fn commit_admitted(&self, mut group: Vec<Command>) -> Result<Vec<CommandResult>> {
         let Some(first) = group.first_mut() else { return Ok(Vec::new()) };
-        widen_compaction(first, &self.files);
+        self.disk_guard.lock().widen_compaction(first, &self.files);
         self.upkeep.wait_for_room()?;
         let mut store = self.store.store.lock();
         let mut batch = store.batch()?;

@@ -98,3 +98,28 @@ fn one_transaction_whose_index_would_fill_the_disk_is_refused() {
     (0..12_000_u64).for_each(|key| _ = transaction.put(key.to_be_bytes().repeat(125), ""));
     assert!(matches!(db.commit(&transaction), Err(DatabaseError::DiskFull)));
 }
+
+#[test]
+fn a_purge_that_rewrites_most_leaves_does_not_fill_the_disk() {
+    let disk = SimVfs::new();
+    for seed in 0..2 {
+        let db = open_small(&disk);
+        put_until_full(&db, seed, 8, 3000, 100);
+        let mut deletions = Transaction::new();
+        all(db.range(..)).iter().step_by(5).for_each(|entry| _ = deletions.delete(entry.key()));
+        db.commit(&deletions).expect("it deletes");
+        db.compact(db.revision()).expect("it compacts");
+        drop(db);
+        assert!(disk.used_bytes() <= 38 << 20, "{} bytes are used", disk.used_bytes());
+    }
+}
+
+#[test]
+fn a_compaction_after_a_refused_put_drops_the_last_tombstones() {
+    let db = open_small(&SimVfs::new());
+    db.put("k", "v").expect("it fits");
+    delete_all(&db);
+    assert!(matches!(db.put("k", vec![7; 20 << 20]), Err(DatabaseError::DiskFull)));
+    db.compact(3).expect("it compacts");
+    assert_eq!(db.oldest_revision(), 4);
+}
