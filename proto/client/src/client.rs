@@ -33,8 +33,8 @@ const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 
 /// A client of a Cairn or etcd cluster. Clones share their connections.
 ///
-/// A call moves to another member if its own fails. A write that fails with `Unavailable` or `DeadlineExceeded` may
-/// have been applied, and is never sent twice.
+/// A call moves to another member if its own fails. A write that fails with `Unavailable`, `DeadlineExceeded`,
+/// `Cancelled` or `Unknown` may have been applied, and is never sent twice.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

@@ -9,7 +9,7 @@ use crate::{Backoff, Channel, Condition, LeaseSession, SessionEnd, queue};
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::RangeRequest;
 use std::{fmt, time::Duration};
-use tokio::{runtime::Handle, time::Instant};
+use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 use tonic::Status;
 
 /// A lock is in doubt once the cluster has refused to show its key for this long.
@@ -37,6 +37,9 @@ const UNREADABLE_MAX: Duration = Duration::from_secs(5);
 pub struct Lock {
     session: RevokeOnDrop,
     head: queue::QueueHead,
+    /// The watch of the key, from the first wait on. It goes on when that wait is cancelled.
+    key_watch: JoinSet<()>,
+    is_key_lost: bool,
 }
 
 /// The session is only taken at the end, which may come on a thread outside its runtime.
@@ -46,7 +49,7 @@ impl Lock {
     pub(crate) async fn acquire(session: LeaseSession, name: &[u8]) -> Result<Lock, Status> {
         let mut guard = RevokeOnDrop(None, Handle::current());
         let head = queue::wait_until_first(guard.0.insert(session), name, Bytes::new()).await?;
-        Ok(Lock { session: guard, head })
+        Ok(Lock { session: guard, head, key_watch: JoinSet::new(), is_key_lost: false })
     }
 
     /// Returns the condition that the lock is still held.
@@ -61,13 +64,20 @@ impl Lock {
     }
 
     /// Waits until another program may have the lock: its key was deleted or cannot be read, or its lease was not
-    /// renewed in time.
+    /// renewed in time. It is safe to cancel, as in a loop with `select!`.
     pub async fn lost(&mut self) {
         let session = self.session.0.as_mut().expect("it has not ended");
-        let channel = session.channel().clone();
+        if self.is_key_lost {
+            return;
+        }
+        if self.key_watch.is_empty() {
+            let channel = session.channel().clone();
+            let key = self.head.key.clone();
+            self.key_watch.spawn(async move { deleted_or_unreadable(&channel, &key).await });
+        }
         tokio::select! {
             () = session.in_doubt() => {}
-            () = deleted_or_unreadable(&channel, &self.head.key) => {}
+            _ = self.key_watch.join_next() => self.is_key_lost = true,
         }
     }
 

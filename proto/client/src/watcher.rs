@@ -41,6 +41,8 @@ pub struct ResumingWatcher {
     responses: Option<Streaming<pb::WatchResponse>>,
     /// The call that opens the next stream, if one is under way. It goes on when a wait for it is cancelled.
     opening: JoinSet<Result<Streaming<pb::WatchResponse>, Status>>,
+    /// The revision from which the current stream was asked for.
+    opened_at: i64,
     has_begun: bool,
     /// The logins since the last good response, also in waits that were cancelled.
     logins: u32,
@@ -57,6 +59,7 @@ impl ResumingWatcher {
             response_bytes_max: usize::MAX,
             responses: None,
             opening: JoinSet::new(),
+            opened_at: 0,
             has_begun: false,
             logins: 0,
             progress: Arc::default(),
@@ -130,8 +133,20 @@ impl ResumingWatcher {
         if self.responses.is_none() {
             self.responses = Some(self.open().await?);
         }
-        let response = self.responses.as_mut().expect("it was just opened").message().await?;
-        let response = response.ok_or_else(|| TransportError::broken("the member ended the watch"))?;
+        let responses = self.responses.as_mut().expect("it was just opened");
+        let response = loop {
+            let response = responses.message().await?;
+            let mut response =
+                response.ok_or_else(|| TransportError::broken("the member ended the watch"))?;
+            let had_events = !response.events.is_empty();
+            // A member of etcd that catches up by a snapshot also sends the events before that revision.
+            response
+                .events
+                .retain(|event| event.kv.as_ref().is_none_or(|pair| pair.mod_revision >= self.opened_at));
+            if !had_events || !response.events.is_empty() || response.canceled {
+                break response;
+            }
+        };
         if !response.canceled {
             self.advance_past(&response);
             self.has_begun = true;
@@ -145,6 +160,7 @@ impl ResumingWatcher {
             let mut client = WatchClient::new(self.channel.for_resumable_stream())
                 .max_decoding_message_size(self.response_bytes_max);
             let requests = self.requests();
+            self.opened_at = self.create.start_revision;
             self.opening.spawn(async move { Ok(client.watch(requests).await?.into_inner()) });
         }
         let opened = self.opening.join_next().await.expect("a call is under way");

@@ -9,7 +9,7 @@ use cairn_client::{
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
-    mvccpb::KeyValue,
+    mvccpb::{Event, KeyValue},
 };
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, future::join_all, stream};
 use h2::{RecvStream, server::SendResponse};
@@ -45,6 +45,8 @@ enum MemberHealth {
     Slow(Duration),
     /// Reports a progress that its watch has not made, as etcd 3.5.1 does, and ends the watch.
     AheadOfItsWatches,
+    /// Sends the events of the revisions 1 to 3 to each watch, as etcd 3.5.1 can after a snapshot.
+    Replaying,
 }
 
 /// 2 Mbit/s.
@@ -235,6 +237,12 @@ impl FakeMember {
                 lock(&self.watched_from).push(create.start_revision);
                 let header = Some(pb::ResponseHeader { revision: 100, ..Default::default() });
                 message = pb::WatchResponse { header, watch_id: -1, ..Default::default() }.encode_to_vec();
+                None
+            }
+            MemberHealth::Replaying => {
+                let pairs = (1..=3).map(|mod_revision| KeyValue { mod_revision, ..Default::default() });
+                let events = pairs.map(|pair| Event { kv: Some(pair), ..Default::default() }).collect();
+                message = pb::WatchResponse { events, ..Default::default() }.encode_to_vec();
                 None
             }
             _ if method == "Range" => {
@@ -614,6 +622,14 @@ async fn an_outdated_token_is_also_known_by_the_words_of_etcd_3_5_1() {
     cluster.set(0, MemberHealth::Failing(outdated));
     put(&channel).await.expect_err("the member fails each call");
     assert!(cluster.count("Authenticate")[0] > 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_passes_on_no_event_from_before_its_revision() {
+    let (_cluster, channel) = FakeCluster::start(&[MemberHealth::Replaying], 100);
+    let mut watcher =
+        ResumingWatcher::new(&channel, pb::WatchCreateRequest { start_revision: 3, ..Default::default() });
+    assert_eq!(watcher.next_events().await.expect("a response").events.len(), 1);
 }
 
 #[test]

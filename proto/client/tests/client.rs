@@ -4,6 +4,7 @@
 use cairn::{TestServer, commands::cert};
 use cairn_client::{Client, Endpoint, Transaction};
 use cairn_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
+use futures_util::FutureExt as _;
 use std::{
     fs,
     path::Path,
@@ -141,7 +142,11 @@ async fn a_watch_and_a_lock_outlive_a_restart(dir: &Path) -> TestResult {
     let mut third = client.lock("deploy", TTL).await?;
     let key = client.get_prefix("deploy/").await?.0.remove(0).key;
     client.delete(&key).await?;
-    tokio::time::timeout(HUNG, third.lost()).await?;
+    let began = Instant::now();
+    while third.lost().now_or_never().is_none() {
+        assert!(began.elapsed() < HUNG, "each wait is cancelled at once");
+        tokio::task::yield_now().await;
+    }
     client.put(&key, "").await?;
     assert!(client.txn(Transaction::new().when(third.held_condition())).await.is_err());
     client.delete(&key).await?;
