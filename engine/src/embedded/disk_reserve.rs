@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::files::StoreFiles;
 use crate::page::PAGE_BYTES;
 use crate::schema::TreeKind;
+use crate::snapshot::SnapshotLimits;
 
 /// A segment of the log, a step of the file's growth, and the rewrites of a purge each need some megabytes.
 const MARGIN_BYTES_MIN: u64 = 4 << 20;
@@ -32,11 +33,19 @@ impl StoreFiles {
         self.db.set_tight(self.is_disk_tight());
         let purge_bytes_max = match self.db.shared().options().vfs.room(&self.wal_dir) {
             Ok(Some(disk)) if disk.free_bytes < AMPLE_FREE_BYTES => {
+                self.end_backup_before_disk_fills(disk.free_bytes);
                 (disk.free_bytes.saturating_sub(LOG_FLOOR_BYTES) / FREE_TO_PURGE).max(PURGE_BYTES_MIN)
             }
             _ => u64::MAX,
         };
         self.db.shared().purge_bytes_max.store(purge_bytes_max, Relaxed);
+    }
+
+    /// While a backup runs, no page that a checkpoint replaces becomes free.
+    fn end_backup_before_disk_fills(&self, free_bytes: u64) {
+        if free_bytes < margin_of(self.db.stats().used_bytes) {
+            self.db.limit_snapshots(0, SnapshotLimits { stall_ms: u64::MAX, pinned_bytes: free_bytes });
+        }
     }
 
     /// Returns whether one ordinary step of the file's growth could take the reserve.
@@ -61,9 +70,13 @@ impl StoreFiles {
         let in_memory: u64 =
             self.db.shared().published().overlays().map(|layer| layer.overlay.ordered_bytes()).sum();
         let ordered_bytes = in_file + in_memory;
-        let margin = (stats.used_bytes / STORE_TO_MARGIN).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+        let margin = margin_of(stats.used_bytes);
         let for_checkpoints = margin + stats.overlay_bytes + ORDERED_TREE_COPIES * ordered_bytes;
         let reusable = stats.free_bytes.saturating_sub(stats.hole_bytes);
         disk.free_bytes.saturating_sub(margin + for_checkpoints.saturating_sub(reusable)) / 2
     }
+}
+
+fn margin_of(used_bytes: u64) -> u64 {
+    (used_bytes / STORE_TO_MARGIN).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
 }

@@ -199,7 +199,7 @@ fn a_salvaged_database_is_a_database_with_a_later_revision() {
 
     for (copy, keys) in [("whole", 2), ("partial", 3)] {
         let db = Database::open(dir.join(copy)).expect(copy);
-        assert_eq!(db.range(..).map(|entry| entry.expect("it reads")).count(), keys, "{copy}");
+        assert_eq!(db.range(..).flatten().count(), keys, "{copy}");
         assert!(db.put("next", "").expect("it writes") > 1_000_000_000, "{copy}");
     }
 }

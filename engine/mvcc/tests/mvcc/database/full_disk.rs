@@ -4,8 +4,10 @@
 use std::sync::Arc;
 use std::thread;
 
+use cairn_engine::internal::{EmbeddedKind, StoreFiles, UpkeepThread};
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_mvcc::{Database, DatabaseError, Transaction};
+use cairn_engine::{Error, PurgeRequest};
+use cairn_mvcc::{Database, DatabaseError, SCHEMA, Transaction};
 
 use super::all;
 
@@ -122,4 +124,33 @@ fn a_compaction_after_a_refused_put_drops_the_last_tombstones() {
     assert!(matches!(db.put("k", vec![7; 20 << 20]), Err(DatabaseError::DiskFull)));
     db.compact(3).expect("it compacts");
     assert_eq!(db.oldest_revision(), 4);
+}
+
+#[test]
+fn a_backup_ends_before_the_pages_that_it_holds_fill_the_disk() -> Result<(), Box<dyn std::error::Error>> {
+    let disk = SimVfs::new();
+    open_small(&disk).put("k", vec![7; 5 << 20])?;
+    let mut options = Database::default_options();
+    options.vfs = Arc::new(disk.clone());
+    let files = Arc::new(StoreFiles::open("/store".as_ref(), EmbeddedKind::Database, SCHEMA, options)?);
+    let upkeep = UpkeepThread::start(Arc::clone(&files), Arc::new(()))?;
+    let backup = files.db.snapshot()?;
+    let read_all = || {
+        let mut stream = backup.stream();
+        while stream.next()?.is_some() {}
+        Ok::<(), Error>(())
+    };
+    let records = SCHEMA.iter().find(|tree| tree.name == "rev").expect("a tree");
+    files.db.purge(records, PurgeRequest::Below([0xff; 16]), files.db.view().seq());
+    upkeep.settle()?;
+    // Without the backup, the pages would be free after these.
+    for _ in 0..4 {
+        files.db.repeat_checkpoint()?;
+    }
+    read_all()?;
+
+    disk.set_capacity(Some(disk.used_bytes() + (1 << 20)));
+    upkeep.checkpoint()?;
+    assert!(matches!(read_all(), Err(Error::SnapshotEnded { .. })));
+    Ok(())
 }
