@@ -89,7 +89,7 @@ impl TokenCache {
         if state.recheck_at.is_some_and(|at| at <= Instant::now()) { None } else { state.token.clone() }
     }
 
-    fn has_password(&self) -> bool {
+    pub fn has_password(&self) -> bool {
         matches!(self.credentials, Credentials::Password { .. })
     }
 

@@ -24,7 +24,7 @@ use cairn_proto::{
     errors,
     etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
 };
-use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use http::{HeaderMap, HeaderValue, Request, Response, header, uri::PathAndQuery};
 use parking_lot::Mutex;
 use std::{
@@ -42,6 +42,8 @@ const API_VERSION: &str = "3.7";
 const HAS_LEADER: &str = "hasleader";
 /// How long a call looks for a member with a leader. Then it goes to any, which may serve it from its own store.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A login that has no response after this time also goes to the next endpoint.
+const LOGIN_HEAD_START: Duration = Duration::from_millis(700);
 /// The most logins for one call. The users may change again between a login and the next attempt.
 pub(crate) const LOGINS_MAX: u32 = 20;
 /// How often a call goes to a new connection of the same endpoint without a pause.
@@ -196,7 +198,22 @@ impl Channel {
                 AuthenticateRequest { name: user.clone(), password: password.clone() }
             }
         };
-        match AuthClient::new(self.with_credentials(Credentials::None)).authenticate(request).await {
+        let channel = self.with_credentials(Credentials::None).spreading_calls();
+        let head_start = self.allow_for_distance(LOGIN_HEAD_START);
+        let mut running = FuturesUnordered::new();
+        // All calls wait for the login, so one member that hangs must not hold it up.
+        let result = loop {
+            let mut client = AuthClient::new(channel.clone());
+            let request = request.clone();
+            running.push(async move { client.authenticate(request).await });
+            let is_last = running.len() >= self.endpoints().len();
+            let first =
+                if is_last { Ok(running.next().await) } else { timeout(head_start, running.next()).await };
+            if let Ok(Some(result)) = first {
+                break result;
+            }
+        };
+        match result {
             Ok(response) => Ok(Some(response.into_inner().token)),
             // Like etcd's client, this one ignores its user while the cluster has authentication off.
             Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),

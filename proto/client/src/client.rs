@@ -209,6 +209,9 @@ impl Client {
     }
 
     /// Grants a lease, and keeps it alive until the session is ended or dropped. The TTL is rounded up to seconds.
+    ///
+    /// The renewals end for good if the cluster is out of reach for two thirds of the TTL. Wait for
+    /// [`LeaseSession::lost`], and then take a new lease.
     pub async fn lease(&self, ttl: Duration) -> Result<LeaseSession, Status> {
         self.limit(LeaseSession::begin(&self.patient_channel(), ttl.as_secs_f64().ceil() as i64)).await
     }
@@ -272,6 +275,8 @@ impl Client {
 
     async fn limit<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         self.channel.idle_timeout(self.timeout, call).await.unwrap_or_else(|_| {
+            // A restored etcd holds up each call with an older token, and never refuses it.
+            self.channel.tokens.forget(None);
             let cause = self.channel.last_failure().map(|cause| format!(": {cause}")).unwrap_or_default();
             Err(Status::deadline_exceeded(format!("no response within {:?}{cause}", self.timeout)))
         })

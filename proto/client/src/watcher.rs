@@ -12,11 +12,13 @@ use cairn_proto::{
 };
 use futures_util::{Stream, StreamExt as _, stream};
 use std::{sync::Arc, time::Duration};
-use tokio::{sync::Notify, task::JoinSet};
+use tokio::{sync::Notify, task::JoinSet, time::timeout};
 use tonic::{Status, Streaming};
 
 /// A running watch that requires a leader ends when no member has had one for this long, in a near cluster.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A watch that takes this long to open gets a new token. A restored etcd never answers one with an older token.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The watch ID of the response to a request for progress.
 const ALL_WATCHES: i64 = -1;
 
@@ -161,7 +163,17 @@ impl ResumingWatcher {
                 .max_decoding_message_size(self.response_bytes_max);
             let requests = self.requests();
             self.opened_at = self.create.start_revision;
-            self.opening.spawn(async move { Ok(client.watch(requests).await?.into_inner()) });
+            let tokens = self.channel.tokens.clone();
+            let limit = self.channel.allow_for_distance(TOKEN_TIMEOUT);
+            self.opening.spawn(async move {
+                let call = client.watch(requests);
+                let opened = if tokens.has_password() { timeout(limit, call).await } else { Ok(call.await) };
+                let Ok(response) = opened else {
+                    tokens.forget(None);
+                    return Err(TransportError::broken("no member has opened the watch in time"));
+                };
+                Ok(response?.into_inner())
+            });
         }
         let opened = self.opening.join_next().await.expect("a call is under way");
         opened.map_err(|_| TransportError::broken("the runtime of the watch has ended"))?

@@ -632,6 +632,32 @@ async fn a_watcher_passes_on_no_event_from_before_its_revision() {
     assert_eq!(watcher.next_events().await.expect("a response").events.len(), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_login_does_not_wait_for_a_member_that_hangs() {
+    let (cluster, channel) = FakeCluster::connected(3).await;
+    cluster.0.iter().for_each(|member| *lock(&member.token) = Some("good".to_owned()));
+    cluster.set(0, MemberHealth::Slow(Duration::from_secs(7)));
+    for _ in 0..3 {
+        let logged_in = timeout(Duration::from_secs(1), with_password(&channel).log_in()).await;
+        logged_in.expect("another member answers").expect("the password is right");
+    }
+    assert_ne!(cluster.count("Authenticate")[0], 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_does_not_open_gets_a_new_token() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
+    *lock(&cluster.0[0].token) = Some("old".to_owned());
+    let channel = with_password(&channel).with_retry_timeout(Duration::MAX);
+    channel.log_in().await.expect("the password is right");
+    cluster.set(0, MemberHealth::Slow(Duration::from_secs(3600)));
+    let mut watcher = ResumingWatcher::new(&channel, pb::WatchCreateRequest::default());
+    assert!(timeout(Duration::from_secs(1), watcher.next()).await.is_err());
+    cluster.set(0, MemberHealth::Well);
+    timeout(Duration::from_secs(30), watcher.next()).await.expect("it opens again").expect("a response");
+    assert_eq!(cluster.count("Authenticate"), [2]);
+}
+
 #[test]
 fn a_channel_outlives_the_runtime_of_its_dial() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
