@@ -85,6 +85,23 @@ pub enum CheckpointReason {
     Age,
 }
 
+/// Opens the store in `dir`, as [`Db::open`] does, if `accept` agrees to the checkpoint from which it would continue.
+///
+/// An open erases the newer checkpoints that it has rejected. A salvage needs them if the log cannot replace them.
+///
+/// # Errors
+/// Those of `accept`, after which the file still has all its checkpoints, and those of [`Db::open`].
+pub fn open_if<E: From<crate::Error>>(
+    dir: &Path,
+    schema: Schema,
+    options: Options,
+    accept: impl FnOnce(&RecoveryReport) -> Result<(), E>,
+) -> Result<(Db, RecoveryReport), E> {
+    let trees = Arc::new(ResolvedSchema::new(schema));
+    let opened = recover::open(dir, &trees, &options, accept)?;
+    Ok(Db::start(trees, options, opened))
+}
+
 impl Db {
     /// Makes a new, empty store in `dir`, and makes `dir` if it is missing.
     ///
@@ -104,7 +121,7 @@ impl Db {
     /// [`Error::Locked`](crate::Error::Locked); [`Error::Format`](crate::Error::Format) for a file of a newer build;
     /// [`Error::Corrupt`](crate::Error::Corrupt) if no checkpoint can be used.
     pub fn open(dir: &Path, schema: Schema, options: Options) -> Result<(Db, RecoveryReport)> {
-        recover::open_if(dir, schema, options, |_| Ok(()))
+        open_if(dir, schema, options, |_| Ok(()))
     }
 
     pub(crate) fn start(

@@ -6,6 +6,7 @@
 
 pub use crate::compression::recode::RecodingGoal;
 pub use crate::compression::selection::IsRepeated;
+pub use crate::db::open_if;
 pub use crate::db_ext::DbExt;
 pub use crate::dictionaries::DICTIONARIES_MAX;
 pub use crate::embedded::files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles, check_embedded_log};
@@ -20,13 +21,13 @@ pub use crate::io::new_file::{
 };
 pub use crate::io::replace::{FileAccess, ReplaceOptions, TempName, replace_file};
 pub use crate::recheck::rechecking;
-pub use crate::recover::open_if;
 #[cfg(feature = "sim")]
 pub use crate::sim::vfs::make_unreadable;
 pub use crate::snapshot::copy::backup_through;
 pub use crate::wal::end::{END_MARKER_FILE, LostEnd};
 pub use crate::wal::inspect::{harmless_log_damage, inspect_across_gaps};
 pub use crate::wal::join::{EntryPool, JoinError, LogSurvey};
+pub use crate::wal::salvage::salvage_with_install;
 pub use crate::wal::upkeep::{WalExt, WalScrubStep};
 
 /// Whether the engine was built with debug assertions. The crates that are built without any put theirs behind this.

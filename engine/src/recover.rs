@@ -24,7 +24,6 @@ use std::sync::Arc;
 use crate::checkpoint::{Checkpoint, contexts, mapped};
 use crate::checkpointer::{Checkpointer, UnreadMap, WrittenSlot, ZEROS};
 use crate::commit::CommitMeta;
-use crate::db::Db;
 use crate::dictionaries::list_copy;
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::format::crc;
@@ -35,7 +34,7 @@ use crate::marks::hit;
 use crate::mutants::planted;
 use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageId, TreeRoot};
-use crate::schema::{AppendKey, InstallId, ResolvedSchema, Schema, TreeKind};
+use crate::schema::{AppendKey, InstallId, ResolvedSchema, TreeKind};
 use crate::space::{self, LoadedMap, SlotMapInfo, SpaceMap};
 use crate::treefile::TreeFile;
 
@@ -125,21 +124,15 @@ pub(crate) fn create(
     open_locked(dir, trees, options, lock, |_| Ok(()))
 }
 
-/// Opens the store in `dir`, as [`Db::open`] does, if `accept` agrees to the checkpoint from which it would continue.
-///
-/// An open erases the newer checkpoints that it has rejected. A salvage needs them if the log cannot replace them.
-///
-/// # Errors
-/// Those of `accept`, after which the file still has all its checkpoints, and those of [`Db::open`].
-pub fn open_if<E: From<Error>>(
+/// Opens the store in `dir`, if `accept` agrees to the chosen slot.
+pub(crate) fn open<E: From<Error>>(
     dir: &Path,
-    schema: Schema,
-    options: Options,
+    trees: &ResolvedSchema,
+    options: &Options,
     accept: impl FnOnce(&RecoveryReport) -> Result<(), E>,
-) -> Result<(Db, RecoveryReport), E> {
-    let trees = Arc::new(ResolvedSchema::new(schema));
-    let opened = open_locked(dir, &trees, &options, lock(dir, &options)?, accept)?;
-    Ok(Db::start(trees, options, opened))
+) -> Result<OpenedStore, E> {
+    let lock = lock(dir, options)?;
+    open_locked(dir, trees, options, lock, accept)
 }
 
 /// Returns the file's own id. It is computed from the install id, which was drawn at random, so the same input gives

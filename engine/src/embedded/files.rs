@@ -15,11 +15,11 @@ use std::sync::Arc;
 
 use super::anchor::AnchoredVfs;
 use crate::commit::CommitMeta;
-use crate::db::Db;
+use crate::db::{Db, open_if};
 use crate::error::{Corruption, Error, Result};
 use crate::io::{FileLock, OpenHow, Vfs};
 use crate::options::Options;
-use crate::recover::{FILE_NAME, RecoveryReport, lock, open_if};
+use crate::recover::{FILE_NAME, RecoveryReport, lock};
 use crate::schema::{InstallId, Schema};
 use crate::snapshot::{self, RestoreLog, RestoreTo};
 use crate::wal::join::LogSurvey;

@@ -27,7 +27,7 @@ mod part;
 mod reader;
 mod recover;
 mod repair;
-mod salvage;
+pub(crate) mod salvage;
 pub(crate) mod segment;
 pub(crate) mod upkeep;
 mod writer;

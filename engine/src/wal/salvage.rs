@@ -18,7 +18,6 @@ use super::load::read_segment;
 use super::part::LogPart;
 use super::repair::repair_segment;
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
-use crate::embedded::files::EmbeddedKind;
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, Vfs};
 use crate::schema::InstallId;
@@ -53,6 +52,18 @@ struct BatchSearch {
 /// # Errors
 /// [`Error::Format`] for the log of a newer build; a directory or file that cannot be read at all.
 pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
+    salvage_with_install(vfs, dir, base).map(|(salvage, _)| salvage)
+}
+
+/// Does the same as [`salvage`], and also returns the install id of the log, if that can be read.
+///
+/// # Errors
+/// As [`salvage`].
+pub fn salvage_with_install(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    base: LogBase,
+) -> Result<(Salvage, Option<InstallId>)> {
     let listed = vfs.list(dir).map_err(|e| Error::io("list", dir, None, e))?;
     let marker = EndMarker::read(vfs, &listed);
     let mut segments: Vec<(u64, PathBuf)> =
@@ -92,17 +103,11 @@ pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
     salvage.complete &= salvage.known_index <= salvage.part.last_index();
     if install.is_some_and(|install| install != base.install) {
         salvage.part.entries.clear();
-        // No snapshot voids the log of an embedded store. This one is another store's, and proves nothing.
-        if EmbeddedKind::of_log_owner(salvage.part.member_id).is_some() {
-            salvage.part.member_id = 0;
-            salvage.known_index = 0;
-            salvage.complete = false;
-        }
     }
     if segments.is_empty() {
         salvage.damage.push(Corruption::new(dir, "there is no log segment"));
     }
-    Ok(salvage)
+    Ok((salvage, install))
 }
 
 impl BatchSearch {

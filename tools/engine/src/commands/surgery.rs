@@ -6,10 +6,12 @@
 //!           2. the result is checked like any other store, and the command returns that verdict.
 //! Never     reports data as saved unless the check of the copy saw it.
 
+use std::path::Path;
+
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind, LogSurvey, without_advice};
-use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage, salvage};
+use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind, LogSurvey, salvage_with_install, without_advice};
+use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage};
 use cairn_engine::{Error, Options, surgery};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
@@ -241,7 +243,7 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
                 let dir = dir.display();
                 return Err(Failure::Unable(format!("the log in {dir} is sound: there is nothing to cut")));
             };
-            (Some(salvage(&*vfs(), dir, base)?), Some(reason))
+            (salvage_own(dir, base)?, Some(reason))
         }
     };
     let mut repaired: Vec<DamageReport> = reason.into_iter().collect();
@@ -278,6 +280,14 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
         eprintln!("warning: if a lost entry has added a member, never start this one: use cairnctl recover");
     }
     case.finish("cut-wal", SurgeryResult { lost, repaired, ..SurgeryResult::default() }, output)
+}
+
+/// No snapshot voids the log of an embedded store. One with another install id is another store's, and proves nothing.
+fn salvage_own(dir: &Path, base: LogBase) -> Outcome<Option<Salvage>> {
+    let (salvage, install) = salvage_with_install(&*vfs(), dir, base)?;
+    let is_embedded = EmbeddedKind::of_log_owner(salvage.part.member_id).is_some();
+    let is_foreign = is_embedded && install.is_some_and(|install| install != base.install);
+    Ok((!is_foreign).then_some(salvage))
 }
 
 /// A member's first entries add it to its cluster, so only a `Database` has applied entries and lists no member.
