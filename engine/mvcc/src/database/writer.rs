@@ -32,7 +32,7 @@ use crate::store::Store;
 const REQUEST: u8 = 0;
 const BULK_WRITES_MIN: usize = 128;
 const PURGE_STEP: PurgeBudget = PurgeBudget { entries: 4096, break_holds: false };
-/// A commit of any size has one turn, and so has the purge. With a step for each so many changes, it still catches up.
+/// A commit of any size has one turn, and so has the purge. The purge keeps up by making a step per 1,024 changes.
 const CHANGES_PER_PURGE_STEP: u64 = PURGE_STEP.entries as u64 / 4;
 const PURGE_STEPS_PER_TURN_MAX: usize = 1024;
 
