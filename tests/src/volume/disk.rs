@@ -27,7 +27,9 @@ const CACHE_EXTRA_MIB: u32 = 64;
 
 /// How long a file system may stay busy after its last process has ended.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
-const UNMOUNT_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a mount tries to get a loop device.
+const LOOP_DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FileSystem {
@@ -163,7 +165,16 @@ impl LoopMount {
     fn mount(&self) -> Result<(), SetupError> {
         fs::create_dir(&self.mount_point).map_err(file_error(&self.mount_point))?;
         let flags = ["-t", &self.file_system.to_string(), "-o", self.options];
-        run(Command::new("mount").args(flags).arg(&self.image).arg(&self.mount_point)).map(drop)
+        let begin = Instant::now();
+        loop {
+            let mounted = run(Command::new("mount").args(flags).arg(&self.image).arg(&self.mount_point));
+            // Other tests take and release loop devices at the same time. No other failure is repeated.
+            let lacks_device = mounted.as_ref().is_err_and(|error| error.to_string().contains("loop device"));
+            if !lacks_device || begin.elapsed() > LOOP_DEVICE_TIMEOUT {
+                return mounted.map(drop);
+            }
+            std::thread::sleep(RETRY_INTERVAL);
+        }
     }
 
     fn control(&self, command: &str) -> Result<String, SetupError> {
@@ -197,7 +208,7 @@ impl LoopMount {
             if begin.elapsed() > UNMOUNT_TIMEOUT {
                 return Err(error);
             }
-            std::thread::sleep(UNMOUNT_INTERVAL);
+            std::thread::sleep(RETRY_INTERVAL);
         }
         // A mount namespace that another test has made since has a copy of the mount. This removes the copy too.
         fs::remove_dir(&self.mount_point).map_err(file_error(&self.mount_point))
