@@ -5,7 +5,7 @@
 //! Holds     1. the log is made before the tree file, and an open after a crash in between finishes the work;
 //!           2. a store that lost its log or its tree file does not open, so it never looks empty. Nor does a directory
 //!              in which a restore was interrupted;
-//!           3. an open changes nothing unless the log continues the tree file.
+//!           3. an open erases no checkpoint and no entry unless the log continues the tree file.
 //! Never     applies an entry.
 
 use std::hash::{BuildHasher, RandomState};

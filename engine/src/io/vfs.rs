@@ -51,7 +51,8 @@ pub trait Vfs: Send + Sync + fmt::Debug {
     /// Returns true if a file or directory has this name.
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Takes the exclusive lock on `path`, and makes the file if needed. Does not wait: returns `WouldBlock` if
-    /// another holder has the lock, in this process or another.
+    /// another holder has the lock, in this process or another. A `Database` also asks for the lock of its directory,
+    /// and ignores any other error of that call.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
     /// Returns a name for `path` that does not depend on the working directory, if this file system has one.
     fn absolute(&self, path: &Path) -> PathBuf {

@@ -221,7 +221,7 @@ impl Client {
     /// As in etcd, the lock owns all keys that begin with `name/`. Any other key there, or a lock `name/x`, blocks it.
     ///
     /// # Errors
-    /// "session is expired" if the cluster was out of reach for `ttl` during the wait. Call it again.
+    /// "session is expired" if the cluster was out of reach for two thirds of `ttl` during the wait. Call it again.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, Status> {
         Lock::acquire(self.lease(ttl).await?, name.as_ref()).await
     }
