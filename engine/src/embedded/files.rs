@@ -168,18 +168,19 @@ impl StoreFiles {
     ) -> Result<()> {
         let vfs = options.vfs.clone();
         let dir = locate(&*vfs, dir, kind)?;
-        discard_unfinished_restore(&dir, &options)?;
-        if exists(&*vfs, &dir.join(FILE_NAME))? || Wal::exists(&*vfs, &dir.join(WAL_DIR))? {
+        let mark = dir.join(RESTORE_MARK);
+        let has_own_log = !exists(&*vfs, &mark)? && Wal::exists(&*vfs, &dir.join(WAL_DIR))?;
+        if has_own_log || exists(&*vfs, &dir.join(FILE_NAME))? {
             return Err(unusable(&dir, "it has a store already: restore into an empty directory"));
         }
         // If the restore fails, this mark keeps a later open from creating an empty store.
-        let mark = dir.join(RESTORE_MARK);
         let marked = vfs
             .create_dir(&dir)
             .and_then(|()| vfs.open(&mark, OpenHow::Create))
             .and_then(|_| vfs.sync_dir(&dir));
         marked.map_err(|e| Error::io("create", &mark, None, e))?;
         kind.check_owner(from, snapshot::read_head(&*vfs, from)?.log.map_or(0, |log| log.member_id))?;
+        discard_unfinished_restore(&dir, &options)?;
         let log = RestoreLog { dir: dir.join(WAL_DIR), options: kind.wal_options(vfs.clone()), then: None };
         let to = RestoreTo { dir, schema, options, install: InstallId(random()), log: Some(log) };
         snapshot::restore(from, &to, &mut |_| {})?;
@@ -233,10 +234,11 @@ pub fn check_embedded_log(vfs: &dyn Vfs, wal_dir: &Path, log: &LogInspector) -> 
 fn discard_unfinished_restore(dir: &Path, options: &Options) -> Result<()> {
     let vfs = &*options.vfs;
     let wal_dir = dir.join(WAL_DIR);
-    if !exists(vfs, &dir.join(RESTORE_MARK))? || !exists(vfs, &wal_dir)? {
+    if !exists(vfs, &wal_dir)? {
         return Ok(());
     }
     let _locked = lock(dir, options)?;
+    // Another restore may have finished meanwhile.
     if exists(vfs, &dir.join(FILE_NAME))? {
         return Ok(());
     }

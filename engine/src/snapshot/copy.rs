@@ -118,11 +118,19 @@ pub fn backup(
     to: &Path,
     progress: &mut dyn FnMut(CopyProgress),
 ) -> Result<BackupSummary> {
+    refuse_existing(vfs, to)?;
     let mut temp = to.as_os_str().to_owned();
     temp.push(UNFINISHED_SUFFIX);
     remove_leftovers(vfs, Path::new(&temp));
     temp.push(format!("{:016x}", RandomState::new().hash_one(())));
     backup_through(snapshot, log, vfs, (Path::new(&temp), OpenHow::CreateNew), to, progress)
+}
+
+fn refuse_existing(vfs: &dyn Vfs, file: &Path) -> Result<()> {
+    if vfs.exists(file).map_err(|e| Error::io("look for", file, None, e))? {
+        return Err(Error::io("create", file, None, std::io::ErrorKind::AlreadyExists.into()));
+    }
+    Ok(())
 }
 
 /// Removes the files of interrupted backups, whose names begin with `stem`. A backup that still writes one fails.
@@ -148,9 +156,7 @@ pub fn backup_through(
     to: &Path,
     progress: &mut dyn FnMut(CopyProgress),
 ) -> Result<BackupSummary> {
-    if vfs.exists(to).map_err(|e| Error::io("look for", to, None, e))? {
-        return Err(Error::io("create", to, None, std::io::ErrorKind::AlreadyExists.into()));
-    }
+    refuse_existing(vfs, to)?;
     let file = vfs.open(temp, how).map_err(|e| Error::io("create", temp, None, e))?;
     let copied = write_parts(snapshot, log, &*file, temp, progress).and_then(|copied| {
         file.sync_data().map_err(|e| Error::io("sync", temp, None, e))?;

@@ -78,6 +78,10 @@ fn a_backup_is_private_and_removes_only_its_own_leftovers() -> TestResult {
     assert_eq!(fs::read_to_string(path("saved.tmp"))?, "another program's");
     assert_eq!(fs::symlink_metadata(path("saved"))?.permissions().mode() & 0o777, 0o600);
     assert_eq!(fs::read_dir(&dir)?.count(), 3);
+
+    fs::write(path("saved.cairn-unfinished-1"), "")?;
+    assert!(Database::open(path("data"))?.backup(path("saved")).is_err());
+    assert!(path("saved.cairn-unfinished-1").exists(), "a refused backup removes nothing");
     Ok(())
 }
 
@@ -93,6 +97,8 @@ fn an_interrupted_restore_can_be_repeated() -> TestResult {
     assert!(Database::restore(path("saved"), path("copy")).is_err(), "this WAL may have later writes");
 
     fs::write(path("copy/RESTORING"), "")?;
+    assert!(Database::restore(path("mistyped"), path("copy")).is_err());
+    assert_ne!(fs::read_dir(path("copy/wal"))?.count(), 0, "a refused restore removes nothing");
     assert_eq!(Database::restore(path("saved"), path("copy"))?.get("k")?, Some(b"v".to_vec()));
     assert!(Database::open("").is_err());
     Ok(())
