@@ -173,7 +173,8 @@ impl MemberPaths {
         if let Some(log) = wal_dir.filter(|log| !log.is_dir()) {
             return Err(Failure::Unable(format!("{} is no directory", log.display())));
         }
-        let has_only_unfinished = dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists();
+        let has_finished = dir.join("member").exists() || dir.join(STORE_FILE).exists();
+        let has_only_unfinished = dir.join(UNFINISHED_DIR).exists() && !has_finished;
         if dir.ends_with(UNFINISHED_DIR) || has_only_unfinished {
             return Err(Failure::Unable(format!(
                 "{} is unfinished: the command that makes it still runs, or must be repeated",

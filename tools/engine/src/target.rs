@@ -223,6 +223,13 @@ pub fn refuse_member(dir: &Path) -> Outcome<()> {
             dir.display()
         )));
     }
+    // A store does not open beside a `member` that is not its own.
+    if dir.ends_with("member") && parent_of(dir).join(STORE_FILE).exists() {
+        return Err(Failure::Unable(format!(
+            "{} is inside the directory of a store: name a directory outside it",
+            dir.display()
+        )));
+    }
     if !dir.join("member").exists() {
         return Ok(());
     }

@@ -170,6 +170,18 @@ fn a_store_that_has_lost_its_log_opens_again_with_its_last_checkpoint() {
 }
 
 #[test]
+fn no_copy_goes_where_it_would_block_its_source_and_a_leftover_blocks_no_backup() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    make_database(&dir.join("store"));
+    run(dir, "defrag store store/member").with(2);
+
+    fs::create_dir(dir.join("store/member.partial")).expect("it is new");
+    run(dir, "backup store saved").with(0);
+    Database::open(dir.join("store")).expect("it opens");
+}
+
+#[test]
 fn a_tree_file_beside_the_log_of_another_is_damage_that_a_cut_repairs() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
