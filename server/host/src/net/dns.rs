@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const SERVERS_MAX: usize = 3;
 
 /// Returns the addresses of a host and a port, or `None` if no server has any.
-pub async fn race_name_servers(authority: &str) -> Option<Vec<SocketAddr>> {
+pub(super) async fn race_name_servers(authority: &str) -> Option<Vec<SocketAddr>> {
     let (host, port) = authority.rsplit_once(':')?;
     let port = port.parse().ok()?;
     // The builder reads `resolv.conf` and the hosts file.

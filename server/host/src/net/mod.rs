@@ -4,9 +4,10 @@
 //! Owns      addresses, connections, and the bodies of requests and responses.
 //! Never     knows a route or a member.
 
-pub(crate) mod dns;
+mod dns;
 pub mod dormant;
 pub mod inline;
+pub(crate) mod resolver;
 pub mod stream;
 pub mod transport;
 pub mod urls;

@@ -6,9 +6,10 @@
 //! Holds     a member that announces https is reached over TLS or not at all.
 //! Never     looks at the data, or tries again.
 
-use super::{callback::CallbackRequester, resolver, silence::SilenceTimer};
+use super::{callback::CallbackRequester, silence::SilenceTimer};
 use cairn_client::{Dialer, Endpoint, Io, internal::connect_resolved, race};
 use cairn_host::{
+    internal::resolve_peer,
     net::stream::{MaybeTlsStream, RawSocket},
     net::urls::PeerUrl,
     security::tls::{
@@ -84,7 +85,7 @@ impl DialRoute {
         let stream = match self {
             DialRoute::Address(address) => TcpStream::connect(address).await?,
             DialRoute::Lookup => race::connect(authority).await?,
-            DialRoute::LastGood => connect_resolved(resolver::PEERS.resolve(authority).await?).await?,
+            DialRoute::LastGood => connect_resolved(resolve_peer(authority).await?).await?,
             DialRoute::Callback(requester) => requester.connect().await?,
         };
         stream.set_nodelay(true)?;

@@ -12,7 +12,6 @@ pub(crate) mod forwarding;
 pub(crate) mod handshake;
 pub(crate) mod headers;
 pub(crate) mod http;
-mod resolver;
 mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod timeouts;

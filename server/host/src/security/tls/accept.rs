@@ -7,8 +7,16 @@
 //! Never     serves a request.
 
 use super::{ListenerTls, handshake_error::HandshakeError, reverse, settings, x509, x509::CertificateInfo};
+use crate::net::resolver::resolve_peer;
+use futures_util::{StreamExt as _, stream};
 use rustls::{pki_types::CertificateDer, server::Acceptor};
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    future::ready,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::spawn_blocking,
@@ -21,6 +29,8 @@ pub use crate::compat::aliases::security_tls_accept::*;
 
 /// The time from the accepted connection to the end of the handshake.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+/// The most names of one certificate that are looked up at a time.
+const LOOKUPS_MAX: usize = 16;
 
 /// A connection after its handshake.
 pub struct AcceptedTls<S> {
@@ -112,11 +122,10 @@ async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), A
         return Err(AddressMismatch::Addresses { address, named });
     }
     let plain: Vec<&String> = facts.dns_names.iter().filter(|name| !name.starts_with('*')).collect();
-    for name in &plain {
-        let found = tokio::net::lookup_host((name.as_str(), 0)).await;
-        if found.is_ok_and(|mut found| found.any(|found| found.ip().to_canonical() == address)) {
-            return Ok(());
-        }
+    let authorities = Vec::from_iter(plain.iter().map(|name| format!("{name}:0")));
+    if any_resolves_to(authorities, address, |authority| async move { resolve_peer(&authority).await }).await
+    {
+        return Ok(());
     }
     if !plain.is_empty() {
         let names = reverse::names_of(address).await;
@@ -127,9 +136,30 @@ async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), A
     Err(AddressMismatch::Hosts { address, named: facts.dns_names.clone() })
 }
 
+/// A peer gives up its handshake sooner than a lookup with a dead DNS server ends, so no name waits for another.
+async fn any_resolves_to<F>(authorities: Vec<String>, address: IpAddr, resolve: impl Fn(String) -> F) -> bool
+where
+    F: Future<Output = io::Result<Vec<SocketAddr>>>,
+{
+    let lookups = stream::iter(authorities).map(resolve).buffer_unordered(LOOKUPS_MAX);
+    let has_address = |found: Vec<SocketAddr>| found.iter().any(|found| found.ip().to_canonical() == address);
+    lookups.any(|found| ready(found.is_ok_and(has_address))).await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt as _;
+
+    #[test]
+    fn a_name_whose_lookup_hangs_does_not_delay_the_next() {
+        let peer = SocketAddr::from(([10, 0, 0, 1], 0));
+        let resolve = |authority: String| async move {
+            if authority == "unknown:0" { std::future::pending().await } else { Ok(vec![peer]) }
+        };
+        let authorities = vec!["unknown:0".to_owned(), "m1:0".to_owned()];
+        assert_eq!(any_resolves_to(authorities, peer.ip(), resolve).now_or_never(), Some(true));
+    }
 
     // rule: TL-5
     #[tokio::test]

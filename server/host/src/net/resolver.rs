@@ -4,9 +4,9 @@
 //! Owns      the lookups, and the last good addresses of each name.
 //! Holds     1. a lookup runs on a thread of its own, so its result outlives a caller that has given up;
 //!           2. a name has one lookup at a time, and a name that was resolved before delays no caller for long.
-//! Never     trusts an address: a handshake or a request names the member that it wants.
+//! Never     takes an address for an identity: a certificate, a handshake or a request names the member.
 
-use cairn_host::internal::race_name_servers;
+use super::dns::race_name_servers;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{
@@ -31,19 +31,27 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 /// The most names that are remembered.
 const NAMES_MAX: usize = 256;
 
-/// All dialers of the process share it, because a released dialer has no room for a field.
-pub(super) static PEERS: LazyLock<Resolver> = LazyLock::new(|| {
+/// All dialers and listeners of the process share it, because a released dialer has no room for a field.
+static PEERS: LazyLock<Resolver> = LazyLock::new(|| {
     Resolver::new(
         |authority| Ok(authority.to_socket_addrs()?.collect()),
         |authority| Box::pin(race_name_servers(authority)),
     )
 });
 
+/// Returns the addresses of a member's host and port.
+///
+/// # Errors
+/// If the lookup fails, and no earlier one has succeeded.
+pub async fn resolve_peer(authority: &str) -> io::Result<Vec<SocketAddr>> {
+    PEERS.resolve(authority).await
+}
+
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 type Race = fn(&str) -> BoxFuture<'_, Option<Vec<SocketAddr>>>;
 type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
-pub(super) struct Resolver {
+struct Resolver {
     look_up: Arc<LookUp>,
     race: Race,
     names: Mutex<BTreeMap<String, Arc<Mutex<NameState>>>>,
@@ -71,11 +79,7 @@ impl Resolver {
         Resolver { look_up: Arc::new(look_up), race, names: Mutex::default() }
     }
 
-    /// Returns the addresses of a host and a port.
-    ///
-    /// # Errors
-    /// If the lookup fails, and no earlier one has succeeded.
-    pub(super) async fn resolve(&self, authority: &str) -> io::Result<Vec<SocketAddr>> {
+    async fn resolve(&self, authority: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = authority.parse() {
             return Ok(vec![address]);
         }
