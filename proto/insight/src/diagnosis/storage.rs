@@ -134,9 +134,14 @@ pub(super) fn slow_disk(member: &MemberFacts) -> Option<Finding> {
     let step = format!(
         "Give {name} a faster disk, or one of its own. `cairnctl doctor --data-dir DIR` measures a disk."
     );
-    if let Some(disk) = member.disk.as_ref().filter(|disk| disk.hung_ms > 0) {
+    let hung_ms = member.disk.as_ref().map_or(0, |disk| disk.hung_ms);
+    if hung_ms > 0 || member.health == "disk-hung" {
+        let evidence = match hung_ms {
+            0 => "it has not synced an entry that the others have committed".to_owned(),
+            _ => format!("a write of the log has been waiting for {}", span(hung_ms as f64)),
+        };
         let finding = Finding::new("disk-hangs", Severity::Critical, format!("the disk of {name} hangs."))
-            .measured(format!("a write of the log has been waiting for {}", span(disk.hung_ms as f64)));
+            .measured(evidence);
         return Some(finding.then(format!("Look for errors of the disk in the kernel's log on {name}.")));
     }
     let is_slow = recent.syncs >= SYNCS_MIN && 2 * recent.slow_syncs > recent.syncs;

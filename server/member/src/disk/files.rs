@@ -118,15 +118,21 @@ impl MemberDisk {
 
     /// Runs a call of the log that waits for the disk, and measures its time. Also returns when it has ended.
     pub fn time_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> (T, Instant) {
-        self.log_write.begin(began);
-        let done = write(&self.wal);
+        let done = self.watch_log_write(began, write);
         let ended = Instant::now();
         self.pacer.record(LatencySource::LogSync, ended - began);
+        (done, ended)
+    }
+
+    /// Makes a write of the log so that a hang is noticed. Every write of the log's stage must go through here.
+    pub fn watch_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> T {
+        self.log_write.begin(began);
+        let done = write(&self.wal);
         if let Some(HungWrite { file, since }) = self.log_write.end() {
             let took = format!("{:?}", since.elapsed());
             warn!(file = %file.display(), took, "a write of the log ended late");
         }
-        (done, ended)
+        done
     }
 
     /// Returns why the member ends after a call on its files failed. If the files were removed, that is the reason.

@@ -95,7 +95,7 @@ impl Stage for LogStage {
 
 impl LogStage {
     fn mark_end(&mut self) {
-        let marked = self.parts.disk.wal.mark_end();
+        let marked = self.parts.disk.watch_log_write(Instant::now(), Wal::mark_end);
         if let Err(error) = &marked
             && !self.is_marker_failing
         {
