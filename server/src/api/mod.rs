@@ -401,8 +401,10 @@ pub(crate) async fn watch_leader(api: Arc<ApiState>, has_leader: impl Fn() -> bo
 
 /// Does the same for a member whose disk hangs, or that gets no entries. It still knows its leader, but its watchers get no event.
 pub(crate) async fn watch_progress(api: Arc<ApiState>, member: Member) {
-    let follows =
-        || !matches!(member_health(&member), Health::DiskHung | Health::EntriesMissing | Health::Partitioned);
+    let follows = || {
+        let health = member_health(&member);
+        !health.is_left_behind() && health != Health::Partitioned
+    };
     report_failed_checks(&api, follows, &api.stalled).await;
 }
 

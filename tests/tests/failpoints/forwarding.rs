@@ -126,6 +126,26 @@ async fn calls_are_served_and_the_health_check_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_wal_hangs_refuses_a_snapshot_and_keeps_forwarding() {
+    let trio = Trio::start(Program::cairn_next().arg("--snapshot-catchup-entries=10")).await;
+    trio.hang_disk(FOR_GOOD_S).await;
+    trio.put_at_leader().await;
+    trio.wait_until_hung().await;
+    let leader = &trio.servers[trio.leader];
+    let mut client = leader.client().await;
+    let begin = Instant::now();
+    while !leader.log().contains("the disk of the receiver hangs") {
+        assert!(begin.elapsed() < 3 * HUNG, "no snapshot was refused\n{}", leader.log());
+        for _ in 0..4 {
+            accepted(async || client.kv.clone().put(put("large", vec![7; 1 << 20])).await).await;
+        }
+        // Entries leave the log once a checkpoint before the newest one contains them.
+        client.maintenance.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
+    }
+    trio.servers[trio.sick].client().await.kv.put(put("k", "v")).await.expect("it is forwarded");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_gets_each_event_once_while_it_moves_to_a_peer_and_back() {
     let trio = Trio::start(Program::cairn_next()).await;
     let mut responses = trio.watch().await;

@@ -27,8 +27,9 @@ fn names(members: &[&MemberFacts]) -> String {
 
 /// Facts may be lost on a link that passes heartbeats. A leader keeps sending those only while it has a quorum.
 fn hears_leader(facts: &ClusterFacts) -> bool {
-    let is_in_contact =
-        |member: &MemberFacts| ["healthy", "entries-missing"].contains(&member.health.as_str());
+    let is_in_contact = |member: &MemberFacts| {
+        ["healthy", "entries-missing", "catching-up"].contains(&member.health.as_str())
+    };
     let reporter = facts.members.iter().find(|member| member.name == facts.reported_by);
     reporter.is_some_and(|member| !member.leader_id.is_empty() && is_in_contact(member))
 }
@@ -193,6 +194,7 @@ pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
         let lag = grouped(member.lag_entries);
         let cause = match member.leader_id.is_empty() {
             true => format!("{name} does not hear the leader."),
+            false if member.health == "catching-up" => format!("{name} is receiving a snapshot."),
             false if member.lag_entries > LAG_ENTRIES_MAX => format!("{name} is {lag} entries behind."),
             false if member.health == "entries-missing" => {
                 format!("{name} gets heartbeats but no entries, as with a wrong MTU.")

@@ -127,6 +127,13 @@ fn the_only_client_is_no_flood_and_neither_is_one_that_waits_for_a_slow_disk() {
 }
 
 #[test]
+fn each_lasting_state_of_poor_health_has_a_finding() {
+    let found = |health: &str| ids(|facts| facts.members[0].health = health.into());
+    assert_eq!(found("disk-hung"), ["disk-hangs"]);
+    assert_eq!(["apply-stalled", "entries-missing", "catching-up"].map(found), [["member-lags"]; 3]);
+}
+
+#[test]
 fn a_few_slow_syncs_raise_nothing() {
     assert_eq!(ids(|facts| facts.members[0].history = syncs(4, 4)), [""; 0]);
     assert_eq!(ids(|facts| facts.members[0].history = syncs(100, 20)), [""; 0]);

@@ -10,7 +10,7 @@ use super::{
     Effects, Replica,
     health::{Handover, HandoverReason, LogPosition},
 };
-use raft::{ProgressState, eraftpb::MessageType};
+use raft::eraftpb::MessageType;
 
 /// The time for the other voters to see the same evidence.
 const EVIDENCE_MS: u64 = 20;
@@ -85,13 +85,11 @@ impl<W, R> Replica<W, R> {
     /// The field `index` of a heartbeat is free, and 0.3.0 ignores it.
     fn add_expected_index(&mut self) {
         let raft = &mut self.node.raft;
-        let mut messages = std::mem::take(&mut raft.msgs);
-        for heartbeat in messages.iter_mut().filter(|message| message.msg_type == MessageType::MsgHeartbeat) {
-            let gets_snapshot =
-                raft.prs().get(heartbeat.to).is_some_and(|peer| peer.state == ProgressState::Snapshot);
-            heartbeat.index = if gets_snapshot { 1 } else { raft.raft_log.committed };
+        let committed = raft.raft_log.committed;
+        for heartbeat in raft.msgs.iter_mut().filter(|message| message.msg_type == MessageType::MsgHeartbeat)
+        {
+            heartbeat.index = committed;
         }
-        raft.msgs = messages;
     }
 
     /// Follows a heartbeat, and adds this member's health to the response that Raft has just made.

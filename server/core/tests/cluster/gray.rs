@@ -27,6 +27,8 @@ struct TimedCluster {
     disks: BTreeMap<u64, Disk>,
     /// This member's messages with entries are lost.
     loses_entries: Option<u64>,
+    /// Bytes of a snapshot arrive at this member.
+    gets_snapshot: Option<u64>,
     /// Every second tick of these members is late.
     starved: Vec<u64>,
     /// These members apply nothing.
@@ -49,6 +51,7 @@ impl TimedCluster {
             cluster,
             disks,
             loses_entries: None,
+            gets_snapshot: None,
             starved: Vec::new(),
             stuck: Vec::new(),
             ever_unhealthy: BTreeSet::new(),
@@ -111,10 +114,9 @@ impl TimedCluster {
         let is_late = self.starved.contains(&id) && (now_ms / TICK_MS).is_multiple_of(2);
         // The worst case: no connection has noticed a cut link yet.
         let connected_voters = self.cluster.members.len() - 1;
-        self.input(
-            id,
-            internal::Input::HostStatus(HostStatus { is_late, connected_voters, is_receiving: false }),
-        );
+        let is_receiving_snapshot = self.gets_snapshot == Some(id);
+        let status = HostStatus { is_late, connected_voters, is_receiving: false, is_receiving_snapshot };
+        self.input(id, internal::Input::HostStatus(status));
         if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
             self.cluster.step(id, Input::Tick);
         }
@@ -299,6 +301,18 @@ fn a_follower_that_gets_only_heartbeats_knows_it_after_two_election_timeouts() {
     timed.loses_entries = None;
     timed.run(300);
     assert_eq!(timed.health(2), Health::Healthy);
+}
+
+#[test]
+fn a_follower_without_entries_is_catching_up_for_as_long_as_a_snapshot_arrives() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.loses_entries = Some(2);
+    timed.gets_snapshot = Some(2);
+    timed.run(10_000);
+    assert_eq!(timed.health(2), Health::CatchingUp);
+    timed.gets_snapshot = None;
+    timed.run(2_200);
+    assert_eq!(timed.health(2), Health::EntriesMissing);
 }
 
 #[test]

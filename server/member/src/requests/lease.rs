@@ -143,10 +143,7 @@ impl LeaseHandler {
     async fn wait_until_stuck(&self) {
         tokio::time::sleep(self.options.peer_timeouts().election() / 2).await;
         let is_stuck = |health: &Health| {
-            matches!(
-                health,
-                Health::EntriesMissing | Health::DiskHung | Health::ApplyStalled | Health::Partitioned
-            )
+            health.is_left_behind() || matches!(health, Health::ApplyStalled | Health::Partitioned)
         };
         // The sender lives as long as the member.
         drop(self.cluster.raft.health.subscribe().wait_for(is_stuck).await);

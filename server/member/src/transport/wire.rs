@@ -306,14 +306,16 @@ where
         }
     }
 
-    /// As [`FrameReader::next`], and fails if no byte arrives for about `silence`. A frame may take any time.
+    /// As [`FrameReader::next_with_progress`], and fails if no byte arrives for about `silence`. A frame may take any
+    /// time.
     pub(crate) async fn next_unless_silent(
         &mut self,
         silence: Duration,
+        on_part: impl Fn(),
     ) -> Result<Option<Bytes>, FrameError> {
         loop {
             let buffered = self.buffer.len();
-            match timeout(silence, self.next()).await {
+            match timeout(silence, self.next_with_progress(&on_part)).await {
                 Ok(next) => return next,
                 Err(_) if self.buffer.len() > buffered => {}
                 Err(_) => return Err(FrameError::Broken),

@@ -131,7 +131,7 @@ fn check_listed_members(api: &ApiState) -> Result<(), ListConflict> {
 async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
     // A short stall only delays the read. Without a leader it waits too, as in etcd.
     let health = member_health(member);
-    if !serializable && matches!(health, Health::DiskHung | Health::EntriesMissing) {
+    if !serializable && health.is_left_behind() {
         return Err(ProbeError::Unhealthy(health));
     }
     if !serializable && has_stopped_committing(member) {

@@ -46,6 +46,8 @@ pub enum Health {
     DiskHung,
     /// The leader's heartbeats arrive, but none of the entries that the others have committed.
     EntriesMissing,
+    /// The same, because the member is receiving a snapshot in their place.
+    CatchingUp,
     /// The member has heard no leader for an election timeout, or as the leader no quorum.
     Disconnected,
     /// That has lasted for longer than an ordinary election.
@@ -54,19 +56,25 @@ pub enum Health {
 
 impl Health {
     /// Each state, with its name in metrics and reports.
-    pub const NAMES: [(Health, &str); 8] = [
+    pub const NAMES: [(Health, &str); 9] = [
         (Health::Healthy, "healthy"),
         (Health::Recovering, "recovering"),
         (Health::ApplyStalled, "apply-stalled"),
         (Health::DiskBehind, "disk-behind"),
         (Health::DiskHung, "disk-hung"),
         (Health::EntriesMissing, "entries-missing"),
+        (Health::CatchingUp, "catching-up"),
         (Health::Disconnected, "disconnected"),
         (Health::Partitioned, "partitioned"),
     ];
 
     pub fn name(self) -> &'static str {
         Health::NAMES.iter().find(|(health, _)| *health == self).expect("each state has a name").1
+    }
+
+    /// Returns whether the member applies nothing although it hears a leader, and will not for a while.
+    pub fn is_left_behind(self) -> bool {
+        matches!(self, Health::DiskHung | Health::EntriesMissing | Health::CatchingUp)
     }
 
     /// Returns whether a client should try another member. A large entry stalls the apply of all members alike.
@@ -83,6 +91,8 @@ pub struct HostStatus {
     pub is_late: bool,
     /// A large message is arriving, as over a slow link.
     pub is_receiving: bool,
+    /// Bytes of a snapshot have arrived since the last tick, or one is being verified.
+    pub is_receiving_snapshot: bool,
     /// The other voters with which this member has a connection in each direction.
     pub connected_voters: usize,
 }
@@ -116,6 +126,8 @@ pub(super) struct HealthMonitor {
     last: u64,
     expected: u64,
     missing_ticks: u64,
+    /// Until this tick, a snapshot counts as arriving.
+    snapshot_until: u64,
     /// A leader that has handed over for lost entries expects none before this tick.
     distrusts_links_until: u64,
     /// The tick at which another voter last requested a pre-vote although this member had a leader.
@@ -148,7 +160,7 @@ impl HealthMonitor {
         } else if self.missing_ticks >= ENTRIES_MISSING_AFTER * self.election_ticks
             || self.now < self.distrusts_links_until
         {
-            Health::EntriesMissing
+            if self.now < self.snapshot_until { Health::CatchingUp } else { Health::EntriesMissing }
         } else if self.unapplied_ticks >= self.election_ticks {
             Health::ApplyStalled
         } else if self.now < self.recovered_at {
@@ -236,6 +248,9 @@ impl HealthMonitor {
         let is_missing = log.last == self.last && log.last == log.persisted && log.committed < self.expected;
         self.missing_ticks = if is_missing && !self.host.is_receiving { self.missing_ticks + 1 } else { 0 };
         self.last = log.last;
+        if self.host.is_receiving_snapshot {
+            self.snapshot_until = self.now + ENTRIES_MISSING_AFTER * self.election_ticks;
+        }
         self.disk.tick(log, self.expected, self.late_weight > 0);
         if self.disk.ticks_behind(log.persisted) > 0 {
             self.recovered_at = self.now + RECOVERED_AFTER * self.election_ticks;

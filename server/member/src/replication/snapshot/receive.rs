@@ -2,9 +2,10 @@
 //! The receiving end of a snapshot.
 //!
 //! Owns      the verification of a received store, and the question to the replica whether it is still needed.
-//! Holds     a received store replaces the old one only after the replica has agreed and every thread of the member
-//!           has ended. The steps are: verify, sync, rename, sync the directory. Then the member starts as after a
-//!           crash.
+//! Holds     1. a received store replaces the old one only after the replica has agreed and every thread of the member
+//!              has ended. The steps are: verify, sync, rename, sync the directory. Then the member starts as after a
+//!              crash;
+//!           2. a member whose WAL hangs does not end for a snapshot. It could not start again, and it still forwards.
 //! Never     waits for the disk on the connection's thread.
 
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
     shared::SharedState,
     state::{ReplicaMessage, peers::InFlightGuard},
     transport::{
+        handshake::PeerRejection,
         snapshot::{
             error::TransferError,
             intake::{SnapshotIntake, snapshot_response},
@@ -21,10 +23,10 @@ use crate::{
         wire::{FrameReader, Hello, Welcome, frame},
     },
 };
-use cairn_core::MemberId;
+use cairn_core::{MemberId, internal::Health};
 use cairn_engine::{failpoints::failpoint, snapshot::SnapshotReceiver};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
-use http::Response;
+use http::{Response, StatusCode};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
@@ -49,6 +51,9 @@ pub(crate) async fn receive(
     let is_for_repair = hello.wanted != 0;
     if is_for_repair {
         return shared.peers.incoming.receive(hello, frames, file, options).await.unwrap_or_else(Into::into);
+    }
+    if shared.raft.health() == Health::DiskHung {
+        return PeerRejection(StatusCode::CONFLICT, "the disk of the receiver hangs".to_owned()).into();
     }
     let mut intake = match shared.peers.incoming.slot.open(hello.transfer, file, options).await {
         Ok(intake) => intake,
@@ -97,7 +102,8 @@ async fn receive_store(
     intake: &mut SnapshotIntake,
     mut frames: FrameReader<IncomingBody>,
 ) -> Result<Option<SnapshotReceiver>, TransferError> {
-    let mut receiver = intake.fill(&mut frames).await?;
+    let on_progress = || shared.raft.has_received_snapshot_part.store(true, Relaxed);
+    let mut receiver = intake.fill(&mut frames, on_progress).await?;
     shared.observer.installing(true);
     let verifying = move || {
         failpoint("raftBeforeSaveSnap");
@@ -108,8 +114,12 @@ async fn receive_store(
         failpoint("raftAfterSaveSnap");
         (receiver, meta)
     };
-    let (receiver, meta) = spawn_blocking(verifying).await?;
+    shared.raft.is_verifying_snapshot.store(true, Relaxed);
+    let verified = spawn_blocking(verifying).await;
+    shared.raft.is_verifying_snapshot.store(false, Relaxed);
+    let (receiver, meta) = verified?;
     let (index, term) = meta?;
+    wait_for_disk(shared).await?;
     // The log may have caught up during the transfer, so only the replica knows whether the store is still needed.
     let (to, decision) = oneshot::channel();
     if shared.queues.replica.push(ReplicaMessage::CheckSnapshot { last: (index, term).into(), to }).is_err() {
@@ -122,4 +132,13 @@ async fn receive_store(
     }
     info!("applied-index" = index, "a snapshot takes the place of the store");
     Ok(Some(receiver))
+}
+
+/// Waits for a WAL that has begun to hang during the transfer.
+async fn wait_for_disk(shared: &SharedState) -> Result<(), TransferError> {
+    let mut hung_write = shared.disk.log_write.hung();
+    tokio::select! {
+        _ = hung_write.wait_for(Option::is_none) => Ok(()),
+        _ = shared.life.wait_ended() => Err(TransferError::MemberEnds),
+    }
 }

@@ -116,17 +116,18 @@ impl SnapshotIntake {
     }
 
     /// Takes in pieces until the store is complete. If the connection breaks, the transfer stays in the slot for the
-    /// next connection.
+    /// next connection. It calls `on_progress` whenever bytes have arrived.
     pub async fn fill(
         &mut self,
         frames: &mut FrameReader<IncomingBody>,
+        on_progress: impl Fn() + Sync,
     ) -> Result<SnapshotReceiver, TransferError> {
         let IncomingSnapshot { transfer, receiver } = self.slot.take().ok_or(TransferError::BrokenOff)?;
         let (pieces, waiting) = mpsc::channel(PIECES_WAITING_MAX);
         let written = spawn_background("snapshot-write", move || write(receiver, waiting));
         let written = written.map_err(TransferError::Spawn)?;
         let broken = tokio::select! {
-            broken = forward(frames, &pieces) => broken,
+            broken = forward(frames, &pieces, &on_progress) => broken,
             () = pieces.closed() => TransferError::BrokenOff,
         };
         // This lets the thread end, once it has written the pieces that wait.
@@ -141,10 +142,15 @@ impl SnapshotIntake {
 }
 
 /// Passes pieces to the thread that writes. Returns why no more come.
-async fn forward(frames: &mut FrameReader<IncomingBody>, pieces: &mpsc::Sender<Bytes>) -> TransferError {
+async fn forward(
+    frames: &mut FrameReader<IncomingBody>,
+    pieces: &mpsc::Sender<Bytes>,
+    on_progress: impl Fn(),
+) -> TransferError {
     loop {
-        match frames.next_unless_silent(STALL).await {
+        match frames.next_unless_silent(STALL, &on_progress).await {
             Ok(Some(piece)) => {
+                on_progress();
                 if pieces.send(piece).await.is_err() {
                     return TransferError::BrokenOff;
                 }
