@@ -177,8 +177,13 @@ impl Channel {
 
     /// Returns the channel for a stream that can continue elsewhere. It leaves a member that has lost its leader.
     pub(crate) fn for_resumable_stream(&self) -> Channel {
-        let requires_leader = self.requires_leader || self.pool.has_several_endpoints();
+        let requires_leader = self.requires_leader || self.pool.has_alternatives();
         Channel { requires_leader, ..self.clone() }
+    }
+
+    /// Lets later calls try another member behind the same endpoint.
+    pub(crate) fn redial(&self) {
+        self.pool.redial();
     }
 
     /// Returns a channel whose calls prefer an endpoint that none of them has used yet.
@@ -294,7 +299,7 @@ impl<'a> PendingCall<'a> {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
         let prefers_leader = !headers.contains_key(HAS_LEADER)
-            && channel.pool.has_several_endpoints()
+            && channel.pool.has_alternatives()
             && policy.needs_leader(&body.taken);
         let is_repeatable = channel.repeats_writes || policy.is_repeatable();
         Ok(PendingCall { channel, path, headers, body, policy, is_repeatable, prefers_leader, logins: 0 })
@@ -346,6 +351,7 @@ impl<'a> PendingCall<'a> {
                     Err(AttemptError::Failed(status)) => return Err(status),
                 };
             skipped.push(endpoint);
+            pool.redial();
             // A learner's refusal says least about the cluster.
             if failure.is_none() || !retry::is_error(&status, errors::NOT_SUPPORTED_FOR_LEARNER) {
                 failure = Some(status);

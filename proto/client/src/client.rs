@@ -7,6 +7,7 @@
 
 use crate::{
     Channel, ConnectionOptions, Credentials, Endpoint, EndpointAddress, LeaseSession, Lock, ResumingWatcher,
+    connection::with_balanced_endpoints,
     retry,
     tls_dialer::TlsDialer,
     tls_files::TlsFiles,
@@ -114,10 +115,12 @@ impl ClientBuilder {
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
             ..ConnectionOptions::default()
         };
-        let channel = Channel::new(endpoints, Arc::new(dialer), options);
+        let channel = Channel::new(endpoints, Arc::new(dialer), with_balanced_endpoints(options));
         let client =
             Client { channel: channel.with_credentials(credentials).with_retry_timeout(timeout), timeout };
-        client.limit(async { Ok(client.channel.connect().await?) }).await?;
+        let connected = client.limit(async { Ok(client.channel.connect().await?) }).await;
+        // A refused certificate says more than the timeout in which it was tried again.
+        connected.map_err(|timeout| client.channel.last_failure().map_or(timeout, Status::from))?;
         client.limit(client.channel.log_in()).await?;
         Ok(client)
     }
@@ -138,7 +141,8 @@ impl Client {
         ClientBuilder { endpoints: Endpoint::list(endpoints), files, credentials, timeout: DEFAULT_TIMEOUT }
     }
 
-    /// Returns the channel, on which the generated clients of `cairn-proto` make any other call.
+    /// Returns the channel, on which the generated clients of `cairn-proto` make any other call. The client's timeout
+    /// does not end those calls, so give each a deadline.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
@@ -190,7 +194,10 @@ impl Client {
         Ok(response.header.unwrap_or_default().revision)
     }
 
-    /// Watches a key from `revision` on, or from now on if that is `None`. The watcher outlasts any outage.
+    /// Watches a key from `revision` on, or from now on if that is `None`.
+    ///
+    /// The watcher resumes after any outage, unless the revision at which it would resume has been compacted. That can
+    /// also happen to a key that has not changed.
     pub async fn watch(
         &self,
         key: impl AsRef<[u8]>,
@@ -277,6 +284,7 @@ impl Client {
         self.channel.idle_timeout(self.timeout, call).await.unwrap_or_else(|_| {
             // A restored etcd holds up each call with an older token, and never refuses it.
             self.channel.tokens.forget(None);
+            self.channel.redial();
             let cause = self.channel.last_failure().map(|cause| format!(": {cause}")).unwrap_or_default();
             Err(Status::deadline_exceeded(format!("no response within {:?}{cause}", self.timeout)))
         })

@@ -79,6 +79,8 @@ pub struct ConnectionOptions {
     /// A unary call can be repeated until this much of its response has arrived. The channel holds that much.
     pub prefetch_bytes: usize,
     pub frame_bytes_max: u32,
+    /// An endpoint may stand for several members, so a new connection to it may reach a better one.
+    pub(crate) is_balanced: bool,
 }
 
 impl Default for ConnectionOptions {
@@ -93,6 +95,7 @@ impl Default for ConnectionOptions {
             connection_window_bytes: WINDOW_BYTES_MAX,
             prefetch_bytes: 4 << 20,
             frame_bytes_max: 16 << 10,
+            is_balanced: false,
         }
     }
 }
@@ -107,11 +110,17 @@ impl ConnectionOptions {
     }
 }
 
+/// Returns options for endpoints that may be load balancers, or names of several members.
+pub fn with_balanced_endpoints(options: ConnectionOptions) -> ConnectionOptions {
+    ConnectionOptions { is_balanced: true, ..options }
+}
+
 /// An open connection. A task of its own drives it until this value is dropped.
 pub struct Connection {
     shared: Arc<ConnectionState>,
     task: AbortHandle,
     streams_max: usize,
+    opened_at: Instant,
 }
 
 struct ConnectionState {
@@ -125,7 +134,7 @@ struct ConnectionState {
     streams: AtomicUsize,
     /// True once the connection takes no new call.
     retired: AtomicBool,
-    /// True if calls could go to another endpoint. Only then is a probe of any use.
+    /// True if calls could go to another member. Only then is a probe of any use.
     has_alternative: AtomicBool,
     probing: SingleFlight<()>,
     unresponsive: watch::Sender<bool>,
@@ -153,7 +162,11 @@ impl Connection {
         dialer: Arc<dyn Dialer>,
         options: ConnectionOptions,
     ) -> io::Result<Connection> {
-        let addresses = timeout(options.dial_timeout, addresses(endpoint)).await.map_err(|_| timed_out())?;
+        let mut addresses =
+            timeout(options.dial_timeout, addresses(endpoint)).await.map_err(|_| timed_out())?;
+        if options.is_balanced {
+            fastrand::shuffle(&mut addresses);
+        }
         let attempts: Vec<_> = addresses
             .into_iter()
             .map(|address| handshake(endpoint, address, &*dialer, &options, &link))
@@ -179,7 +192,7 @@ impl Connection {
         });
         let pings = driver.ping_pong().expect("nothing else has taken it");
         let task = tokio::spawn(shared.clone().drive(driver, pings, options)).abort_handle();
-        Ok(Connection { shared, task, streams_max: options.streams_max() })
+        Ok(Connection { shared, task, streams_max: options.streams_max(), opened_at: Instant::now() })
     }
 
     /// Returns a handle for raw requests. A load generator uses it, because it must neither repeat nor move a call.
@@ -201,6 +214,10 @@ impl Connection {
 
     pub(crate) fn link(&self) -> &LinkStats {
         &self.shared.link
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.opened_at.elapsed()
     }
 
     pub(crate) fn is_retired(&self) -> bool {

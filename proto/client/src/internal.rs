@@ -4,5 +4,6 @@
 //! Owns      the list of those items.
 //! Never     has code.
 
+pub use crate::connection::with_balanced_endpoints;
 pub use crate::race::resolved::connect_resolved;
 pub use crate::tls_dialer::TlsDialer;

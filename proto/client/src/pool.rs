@@ -23,6 +23,8 @@ use tokio::{
 const CONNECTIONS_MAX: usize = 256;
 /// How often a call that waits looks for a free stream, and for an endpoint whose pause has ended.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A balanced endpoint is dialled again at most this often, so that an election causes no storm of handshakes.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct ConnectionPool {
     pub dialer: Arc<dyn Dialer>,
@@ -81,6 +83,21 @@ impl ConnectionPool {
         self.state.lock().slots.len() > 1
     }
 
+    /// Returns whether a call could go to another member than its first.
+    pub fn has_alternatives(&self) -> bool {
+        self.options.is_balanced || self.has_several_endpoints()
+    }
+
+    /// Follows a sign that a member is sick. If the only endpoint is balanced, later calls get a new connection.
+    /// Calls under way continue on theirs.
+    pub fn redial(&self) {
+        if self.options.is_balanced
+            && let [only] = &mut self.state.lock().slots[..]
+        {
+            only.connections.retain(|connection| connection.age() < REDIAL_INTERVAL);
+        }
+    }
+
     /// Replaces the endpoints. Calls under way continue on their connections.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         let mut state = self.state.lock();
@@ -131,7 +148,7 @@ impl ConnectionPool {
             let slot = &mut state.slots[index];
             match slot.free_connection() {
                 Some(connection) if permit.is_none() && !skipped.contains(&slot.endpoint) => {
-                    permit = Some(StreamPermit::new(connection, count > 1));
+                    permit = Some(StreamPermit::new(connection, count > 1 || self.options.is_balanced));
                     state.next_slot = index + 1;
                 }
                 None if slot.failure.as_ref().is_none_or(|failure| failure.retry_at <= Instant::now()) => {

@@ -76,6 +76,12 @@ pub fn is_transient(status: &Status) -> bool {
     use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     matches!(status.code(), Unavailable | DeadlineExceeded | Aborted | Unknown | Internal | Cancelled)
         || is_error(status, errors::REQUEST_TOO_MANY_REQUESTS)
+        || is_over_rate_limit(status)
+}
+
+/// The text names the user and the rate, and the code also stands for a full disk.
+fn is_over_rate_limit(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted && status.message().contains("\" is over its limit of ")
 }
 
 pub fn to_status(error: WireError) -> Status {

@@ -23,6 +23,9 @@ const RENEWALS_PER_TTL: u32 = 3;
 /// The longest time for which the first attempt of a renewal runs alone. It doubles once each endpoint has
 /// an attempt.
 const FIRST_HEAD_START: Duration = Duration::from_secs(2);
+/// A renewal has time for this many attempts. A follower of etcd holds one from before an election for 7 s, so it must
+/// be asked again.
+const ATTEMPTS_MIN: u32 = 8;
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
 const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
@@ -176,7 +179,8 @@ pub async fn renew_lease(
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let channel = &channel.spreading_calls();
     let attempts = async {
-        let mut head_start = FIRST_HEAD_START.min(time_left / RENEWALS_PER_TTL);
+        let head_start_max = time_left / ATTEMPTS_MIN;
+        let mut head_start = FIRST_HEAD_START.min(head_start_max);
         let mut backoff = Backoff::new(time_left);
         let mut logins = 0;
         // An attempt goes on beside the later ones, because its response may only be late.
@@ -186,15 +190,17 @@ pub async fn renew_lease(
             match timeout(head_start, running.next()).await.ok().flatten().transpose() {
                 Ok(Some(response)) => return Ok(response),
                 Ok(None) if running.len() < channel.endpoints().len() => {}
-                Ok(None) => head_start *= 2,
+                Ok(None) => head_start = head_start_max.min(2 * head_start),
                 Err(status) if channel.tokens.can_recover_from(status.message()) && logins < LOGINS_MAX => {
                     logins += 1;
                     running.clear();
                     channel.tokens.forget(None);
+                    continue;
                 }
                 Err(status) if retry::is_transient(&status) && backoff.wait().await => {}
                 Err(status) => return Err(status),
             }
+            channel.redial();
         }
     };
     timeout(time_left, attempts).await.unwrap_or_else(|_| Err(deadline_exceeded()))

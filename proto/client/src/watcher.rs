@@ -92,6 +92,9 @@ impl ResumingWatcher {
                 Err(status) => status.message(),
             };
             self.responses = None;
+            if received.as_ref().is_err_and(retry::is_rejection) {
+                self.channel.redial();
+            }
             let tokens = &self.channel.tokens;
             let may_log_in =
                 tokens.can_recover_from(reason) || (self.logins == 0 && tokens.may_have_expired(reason));

@@ -5,7 +5,7 @@
 //! Never     stores a key, or opens a socket.
 
 use bytes::Bytes;
-use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io};
+use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io, internal::with_balanced_endpoints};
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
@@ -108,6 +108,15 @@ impl FakeCluster {
         (cluster, channel)
     }
 
+    /// Starts two well members behind one endpoint, and connects to the first. The next dial reaches the second.
+    pub async fn balanced() -> (Arc<FakeCluster>, Channel) {
+        let (cluster, _) = FakeCluster::start(&[MemberHealth::Well; 2], 100);
+        let options = with_balanced_endpoints(ConnectionOptions::default());
+        let channel = Channel::new(vec![Endpoint::new("unix:balancer")], cluster.clone(), options);
+        channel.connect().await.expect("it is well");
+        (cluster, channel.with_retry_timeout(Duration::from_secs(10)))
+    }
+
     pub fn count(&self, method: &str) -> Vec<usize> {
         self.0
             .iter()
@@ -122,7 +131,12 @@ impl FakeCluster {
 
 impl Dialer for FakeCluster {
     fn dial<'a>(&'a self, to: &'a Endpoint, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        let member = self.0[to.name()["unix:".len()..].parse::<usize>().expect("a number")].clone();
+        let member = match &to.name()["unix:".len()..] {
+            "balancer" => {
+                self.0.iter().min_by_key(|member| *lock(&member.connections)).expect("a member").clone()
+            }
+            number => self.0[number.parse::<usize>().expect("a number")].clone(),
+        };
         Box::pin(async move {
             if *member.health.borrow() == MemberHealth::Down {
                 return Err(io::ErrorKind::ConnectionRefused.into());

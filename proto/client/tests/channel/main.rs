@@ -228,9 +228,58 @@ async fn a_renewal_asks_another_member_whatever_other_calls_do() {
         sleep(Duration::from_millis(100)).await;
         timeout(Duration::from_millis(100), join_all([get(&channel), get(&channel)])).await.ok();
     };
-    let (renewal, ()) = tokio::join!(renew_lease(&channel, 1, Duration::from_millis(1200)), reads);
+    let three_attempts =
+        timeout(Duration::from_millis(1200), renew_lease(&channel, 1, Duration::from_secs(4)));
+    let (renewal, ()) = tokio::join!(three_attempts, reads);
     assert!(renewal.is_err());
     assert_eq!(cluster.count("LeaseKeepAlive"), [1, 1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_asks_again_where_an_attempt_from_before_an_election_still_waits() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Slow(Duration::from_secs(7)); 3], 100);
+    let election = async {
+        sleep(Duration::from_millis(2_800)).await;
+        (0..2).for_each(|follower| cluster.set(follower, MemberHealth::Well));
+    };
+    tokio::join!(renew_lease(&channel, 1, Duration::from_secs(4)), election).0.expect("it is renewed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_leave_a_sick_member_behind_a_load_balancer() {
+    for fault in [MemberHealth::Frozen, MemberHealth::Leaderless] {
+        for call in ["Range", "Put", "LeaseKeepAlive", "Watch"] {
+            let (cluster, channel) = FakeCluster::balanced().await;
+            cluster.set(0, fault);
+            sleep(Duration::from_secs(1)).await;
+            let served = async {
+                match call {
+                    "Range" => get(&channel).await,
+                    "Put" => put(&channel).await,
+                    "Watch" => ResumingWatcher::new(&channel, Default::default()).next().await.map(drop),
+                    _ => renew_lease(&channel, 1, Duration::from_secs(3)).await.map(drop),
+                }
+            };
+            let served = timeout(Duration::from_secs(3), served).await;
+            assert!(matches!(served, Ok(Ok(()))), "{call} at a member that is {fault:?}: {served:?}");
+            assert_eq!(cluster.count(call)[1], 1);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_waits_for_a_rate_limit_but_not_for_a_full_disk() {
+    let text = "cairn: user \"u\" is over its limit of 2 requests a second";
+    for (error, resumes) in [(WireError { text, ..errors::NO_SPACE }, true), (errors::NO_SPACE, false)] {
+        let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(error)], 100);
+        let channel = channel.with_retry_timeout(Duration::from_secs(10));
+        let mut watcher = ResumingWatcher::new(&channel, Default::default());
+        let recovery = async {
+            sleep(Duration::from_secs(1)).await;
+            cluster.set(0, MemberHealth::Well);
+        };
+        assert_eq!(tokio::join!(watcher.next(), recovery).0.is_ok(), resumes);
+    }
 }
 
 #[tokio::test(start_paused = true)]
