@@ -71,9 +71,10 @@ impl StoreFiles {
             self.db.shared().published().overlays().map(|layer| layer.overlay.ordered_bytes()).sum();
         let ordered_bytes = in_file + in_memory;
         let margin = margin_of(stats.used_bytes);
-        let for_checkpoints = margin + stats.overlay_bytes + ORDERED_TREE_COPIES * ordered_bytes;
         let reusable = stats.free_bytes.saturating_sub(stats.hole_bytes);
-        disk.free_bytes.saturating_sub(margin + for_checkpoints.saturating_sub(reusable)) / 2
+        let for_rewrites = (margin + ORDERED_TREE_COPIES * ordered_bytes).saturating_sub(reusable);
+        // A value needs consecutive pages, so the free ones may be of no use to the overlay.
+        disk.free_bytes.saturating_sub(margin + stats.overlay_bytes + for_rewrites) / 2
     }
 }
 

@@ -264,6 +264,13 @@ fn locate(vfs: &dyn Vfs, dir: &Path, kind: EmbeddedKind) -> Result<PathBuf> {
     }
     // The log creates files long after the open, and the program may have changed its working directory by then.
     let dir = &*vfs.absolute(dir);
+    let is_inside_store = dir.ends_with(TOOL_DIR) && exists(vfs, &dir.with_file_name(FILE_NAME))?;
+    if is_inside_store && kind == EmbeddedKind::Database {
+        return Err(unusable(
+            dir,
+            "the store in its parent directory would no longer open: choose another path",
+        ));
+    }
     let inner = dir.join(TOOL_DIR);
     if !exists(vfs, &inner)? {
         return Ok(dir.to_owned());

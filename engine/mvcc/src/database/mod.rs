@@ -231,7 +231,8 @@ impl Database {
     /// Creates a database in `dir` from a [backup](Database::backup), and opens it.
     ///
     /// # Errors
-    /// [`DatabaseError::Storage`] if `dir` already has a store, or the backup is corrupt.
+    /// [`DatabaseError::Storage`] if `dir` already has a store, or the backup is corrupt. So that it never opens
+    /// empty, `dir` does not open after a failed restore until you repeat that, or delete the directory.
     pub fn restore(file: impl AsRef<Path>, dir: impl AsRef<Path>) -> Result<Database> {
         let options = Database::default_options();
         StoreFiles::restore(file.as_ref(), dir.as_ref(), EmbeddedKind::Database, SCHEMA, options)?;

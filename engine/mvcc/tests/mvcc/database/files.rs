@@ -101,6 +101,7 @@ fn an_interrupted_restore_can_be_repeated() -> TestResult {
     assert_ne!(fs::read_dir(path("copy/wal"))?.count(), 0, "a refused restore removes nothing");
     assert_eq!(Database::restore(path("saved"), path("copy"))?.get("k")?, Some(b"v".to_vec()));
     assert!(Database::open("").is_err());
+    assert!(Database::restore(path("saved"), path("data/member")).is_err(), "`data` would no longer open");
     Ok(())
 }
 

@@ -77,7 +77,11 @@ fn concurrent_puts_do_not_count_on_the_same_space() {
 }
 
 fn open_small(disk: &SimVfs) -> Database {
-    disk.set_capacity(Some(40 << 20));
+    open_with_capacity(disk, 40 << 20)
+}
+
+fn open_with_capacity(disk: &SimVfs, bytes: u64) -> Database {
+    disk.set_capacity(Some(bytes));
     let mut options = Database::default_options();
     options.vfs = Arc::new(disk.clone());
     options.compress_values = false;
@@ -114,6 +118,20 @@ fn a_purge_that_rewrites_most_leaves_does_not_fill_the_disk() {
         drop(db);
         assert!(disk.used_bytes() <= 38 << 20, "{} bytes are used", disk.used_bytes());
     }
+}
+
+#[test]
+fn free_pages_between_small_values_do_not_count_as_space_for_large_ones() {
+    let disk = SimVfs::new();
+    let db = open_with_capacity(&disk, 90 << 20);
+    (0..480_u32).for_each(|key| _ = db.put(key.to_be_bytes(), vec![7; 100 << 10]).expect("it fits"));
+    (0..480_u32).step_by(2).for_each(|key| assert!(db.delete(key.to_be_bytes()).expect("it deletes")));
+    db.compact(db.revision()).expect("it compacts");
+    drop(db);
+
+    let db = open_with_capacity(&disk, 90 << 20);
+    put_until_full(&db, 1, 8, 1 << 20, 1);
+    delete_all(&db);
 }
 
 #[test]
