@@ -91,7 +91,7 @@ pub fn file_of(args: &cli::ExportArgs) -> Option<&Path> {
 }
 
 pub fn run(args: &cli::ExportArgs, output: &mut Output) -> Outcome {
-    MemberContents::find(&args.store, &args.replay)?.complete(output, |contents, output| {
+    MemberContents::find_whole(&args.store, &args.replay)?.complete(output, |contents, output| {
         match file_of(args) {
             Some(path) => print(&to_file(args, contents, path)?, output)?,
             None => {

@@ -24,8 +24,8 @@ use cairn_engine::internal::check_embedded_log;
 use cairn_engine::wal::{LogBase, LogInspector, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
-use super::log;
 use super::private_copy::PrivateCopy;
+use super::{embedded_kind_of, log, members_of};
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
@@ -88,6 +88,16 @@ pub fn readable(stored: &InspectedStore, revision: i64) -> Result<(), StepError>
     Err(StepError::Failure(Failure::Unable(text)))
 }
 
+fn find_paths(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberPaths> {
+    super::unpack::find_keys(&cli::MemberArgs { dir: store.dir.clone(), wal_dir: args.wal_dir.clone() })
+}
+
+/// The command itself reports a store that cannot be read.
+fn is_embedded(paths: &MemberPaths) -> bool {
+    let Ok(store) = Store::open(&paths.vfs, &paths.store, SCHEMA) else { return false };
+    members_of(&store).is_ok_and(|members| embedded_kind_of(&store, &members).is_some())
+}
+
 /// The data of a member, as its files show it.
 pub struct MemberContents {
     pub paths: MemberPaths,
@@ -107,10 +117,10 @@ struct OpenStore {
 impl MemberContents {
     /// Finds the store and the log that the command line names. Warns on standard error if there is no log.
     pub fn find(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
-        let paths = super::unpack::find_keys(&cli::MemberArgs {
-            dir: store.dir.clone(),
-            wal_dir: args.wal_dir.clone(),
-        })?;
+        Ok(MemberContents::at(find_paths(store, args)?, args))
+    }
+
+    fn at(paths: MemberPaths, args: &cli::ReplayArgs) -> MemberContents {
         if paths.log.is_none() && !args.without_log {
             eprintln!(
                 "engine: there is no log in {}: the writes after the newest checkpoint are missing; say where the log is \
@@ -118,7 +128,21 @@ impl MemberContents {
                 paths.store.join("wal").display()
             );
         }
-        Ok(MemberContents::new(paths, !args.without_log))
+        MemberContents::new(paths, !args.without_log)
+    }
+
+    /// Does the same for a command whose result replaces the store. It refuses a `Database` without its log.
+    /// For a member, released scripts rely on the warning.
+    pub fn find_whole(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
+        let paths = find_paths(store, args)?;
+        if paths.log.is_none() && !args.without_log && store.dir.is_dir() && is_embedded(&paths) {
+            return Err(Failure::Unable(format!(
+                "there is no log in {}: bring it back, or pass --without-log to leave out the writes after the newest \
+                 checkpoint",
+                paths.store.join("wal").display()
+            )));
+        }
+        Ok(MemberContents::at(paths, args))
     }
 
     pub fn new(paths: MemberPaths, with_log: bool) -> MemberContents {

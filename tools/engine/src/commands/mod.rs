@@ -49,7 +49,7 @@ use std::sync::Arc;
 
 use cairn_core::state::members::REMOVED;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::EmbeddedKind;
+use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind};
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::page::PAGE_BYTES;
 use cairn_engine::tree::ExtentKind;
@@ -95,6 +95,16 @@ fn members_of(store: &Store) -> Outcome<Vec<u64>> {
     // The store keeps the ids of removed members, with this mark as the value.
     let members = members.into_iter().filter(|(_, value)| &value[..] != REMOVED);
     Ok(members.filter_map(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?))).collect())
+}
+
+/// A member's first entries add it to its cluster, so only a `Database` has applied entries and lists no member.
+fn embedded_kind_of(store: &Store, members: &[u64]) -> Option<EmbeddedKind> {
+    let has_leases = SCHEMA.iter().any(|tree| tree.name == "attach" && store.view().root(tree).entries > 0);
+    let is_unreplicated = store.slot().meta.applied_term == EMBEDDED_TERM && !has_leases;
+    match StoreKind::of(store) {
+        StoreKind::Revisions => Some(EmbeddedKind::RevisionStore),
+        _ => (members.is_empty() && is_unreplicated).then_some(EmbeddedKind::Database),
+    }
 }
 
 /// Refuses if the member is one of several. A member that returns under its old id may have forgotten votes and

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind, LogSurvey, salvage_with_install, without_advice};
+use cairn_engine::internal::{EmbeddedKind, LogSurvey, salvage_with_install, without_advice};
 use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage};
 use cairn_engine::{Error, Options, surgery};
 use cairn_mvcc::SCHEMA;
@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::damage::{self, DamageReport};
 use super::peers::{has_other_members, refuse_incomplete_copy};
-use super::{CheckpointReport, PAGE, check, log, members_of, refuse_one_of_several, vfs};
+use super::{CheckpointReport, PAGE, check, embedded_kind_of, log, members_of, refuse_one_of_several, vfs};
 use crate::bytes::{counted, grouped, size};
 use crate::cli;
 use crate::copy::{self, StoppedMemberLock};
@@ -175,8 +175,15 @@ fn what_is_lost(done: &SurgeryResult, entry_count: u64, now: &CheckpointReport, 
         return lost.describe();
     }
     match &done.left {
-        None => "nothing".to_owned(),
-        Some(left) if now.applied_index + entry_count >= left.applied_index && has_log => {
+        None if has_log => "nothing".to_owned(),
+        Some(left) if !has_log && left.revision > now.revision => format!(
+            "revisions {} to {}, as the log does not bring them back, and any later write",
+            now.revision + 1,
+            left.revision
+        ),
+        None => lost_without_log(now),
+        Some(_) if !has_log => lost_without_log(now),
+        Some(left) if now.applied_index + entry_count >= left.applied_index => {
             let between = left.applied_index - now.applied_index;
             if between == 0 {
                 return "nothing: both checkpoints are of the same state".to_owned();
@@ -192,6 +199,10 @@ fn what_is_lost(done: &SurgeryResult, entry_count: u64, now: &CheckpointReport, 
             left.revision
         ),
     }
+}
+
+fn lost_without_log(now: &CheckpointReport) -> String {
+    format!("any write after revision {}, because there is no log", now.revision)
 }
 
 fn entries(n: u64) -> String {
@@ -288,16 +299,6 @@ fn salvage_own(dir: &Path, base: LogBase) -> Outcome<Option<Salvage>> {
     let is_embedded = EmbeddedKind::of_log_owner(salvage.part.member_id).is_some();
     let is_foreign = is_embedded && install.is_some_and(|install| install != base.install);
     Ok((!is_foreign).then_some(salvage))
-}
-
-/// A member's first entries add it to its cluster, so only a `Database` has applied entries and lists no member.
-pub(super) fn embedded_kind_of(store: &Store, members: &[u64]) -> Option<EmbeddedKind> {
-    let has_leases = SCHEMA.iter().any(|tree| tree.name == "attach" && store.view().root(tree).entries > 0);
-    let is_unreplicated = store.slot().meta.applied_term == EMBEDDED_TERM && !has_leases;
-    match StoreKind::of(store) {
-        StoreKind::Revisions => Some(EmbeddedKind::RevisionStore),
-        _ => (members.is_empty() && is_unreplicated).then_some(EmbeddedKind::Database),
-    }
 }
 
 fn refuse_later_members(

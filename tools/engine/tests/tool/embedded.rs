@@ -170,6 +170,18 @@ fn a_store_that_has_lost_its_log_opens_again_with_its_last_checkpoint() {
 }
 
 #[test]
+fn no_result_of_a_store_without_its_log_passes_for_complete() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    make_database(&dir.join("store"));
+    fs::remove_dir_all(dir.join("store/wal")).expect("it exists");
+    run(dir, "export store exported").with(2);
+    run(dir, "export store exported --without-log").with(0);
+    let report = run(dir, "surgery rebuild-space-map store mapped --i-accept-data-loss").out;
+    assert!(report.contains("any write after revision 2"), "{report}");
+}
+
+#[test]
 fn no_copy_goes_where_it_would_block_its_source_and_a_leftover_blocks_no_backup() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
