@@ -6,6 +6,7 @@
 //! Never     knows a route, a flag or a member.
 
 mod compat;
+mod dns;
 #[doc(hidden)]
 pub mod internal;
 pub mod log;

@@ -4,10 +4,8 @@
 //! Owns      addresses, connections, and the bodies of requests and responses.
 //! Never     knows a route or a member.
 
-mod dns;
 pub mod dormant;
 pub mod inline;
-pub(crate) mod resolver;
 pub mod stream;
 pub mod transport;
 pub mod urls;

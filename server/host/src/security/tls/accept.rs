@@ -7,7 +7,7 @@
 //! Never     serves a request.
 
 use super::{ListenerTls, handshake_error::HandshakeError, reverse, settings, x509, x509::CertificateInfo};
-use crate::net::resolver::resolve_peer;
+use crate::dns::resolve_peer;
 use futures_util::{StreamExt as _, stream};
 use rustls::{pki_types::CertificateDer, server::Acceptor};
 use std::{

@@ -6,9 +6,11 @@
 //!           2. a name has one lookup at a time, and a name that was resolved before delays no caller for long.
 //! Never     takes an address for an identity: a certificate, a handshake or a request names the member.
 
-use super::dns::race_name_servers;
+mod race;
+
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use race::race_name_servers;
 use std::{
     collections::BTreeMap,
     io,
