@@ -17,14 +17,14 @@ use crate::{
     exchange::{AttemptError, RequestBody, attempt},
     link::LinkStats,
     pool::ConnectionPool,
-    race::HEAD_START,
+    race::{HEAD_START, first_result},
     retry::{self, MethodPolicy},
 };
 use cairn_proto::{
     errors,
     etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
 };
-use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, header, uri::PathAndQuery};
 use parking_lot::Mutex;
 use std::{
@@ -205,20 +205,13 @@ impl Channel {
         };
         let channel = self.with_credentials(Credentials::None).spreading_calls();
         let head_start = self.allow_for_distance(LOGIN_HEAD_START);
-        let mut running = FuturesUnordered::new();
-        // All calls wait for the login, so one member that hangs must not hold it up.
-        let result = loop {
+        let log_in = || {
             let mut client = AuthClient::new(channel.clone());
             let request = request.clone();
-            running.push(async move { client.authenticate(request).await });
-            let is_last = running.len() >= self.endpoints().len();
-            let first =
-                if is_last { Ok(running.next().await) } else { timeout(head_start, running.next()).await };
-            if let Ok(Some(result)) = first {
-                break result;
-            }
+            async move { client.authenticate(request).await }
         };
-        match result {
+        // All calls wait for the login, so one member that hangs must not hold it up.
+        match first_result(head_start, self.endpoints().len(), log_in).await {
             Ok(response) => Ok(Some(response.into_inner().token)),
             // Like etcd's client, this one ignores its user while the cluster has authentication off.
             Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
@@ -381,7 +374,7 @@ impl<'a> PendingCall<'a> {
 
     /// Returns true if a round that ends with this error is the last one, whatever time is left.
     fn is_final(&self, status: &Status) -> bool {
-        let is_alone = !self.channel.pool.has_several_endpoints();
+        let is_alone = !self.channel.pool.has_alternatives();
         let lacks_required_leader =
             retry::is_error(status, errors::NO_LEADER) && self.headers.contains_key(HAS_LEADER);
         let has_only_a_learner = is_alone && retry::is_error(status, errors::NOT_SUPPORTED_FOR_LEARNER);

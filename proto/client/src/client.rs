@@ -35,7 +35,7 @@ const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// A client of a Cairn or etcd cluster. Clones share their connections.
 ///
 /// A call moves to another member if its own fails. A write that fails with `Unavailable`, `DeadlineExceeded`,
-/// `Cancelled` or `Unknown` may have been applied, and is never sent twice.
+/// `Cancelled` or `Unknown` may have been applied, and is never sent twice. On etcd, so may one that fills the quota.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -285,7 +285,11 @@ impl Client {
             // A restored etcd holds up each call with an older token, and never refuses it.
             self.channel.tokens.forget(None);
             self.channel.redial();
-            let cause = self.channel.last_failure().map(|cause| format!(": {cause}")).unwrap_or_default();
+            let cause = self
+                .channel
+                .last_failure()
+                .map(|cause| format!(" (the last failed dial: {cause})"))
+                .unwrap_or_default();
             Err(Status::deadline_exceeded(format!("no response within {:?}{cause}", self.timeout)))
         })
     }

@@ -7,7 +7,6 @@
 
 use crate::{Backoff, Channel, Condition, LeaseSession, SessionEnd, queue};
 use bytes::Bytes;
-use cairn_proto::etcdserverpb::RangeRequest;
 use std::{fmt, time::Duration};
 use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 use tonic::Status;
@@ -72,8 +71,8 @@ impl Lock {
         }
         if self.key_watch.is_empty() {
             let channel = session.channel().clone();
-            let key = self.head.key.clone();
-            self.key_watch.spawn(async move { deleted_or_unreadable(&channel, &key).await });
+            let head = self.head.clone();
+            self.key_watch.spawn(async move { deleted_or_unreadable(&channel, &head).await });
         }
         tokio::select! {
             () = session.in_doubt() => {}
@@ -88,9 +87,8 @@ impl Lock {
     pub async fn unlock(mut self) -> Result<bool, Status> {
         let session = self.session.0.as_mut().expect("it has not ended");
         let channel = session.channel().clone();
-        let own_key = RangeRequest { key: self.head.key.clone(), ..Default::default() };
         let has_key = tokio::select! {
-            read = queue::read_one(&channel, own_key) => read?.0.is_some(),
+            read = queue::read_one(&channel, self.head.own_key()) => read?.0.is_some(),
             () = session.lost() => false,
         };
         let end = self.session.0.take().expect("it has not ended").end().await?;
@@ -98,11 +96,11 @@ impl Lock {
     }
 }
 
-async fn deleted_or_unreadable(channel: &Channel, key: &Bytes) {
+async fn deleted_or_unreadable(channel: &Channel, head: &queue::QueueHead) {
     let mut backoff = Backoff::new(UNREADABLE_MAX);
     loop {
         let began = Instant::now();
-        if queue::wait_for_deletion(channel, key).await.is_ok() {
+        if queue::wait_for_deletion(channel, head).await.is_ok() {
             return;
         }
         if began.elapsed() > UNREADABLE_MAX {
@@ -138,7 +136,8 @@ mod tests {
     async fn a_lock_whose_key_cannot_be_read_is_in_doubt_after_some_attempts() {
         let channel = Channel::new(Vec::new(), std::sync::Arc::new(TlsDialer::default()), Default::default());
         let began = Instant::now();
-        deleted_or_unreadable(&channel, &Bytes::from_static(b"key")).await;
+        let head = queue::QueueHead { key: Bytes::from_static(b"key"), revision: 2, create_revision: 2 };
+        deleted_or_unreadable(&channel, &head).await;
         assert!(began.elapsed() > UNREADABLE_MAX / 2);
     }
 }

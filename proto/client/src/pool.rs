@@ -3,13 +3,14 @@
 //!
 //! Owns      the list of endpoints, and the dials.
 //! Holds     1. while one endpoint has a free stream, no call waits for another;
-//!           2. an endpoint has one dial at a time. It gets another connection only when the others are full.
+//!           2. an endpoint has one task that dials at a time. It gets another connection only when the others are full.
 //! Never     sends a call.
 
 use crate::{
     Backoff, Connection, ConnectionOptions, Dialer, Endpoint, EndpointEvent, TransportError,
     connection::{StreamPermit, is_connection_refused},
     link::LinkStats,
+    race::first_result,
 };
 use parking_lot::Mutex;
 use std::{io, pin::pin, sync::Arc, time::Duration};
@@ -25,6 +26,11 @@ const CONNECTIONS_MAX: usize = 256;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A balanced endpoint is dialled again at most this often, so that an election causes no storm of handshakes.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
+/// A paused member accepts connections, and completes none. So a balanced endpoint gets a further dial after this time
+/// and the round trips of a handshake.
+const DIAL_HEAD_START: Duration = Duration::from_millis(300);
+const HANDSHAKE_ROUND_TRIPS: u32 = 4;
+const BALANCED_DIALS_MAX: usize = 8;
 
 pub struct ConnectionPool {
     pub dialer: Arc<dyn Dialer>,
@@ -79,13 +85,9 @@ impl ConnectionPool {
         self.state.lock().slots.iter().map(|slot| slot.link.clone()).collect()
     }
 
-    pub fn has_several_endpoints(&self) -> bool {
-        self.state.lock().slots.len() > 1
-    }
-
     /// Returns whether a call could go to another member than its first.
     pub fn has_alternatives(&self) -> bool {
-        self.options.is_balanced || self.has_several_endpoints()
+        self.options.is_balanced || self.state.lock().slots.len() > 1
     }
 
     /// Follows a sign that a member is sick. If the only endpoint is balanced, later calls get a new connection.
@@ -143,6 +145,7 @@ impl ConnectionPool {
         let mut state = self.state.lock();
         let count = state.slots.len();
         let next_slot = state.next_slot;
+        let dials_max = if count == 1 && self.options.is_balanced { BALANCED_DIALS_MAX } else { 1 };
         let mut permit = None;
         for index in (next_slot..next_slot + count).map(|index| index % count) {
             let slot = &mut state.slots[index];
@@ -152,7 +155,7 @@ impl ConnectionPool {
                     state.next_slot = index + 1;
                 }
                 None if slot.failure.as_ref().is_none_or(|failure| failure.retry_at <= Instant::now()) => {
-                    self.start_dial(slot);
+                    self.start_dial(slot, dials_max);
                 }
                 _ => {}
             }
@@ -164,14 +167,14 @@ impl ConnectionPool {
         let mut may_succeed = false;
         for slot in state.slots.iter_mut().filter(|slot| !skipped.contains(&slot.endpoint)) {
             if slot.failure.as_ref().is_none_or(|failure| failure.at < began) {
-                self.start_dial(slot);
+                self.start_dial(slot, dials_max);
                 may_succeed = true;
             }
         }
         if may_succeed { Ok(None) } else { Err(state.last_failure().unwrap_or(TransportError::NoEndpoint)) }
     }
 
-    fn start_dial(self: &Arc<Self>, slot: &mut EndpointSlot) {
+    fn start_dial(self: &Arc<Self>, slot: &mut EndpointSlot, dials_max: usize) {
         let is_dialling = slot.dial.as_ref().is_some_and(|task| !task.is_finished());
         if is_dialling || slot.connections.len() >= CONNECTIONS_MAX {
             return;
@@ -182,7 +185,9 @@ impl ConnectionPool {
         let endpoint = slot.endpoint.clone();
         let link = slot.link.clone();
         let task = tokio::spawn(async move {
-            let opened = Connection::open_on(link, &endpoint, dialer, options).await;
+            let head_start = DIAL_HEAD_START + HANDSHAKE_ROUND_TRIPS * link.round_trip();
+            let dial = || Connection::open_on(link.clone(), &endpoint, dialer.clone(), options);
+            let opened = first_result(head_start, dials_max, dial).await;
             if let Some(pool) = pool.upgrade() {
                 pool.end_dial(&endpoint, opened);
             }

@@ -35,6 +35,17 @@ pub struct QueueHead {
     pub(crate) create_revision: i64,
 }
 
+impl QueueHead {
+    /// Returns the read of its key. A key that was deleted and written again has lost its place, and is not found.
+    pub(crate) fn own_key(&self) -> pb::RangeRequest {
+        pb::RangeRequest {
+            key: self.key.clone(),
+            max_create_revision: self.create_revision,
+            ..Default::default()
+        }
+    }
+}
+
 /// Joins the queue `name` with `value`, and waits for the session's turn.
 ///
 /// # Errors
@@ -51,12 +62,13 @@ pub async fn wait_until_first(
     let wait = async {
         let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
         let (create_revision, first, revision) = enqueue(&channel, name, put).await?;
-        if first.is_some_and(|first| first.key == key) {
-            return Ok(QueueHead { key, revision, create_revision });
+        let head = QueueHead { key, revision, create_revision };
+        if first.is_some_and(|first| first.key == head.key) {
+            return Ok(head);
         }
         while wait_for_predecessor(&channel, name, create_revision).await? {}
-        match read_one(&channel, pb::RangeRequest { key: key.clone(), ..Default::default() }).await? {
-            (Some(_), header) => Ok(QueueHead { key, revision: header.revision, create_revision }),
+        match read_one(&channel, head.own_key()).await? {
+            (Some(_), header) => Ok(QueueHead { revision: header.revision, ..head }),
             (None, _) => Err(expired()),
         }
     };
@@ -102,8 +114,8 @@ async fn wait_for_predecessor(channel: &Channel, name: &[u8], create_revision: i
     wait_for_first_key(channel, last_before).await
 }
 
-pub(crate) async fn wait_for_deletion(channel: &Channel, key: &Bytes) -> Result<(), Status> {
-    while wait_for_first_key(channel, pb::RangeRequest { key: key.clone(), ..Default::default() }).await? {}
+pub(crate) async fn wait_for_deletion(channel: &Channel, head: &QueueHead) -> Result<(), Status> {
+    while wait_for_first_key(channel, head.own_key()).await? {}
     Ok(())
 }
 

@@ -65,6 +65,24 @@ pub async fn first_ok<T, E>(
     }
 }
 
+/// Returns the first result, good or bad. Another attempt begins after each `head_start` without one.
+pub(crate) async fn first_result<F: Future>(
+    head_start: Duration,
+    attempts_max: usize,
+    mut attempt: impl FnMut() -> F,
+) -> F::Output {
+    let mut running = FuturesUnordered::new();
+    loop {
+        running.push(attempt());
+        let is_last = running.len() >= attempts_max;
+        let first =
+            if is_last { Ok(running.next().await) } else { timeout(head_start, running.next()).await };
+        if let Ok(Some(result)) = first {
+            return result;
+        }
+    }
+}
+
 /// Alternates between IPv4 and IPv6, and begins with the family of the first address. A name may have many addresses
 /// of a family that does not work here.
 fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {

@@ -42,6 +42,7 @@ fn servers_and_clients_work_and_leave_the_process_as_it_was() -> TestResult {
         let server = TestServer::start_with(&["-auto-tls=false"])?;
         Box::pin(a_later_endpoint_with_tls_is_never_dialled_without_it(&server)).await?;
         Box::pin(watchers_that_are_not_read_hold_up_no_call(&server)).await?;
+        Box::pin(a_lock_whose_key_was_written_again_is_lost(&server)).await?;
         Box::pin(a_watch_and_a_lock_outlive_a_restart(dir.path())).await
     })?;
     drop(runtime);
@@ -53,6 +54,17 @@ fn servers_and_clients_work_and_leave_the_process_as_it_was() -> TestResult {
         assert!(began.elapsed() < HUNG, "{:?}, and before {before:?}", process_state());
         std::thread::sleep(Duration::from_millis(10));
     }
+    Ok(())
+}
+
+async fn a_lock_whose_key_was_written_again_is_lost(server: &TestServer) -> TestResult {
+    let client = Client::builder(server.url()).timeout(HUNG).connect().await?;
+    let mut lock = client.lock("reloaded", HUNG).await?;
+    let key = client.get_prefix("reloaded/").await?.0.remove(0).key;
+    client.delete(&key).await?;
+    client.put(&key, "").await?;
+    tokio::time::timeout(HUNG, lock.lost()).await?;
+    assert!(!lock.unlock().await?);
     Ok(())
 }
 

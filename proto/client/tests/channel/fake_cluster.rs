@@ -111,10 +111,15 @@ impl FakeCluster {
     /// Starts two well members behind one endpoint, and connects to the first. The next dial reaches the second.
     pub async fn balanced() -> (Arc<FakeCluster>, Channel) {
         let (cluster, _) = FakeCluster::start(&[MemberHealth::Well; 2], 100);
-        let options = with_balanced_endpoints(ConnectionOptions::default());
-        let channel = Channel::new(vec![Endpoint::new("unix:balancer")], cluster.clone(), options);
+        let channel = cluster.through_balancer();
         channel.connect().await.expect("it is well");
         (cluster, channel.with_retry_timeout(Duration::from_secs(10)))
+    }
+
+    /// Returns a channel whose only endpoint leads to the member with the fewest connections so far.
+    pub fn through_balancer(self: &Arc<Self>) -> Channel {
+        let options = with_balanced_endpoints(ConnectionOptions::default());
+        Channel::new(vec![Endpoint::new("unix:balancer")], self.clone(), options)
     }
 
     pub fn count(&self, method: &str) -> Vec<usize> {

@@ -247,7 +247,8 @@ async fn a_renewal_asks_again_where_an_attempt_from_before_an_election_still_wai
 
 #[tokio::test(start_paused = true)]
 async fn calls_leave_a_sick_member_behind_a_load_balancer() {
-    for fault in [MemberHealth::Frozen, MemberHealth::Leaderless] {
+    let learner = MemberHealth::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
+    for fault in [MemberHealth::Frozen, MemberHealth::Leaderless, learner] {
         for call in ["Range", "Put", "LeaseKeepAlive", "Watch"] {
             let (cluster, channel) = FakeCluster::balanced().await;
             cluster.set(0, fault);
@@ -265,6 +266,14 @@ async fn calls_leave_a_sick_member_behind_a_load_balancer() {
             assert_eq!(cluster.count(call)[1], 1);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dial_through_a_load_balancer_does_not_wait_for_a_paused_member() {
+    let (cluster, _) =
+        FakeCluster::start(&[MemberHealth::Frozen, MemberHealth::Frozen, MemberHealth::Well], 100);
+    let channel = cluster.through_balancer();
+    timeout(Duration::from_secs(1), get(&channel)).await.expect("in time").expect("the third is well");
 }
 
 #[tokio::test(start_paused = true)]
