@@ -207,8 +207,13 @@ fn evidence_of(found: &RecoveryReport) -> Evidence {
 
 fn check_log(vfs: &dyn Vfs, wal_dir: &Path, found: &RecoveryReport) -> Result<()> {
     let evidence = evidence_of(found);
-    let log = LogInspector::open_after(vfs, wal_dir, evidence.applied_index, || Ok(Some(evidence)))?;
-    check_embedded_log(vfs, wal_dir, &log)
+    match LogInspector::open_after(vfs, wal_dir, evidence.applied_index, || Ok(Some(evidence))) {
+        Err(error) if error.is_corrupt() && found.fell_back => {
+            let what = "its newest checkpoint, and the WAL does not continue an older one";
+            Err(Corruption::new(&wal_dir.with_file_name(FILE_NAME), what).into())
+        }
+        log => check_embedded_log(vfs, wal_dir, &log?),
+    }
 }
 
 /// Refuses two logs that a member accepts, because its cluster replaces their entries.

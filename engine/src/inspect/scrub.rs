@@ -25,6 +25,9 @@ impl Store {
     /// # Errors
     /// [`Error::Overtaken`].
     pub fn scrub_head(&self, findings: &mut Findings) -> Result<u64> {
+        if let Some(refused) = self.refused() {
+            findings.add(refused.clone().into(), None);
+        }
         let mut pages = 0;
         for copy in (0..SUPERBLOCKS).map(PageId::new) {
             let is = |page: &[u8; PAGE_BYTES]| Superblock::decode(page) == Ok(self.superblock);

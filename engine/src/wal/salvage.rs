@@ -204,6 +204,7 @@ impl BatchSearch {
             }
             LogRecord::Carry(carry) => {
                 self.install = Some(carry.base.install);
+                self.salvage.known_index = self.salvage.known_index.max(carry.last_index);
                 self.hard_state(carry.hard_state);
             }
         }

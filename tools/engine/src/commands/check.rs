@@ -40,6 +40,9 @@ pub struct CheckReport {
     content: Option<ContentReport>,
     /// With `--deep`: the older checkpoints that a start could still choose.
     older: Vec<OlderCheckpoint>,
+    /// The first of the findings, this many, are harmless only if the log makes up for a skipped checkpoint.
+    #[serde(skip)]
+    damages_needing_log: usize,
     /// `sound`, `damaged`, or `none` if the store has no log.
     log_state: &'static str,
     pub log: Option<LogReport>,
@@ -127,6 +130,9 @@ pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
         report.damages += report.log_damages;
         report.damage.extend(damage);
     }
+    if report.log_state != "sound" {
+        report.damage.iter_mut().take(report.damages_needing_log).for_each(|damage| damage.harmless = false);
+    }
     report.verdict = Soundness::from_damages(report.damages).word();
     Ok(report)
 }
@@ -187,6 +193,7 @@ fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
         space_map,
         content,
         older,
+        damages_needing_log: if store.refused().is_some() { in_head } else { 0 },
         log_state: "none",
         log: None,
         damage,

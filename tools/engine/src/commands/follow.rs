@@ -25,7 +25,7 @@ use cairn_engine::wal::{LogBase, LogInspector, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
 use super::private_copy::PrivateCopy;
-use super::{embedded_kind_of, log, members_of};
+use super::{embedded_kind_of, log, members_of, skipped_index};
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
@@ -252,6 +252,11 @@ impl MemberContents {
 
     fn open_newest(&mut self) -> Result<OpenStore, StepError> {
         let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
+        if !self.with_log && skipped_index(&store).is_some() {
+            eprintln!(
+                "engine: warning: the newest checkpoint is damaged, so this shows an older one: run engine check"
+            );
+        }
         let stored = match self.with_log {
             true => self.with_log_on(&store),
             false => InspectedStore::new(store.view()).map_err(StepError::from),

@@ -48,7 +48,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_core::state::members::REMOVED;
-use cairn_engine::inspect::Store;
+use cairn_engine::inspect::{RingPosition, Store};
 use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind};
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::page::PAGE_BYTES;
@@ -105,6 +105,15 @@ fn embedded_kind_of(store: &Store, members: &[u64]) -> Option<EmbeddedKind> {
         StoreKind::Revisions => Some(EmbeddedKind::RevisionStore),
         _ => (members.is_empty() && is_unreplicated).then_some(EmbeddedKind::Database),
     }
+}
+
+/// Returns the last entry of the newest checkpoint, if damage has made `store` an older one that lacks it.
+fn skipped_index(store: &Store) -> Option<u64> {
+    let indexes = store.ring().filter_map(|(_, position)| match position {
+        RingPosition::Whole(slot) => Some(slot.meta.applied_index),
+        _ => None,
+    });
+    indexes.max().filter(|newest| *newest > store.slot().meta.applied_index)
 }
 
 /// Refuses if the member is one of several. A member that returns under its old id may have forgotten votes and

@@ -12,7 +12,7 @@ use cairn_backup::load;
 use cairn_core::etcd::EtcdDatabase;
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{DbExt as _, RecodingGoal};
+use cairn_engine::internal::{DbExt as _, RecodingGoal, open_if};
 use cairn_engine::io::{Budget, Progress};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::internal::is_mostly_key;
@@ -25,7 +25,15 @@ use crate::outcome::{Failure, Outcome};
 use crate::{cli, target};
 
 pub fn shrink(store: &Path) -> Outcome<()> {
-    let (db, _) = Db::open(store, SCHEMA, Options::default())?;
+    // An open would erase the checkpoints that it has skipped, and the log may not replace them.
+    let (db, _) = open_if(store, SCHEMA, Options::default(), |found| match found.fell_back {
+        false => Ok(()),
+        true => Err(Failure::Damage(format!(
+            "the newest checkpoint in {} is damaged or incomplete: start its member or program once, and run engine \
+             surgery salvage if that fails",
+            store.display()
+        ))),
+    })?;
     // The other members may run an older build, so a store of format 1 stays so.
     db.set_compression(db.stats().dictionaries > 0);
     db.set_repeated_values(is_mostly_key);

@@ -18,7 +18,10 @@ use serde::Serialize;
 
 use super::damage::{self, DamageReport};
 use super::peers::{has_other_members, refuse_incomplete_copy};
-use super::{CheckpointReport, PAGE, check, embedded_kind_of, log, members_of, refuse_one_of_several, vfs};
+use super::{
+    CheckpointReport, PAGE, check, embedded_kind_of, log, members_of, refuse_one_of_several, skipped_index,
+    vfs,
+};
 use crate::bytes::{counted, grouped, size};
 use crate::cli;
 use crate::copy::{self, StoppedMemberLock};
@@ -202,7 +205,7 @@ fn what_is_lost(done: &SurgeryResult, entry_count: u64, now: &CheckpointReport, 
 }
 
 fn lost_without_log(now: &CheckpointReport) -> String {
-    format!("any write after revision {}, because there is no log", now.revision)
+    format!("any write after revision {}, because there is no sound log", now.revision)
 }
 
 fn entries(n: u64) -> String {
@@ -284,7 +287,13 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     }
     case.copy_store()?;
     part.make_log(&case.target.log(), target::wal_options(part.member_id)?, install)?;
-    let lost = (!complete).then(|| LostEntries::after(&part, known.unwrap_or(0)));
+    let skipped = skipped_index(&store).filter(|skipped| *skipped > part.last_index());
+    let last_known = known.max(skipped).unwrap_or(0);
+    let lost = (!complete || skipped.is_some()).then(|| LostEntries::after(&part, last_known));
+    if skipped.is_some() {
+        eprintln!("warning: the newest checkpoint is damaged, and this copy has an older one");
+        eprintln!("warning: surgery salvage also recovers what is readable in the newest");
+    }
     if lost.is_some() && is_member {
         eprintln!("warning: a lost entry may have revoked access, or turned authentication on");
         eprintln!("warning: repeat such changes, or use surgery salvage, which closes all access");

@@ -10,7 +10,7 @@ use cairn_engine::{CommitMeta, Db, InstallId, Options, TreeDef, TreeKind};
 use cairn_mvcc::{Database, Keys, Transaction};
 use expect_test::expect;
 
-use crate::world::engine;
+use crate::world::{engine, flip, leaves};
 
 const COMMANDS: [&str; 22] = [
     "info store",
@@ -179,6 +179,30 @@ fn no_result_of_a_store_without_its_log_passes_for_complete() {
     run(dir, "export store exported --without-log").with(0);
     let report = run(dir, "surgery rebuild-space-map store mapped --i-accept-data-loss").out;
     assert!(report.contains("any write after revision 2"), "{report}");
+}
+
+#[test]
+fn no_command_takes_an_older_checkpoint_for_the_data_of_a_damaged_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    let store = dir.join("store/member");
+    Database::open(&store).expect("it opens").put("k", "v").expect("it writes");
+    drop(Database::open(&store).expect("it opens"));
+    let index = cairn_mvcc::SCHEMA.iter().find(|tree| tree.name == "idx").expect("a tree");
+    let file = store.join("engine.db");
+    flip(&file, leaves(dir, index)[0] * 4096 + 100);
+    let damaged = fs::read(&file).expect("it exists");
+
+    assert!(Database::open(&store).is_err_and(|error| error.to_string().contains("its newest checkpoint")));
+    assert!(cairn_engine_tool::tasks::shrink_store(&store).is_err());
+    assert!(fs::read(&file).expect("it exists") == damaged);
+    run(dir, "scrub store").with(1);
+    assert!(!run(dir, "check store").with(1).contains("harmless"));
+    assert!(run(dir, "dump store --without-log").err.contains("this shows an older one"));
+    let cut = run(dir, "surgery cut-wal store cut --i-accept-data-loss").out;
+    assert!(cut.contains("entries 1 to 2 of the log"), "{cut}");
+    run(dir, "surgery salvage store salvaged --i-accept-data-loss");
+    assert_eq!(Database::open(dir.join("salvaged")).expect("it opens").range(..).count(), 1);
 }
 
 #[test]
