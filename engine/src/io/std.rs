@@ -32,6 +32,9 @@ const BTRFS_EXTENT_BYTES: u64 = 1 << 20;
 
 /// The modes of new files and directories. A umask can only remove permissions.
 const FILE_MODE: u32 = 0o600;
+/// A tool that only asks whether a store is in use holds its lock for a moment.
+const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
+const LOCK_PAUSES_MAX: u32 = 10;
 const DIR_MODE: u32 = 0o700;
 
 /// The file system of the machine.
@@ -210,7 +213,16 @@ impl Vfs for StdVfs {
             .truncate(false)
             .mode(FILE_MODE)
             .open(path)?;
-        interruptible(|| rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive))?;
+        let mut pauses = 0;
+        while let Err(error) =
+            interruptible(|| rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive))
+        {
+            if error.kind() != io::ErrorKind::WouldBlock || pauses == LOCK_PAUSES_MAX {
+                return Err(error);
+            }
+            pauses += 1;
+            std::thread::sleep(LOCK_PAUSE);
+        }
         Ok(Box::new(StdLock(file)))
     }
 
