@@ -204,6 +204,9 @@ impl LeaseHandler {
             if self.cluster.leads() {
                 // This member may have lost leadership without knowing it. Then it must not promise anything (R18).
                 self.linearizer.linearize().await?;
+            } else if self.cluster.has_peers() {
+                // The lessor of a former leader hears of that only when the member applies entries again.
+                return Err(errors::NOT_PRIMARY);
             }
             pass!("beforeCheckpointInLeaseRenew");
             let revoked = self.leases.revoked.notified();
