@@ -10,7 +10,7 @@ use super::{
     Effects, Replica,
     health::{Handover, HandoverReason, LogPosition},
 };
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Entry, MessageType};
 
 /// The time for the other voters to see the same evidence.
 const EVIDENCE_MS: u64 = 20;
@@ -67,6 +67,10 @@ impl<W, R> Replica<W, R> {
         }
         self.add_expected_index();
         let others = self.successors();
+        if self.health.needs_trial_entry(log) && !others.is_empty() {
+            // Raft refuses it during a handover, and the next tick tries again.
+            self.append(vec![Entry::default()], [], effects);
+        }
         let Some(Handover { to, reason }) = self.health.tick_as_leader(log, &others) else { return };
         if self.hands_over() {
             return;

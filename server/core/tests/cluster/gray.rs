@@ -29,6 +29,10 @@ struct TimedCluster {
     loses_entries: Option<u64>,
     /// Bytes of a snapshot arrive at this member.
     gets_snapshot: Option<u64>,
+    /// The host of this member reports that a write to its WAL hangs.
+    has_hung_write: Option<u64>,
+    /// Whether clients write.
+    is_busy: bool,
     /// Every second tick of these members is late.
     starved: Vec<u64>,
     /// These members apply nothing.
@@ -52,6 +56,8 @@ impl TimedCluster {
             disks,
             loses_entries: None,
             gets_snapshot: None,
+            has_hung_write: None,
+            is_busy: true,
             starved: Vec::new(),
             stuck: Vec::new(),
             ever_unhealthy: BTreeSet::new(),
@@ -100,6 +106,7 @@ impl TimedCluster {
         for _ in 0..ms / STEP_MS {
             self.cluster.now_ms += STEP_MS;
             if let Some(leader) = self.leader()
+                && self.is_busy
                 && self.cluster.now_ms.is_multiple_of(50)
             {
                 self.cluster.propose(leader, "write", false);
@@ -115,7 +122,14 @@ impl TimedCluster {
         // The worst case: no connection has noticed a cut link yet.
         let connected_voters = self.cluster.members.len() - 1;
         let is_receiving_snapshot = self.gets_snapshot == Some(id);
-        let status = HostStatus { is_late, connected_voters, is_receiving: false, is_receiving_snapshot };
+        let has_hung_write = self.has_hung_write == Some(id);
+        let status = HostStatus {
+            is_late,
+            connected_voters,
+            is_receiving: false,
+            is_receiving_snapshot,
+            has_hung_write,
+        };
         self.input(id, internal::Input::HostStatus(status));
         if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
             self.cluster.step(id, Input::Tick);
@@ -313,6 +327,44 @@ fn a_follower_without_entries_is_catching_up_for_as_long_as_a_snapshot_arrives()
     timed.gets_snapshot = None;
     timed.run(2_200);
     assert_eq!(timed.health(2), Health::EntriesMissing);
+}
+
+#[test]
+fn a_follower_without_entries_blames_its_disk_if_a_write_hangs() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.loses_entries = Some(2);
+    timed.has_hung_write = Some(2);
+    for _ in 0..5 {
+        timed.run(1_000);
+        assert_eq!(timed.health(2), Health::DiskHung);
+    }
+}
+
+#[test]
+fn the_leader_of_an_idle_cluster_leaves_if_a_write_hangs() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.is_busy = false;
+    timed.run(2_000);
+    timed.disks.get_mut(&1).expect("each member has one").sync_ms = 600_000;
+    timed.has_hung_write = Some(1);
+    timed.run(3_000);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn a_leader_that_has_lost_entries_is_a_poor_successor_for_five_minutes() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.loses_entries = Some(1);
+    timed.run(3_000);
+    [2, 3].into_iter().for_each(|peer| timed.cluster.step(1, Input::Unreachable { peer }));
+    timed.run(500);
+    timed.loses_entries = None;
+    timed.is_busy = false;
+    let leader = timed.leader().expect("another voter leads");
+    for (ms, poor_successors) in [(290_000, vec![1]), (20_000, vec![])] {
+        timed.run(ms);
+        assert_eq!(timed.cluster.members[&leader].replica.poor_successors(), poor_successors);
+    }
 }
 
 #[test]

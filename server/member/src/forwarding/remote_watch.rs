@@ -72,7 +72,7 @@ impl RemoteWatch {
             }
         }
         self.inputs = None;
-        decode(self.outputs.next_unless_silent(self.return_timeout, || {}).await.ok().flatten())
+        decode(self.outputs.next_unless_silent(self.return_timeout, |_| {}).await.ok().flatten())
     }
 }
 

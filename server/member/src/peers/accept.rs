@@ -192,7 +192,7 @@ async fn receive_batches(
     frames: &mut FrameReader<IncomingBody>,
     counters: &PeerCounters,
 ) -> Result<(), FrameError> {
-    let on_part = || shared.raft.has_received_part.store(true, Relaxed);
+    let on_part = |_| shared.raft.has_received_part.store(true, Relaxed);
     while let Some(bytes) = frames.next_with_progress(on_part).await? {
         counters.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
         // Only a frame with one huge request can be larger than the whole room. It then takes all the room.

@@ -116,7 +116,7 @@ async fn read_first<M: Message + Default>(
     request: Request<IncomingBody>,
 ) -> Result<(M, FrameReader<IncomingBody>), PeerRejection> {
     let mut frames = FrameReader::new(request.into_body(), frame_bytes_max(&shared.options));
-    let first = frames.next_unless_silent(shared.options.peer_timeouts().silence(), || {}).await?;
+    let first = frames.next_unless_silent(shared.options.peer_timeouts().silence(), |_| {}).await?;
     let message = M::decode(first.ok_or(FrameError::Broken)?).map_err(FrameError::from)?;
     Ok((message, frames))
 }

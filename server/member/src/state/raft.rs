@@ -30,9 +30,6 @@ pub(crate) struct RaftStatus {
     pub commit_stall: AtomicU64,
     /// A part of a large message has arrived since the last tick.
     pub has_received_part: AtomicBool,
-    /// A part of a snapshot has arrived since the last tick.
-    pub has_received_snapshot_part: AtomicBool,
-    pub is_verifying_snapshot: AtomicBool,
     pub leads: AtomicBool,
     /// On the leader, the peers that were silent, unhealthy or badly connected at the last tick.
     pub poor_successors: Mutex<Vec<u64>>,

@@ -308,13 +308,11 @@ fn host_status(parts: &ReplicaParts, tick_delay: Duration) -> HostStatus {
     let is_connected = |id: &u64| {
         parts.peers.connected_since(*id).is_some() && parts.peers.inbound.is_connected(MemberId(*id))
     };
-    let raft = &parts.cluster.raft;
-    let has_received_snapshot_part = raft.has_received_snapshot_part.swap(false, Ordering::Relaxed);
     HostStatus {
         is_late: tick_delay >= LATE_TICK,
-        is_receiving: raft.has_received_part.swap(false, Ordering::Relaxed),
-        is_receiving_snapshot: has_received_snapshot_part
-            || raft.is_verifying_snapshot.load(Ordering::Relaxed),
+        is_receiving: parts.cluster.raft.has_received_part.swap(false, Ordering::Relaxed),
+        is_receiving_snapshot: parts.peers.incoming.slot.poll_link_works(),
+        has_hung_write: parts.disk.log_write.hangs(),
         connected_voters: voters.into_iter().filter(is_connected).count(),
     }
 }

@@ -278,20 +278,21 @@ where
     /// # Errors
     /// If the stream broke off, or does not consist of frames.
     pub async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
-        self.next_with_progress(|| {}).await
+        self.next_with_progress(|_| {}).await
     }
 
-    /// As [`FrameReader::next`], and calls `on_part` whenever bytes have arrived that leave the frame incomplete.
+    /// As [`FrameReader::next`], and passes the length so far to `on_part` whenever bytes have arrived that leave the
+    /// frame incomplete.
     pub(crate) async fn next_with_progress(
         &mut self,
-        on_part: impl Fn(),
+        on_part: impl Fn(usize),
     ) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(whole) = self.take()? {
                 return Ok(Some(whole));
             }
             if !self.buffer.is_empty() {
-                on_part();
+                on_part(self.buffer.len());
             }
             match self.body.frame().await {
                 Some(Ok(part)) => {
@@ -311,7 +312,7 @@ where
     pub(crate) async fn next_unless_silent(
         &mut self,
         silence: Duration,
-        on_part: impl Fn(),
+        on_part: impl Fn(usize),
     ) -> Result<Option<Bytes>, FrameError> {
         loop {
             let buffered = self.buffer.len();

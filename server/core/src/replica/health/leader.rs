@@ -157,6 +157,7 @@ impl LeaderEvidence {
         let FollowerEvidence { heard_at, report, .. } = self.follower(peer);
         let is_silent = self.now - heard_at.unwrap_or(0) > SILENT_TICKS;
         is_silent
+            || report.is_on_probation
             || report.connected_voters.is_some_and(|count| !report.is_fit || count < own_connected_voters)
     }
 

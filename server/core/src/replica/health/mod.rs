@@ -27,6 +27,8 @@ const PRE_VOTE_INTERVAL: u64 = 2;
 /// The pause after a handover doubles with each one, until twice the longest has passed without any.
 const HANDOVER_PAUSE_MIN: u64 = 4;
 const HANDOVER_PAUSE_MAX: u64 = 64;
+/// Only a leader can show whether its entries get through, and each trial stops all writes for a moment.
+const PROBATION_AFTER_LOST_ENTRIES: u64 = 300;
 /// A late tick counts as much as this many punctual ones, however late it is. So one long pause starves no member.
 const LATE_TICK_WEIGHT: u64 = 4;
 const STARVED_WEIGHT: u64 = 3 * LATE_TICK_WEIGHT;
@@ -91,8 +93,10 @@ pub struct HostStatus {
     pub is_late: bool,
     /// A large message is arriving, as over a slow link.
     pub is_receiving: bool,
-    /// Bytes of a snapshot have arrived since the last tick, or one is being verified.
+    /// A snapshot is arriving, or waits only for this member's own disk.
     pub is_receiving_snapshot: bool,
+    /// A write to the WAL has waited for an election timeout. It need not be that of an entry.
+    pub has_hung_write: bool,
     /// The other voters with which this member has a connection in each direction.
     pub connected_voters: usize,
 }
@@ -136,6 +140,8 @@ pub(super) struct HealthMonitor {
     /// The tick of the last handover, and the pause after it in election timeouts.
     handover_at: u64,
     handover_pause: u64,
+    /// Until this tick, the member asks not to get the lead back. It could not hand over again during the pause.
+    probation_until: u64,
 }
 
 impl HealthMonitor {
@@ -151,7 +157,7 @@ impl HealthMonitor {
         let ticks_behind = self.disk.ticks_behind(persisted);
         if silent_ticks > PARTITIONED_AFTER * self.election_ticks {
             Health::Partitioned
-        } else if ticks_behind >= self.election_ticks {
+        } else if ticks_behind >= self.election_ticks || self.is_blocked_by_disk() {
             Health::DiskHung
         } else if silent_ticks > self.election_ticks {
             Health::Disconnected
@@ -170,6 +176,16 @@ impl HealthMonitor {
         }
     }
 
+    /// A member that cannot sync a new term gets no entry, so no comparison of syncs shows its hung disk.
+    fn is_blocked_by_disk(&self) -> bool {
+        self.host.has_hung_write && self.missing_ticks > 1
+    }
+
+    /// Returns whether a leader needs an entry to compare its hung disk with those of the others.
+    pub fn needs_trial_entry(&self, log: LogPosition) -> bool {
+        self.host.has_hung_write && log.last == log.persisted
+    }
+
     /// Returns what a follower tells its leader.
     pub fn report(&self, persisted: u64) -> HealthReport {
         let is_recent = |at| self.now - at <= PRE_VOTE_INTERVAL * self.election_ticks;
@@ -179,6 +195,7 @@ impl HealthMonitor {
             is_fit: self.health(persisted) == Health::Healthy
                 && self.late_weight == 0
                 && self.unapplied_ticks <= 1,
+            is_on_probation: self.now < self.probation_until,
             connected_voters: Some(self.host.connected_voters),
             reached_voters: if hears_leaderless_voter { self.host.connected_voters } else { 0 },
         }
@@ -252,7 +269,7 @@ impl HealthMonitor {
             self.snapshot_until = self.now + ENTRIES_MISSING_AFTER * self.election_ticks;
         }
         self.disk.tick(log, self.expected, self.late_weight > 0);
-        if self.disk.ticks_behind(log.persisted) > 0 {
+        if self.disk.ticks_behind(log.persisted) > 0 || self.is_blocked_by_disk() {
             self.recovered_at = self.now + RECOVERED_AFTER * self.election_ticks;
         }
     }
@@ -276,7 +293,9 @@ impl HealthMonitor {
         let doubled = if timeouts_since > 2 * HANDOVER_PAUSE_MAX { 0 } else { 2 * self.handover_pause };
         self.handover_pause = doubled.clamp(HANDOVER_PAUSE_MIN, HANDOVER_PAUSE_MAX);
         self.handover_at = self.now;
+        self.probation_until = self.now + self.handover_pause * self.election_ticks;
         if handover.reason == HandoverReason::EntriesLost {
+            self.probation_until = self.now + PROBATION_AFTER_LOST_ENTRIES * self.election_ticks;
             // By then, the new leader's heartbeats have shown whether entries are missing.
             self.distrusts_links_until = self.now + 2 * ENTRIES_MISSING_AFTER * self.election_ticks;
         }

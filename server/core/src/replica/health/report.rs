@@ -9,6 +9,8 @@
 pub(in crate::replica) struct HealthReport {
     /// The follower syncs, applies and gets CPU time without delay.
     pub is_fit: bool,
+    /// It has recently handed over the lead, for a fault that a follower may not notice.
+    pub is_on_probation: bool,
     /// The other voters that it reaches, if one of them lacks a leader. Otherwise 0.
     pub reached_voters: usize,
     /// The other voters with which it has connections. `None` from a member that reports nothing.
@@ -19,7 +21,8 @@ impl HealthReport {
     pub fn encode(self) -> u64 {
         let byte = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let connected_voters = self.connected_voters.map_or(0, |count| byte(count + 1));
-        u32::from_le_bytes([self.is_fit.into(), byte(self.reached_voters), connected_voters, 0]).into()
+        let flags = u8::from(self.is_fit) | u8::from(self.is_on_probation) << 1;
+        u32::from_le_bytes([flags, byte(self.reached_voters), connected_voters, 0]).into()
     }
 
     /// Ignores the bits that a later version may use.
@@ -27,6 +30,7 @@ impl HealthReport {
         let [flags, reached_voters, connected_voters, ..] = index.to_le_bytes();
         HealthReport {
             is_fit: flags & 1 != 0,
+            is_on_probation: flags & 2 != 0,
             reached_voters: reached_voters.into(),
             connected_voters: usize::from(connected_voters).checked_sub(1),
         }

@@ -102,8 +102,7 @@ async fn receive_store(
     intake: &mut SnapshotIntake,
     mut frames: FrameReader<IncomingBody>,
 ) -> Result<Option<SnapshotReceiver>, TransferError> {
-    let on_progress = || shared.raft.has_received_snapshot_part.store(true, Relaxed);
-    let mut receiver = intake.fill(&mut frames, on_progress).await?;
+    let mut receiver = intake.fill(&mut frames).await?;
     shared.observer.installing(true);
     let verifying = move || {
         failpoint("raftBeforeSaveSnap");
@@ -114,10 +113,7 @@ async fn receive_store(
         failpoint("raftAfterSaveSnap");
         (receiver, meta)
     };
-    shared.raft.is_verifying_snapshot.store(true, Relaxed);
-    let verified = spawn_blocking(verifying).await;
-    shared.raft.is_verifying_snapshot.store(false, Relaxed);
-    let (receiver, meta) = verified?;
+    let (receiver, meta) = spawn_blocking(verifying).await?;
     let (index, term) = meta?;
     wait_for_disk(shared).await?;
     // The log may have caught up during the transfer, so only the replica knows whether the store is still needed.

@@ -58,7 +58,7 @@ impl StoreInbox {
         // The channel has room for both frames.
         responses.send(frame(&Welcome { position: Some(intake.position), ..welcome })).await.ok();
         tokio::spawn(async move {
-            let receiver = match intake.fill(&mut frames, || {}).await {
+            let receiver = match intake.fill(&mut frames).await {
                 Ok(receiver) => receiver,
                 // A transfer that broke off stays in the slot, and its sender knows that it has to continue.
                 Err(error) => return warn!(%from, %error, "the transfer of a store ended early"),

@@ -21,7 +21,13 @@ use cairn_core::EntryId;
 use cairn_engine::{Options, snapshot::SnapshotReceiver};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use http::{HeaderValue, Response, StatusCode};
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard, mpsc},
     task::spawn_blocking,
@@ -30,6 +36,8 @@ use tracing::warn;
 
 /// Most pieces that have arrived and wait for the thread that writes.
 const PIECES_WAITING_MAX: usize = 2;
+/// This much can arrive over a link with a wrong MTU, too.
+const PACKET_BYTES_MAX: usize = 1500;
 
 /// A store that is coming in.
 struct IncomingSnapshot {
@@ -39,16 +47,40 @@ struct IncomingSnapshot {
 
 /// The place of the one transfer that a member takes at a time. It is locked while a connection works on it.
 #[derive(Default)]
-pub(crate) struct SnapshotSlot(Arc<Mutex<Option<IncomingSnapshot>>>);
+pub(crate) struct SnapshotSlot {
+    incoming: Arc<Mutex<Option<IncomingSnapshot>>>,
+    link: Arc<LinkActivity>,
+}
+
+#[derive(Default)]
+struct LinkActivity {
+    /// The transfer waits for the sender's next bytes.
+    is_awaited: AtomicBool,
+    has_delivered: AtomicBool,
+}
+
+impl LinkActivity {
+    fn record(&self, bytes: usize) {
+        if bytes > PACKET_BYTES_MAX {
+            self.has_delivered.store(true, Relaxed);
+        }
+    }
+}
 
 impl SnapshotSlot {
     pub fn is_busy(&self) -> bool {
-        self.0.try_lock().is_err()
+        self.incoming.try_lock().is_err()
+    }
+
+    /// Returns whether a transfer has got data since the last call, or waits only for this member's own disk or CPU.
+    pub fn poll_link_works(&self) -> bool {
+        let has_delivered = self.link.has_delivered.swap(false, Relaxed);
+        has_delivered || (!self.link.is_awaited.load(Relaxed) && self.is_busy())
     }
 
     /// Removes the file of a transfer that has broken off.
     pub async fn discard(&self) {
-        let mut slot = self.0.clone().lock_owned().await;
+        let mut slot = self.incoming.clone().lock_owned().await;
         if let Some(IncomingSnapshot { receiver, .. }) = slot.take() {
             ReceivedStore { receiver, _slot: slot }.discard().await;
         }
@@ -62,7 +94,8 @@ impl SnapshotSlot {
         options: Options,
     ) -> Result<SnapshotIntake, PeerRejection> {
         let busy = |_| PeerRejection(StatusCode::CONFLICT, "another snapshot is coming in".to_owned());
-        let mut slot = self.0.clone().try_lock_owned().map_err(busy)?;
+        let mut slot = self.incoming.clone().try_lock_owned().map_err(busy)?;
+        let link = self.link.clone();
         // Removing the file of an older transfer can take seconds.
         let opening = move || {
             let incoming = match slot.take().filter(|incoming| incoming.transfer == transfer) {
@@ -71,7 +104,7 @@ impl SnapshotSlot {
             };
             let position = incoming.receiver.position().into();
             *slot = Some(incoming);
-            Ok::<_, TransferError>(SnapshotIntake { slot, position })
+            Ok::<_, TransferError>(SnapshotIntake { slot, link, position })
         };
         let opened = spawn_blocking(opening).await.unwrap_or_else(|error| Err(error.into()));
         opened.map_err(|error| PeerRejection(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
@@ -81,6 +114,7 @@ impl SnapshotSlot {
 /// A transfer, while one connection has it.
 pub(crate) struct SnapshotIntake {
     slot: OwnedMutexGuard<Option<IncomingSnapshot>>,
+    link: Arc<LinkActivity>,
     /// The position from which the sender continues.
     pub position: SnapshotPosition,
 }
@@ -116,20 +150,20 @@ impl SnapshotIntake {
     }
 
     /// Takes in pieces until the store is complete. If the connection breaks, the transfer stays in the slot for the
-    /// next connection. It calls `on_progress` whenever bytes have arrived.
+    /// next connection.
     pub async fn fill(
         &mut self,
         frames: &mut FrameReader<IncomingBody>,
-        on_progress: impl Fn() + Sync,
     ) -> Result<SnapshotReceiver, TransferError> {
         let IncomingSnapshot { transfer, receiver } = self.slot.take().ok_or(TransferError::BrokenOff)?;
         let (pieces, waiting) = mpsc::channel(PIECES_WAITING_MAX);
         let written = spawn_background("snapshot-write", move || write(receiver, waiting));
         let written = written.map_err(TransferError::Spawn)?;
         let broken = tokio::select! {
-            broken = forward(frames, &pieces, &on_progress) => broken,
+            broken = forward(frames, &pieces, &self.link) => broken,
             () = pieces.closed() => TransferError::BrokenOff,
         };
+        self.link.is_awaited.store(false, Relaxed);
         // This lets the thread end, once it has written the pieces that wait.
         drop(pieces);
         let receiver = written.await??;
@@ -145,12 +179,15 @@ impl SnapshotIntake {
 async fn forward(
     frames: &mut FrameReader<IncomingBody>,
     pieces: &mpsc::Sender<Bytes>,
-    on_progress: impl Fn(),
+    link: &LinkActivity,
 ) -> TransferError {
     loop {
-        match frames.next_unless_silent(STALL, &on_progress).await {
+        link.is_awaited.store(true, Relaxed);
+        let received = frames.next_unless_silent(STALL, |bytes| link.record(bytes)).await;
+        link.is_awaited.store(false, Relaxed);
+        match received {
             Ok(Some(piece)) => {
-                on_progress();
+                link.record(piece.len());
                 if pieces.send(piece).await.is_err() {
                     return TransferError::BrokenOff;
                 }
