@@ -44,6 +44,9 @@ const HAS_LEADER: &str = "hasleader";
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// A login that has no response after this time also goes to the next endpoint.
 const LOGIN_HEAD_START: Duration = Duration::from_millis(700);
+/// A small call that has no response after this time is suspected to hang.
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
+const HUNG_ATTEMPTS_MAX: usize = 8;
 /// The most logins for one call. The users may change again between a login and the next attempt.
 pub(crate) const LOGINS_MAX: u32 = 20;
 /// How often a call goes to a new connection of the same endpoint without a pause.
@@ -184,6 +187,25 @@ impl Channel {
     /// Lets later calls try another member behind the same endpoint.
     pub(crate) fn redial(&self) {
         self.pool.redial();
+    }
+
+    /// Follows a call that has got no response. A restored etcd holds up each call with an older token, and never
+    /// refuses it.
+    pub(crate) fn start_afresh(&self) {
+        self.tokens.forget(None);
+        self.redial();
+    }
+
+    /// Makes a small call that is safe to repeat, and makes it again if it hangs.
+    pub(crate) async fn repeat_if_hung<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
+        let mut is_first = true;
+        let attempt = || {
+            if !std::mem::take(&mut is_first) {
+                self.start_afresh();
+            }
+            call()
+        };
+        first_result(self.allow_for_distance(HANG_TIMEOUT), HUNG_ATTEMPTS_MAX, attempt).await
     }
 
     /// Returns a channel whose calls prefer an endpoint that none of them has used yet.

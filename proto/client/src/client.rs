@@ -15,7 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_proto::{
-    errors::PERMISSION_DENIED,
+    errors::{PERMISSION_DENIED, USER_EMPTY},
     etcdserverpb::{self as pb, kv_client::KvClient},
     keys::end_of_prefix,
     mvccpb::KeyValue,
@@ -194,7 +194,7 @@ impl Client {
         Ok(response.header.unwrap_or_default().revision)
     }
 
-    /// Watches a key from `revision` on, or from now on if that is `None`.
+    /// Watches a key from `revision` on, or from now on if that is `None`. `Some(0)` asks for the whole history.
     ///
     /// The watcher resumes after any outage, unless the revision at which it would resume has been compacted. That can
     /// also happen to a key that has not changed.
@@ -263,6 +263,7 @@ impl Client {
             refusal if refusal.cancel_reason.ends_with(PERMISSION_DENIED.text) => {
                 Err(retry::to_status(PERMISSION_DENIED))
             }
+            refusal if refusal.cancel_reason.ends_with(USER_EMPTY.text) => Err(retry::to_status(USER_EMPTY)),
             refusal if refusal.canceled => Err(Status::failed_precondition(refusal.cancel_reason)),
             _ => Ok(watcher),
         }
@@ -282,9 +283,7 @@ impl Client {
 
     async fn limit<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         self.channel.idle_timeout(self.timeout, call).await.unwrap_or_else(|_| {
-            // A restored etcd holds up each call with an older token, and never refuses it.
-            self.channel.tokens.forget(None);
-            self.channel.redial();
+            self.channel.start_afresh();
             let cause = self
                 .channel
                 .last_failure()

@@ -194,9 +194,11 @@ struct ResponseReceiver {
 impl ResponseReceiver {
     /// Reads the response of a unary call as far as an error can still be mended by another attempt.
     async fn prefetch(&mut self, mut bytes_left: usize) -> Result<(), Status> {
-        while bytes_left > 0
-            && let Some(frame) = poll_fn(|cx| self.poll_stream(cx)).await.transpose()?
-        {
+        while bytes_left > 0 {
+            // etcd 3.5.1 with TLS ends responses like this when it stops.
+            let frame = poll_fn(|cx| self.poll_stream(cx)).await;
+            let frame =
+                frame.ok_or_else(|| TransportError::broken("the response ended without a status"))??;
             if let Some(status) =
                 frame.trailers_ref().and_then(|trailers| error_status(StatusCode::OK, trailers))
             {

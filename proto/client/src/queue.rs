@@ -95,7 +95,8 @@ async fn enqueue(
     let reads = [own, head_request(name)].map(|read| operation(Request::RequestRange(read)));
     let success = [operation(Request::RequestPut(put))].into_iter().chain(reads.clone()).collect();
     let request = pb::TxnRequest { compare: vec![is_new], success, failure: reads.into() };
-    let response = KvClient::new(channel.repeating_writes()).txn(request).await?.into_inner();
+    let send = || async { KvClient::new(channel.repeating_writes()).txn(request.clone()).await };
+    let response = channel.repeat_if_hung(send).await?.into_inner();
     let mut pairs = response.responses.into_iter().filter_map(|response| match response.response {
         Some(Response::ResponseRange(mut range)) => Some(range.kvs.pop()),
         _ => None,
@@ -152,7 +153,8 @@ pub(crate) async fn read_one(
     channel: &Channel,
     request: pb::RangeRequest,
 ) -> Result<(Option<KeyValue>, pb::ResponseHeader), Status> {
-    let mut client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    let mut response = client.range(request).await?.into_inner();
+    let client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+    let send = || async { client.clone().range(request.clone()).await };
+    let mut response = channel.repeat_if_hung(send).await?.into_inner();
     Ok((response.kvs.pop(), response.header.unwrap_or_default()))
 }

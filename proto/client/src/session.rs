@@ -5,7 +5,11 @@
 //! Holds     if a member does not answer a renewal, the session asks the next one before the lease ends.
 //! Never     revokes a lease unasked. The lease of a dropped session expires.
 
-use crate::{Backoff, Channel, TransportError, channel::LOGINS_MAX, retry};
+use crate::{
+    Backoff, Channel, TransportError,
+    channel::{HANG_TIMEOUT, LOGINS_MAX},
+    retry,
+};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, lease_client::LeaseClient},
@@ -26,6 +30,9 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 /// A renewal has time for this many attempts. A follower of etcd holds one from before an election for 7 s, so it must
 /// be asked again.
 const ATTEMPTS_MIN: u32 = 8;
+/// One in this many attempts logs in again, because a restored etcd never answers a call with an older token. The
+/// others keep their token, so that they do not wait for a login after an election.
+const ATTEMPTS_PER_LOGIN: u32 = 4;
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
 const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
@@ -93,7 +100,8 @@ impl LeaseSession {
         &self.channel
     }
 
-    /// Waits until the lease is gone, or until no member has renewed it in time.
+    /// Waits until the lease is gone, or until no member has renewed it in time. It notices a revocation at the next
+    /// renewal, so within a third of the TTL.
     pub async fn lost(&mut self) {
         if !self.keeper.is_finished() {
             // The task ends in no other way.
@@ -121,7 +129,14 @@ impl LeaseSession {
             let mut backoff = Backoff::new(Duration::MAX);
             let mut is_first = true;
             loop {
-                match leases.lease_revoke(request).await {
+                let attempt =
+                    timeout(self.channel.allow_for_distance(HANG_TIMEOUT), leases.lease_revoke(request));
+                let Ok(result) = attempt.await else {
+                    self.channel.start_afresh();
+                    is_first = false;
+                    continue;
+                };
+                match result {
                     Ok(_) => return Ok(SessionEnd::Revoked),
                     // An earlier attempt may have revoked it.
                     Err(status) if retry::is_error(&status, errors::LEASE_NOT_FOUND) => {
@@ -185,8 +200,10 @@ pub async fn renew_lease(
         let mut logins = 0;
         // An attempt goes on beside the later ones, because its response may only be late.
         let mut running = FuturesUnordered::new();
+        let mut attempts = 0;
         loop {
-            running.push(renew_once(channel, id));
+            attempts += 1;
+            running.push(renew_attempt(channel, id, attempts % ATTEMPTS_PER_LOGIN == 0));
             match timeout(head_start, running.next()).await.ok().flatten().transpose() {
                 Ok(Some(response)) => return Ok(response),
                 Ok(None) if running.len() < channel.endpoints().len() => {}
@@ -208,6 +225,19 @@ pub async fn renew_lease(
 
 fn deadline_exceeded() -> Status {
     retry::to_status(errors::CONTEXT_DEADLINE_EXCEEDED)
+}
+
+async fn renew_attempt(
+    channel: &Channel,
+    id: i64,
+    logs_in: bool,
+) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    if !logs_in || !channel.tokens.has_password() {
+        return renew_once(channel, id).await;
+    }
+    let response = renew_once(&channel.with_credentials(channel.tokens.credentials.clone()), id).await?;
+    channel.tokens.forget(None);
+    Ok(response)
 }
 
 async fn renew_once(channel: &Channel, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {

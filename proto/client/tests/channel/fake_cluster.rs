@@ -47,6 +47,8 @@ pub enum MemberHealth {
     AheadOfItsWatches,
     /// Sends the events of the revisions 1 to 3 to each watch, as etcd 3.5.1 can after a snapshot.
     Replaying,
+    /// Never answers a call with an older token, as etcd does after a restore.
+    Restored,
 }
 
 /// 2 Mbit/s.
@@ -242,6 +244,9 @@ impl FakeMember {
                 Some(errors::NO_LEADER)
             }
             MemberHealth::Leaderless => pending().await,
+            MemberHealth::Restored if sent_token.is_some() && sent_token != token.as_deref() => {
+                pending().await
+            }
             MemberHealth::Failing(error) => Some(error),
             MemberHealth::Slow(time) => {
                 sleep(time).await;

@@ -427,6 +427,23 @@ async fn a_login_does_not_wait_for_a_member_that_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lease_gets_a_new_token_from_a_restored_etcd() {
+    for revokes in [false, true] {
+        let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
+        let channel = with_password(&channel);
+        *lock(&cluster.0[0].token) = Some("old".into());
+        let session = LeaseSession::begin(&channel, 60).await.expect("a lease");
+        *lock(&cluster.0[0].token) = Some("new".into());
+        cluster.set(0, MemberHealth::Restored);
+        if revokes {
+            session.end().await.expect("it is revoked");
+        } else {
+            renew_lease(&channel, 1, Duration::from_secs(6)).await.expect("it is renewed");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_does_not_open_gets_a_new_token() {
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
     *lock(&cluster.0[0].token) = Some("old".to_owned());
