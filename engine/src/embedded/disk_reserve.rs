@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::files::StoreFiles;
+use crate::format::node::{KEY_INLINE_MAX, VALUE_INLINE_MAX};
 use crate::page::PAGE_BYTES;
 use crate::schema::TreeKind;
 use crate::snapshot::SnapshotLimits;
@@ -18,6 +19,10 @@ const STORE_TO_MARGIN: u64 = 4;
 /// A checkpoint may rewrite all ordered trees, whose leaves are not full. Deleting all keys writes each to three
 /// trees, and the purge rewrites two of them.
 const ORDERED_TREE_COPIES: u64 = 5;
+/// The end of a long key takes whole pages of its own, up to this many times the key's length.
+const LONG_KEY_TIMES: u64 = (PAGE_BYTES / KEY_INLINE_MAX) as u64;
+/// Leaves and large values take whole pages too, which adds up to this part.
+const PADDING_PART: u64 = (VALUE_INLINE_MAX / PAGE_BYTES) as u64;
 /// What the log needs for a deletion, and for the segment of the next open.
 const LOG_FLOOR_BYTES: u64 = 2 << 20;
 /// The pages that a purge frees can be used only some checkpoints later, so each takes a part of the free space.
@@ -54,9 +59,17 @@ impl StoreFiles {
         self.writable_bytes() < self.db.shared().options().growth.step_pages(pages) * PAGE_BYTES as u64
     }
 
-    /// Returns how much [`writable_bytes`](StoreFiles::writable_bytes) falls when the ordered trees grow by `bytes`.
-    pub fn cost_of_ordered(bytes: u64) -> u64 {
-        ((1 + ORDERED_TREE_COPIES) * bytes).div_ceil(2)
+    /// Returns how much [`writable_bytes`](StoreFiles::writable_bytes) can fall when an ordered tree gets an entry.
+    pub fn cost_of_ordered(key_bytes: usize, value_bytes: usize) -> u64 {
+        let bytes = (key_bytes + value_bytes) as u64;
+        // A long key has its pages once in the tree, and once in the reserve.
+        let page_bytes = if key_bytes > KEY_INLINE_MAX { 2 * PAGE_BYTES as u64 } else { 0 };
+        (padded(bytes) + ORDERED_TREE_COPIES * bytes + page_bytes).div_ceil(2)
+    }
+
+    /// Returns how much it can fall when `bytes` go to the log and to an append tree.
+    pub fn cost_of_appended(bytes: usize) -> u64 {
+        (bytes as u64 + padded(bytes as u64)).div_ceil(2)
     }
 
     /// Returns how many bytes of further writes leave the reserve intact. Each goes to the log and to the tree file.
@@ -65,17 +78,26 @@ impl StoreFiles {
         let Ok(Some(disk)) = self.db.shared().options().vfs.room(&self.wal_dir) else { return u64::MAX };
         let stats = self.db.stats();
         let view = self.db.view();
-        let ordered = self.db.shared().trees().schema().iter().filter(|tree| tree.kind == TreeKind::Ordered);
+        let schema = self.db.shared().trees().schema();
+        let ordered = schema.iter().filter(|tree| tree.kind == TreeKind::Ordered);
         let in_file: u64 = ordered.map(|tree| view.root(tree).bytes).sum();
         let in_memory: u64 =
             self.db.shared().published().overlays().map(|layer| layer.overlay.ordered_bytes()).sum();
-        let ordered_bytes = in_file + in_memory;
+        let padding = stats.used_bytes.saturating_sub(schema.iter().map(|tree| view.root(tree).bytes).sum());
+        // No statistic counts the long keys, so these are upper bounds.
+        let for_long_keys = padding.min(LONG_KEY_TIMES * in_file) + LONG_KEY_TIMES * in_memory;
+        let for_ordered = ORDERED_TREE_COPIES * (in_file + in_memory) + for_long_keys;
+        let for_overlay = padded(stats.overlay_bytes) + LONG_KEY_TIMES * in_memory;
         let margin = margin_of(stats.used_bytes);
         let reusable = stats.free_bytes.saturating_sub(stats.hole_bytes);
-        let for_rewrites = (margin + ORDERED_TREE_COPIES * ordered_bytes).saturating_sub(reusable);
+        let for_rewrites = (margin + for_ordered).saturating_sub(reusable);
         // A value needs consecutive pages, so the free ones may be of no use to the overlay.
-        disk.free_bytes.saturating_sub(margin + stats.overlay_bytes + for_rewrites) / 2
+        disk.free_bytes.saturating_sub(margin + for_overlay + for_rewrites) / 2
     }
+}
+
+fn padded(bytes: u64) -> u64 {
+    bytes + bytes / PADDING_PART
 }
 
 fn margin_of(used_bytes: u64) -> u64 {

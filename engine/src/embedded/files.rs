@@ -67,6 +67,7 @@ impl EmbeddedKind {
         let mut wal = WalOptions::new(vfs, self as u64, random());
         // Only a replay reads the log.
         wal.cache_bytes = 0;
+        wal.spares_disk = true;
         wal
     }
 }

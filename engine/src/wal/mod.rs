@@ -94,6 +94,8 @@ pub struct WalOptions {
     /// Each sync also writes one or two blocks of parity, so that any one damaged block can be rebuilt. A log can be
     /// opened with either value, and by builds that lack this option.
     pub parity: bool,
+    /// A new file takes only a small part of the free disk space, unless a write needs more.
+    pub(crate) spares_disk: bool,
 }
 
 impl WalOptions {
@@ -109,7 +111,17 @@ impl WalOptions {
             cache_bytes: 16 << 20,
             entries_kept: 5000,
             parity: false,
+            spares_disk: false,
         }
+    }
+
+    /// Returns the size for a new file in `dir` that would like to have `bytes`.
+    fn affordable_bytes(&self, dir: &Path, bytes: u64) -> u64 {
+        const FREE_TO_FILE: u64 = 16;
+        const FILE_BYTES_MIN: u64 = 128 << 10;
+        // If the file system does not say, the allocation finds out.
+        let Some(Ok(Some(disk))) = self.spares_disk.then(|| self.vfs.room(dir)) else { return bytes };
+        bytes.min((disk.free_bytes / FREE_TO_FILE).max(1).next_multiple_of(FILE_BYTES_MIN))
     }
 }
 
@@ -423,6 +435,7 @@ impl Wal {
             shared.healthy()?;
             (shared.next_segment_bytes, self.spares_wanted(&shared))
         };
+        let bytes = self.options.affordable_bytes(&self.files.dir, bytes);
         self.files.prepare(bytes, wanted, budget).map_err(|e| self.poison_unless_full(e))
     }
 

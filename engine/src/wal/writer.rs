@@ -299,7 +299,8 @@ impl SegmentWriter {
         start: WritePosition,
         shared: &mut WalShared,
     ) -> Result<SegmentWriter> {
-        let spare = files.take(shared.next_segment_bytes, OVERHEAD_BYTES)?;
+        let spare =
+            files.take(options.affordable_bytes(&files.dir, shared.next_segment_bytes), OVERHEAD_BYTES)?;
         let (live, first) = name_segment(options, files, &start, spare)?;
         let writer =
             SegmentWriter::at(Arc::clone(&live.segment), live.segment.bytes, 2 * BLOCK, &start, first);
@@ -520,7 +521,7 @@ impl SegmentWriter {
             last_no: self.last_no,
             chain: self.chain,
         };
-        let spare = wal.files.take(bytes, bytes_min)?;
+        let spare = wal.files.take(wal.options.affordable_bytes(&wal.files.dir, bytes), bytes_min)?;
         // From here to the end of this function, a failure leaves a file that may or may not be the next segment.
         self.dirty = true;
         let (live, (last_no, chain)) = name_segment(&wal.options, &wal.files, &start, spare)?;

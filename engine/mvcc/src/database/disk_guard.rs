@@ -83,8 +83,11 @@ impl DiskGuard {
 
 fn disk_bytes(command: &Command) -> u64 {
     let writes = if let Request::Txn(txn) = &command.request { &txn.success[..] } else { &[] };
-    let index_bytes =
-        |write: &Op| if let Op::Put(put) = write { put.key.len() + INDEX_ENTRY_BYTES } else { 0 };
-    let for_index = StoreFiles::cost_of_ordered(writes.iter().map(index_bytes).sum::<usize>() as u64);
-    (command.entry.len() + writes.len() * WRITE_OVERHEAD_BYTES) as u64 + for_index
+    let for_key = |write: &Op| match write {
+        // `hist` may repeat the key.
+        Op::Put(put) => StoreFiles::cost_of_ordered(put.key.len(), INDEX_ENTRY_BYTES) + put.key.len() as u64,
+        _ => 0,
+    };
+    let for_records = StoreFiles::cost_of_appended(command.entry.len() + writes.len() * WRITE_OVERHEAD_BYTES);
+    for_records + writes.iter().map(for_key).sum::<u64>()
 }

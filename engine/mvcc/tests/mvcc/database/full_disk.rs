@@ -135,6 +135,23 @@ fn free_pages_between_small_values_do_not_count_as_space_for_large_ones() {
 }
 
 #[test]
+fn neither_a_new_segment_nor_the_rounding_to_pages_takes_the_reserve() {
+    for (disk_mib, key_bytes, value_bytes, puts_per_commit) in [
+        (22, 8, 16_500, 1),
+        (36, 8, 16_500, 1),
+        (138, 8, 16_500, 4000),
+        (92, 1032, 10, 10_000),
+        (40, 1032, 10, 100),
+    ] {
+        let db = open_with_capacity(&SimVfs::new(), disk_mib << 20);
+        put_until_full(&db, 1, key_bytes, value_bytes, puts_per_commit);
+        delete_all(&db);
+        db.compact(db.revision()).expect("it compacts");
+        db.put("next", vec![7; 1 << 20]).expect("the space is free again");
+    }
+}
+
+#[test]
 fn a_compaction_after_a_refused_put_drops_the_last_tombstones() {
     let db = open_small(&SimVfs::new());
     db.put("k", "v").expect("it fits");
