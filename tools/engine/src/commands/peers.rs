@@ -11,7 +11,8 @@ use std::path::Path;
 use cairn_core::replica::conf::ConfChange;
 use cairn_core::replica::log::EntryKind;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EntryPool, LogSurvey, StoreExt as _};
+use cairn_engine::internal::{EmbeddedKind, EntryPool, LogSurvey, StoreExt as _};
+use cairn_engine::wal::Wal;
 use cairn_mvcc::SCHEMA;
 
 use super::{members_of, vfs};
@@ -23,6 +24,13 @@ pub(super) fn refuse_incomplete_copy(paths: &MemberPaths) -> Outcome<()> {
     let Some(log) = &paths.log else { return Ok(()) };
     if LogSurvey::lost_end_of_copy(&*paths.vfs, log).is_none() {
         return Ok(());
+    }
+    if Wal::owner(&*paths.vfs, log)?.and_then(EmbeddedKind::of_log_owner) == Some(EmbeddedKind::Database) {
+        return Err(Failure::Damage(
+            "this copy lacks the last writes of its original, and the result would hide that: copy the closed database \
+             again, or run surgery cut-wal or salvage"
+                .into(),
+        ));
     }
     let store = Store::open_damaged(&paths.vfs, paths.store_file(), SCHEMA)?;
     if !has_other_members(&members_of(&store)?, log, &store)? {

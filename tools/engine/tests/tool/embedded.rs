@@ -270,6 +270,10 @@ fn a_copy_that_has_lost_the_end_of_its_log_opens_only_after_a_cut() {
     let refusal = Database::open(dir.join("store")).expect_err("it lacks a write");
     assert!(refusal.to_string().contains("has lost its end"), "{refusal}");
     run(dir, "check store").with(1);
+    for operation in ["previous-slot", "rebuild-space-map"] {
+        run(dir, &format!("surgery {operation} store repaired --i-accept-data-loss")).with(1);
+        assert!(!dir.join("repaired").exists());
+    }
     run(dir, "surgery cut-wal store cut --i-accept-data-loss").with(0);
     assert_eq!(Database::open(dir.join("cut")).expect("it opens").range(..).count(), 1);
 }
