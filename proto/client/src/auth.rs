@@ -19,6 +19,8 @@ use tonic::Status;
 const AUTH_OFF_RECHECK: Duration = Duration::from_secs(2);
 /// A login goes on for this long without a caller, so that calls with a shorter deadline get a token too.
 const UNATTENDED_LOGIN_MAX: Duration = Duration::from_secs(10);
+/// The most logins for one call. The users may change again between a login and the next attempt.
+pub(crate) const LOGINS_MAX: u32 = 20;
 /// The text of `AUTH_OLD_REVISION` in etcd 3.5.1.
 const EARLIER_OLD_REVISION: &str = "auth: revision in header is old";
 
@@ -123,9 +125,13 @@ impl TokenCache {
         recoverable.iter().any(|error| text.ends_with(error.text))
     }
 
-    /// Returns true for the reason with which older releases of etcd also refuse a watch whose token has expired.
-    pub fn may_have_expired(&self, cancel_reason: &str) -> bool {
-        self.has_password() && cancel_reason.ends_with(PERMISSION_DENIED.text)
+    /// Returns whether a stream that was refused with this text should log in, after `logins` such attempts.
+    ///
+    /// A denial gets one login. Older releases of etcd deny a watch whose token has expired, and a call from before
+    /// `auth enable` has only the rights of its certificate.
+    pub fn should_log_in(&self, text: &str, logins: u32) -> bool {
+        let is_first_denial = logins == 0 && self.has_password() && text.ends_with(PERMISSION_DENIED.text);
+        is_first_denial || (logins < LOGINS_MAX && self.can_recover_from(text))
     }
 
     /// Makes the next call log in. With `ended`, it does so only if that is still the present token.

@@ -12,7 +12,7 @@
 
 use crate::{
     Backoff, ConnectionOptions, Credentials, Dialer, Endpoint, TransportError,
-    auth::{AuthToken, TokenCache},
+    auth::{AuthToken, LOGINS_MAX, TokenCache},
     connection::StreamPermit,
     exchange::{AttemptError, RequestBody, attempt},
     link::LinkStats,
@@ -47,8 +47,6 @@ const LOGIN_HEAD_START: Duration = Duration::from_millis(700);
 /// A small call that has no response after this time is suspected to hang.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
 const HUNG_ATTEMPTS_MAX: usize = 8;
-/// The most logins for one call. The users may change again between a login and the next attempt.
-pub(crate) const LOGINS_MAX: u32 = 20;
 /// How often a call goes to a new connection of the same endpoint without a pause.
 const RECONNECTS_MAX: u32 = 2;
 
@@ -391,7 +389,10 @@ impl<'a> PendingCall<'a> {
     }
 
     fn may_repeat_after(&self, status: &Status) -> bool {
-        retry::is_rejection(status) || (self.is_repeatable && status.code() == Code::Unavailable)
+        // Only this member's disk may be full. But etcd may have applied the write that it refuses so.
+        let may_succeed_elsewhere =
+            status.code() == Code::Unavailable || retry::is_error(status, errors::NO_SPACE);
+        retry::is_rejection(status) || (self.is_repeatable && may_succeed_elsewhere)
     }
 
     /// Returns true if a round that ends with this error is the last one, whatever time is left.
@@ -401,6 +402,9 @@ impl<'a> PendingCall<'a> {
             retry::is_error(status, errors::NO_LEADER) && self.headers.contains_key(HAS_LEADER);
         let has_only_a_learner = is_alone && retry::is_error(status, errors::NOT_SUPPORTED_FOR_LEARNER);
         let has_no_endpoint = matches!(TransportError::from_status(status), Some(TransportError::NoEndpoint));
-        lacks_required_leader || has_only_a_learner || has_no_endpoint
+        lacks_required_leader
+            || has_only_a_learner
+            || has_no_endpoint
+            || retry::is_error(status, errors::NO_SPACE)
     }
 }

@@ -142,7 +142,7 @@ impl Client {
     }
 
     /// Returns the channel, on which the generated clients of `cairn-proto` make any other call. The client's timeout
-    /// does not end those calls, so give each a deadline.
+    /// does not end those calls, and only the member sees tonic's. So wrap each in `tokio::time::timeout`.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
@@ -229,6 +229,7 @@ impl Client {
     ///
     /// # Errors
     /// "session is expired" if the cluster was out of reach for two thirds of `ttl` during the wait. Call it again.
+    /// Before the wait, the grant of the lock's lease can fail as any write can.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, Status> {
         Lock::acquire(self.lease(ttl).await?, name.as_ref()).await
     }

@@ -8,7 +8,7 @@
 //! Holds     a turn begins only when a linearizable read has found no older key, and the session's own.
 //! Never     removes a key. The end of the session does.
 
-use crate::{Channel, LeaseSession, ResumingWatcher, retry};
+use crate::{Backoff, Channel, LeaseSession, ResumingWatcher, retry};
 use bytes::Bytes;
 use cairn_proto::{
     errors,
@@ -23,7 +23,12 @@ use cairn_proto::{
     },
     mvccpb::KeyValue,
 };
+use std::time::Duration;
+use tokio::time::sleep;
 use tonic::Status;
+
+/// A member of etcd whose disk hangs keeps its watches open and silent, so a wait also reads its key this often.
+const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The place of a session at the head of a queue.
 #[derive(Clone, Debug)]
@@ -124,15 +129,31 @@ pub(crate) async fn wait_for_deletion(channel: &Channel, head: &QueueHead) -> Re
 async fn wait_for_first_key(channel: &Channel, read: pb::RangeRequest) -> Result<bool, Status> {
     let (Some(found), header) = read_one(channel, read).await? else { return Ok(false) };
     let create = pb::WatchCreateRequest {
-        key: found.key,
+        key: found.key.clone(),
         // The key exists at this revision. A watch from the next one would miss a deletion that is compacted there.
         start_revision: header.revision,
         filters: vec![FilterType::Noput.into()],
         ..Default::default()
     };
-    match ResumingWatcher::new(channel, create).next_events().await {
-        Err(status) if !retry::is_error(&status, errors::COMPACTED) => Err(status),
-        _ => Ok(true),
+    let mut watcher = ResumingWatcher::new(channel, create);
+    tokio::select! {
+        watched = watcher.next_events() => match watched {
+            Err(status) if !retry::is_error(&status, errors::COMPACTED) => Err(status),
+            _ => Ok(true),
+        },
+        () = reread_until_gone(channel, found) => Ok(true),
+    }
+}
+
+async fn reread_until_gone(channel: &Channel, found: KeyValue) {
+    let read =
+        pb::RangeRequest { key: found.key, max_create_revision: found.create_revision, ..Default::default() };
+    loop {
+        sleep(REREAD_INTERVAL).await;
+        // The watch reports what keeps the key from being read.
+        if let Ok((None, _)) = read_one(channel, read.clone()).await {
+            return;
+        }
     }
 }
 
@@ -155,6 +176,12 @@ pub(crate) async fn read_one(
 ) -> Result<(Option<KeyValue>, pb::ResponseHeader), Status> {
     let client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let send = || async { client.clone().range(request.clone()).await };
-    let mut response = channel.repeat_if_hung(send).await?.into_inner();
+    let mut backoff = Backoff::new(channel.retry_timeout);
+    let mut response = loop {
+        match channel.repeat_if_hung(send).await {
+            Err(status) if retry::is_over_rate_limit(&status) && backoff.wait().await => {}
+            result => break result?.into_inner(),
+        }
+    };
     Ok((response.kvs.pop(), response.header.unwrap_or_default()))
 }

@@ -80,7 +80,7 @@ pub fn is_transient(status: &Status) -> bool {
 }
 
 /// The text names the user and the rate, and the code also stands for a full disk.
-fn is_over_rate_limit(status: &Status) -> bool {
+pub fn is_over_rate_limit(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message().contains("\" is over its limit of ")
 }
 

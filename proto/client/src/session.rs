@@ -5,17 +5,13 @@
 //! Holds     if a member does not answer a renewal, the session asks the next one before the lease ends.
 //! Never     revokes a lease unasked. The lease of a dropped session expires.
 
-use crate::{
-    Backoff, Channel, TransportError,
-    channel::{HANG_TIMEOUT, LOGINS_MAX},
-    retry,
-};
+use crate::{Backoff, Channel, TransportError, channel::HANG_TIMEOUT, retry};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, lease_client::LeaseClient},
 };
 use futures_util::{StreamExt as _, stream, stream::FuturesUnordered};
-use std::time::Duration;
+use std::{fmt, time::Duration};
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -152,6 +148,15 @@ impl LeaseSession {
     }
 }
 
+impl fmt::Debug for LeaseSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseSession")
+            .field("lease", &self.lease)
+            .field("ttl", &self.ttl)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Drop for LeaseSession {
     fn drop(&mut self) {
         self.keeper.abort();
@@ -208,7 +213,7 @@ pub async fn renew_lease(
                 Ok(Some(response)) => return Ok(response),
                 Ok(None) if running.len() < channel.endpoints().len() => {}
                 Ok(None) => head_start = head_start_max.min(2 * head_start),
-                Err(status) if channel.tokens.can_recover_from(status.message()) && logins < LOGINS_MAX => {
+                Err(status) if channel.tokens.should_log_in(status.message(), logins) => {
                     logins += 1;
                     running.clear();
                     channel.tokens.forget(None);

@@ -5,13 +5,13 @@
 //! Holds     each event comes once and in order, from whichever member answers.
 //! Never     continues after a member has cancelled the watch for a lasting reason.
 
-use crate::{Backoff, Channel, TransportError, channel::LOGINS_MAX, retry};
+use crate::{Backoff, Channel, TransportError, retry};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion},
 };
 use futures_util::{Stream, StreamExt as _, stream};
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 use tokio::{sync::Notify, task::JoinSet, time::timeout};
 use tonic::{Status, Streaming};
 
@@ -49,6 +49,12 @@ pub struct ResumingWatcher {
     /// The logins since the last good response, also in waits that were cancelled.
     logins: u32,
     progress: Arc<Notify>,
+}
+
+impl fmt::Debug for ResumingWatcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ResumingWatcher").field("create", &self.create).finish_non_exhaustive()
+    }
 }
 
 impl ResumingWatcher {
@@ -96,10 +102,8 @@ impl ResumingWatcher {
                 self.channel.redial();
             }
             let tokens = &self.channel.tokens;
-            let may_log_in =
-                tokens.can_recover_from(reason) || (self.logins == 0 && tokens.may_have_expired(reason));
             let goes_on = match &received {
-                _ if may_log_in && self.logins < LOGINS_MAX => {
+                _ if tokens.should_log_in(reason, self.logins) => {
                     self.logins += 1;
                     tokens.forget(None);
                     true

@@ -277,6 +277,16 @@ async fn a_dial_through_a_load_balancer_does_not_wait_for_a_paused_member() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lease_is_granted_unless_every_disk_is_full() {
+    let full = MemberHealth::Failing(errors::NO_SPACE);
+    for (third, refusal) in [(MemberHealth::Well, None), (full, Some(Code::ResourceExhausted))] {
+        let (_, channel) = FakeCluster::start(&[full, full, third], 100);
+        let granted = LeaseSession::begin(&channel.with_retry_timeout(Duration::MAX), 10).await;
+        assert_eq!(granted.err().map(|status| status.code()), refusal);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watcher_waits_for_a_rate_limit_but_not_for_a_full_disk() {
     let text = "cairn: user \"u\" is over its limit of 2 requests a second";
     for (error, resumes) in [(WireError { text, ..errors::NO_SPACE }, true), (errors::NO_SPACE, false)] {
