@@ -45,6 +45,8 @@ struct BatchSearch {
     fresh: bool,
     /// The present entries come after a gap that nothing closes.
     beyond: bool,
+    /// The newest segment is shorter than its header says.
+    cut: Option<Corruption>,
 }
 
 /// Reads the whole batches of the log in `dir`, for the store that ends at `base`.
@@ -76,6 +78,7 @@ pub fn salvage_with_install(
         install: None,
         fresh: true,
         beyond: false,
+        cut: None,
     };
     let newest = segments.last().map(|(seq, _)| *seq);
     let mut before = None;
@@ -96,6 +99,9 @@ pub fn salvage_with_install(
     {
         search.gap(loss.damage);
         search.salvage.known_index = search.salvage.known_index.max(loss.last_index);
+    }
+    if let Some(cut) = search.cut.take() {
+        search.gap(cut);
     }
     let BatchSearch { mut salvage, install, fresh, beyond, .. } = search;
     let gap_closed = salvage.damage.is_empty() || (!fresh && !beyond);
@@ -122,6 +128,10 @@ impl BatchSearch {
         let salt = match SegmentHeader::decode(path, bytes) {
             Ok(header) => {
                 self.salvage.part.member_id = header.member_id;
+                if newest && (bytes.len() as u64) < header.file_bytes {
+                    let what = "the newest segment was cut, or the one after it is missing";
+                    self.cut = Some(Corruption::new(path, what).at(bytes.len() as u64));
+                }
                 header.salt
             }
             Err(Error::Corrupt(damage)) => {

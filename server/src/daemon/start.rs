@@ -181,7 +181,11 @@ pub(super) async fn start(
 
 /// The daemon would otherwise start an empty member beside it.
 fn refuse_database(dir: &Path) -> Result<(), StartAbort> {
-    if EmbeddedKind::of_dir(&StdVfs, dir) != Some(EmbeddedKind::Database) {
+    // A Database whose WAL is missing or damaged has no known kind.
+    let has_only_other_store =
+        dir.join("engine.db").exists() && !dir.join("member").exists() && !dir.ends_with("member");
+    let kind = EmbeddedKind::of_dir(&StdVfs, dir);
+    if kind != Some(EmbeddedKind::Database) && !(kind.is_none() && has_only_other_store) {
         return Ok(());
     }
     let text = format!(

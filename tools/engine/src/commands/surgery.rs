@@ -10,7 +10,9 @@ use std::path::Path;
 
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EmbeddedKind, LogSurvey, salvage_with_install, without_advice};
+use cairn_engine::internal::{
+    END_MARKER_FILE, EmbeddedKind, LogSurvey, salvage_with_install, without_advice,
+};
 use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage};
 use cairn_engine::{Error, Options, surgery};
 use cairn_mvcc::SCHEMA;
@@ -130,7 +132,9 @@ impl SurgeryJob<'_> {
         let to = self.target.log();
         vfs().create_dir(&to).map_err(|e| Failure::io("make", &to, &e))?;
         let files = vfs().list(log).map_err(|e| Failure::io("list", log, &e))?;
-        for file in files.iter().filter(|path| path.extension().is_some_and(|end| end == "wal")) {
+        let is_of_log =
+            |path: &Path| path.extension().is_some_and(|end| end == "wal") || path.ends_with(END_MARKER_FILE);
+        for file in files.iter().filter(|path| is_of_log(path)) {
             copy::file(file, &to.join(file.file_name().expect("a file that is listed has a name")))?;
         }
         vfs().sync_dir(&to).map_err(|e| Failure::io("sync", &to, &e))

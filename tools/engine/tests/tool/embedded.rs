@@ -206,6 +206,30 @@ fn no_command_takes_an_older_checkpoint_for_the_data_of_a_damaged_one() {
 }
 
 #[test]
+fn damage_to_the_end_of_a_log_that_the_tool_has_made_is_a_reported_loss() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    make_database(&dir.join("store"));
+    for (copy, is_truncated) in [("zeroed", false), ("truncated", true)] {
+        run(dir, &format!("defrag store {copy}")).with(0);
+        let wal = dir.join(copy).join("member/wal");
+        let files = fs::read_dir(&wal).expect("it exists").map(|file| file.expect("it is listed").path());
+        let segment = files.filter(|file| file.extension().is_some()).max().expect("a segment");
+        let mut bytes = fs::read(&segment).expect("it exists");
+        bytes[2 * 4096..].fill(0);
+        if is_truncated {
+            bytes.truncate(2 * 4096);
+            fs::remove_file(wal.join("end")).expect("it exists");
+        }
+        fs::write(segment, bytes).expect("it is ours");
+
+        assert!(Database::open(dir.join(copy)).is_err(), "{copy}");
+        let report = run(dir, &format!("surgery cut-wal {copy} {copy}-cut --i-accept-data-loss")).with(0);
+        assert!(report.contains("of the log") && !report.contains("nothing"), "{report}");
+    }
+}
+
+#[test]
 fn no_copy_goes_where_it_would_block_its_source_and_a_leftover_blocks_no_backup() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
