@@ -123,7 +123,9 @@ impl Watcher {
 
     fn next_before(&mut self, deadline: Option<Instant>) -> Result<Option<Vec<KeyChange>>> {
         while self.found.is_empty() {
-            let newest = self.signal.wait_for(self.next.main(), deadline);
+            let announced = self.signal.wait_for(self.next.main(), deadline);
+            // Readers see a commit just before it is announced.
+            let newest = announced.max(super::snapshot::revision_of_view(&self.reader.shared.db.view()));
             if newest < self.next.main() {
                 break;
             }
