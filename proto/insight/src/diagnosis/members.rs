@@ -197,7 +197,7 @@ pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
             false if member.health == "catching-up" => format!("{name} is receiving a snapshot."),
             false if member.lag_entries > LAG_ENTRIES_MAX => format!("{name} is {lag} entries behind."),
             false if member.health == "entries-missing" => {
-                format!("{name} gets heartbeats but no entries, as with a wrong MTU.")
+                format!("{name} exchanges heartbeats but no entries with the leader, as with a wrong MTU.")
             }
             false if member.health == "apply-stalled" => format!("{name} has stopped applying entries."),
             false => return None,

@@ -123,7 +123,7 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
                 self.health.on_link_failure(peer);
                 self.node.report_unreachable(peer);
             }
-            Input::LinkBlocked { peer } => self.health.on_link_failure(peer),
+            Input::LinkBlocked { peer } => self.health.on_link_blocked(peer),
             Input::PeerGone { peer, round_trip_ms } => self.on_peer_gone(now_ms, peer, round_trip_ms),
             Input::NotSent(message) => self.on_not_sent(now_ms, *message),
             Input::SnapshotEnded { peer, installed } => self.on_snapshot_ended(peer, installed),

@@ -89,7 +89,7 @@ impl<W, R> Replica<W, R> {
         let followed = term == self.node.raft.term && from == self.node.raft.leader_id;
         if followed {
             self.leader_unreachable = false;
-            self.health.on_contact();
+            self.health.on_contact(from);
         }
         if followed && matches!(kind, MessageKind::Append | MessageKind::Heartbeat) {
             self.announced_commit = self.announced_commit.max(commit);

@@ -123,12 +123,14 @@ impl TimedCluster {
         let connected_voters = self.cluster.members.len() - 1;
         let is_receiving_snapshot = self.gets_snapshot == Some(id);
         let has_hung_write = self.has_hung_write == Some(id);
+        let awaits_checkpoint = self.stuck.contains(&id);
         let status = HostStatus {
             is_late,
             connected_voters,
             is_receiving: false,
             is_receiving_snapshot,
             has_hung_write,
+            awaits_checkpoint,
         };
         self.input(id, internal::Input::HostStatus(status));
         if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
@@ -349,6 +351,42 @@ fn the_leader_of_an_idle_cluster_leaves_if_a_write_hangs() {
     timed.has_hung_write = Some(1);
     timed.run(3_000);
     assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn the_leader_of_an_idle_cluster_leaves_if_its_apply_waits_for_a_checkpoint() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.is_busy = false;
+    timed.run(2_000);
+    timed.stuck.push(1);
+    timed.run(3_000);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn a_leader_that_a_quorum_cannot_send_writes_to_leaves() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.run(2_000);
+    timed.input(2, internal::Input::LinkBlocked { peer: 1 });
+    timed.run(1_000);
+    assert_eq!((timed.leader(), timed.health(2)), (Some(1), Health::EntriesMissing));
+    timed.input(3, internal::Input::LinkBlocked { peer: 1 });
+    timed.run(700);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+    assert_eq!([2, 3].map(|id| timed.health(id)), [Health::Healthy; 2]);
+}
+
+#[test]
+fn a_leader_that_was_silent_on_all_connections_is_no_sign_of_a_wrong_mtu() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.run(2_000);
+    timed.cluster.cut = vec![(1, 2)];
+    timed.run(800);
+    timed.input(2, internal::Input::LinkBlocked { peer: 1 });
+    timed.cluster.cut.clear();
+    timed.run(300);
+    timed.input(2, internal::Input::LinkBlocked { peer: 1 });
+    assert_eq!(timed.health(2), Health::Healthy);
 }
 
 #[test]

@@ -30,6 +30,8 @@ pub(crate) struct RaftStatus {
     pub commit_stall: AtomicU64,
     /// A part of a large message has arrived since the last tick.
     pub has_received_part: AtomicBool,
+    /// The state's stage waits until a checkpoint has made room in the overlay.
+    pub awaits_checkpoint: AtomicBool,
     pub leads: AtomicBool,
     /// On the leader, the peers that were silent, unhealthy or badly connected at the last tick.
     pub poor_successors: Mutex<Vec<u64>>,

@@ -8,7 +8,7 @@
 //! Never     waits on a full disk. The only writes there are a few deletions, which make room.
 
 use crate::{shared::SharedState, state::CheckpointMessage};
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 /// The overlay's bound is this many times the size at which a checkpoint is due. If a small store has lowered that
 /// size, the checkpointer hurries sooner, but writers wait only at the usual bound.
@@ -92,7 +92,9 @@ pub(super) fn wait_for_overlay(shared: &SharedState, mut before: OverlayBacklog)
             return;
         }
         shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+        shared.raft.awaits_checkpoint.store(true, Relaxed);
         shared.queues.overlay_freed.drain(&mut Vec::new(), pause);
+        shared.raft.awaits_checkpoint.store(false, Relaxed);
         before = now;
     }
 }

@@ -312,6 +312,7 @@ fn host_status(parts: &ReplicaParts, tick_delay: Duration) -> HostStatus {
         is_late: tick_delay >= LATE_TICK,
         is_receiving: parts.cluster.raft.has_received_part.swap(false, Ordering::Relaxed),
         is_receiving_snapshot: parts.peers.incoming.slot.poll_link_works(),
+        awaits_checkpoint: parts.cluster.raft.awaits_checkpoint.load(Ordering::Relaxed),
         has_hung_write: parts.disk.log_write.hangs(),
         connected_voters: voters.into_iter().filter(is_connected).count(),
     }

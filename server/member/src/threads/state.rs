@@ -283,6 +283,8 @@ impl StateStage {
                 Delivery::Direct => run_woken(|| self.apply(&mut rest, delivery))?,
                 Delivery::ByRuntime => self.apply(&mut rest, delivery)?,
             }
+            // The wait lasts for as long as the store's disk hangs, and renewals need reads too.
+            self.complete_reads();
             wait_for_overlay(&self.shared, before);
         }
         Ok(())

@@ -19,7 +19,7 @@ const SILENT_TICKS: u64 = 4;
 /// Why a leader hands over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HandoverReason {
-    #[error("its disk is much slower than those of the other voters")]
+    #[error("its disk hangs, or is much slower than those of the other voters")]
     SlowDisk,
     #[error("its disk hangs")]
     HungDisk,
@@ -29,7 +29,7 @@ pub enum HandoverReason {
     Starved,
     #[error("another voter reaches more members")]
     FewerVoters,
-    #[error("its heartbeats reach the other voters, but its entries do not: check the MTU")]
+    #[error("it exchanges heartbeats with the other voters, but no entries: check the MTU")]
     EntriesLost,
 }
 
@@ -133,7 +133,12 @@ impl LeaderEvidence {
         // A slow link or a slow follower stalls commits too, but its connection still carries bytes.
         let connected = others.iter().filter(|peer| !self.follower(**peer).has_link_failed).count();
         let is_stalled = self.stalled_timeouts() >= COMMITS_STALLED_AFTER;
-        let (reason, to) = if is_stalled && connected < needed(others) && has_quorum_without_self {
+        // A leader that receives no large write has none to lose, and small ones still commit now and then.
+        let blocked =
+            self.responsive(others).filter(|peer| self.follower(*peer).report.is_uplink_blocked).count();
+        let loses_entries =
+            (is_stalled && connected < needed(others)) || others.len() - blocked < needed(others);
+        let (reason, to) = if loses_entries && has_quorum_without_self {
             (HandoverReason::EntriesLost, any_voter)
         } else if symptoms.ticks_behind >= DISK_HUNG_AFTER * self.election_ticks && has_quorum_without_self {
             (HandoverReason::HungDisk, fit_voter.or(any_voter))

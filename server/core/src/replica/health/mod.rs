@@ -27,6 +27,8 @@ const PRE_VOTE_INTERVAL: u64 = 2;
 /// The pause after a handover doubles with each one, until twice the longest has passed without any.
 const HANDOVER_PAUSE_MIN: u64 = 4;
 const HANDOVER_PAUSE_MAX: u64 = 64;
+/// A connection for entries counts as blocked for this long. It is soon replaced, and blocks again with a large one.
+const BLOCKED_UPLINK_MEMORY: u64 = 5;
 /// Only a leader can show whether its entries get through, and each trial stops all writes for a moment.
 const PROBATION_AFTER_LOST_ENTRIES: u64 = 300;
 /// A late tick counts as much as this many punctual ones, however late it is. So one long pause starves no member.
@@ -46,7 +48,8 @@ pub enum Health {
     DiskBehind,
     /// That has lasted for an election timeout.
     DiskHung,
-    /// The leader's heartbeats arrive, but none of the entries that the others have committed.
+    /// The leader's heartbeats arrive, but none of the entries that the others have committed. Or this member's own
+    /// entries do not reach the leader.
     EntriesMissing,
     /// The same, because the member is receiving a snapshot in their place.
     CatchingUp,
@@ -97,6 +100,8 @@ pub struct HostStatus {
     pub is_receiving_snapshot: bool,
     /// A write to the WAL has waited for an election timeout. It need not be that of an entry.
     pub has_hung_write: bool,
+    /// The apply waits for a checkpoint, whether or not an entry is ready.
+    pub awaits_checkpoint: bool,
     /// The other voters with which this member has a connection in each direction.
     pub connected_voters: usize,
 }
@@ -119,6 +124,11 @@ pub(super) struct HealthMonitor {
     host: HostStatus,
     /// The tick of the last contact with a leader, or with a quorum.
     contact_at: u64,
+    /// The leader that was heard last, and the tick since which it has been heard without a gap.
+    heard_leader: u64,
+    heard_since: u64,
+    /// Until this tick, the connection for entries to that leader counts as blocked.
+    uplink_blocked_until: u64,
     disk: DiskEvidence,
     /// From this tick on, the disk counts as sound again.
     recovered_at: u64,
@@ -164,7 +174,7 @@ impl HealthMonitor {
         } else if ticks_behind > 0 {
             Health::DiskBehind
         } else if self.missing_ticks >= ENTRIES_MISSING_AFTER * self.election_ticks
-            || self.now < self.distrusts_links_until
+            || self.now < self.distrusts_links_until.max(self.uplink_blocked_until)
         {
             if self.now < self.snapshot_until { Health::CatchingUp } else { Health::EntriesMissing }
         } else if self.unapplied_ticks >= self.election_ticks {
@@ -181,9 +191,10 @@ impl HealthMonitor {
         self.host.has_hung_write && self.missing_ticks > 1
     }
 
-    /// Returns whether a leader needs an entry to compare its hung disk with those of the others.
+    /// Returns whether an idle leader needs an entry to compare its hung disk with those of the others.
     pub fn needs_trial_entry(&self, log: LogPosition) -> bool {
-        self.host.has_hung_write && log.last == log.persisted
+        (self.host.has_hung_write && log.last == log.persisted)
+            || (self.host.awaits_checkpoint && log.last == log.applied)
     }
 
     /// Returns what a follower tells its leader.
@@ -195,6 +206,7 @@ impl HealthMonitor {
             is_fit: self.health(persisted) == Health::Healthy
                 && self.late_weight == 0
                 && self.unapplied_ticks <= 1,
+            is_uplink_blocked: self.now < self.uplink_blocked_until,
             is_on_probation: self.now < self.probation_until,
             connected_voters: Some(self.host.connected_voters),
             reached_voters: if hears_leaderless_voter { self.host.connected_voters } else { 0 },
@@ -219,7 +231,7 @@ impl HealthMonitor {
         if leads {
             self.distrusts_links_until = 0;
             self.expected = 0;
-            self.on_contact();
+            self.on_contact(0);
         }
     }
 
@@ -227,8 +239,31 @@ impl HealthMonitor {
         self.host = status;
     }
 
-    pub fn on_contact(&mut self) {
+    /// `leader` is 0 if this member has just been elected.
+    pub fn on_contact(&mut self, leader: u64) {
+        if leader != self.heard_leader {
+            self.uplink_blocked_until = 0;
+        }
+        if leader != self.heard_leader || self.has_gap_in_contact() {
+            self.heard_since = self.now;
+        }
+        self.heard_leader = leader;
         self.contact_at = self.now;
+    }
+
+    fn has_gap_in_contact(&self) -> bool {
+        2 * (self.now - self.contact_at) > self.election_ticks
+    }
+
+    /// Follows a long silence on the connection for entries to `peer`.
+    pub fn on_link_blocked(&mut self, peer: u64) {
+        self.on_link_failure(peer);
+        // A leader that was paused or unreachable has been silent on every connection.
+        let has_heard_leader =
+            !self.has_gap_in_contact() && self.now - self.heard_since >= self.election_ticks;
+        if peer == self.heard_leader && has_heard_leader {
+            self.uplink_blocked_until = self.now + BLOCKED_UPLINK_MEMORY * self.election_ticks;
+        }
     }
 
     pub fn on_expected_index(&mut self, index: u64) {

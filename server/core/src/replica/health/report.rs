@@ -11,6 +11,8 @@ pub(in crate::replica) struct HealthReport {
     pub is_fit: bool,
     /// It has recently handed over the lead, for a fault that a follower may not notice.
     pub is_on_probation: bool,
+    /// It hears the leader, but the writes that it forwards do not get through.
+    pub is_uplink_blocked: bool,
     /// The other voters that it reaches, if one of them lacks a leader. Otherwise 0.
     pub reached_voters: usize,
     /// The other voters with which it has connections. `None` from a member that reports nothing.
@@ -21,7 +23,9 @@ impl HealthReport {
     pub fn encode(self) -> u64 {
         let byte = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let connected_voters = self.connected_voters.map_or(0, |count| byte(count + 1));
-        let flags = u8::from(self.is_fit) | u8::from(self.is_on_probation) << 1;
+        let flags = u8::from(self.is_fit)
+            | u8::from(self.is_on_probation) << 1
+            | u8::from(self.is_uplink_blocked) << 2;
         u32::from_le_bytes([flags, byte(self.reached_voters), connected_voters, 0]).into()
     }
 
@@ -31,6 +35,7 @@ impl HealthReport {
         HealthReport {
             is_fit: flags & 1 != 0,
             is_on_probation: flags & 2 != 0,
+            is_uplink_blocked: flags & 4 != 0,
             reached_voters: reached_voters.into(),
             connected_voters: usize::from(connected_voters).checked_sub(1),
         }
