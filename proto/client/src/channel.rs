@@ -187,6 +187,12 @@ impl Channel {
         self.pool.redial();
     }
 
+    /// Returns whether a stream that has ended with this error may work if it is opened again. On a TLS port, etcd
+    /// begins its response even to a stream that it rejects, so the call has not gone on by itself.
+    pub(crate) fn may_reopen_after(&self, status: &Status) -> bool {
+        retry::is_transient(status) || (retry::is_rejection(status) && self.pool.has_alternatives())
+    }
+
     /// Follows a call that has got no response. A restored etcd holds up each call with an older token, and never
     /// refuses it.
     pub(crate) fn start_afresh(&self) {
@@ -374,7 +380,9 @@ impl<'a> PendingCall<'a> {
 
     fn headers_with(&self, token: &AuthToken) -> HeaderMap {
         let mut headers = self.headers.clone();
-        if let Some(token) = &token.header {
+        if let Some(token) = &token.header
+            && !self.has_own_token()
+        {
             headers.insert("token", token.clone());
         }
         if self.prefers_leader {
@@ -383,9 +391,14 @@ impl<'a> PendingCall<'a> {
         headers
     }
 
+    fn has_own_token(&self) -> bool {
+        ["token", "authorization"].iter().any(|name| self.headers.contains_key(*name))
+    }
+
     fn may_log_in_after(&self, status: &Status) -> bool {
-        let has_own_token = ["token", "authorization"].iter().any(|name| self.headers.contains_key(*name));
-        !has_own_token && self.logins < LOGINS_MAX && self.channel.tokens.can_recover_from(status.message())
+        !self.has_own_token()
+            && self.logins < LOGINS_MAX
+            && self.channel.tokens.can_recover_from(status.message())
     }
 
     fn may_repeat_after(&self, status: &Status) -> bool {

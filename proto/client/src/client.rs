@@ -142,7 +142,8 @@ impl Client {
     }
 
     /// Returns the channel, on which the generated clients of `cairn-proto` make any other call. The client's timeout
-    /// does not end those calls, and only the member sees tonic's. So wrap each in `tokio::time::timeout`.
+    /// does not end those calls, and only the member sees tonic's. So wrap each in `tokio::time::timeout`. A request
+    /// with a token of its own keeps it.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
@@ -197,7 +198,7 @@ impl Client {
     /// Watches a key from `revision` on, or from now on if that is `None`. `Some(0)` asks for the whole history.
     ///
     /// The watcher resumes after any outage, unless the revision at which it would resume has been compacted. That can
-    /// also happen to a key that has not changed.
+    /// also happen to a key that has not changed. The first read reports a `revision` that is already compacted.
     pub async fn watch(
         &self,
         key: impl AsRef<[u8]>,
@@ -218,7 +219,7 @@ impl Client {
     /// Grants a lease, and keeps it alive until the session is ended or dropped. The TTL is rounded up to seconds.
     ///
     /// The renewals end for good if the cluster is out of reach for two thirds of the TTL. Wait for
-    /// [`LeaseSession::lost`], and then take a new lease.
+    /// [`LeaseSession::lost`], and then take a new lease. The grant itself can fail as any write can.
     pub async fn lease(&self, ttl: Duration) -> Result<LeaseSession, Status> {
         self.limit(LeaseSession::begin(&self.patient_channel(), ttl.as_secs_f64().ceil() as i64)).await
     }

@@ -219,7 +219,7 @@ pub async fn renew_lease(
                     channel.tokens.forget(None);
                     continue;
                 }
-                Err(status) if retry::is_transient(&status) && backoff.wait().await => {}
+                Err(status) if channel.may_reopen_after(&status) && backoff.wait().await => {}
                 Err(status) => return Err(status),
             }
             channel.redial();

@@ -111,7 +111,7 @@ impl ResumingWatcher {
                 Err(status) if self.channel.requires_leader && retry::is_error(status, errors::NO_LEADER) => {
                     self.has_begun && election.wait().await
                 }
-                Err(status) => retry::is_transient(status) && backoff.wait().await,
+                Err(status) => self.channel.may_reopen_after(status) && backoff.wait().await,
                 Ok(_) => false,
             };
             if !goes_on {

@@ -39,6 +39,8 @@ pub enum MemberHealth {
     Leaderless,
     /// Answers each call with this error.
     Failing(WireError),
+    /// Begins each response, and ends it with this error, as etcd does on a TLS port.
+    FailingLate(WireError),
     /// Resets each stream unread.
     Refusing,
     /// Answers each call after this time.
@@ -247,7 +249,7 @@ impl FakeMember {
             MemberHealth::Restored if sent_token.is_some() && sent_token != token.as_deref() => {
                 pending().await
             }
-            MemberHealth::Failing(error) => Some(error),
+            MemberHealth::Failing(error) | MemberHealth::FailingLate(error) => Some(error),
             MemberHealth::Slow(time) => {
                 sleep(time).await;
                 None
@@ -293,6 +295,9 @@ impl FakeMember {
             .map_or(Status::ok(""), |error| Status::new(Code::from(error.code as i32), error.text))
             .add_header(&mut trailers)
             .expect("a status");
+        if error.is_some() && matches!(health, MemberHealth::FailingLate(_)) {
+            return respond.send_response(Response::new(()), false)?.send_trailers(trailers);
+        }
         if error.is_some() {
             let mut response = Response::new(());
             *response.headers_mut() = trailers;

@@ -287,6 +287,29 @@ async fn a_lease_is_granted_unless_every_disk_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn streams_pass_a_learner_that_rejects_them_in_its_trailers() {
+    let learner = MemberHealth::FailingLate(errors::NOT_SUPPORTED_FOR_LEARNER);
+    let (cluster, channel) = FakeCluster::connected(2).await;
+    let channel = channel.with_retry_timeout(Duration::from_secs(10));
+    cluster.set(0, learner);
+    for _ in 0..2 {
+        ResumingWatcher::new(&channel, Default::default()).next().await.expect("the voter serves it");
+        renew_lease(&channel, 1, Duration::from_secs(3)).await.expect("the voter renews it");
+    }
+    assert!(cluster.count("Watch")[0] > 0 && cluster.count("LeaseKeepAlive")[0] > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_with_a_token_of_its_own_does_not_get_the_rights_of_the_client() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
+    *lock(&cluster.0[0].token) = Some("good".into());
+    let mut request = tonic::Request::new(pb::PutRequest::default());
+    request.metadata_mut().insert("token", "other".parse().expect("text"));
+    let refusal = KvClient::new(with_password(&channel)).put(request).await.expect_err("it is refused");
+    assert_eq!(refusal.message(), errors::INVALID_AUTH_TOKEN.text);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watcher_waits_for_a_rate_limit_but_not_for_a_full_disk() {
     let text = "cairn: user \"u\" is over its limit of 2 requests a second";
     for (error, resumes) in [(WireError { text, ..errors::NO_SPACE }, true), (errors::NO_SPACE, false)] {
