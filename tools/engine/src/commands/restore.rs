@@ -43,8 +43,8 @@ use crate::target::{self, NewDataDir};
 /// The kind of a log entry that holds a request.
 pub(super) const REQUEST: u8 = 0;
 
-/// This leaves half of all revisions for later writes.
-const BUMP_MAX: u64 = 1 << 62;
+/// The index stores the distance between two revisions of a key in 62 bits. This leaves room for later writes.
+const BUMPED_REVISION_MAX: u64 = 4_500_000_000_000_000_000;
 
 // The defaults of etcd.
 const NAME: &str = "default";
@@ -125,7 +125,7 @@ impl ClusterPlan {
     }
 
     pub(super) fn with_default_token(args: &cli::RestoreArgs, token: &str) -> Outcome<ClusterPlan> {
-        check_bump(args)?;
+        check_bump(args, 0)?;
         let name = args.name.as_deref().unwrap_or(NAME);
         let own = args.initial_advertise_peer_urls.as_deref();
         let named = match &args.initial_cluster {
@@ -159,10 +159,12 @@ impl ClusterPlan {
     }
 }
 
-fn check_bump(args: &cli::RestoreArgs) -> Outcome<()> {
-    if args.bump_revision.is_some_and(|by| by.get() > BUMP_MAX) {
+/// `revision` is that of the source, or 0 before that is read.
+fn check_bump(args: &cli::RestoreArgs, revision: u64) -> Outcome<()> {
+    let bump_max = BUMPED_REVISION_MAX.saturating_sub(revision);
+    if args.bump_revision.is_some_and(|by| by.get() > bump_max) {
         return Err(Failure::Usage(format!(
-            "--bump-revision leaves too few revisions for later writes: give at most {BUMP_MAX}; a billion is usual"
+            "--bump-revision leaves too few revisions for later writes: give at most {bump_max}; a billion is usual"
         )));
     }
     Ok(())
@@ -194,7 +196,7 @@ fn check_own(named: &InitialCluster, name: &str, own: Option<&str>) -> Outcome<(
 }
 
 pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
-    check_bump(args)?;
+    check_bump(args, 0)?;
     let source = BackupSource::detect(&args.file)?;
     for note in source.notes() {
         eprintln!("{note}");
@@ -219,6 +221,7 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     let file = &args.file;
     let mut from_flags = ClusterPlan::from_flags(args)?;
     let head = read_head(&*vfs(), file)?;
+    check_bump(args, head.checkpoint.stamp)?;
     let Some(mut part) = head.log else {
         let file = file.display();
         return Err(Failure::Unable(format!("{file} has no log with it: it was not made by engine backup")));

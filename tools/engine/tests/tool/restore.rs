@@ -212,10 +212,12 @@ fn a_snapshot_of_etcd_is_called_that_and_not_damaged() {
 fn a_bump_that_leaves_no_revisions_for_later_writes_is_refused() {
     let temp = World::sample().stop();
     engine(temp.path(), &["backup", "store", "saved"]).with(0);
-    engine(
-        temp.path(),
-        &["restore", "saved", "new", "--bump-revision=9223372036854775000", "--mark-compacted"],
-    )
-    .with(64);
+    for bump in [9223372036854775000_u64, 1 << 62, 4_500_000_000_000_000_000] {
+        engine(
+            temp.path(),
+            &["restore", "saved", "new", &format!("--bump-revision={bump}"), "--mark-compacted"],
+        )
+        .with(64);
+    }
     assert!(!temp.path().join("new").exists());
 }
