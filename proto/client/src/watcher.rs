@@ -43,8 +43,8 @@ pub struct ResumingWatcher {
     responses: Option<Streaming<pb::WatchResponse>>,
     /// The call that opens the next stream, if one is under way. It goes on when a wait for it is cancelled.
     opening: JoinSet<Result<Streaming<pb::WatchResponse>, Status>>,
-    /// The revision from which the current stream was asked for.
-    opened_at: i64,
+    /// The revision from which the current stream was asked for, or the one after its last event.
+    first_unseen: i64,
     has_begun: bool,
     /// The logins since the last good response, also in waits that were cancelled.
     logins: u32,
@@ -67,7 +67,7 @@ impl ResumingWatcher {
             response_bytes_max: usize::MAX,
             responses: None,
             opening: JoinSet::new(),
-            opened_at: 0,
+            first_unseen: 0,
             has_begun: false,
             logins: 0,
             progress: Arc::default(),
@@ -148,15 +148,18 @@ impl ResumingWatcher {
             let mut response =
                 response.ok_or_else(|| TransportError::broken("the member ended the watch"))?;
             let had_events = !response.events.is_empty();
-            // A member of etcd that catches up by a snapshot also sends the events before that revision.
+            // A member of etcd that catches up by a snapshot sends events again, and some from before the stream.
             response
                 .events
-                .retain(|event| event.kv.as_ref().is_none_or(|pair| pair.mod_revision >= self.opened_at));
+                .retain(|event| event.kv.as_ref().is_none_or(|pair| pair.mod_revision >= self.first_unseen));
             if !had_events || !response.events.is_empty() || response.canceled {
                 break response;
             }
         };
         if !response.canceled {
+            if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()) {
+                self.first_unseen = last.mod_revision + 1;
+            }
             self.advance_past(&response);
             self.has_begun = true;
             self.logins = 0;
@@ -169,7 +172,7 @@ impl ResumingWatcher {
             let mut client = WatchClient::new(self.channel.for_resumable_stream())
                 .max_decoding_message_size(self.response_bytes_max);
             let requests = self.requests();
-            self.opened_at = self.create.start_revision;
+            self.first_unseen = self.create.start_revision;
             let tokens = self.channel.tokens.clone();
             let limit = self.channel.allow_for_distance(TOKEN_TIMEOUT);
             self.opening.spawn(async move {

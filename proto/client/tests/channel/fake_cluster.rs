@@ -47,7 +47,7 @@ pub enum MemberHealth {
     Slow(Duration),
     /// Reports a progress that its watch has not made, as etcd 3.5.1 does, and ends the watch.
     AheadOfItsWatches,
-    /// Sends the events of the revisions 1 to 3 to each watch, as etcd 3.5.1 can after a snapshot.
+    /// Sends the events of the revisions 1 to 3 twice to each watch, as etcd 3.5.1 can after a snapshot.
     Replaying,
     /// Never answers a call with an older token, as etcd does after a restore.
     Restored,
@@ -304,7 +304,8 @@ impl FakeMember {
             return respond.send_response(response, true).map(drop);
         }
         let mut body = respond.send_response(Response::new(()), false)?;
-        body.send_data([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into(), false)?;
+        let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+        body.send_data(frame.repeat(if health == MemberHealth::Replaying { 2 } else { 1 }).into(), false)?;
         if method == "Watch" && health != MemberHealth::AheadOfItsWatches {
             return std::future::poll_fn(|cx| body.poll_reset(cx)).await.map(drop);
         }

@@ -440,11 +440,12 @@ async fn an_outdated_token_is_also_known_by_the_words_of_etcd_3_5_1() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watcher_passes_on_no_event_from_before_its_revision() {
+async fn a_watcher_passes_on_no_event_twice_and_none_from_before_its_revision() {
     let (_cluster, channel) = FakeCluster::start(&[MemberHealth::Replaying], 100);
     let mut watcher =
         ResumingWatcher::new(&channel, pb::WatchCreateRequest { start_revision: 3, ..Default::default() });
     assert_eq!(watcher.next_events().await.expect("a response").events.len(), 1);
+    assert!(timeout(Duration::from_secs(1), watcher.next_events()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
