@@ -81,8 +81,12 @@ impl Decoder {
         let len = plain_len(frame).ok_or("no valid length")?;
         plain.clear();
         plain.reserve_exact(len);
-        let decoded =
-            DECODER.with_borrow_mut(|context| context.decompress_using_ddict(plain, frame, &self.0));
+        let mut decode = |context: &mut DCtx<'_>| context.decompress_using_ddict(plain, frame, &self.0);
+        let decoded = match DECODER.try_with(|context| decode(&mut context.borrow_mut())) {
+            Ok(decoded) => decoded,
+            // The destructor of another thread-local value reads the store.
+            Err(_) => decode(&mut DCtx::create()),
+        };
         if decoded.map_err(zstd_safe::get_error_name)? != len {
             return Err("more bytes than its header states");
         }
