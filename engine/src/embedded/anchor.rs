@@ -27,12 +27,12 @@ impl AnchoredVfs {
         AnchoredVfs { inner, tree_path, tree_file: OnceLock::new() }
     }
 
-    /// From now on, each call fails unless the path leads to the tree file that it has now.
-    pub(super) fn anchor(&self) -> Result<()> {
+    /// From now on, each call fails unless the path leads to the tree file that it has now. Returns that file.
+    pub(super) fn anchor(&self) -> Result<Arc<dyn VFile>> {
         let file = self.inner.open(&self.tree_path, OpenHow::Read);
         let file = file.map_err(|e| Error::io("open", &self.tree_path, None, e))?;
-        self.tree_file.set(file).expect("a store is opened once");
-        Ok(())
+        self.tree_file.set(file.clone()).expect("a store is opened once");
+        Ok(file)
     }
 
     fn checked(&self) -> io::Result<&dyn Vfs> {

@@ -53,6 +53,18 @@ impl StoreFiles {
         }
     }
 
+    /// The engine counts only the holes that it has punched since the open. A restore leaves holes too.
+    fn hole_bytes(&self) -> u64 {
+        let stats = self.db.stats();
+        let allocated = self.tree.allocated_bytes().ok().flatten().unwrap_or(stats.file_bytes);
+        stats.hole_bytes.max(stats.file_bytes.saturating_sub(allocated))
+    }
+
+    /// Returns whether the file may be made shorter. That moves pages into its holes, which takes disk space first.
+    pub(super) fn can_afford_shrinking(&self) -> bool {
+        self.hole_bytes() / 2 <= self.writable_bytes().saturating_add(MARGIN_BYTES_MIN / 4)
+    }
+
     /// Returns whether one ordinary step of the file's growth could take the reserve.
     fn is_disk_tight(&self) -> bool {
         let pages = self.db.stats().file_bytes / PAGE_BYTES as u64;
@@ -89,7 +101,7 @@ impl StoreFiles {
         let for_ordered = ORDERED_TREE_COPIES * (in_file + in_memory) + for_long_keys;
         let for_overlay = padded(stats.overlay_bytes) + LONG_KEY_TIMES * in_memory;
         let margin = margin_of(stats.used_bytes);
-        let reusable = stats.free_bytes.saturating_sub(stats.hole_bytes);
+        let reusable = stats.free_bytes.saturating_sub(self.hole_bytes());
         let for_rewrites = (margin + for_ordered).saturating_sub(reusable);
         // A value needs consecutive pages, so the free ones may be of no use to the overlay.
         disk.free_bytes.saturating_sub(margin + for_overlay + for_rewrites) / 2

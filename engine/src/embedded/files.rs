@@ -17,7 +17,7 @@ use super::anchor::AnchoredVfs;
 use crate::commit::CommitMeta;
 use crate::db::{Db, open_if};
 use crate::error::{Corruption, Error, Result};
-use crate::io::{FileLock, OpenHow, Vfs};
+use crate::io::{FileLock, OpenHow, VFile, Vfs};
 use crate::options::Options;
 use crate::recover::{FILE_NAME, RecoveryReport, lock};
 use crate::schema::{InstallId, Schema};
@@ -77,6 +77,7 @@ pub struct StoreFiles {
     /// Holds the lock of the directory, so it is dropped after the log.
     pub db: Db,
     pub wal_dir: PathBuf,
+    pub(super) tree: Arc<dyn VFile>,
     kind: EmbeddedKind,
     _dir_lock: Option<Box<dyn FileLock>>,
 }
@@ -100,13 +101,13 @@ impl StoreFiles {
         if exists(&*vfs, &tree_file)? {
             drop(locked);
             let (db, recovered) = open_if(dir, schema, options, |found| check_log(&*vfs, &wal_dir, found))?;
-            log_vfs.anchor()?;
+            let tree = log_vfs.anchor()?;
             let (wal, _) = Wal::open(&wal_dir, wal_options, evidence_of(&recovered))?;
             if kind == EmbeddedKind::Database {
                 // A restore has ended before its last step.
                 remove_restore_mark(&*vfs, dir)?;
             }
-            return Ok(StoreFiles { wal, db, wal_dir, kind, _dir_lock: dir_lock });
+            return Ok(StoreFiles { wal, db, wal_dir, tree, kind, _dir_lock: dir_lock });
         }
         refuse_unfinished_copy(&*vfs, dir)?;
         let (wal, install) = if Wal::exists(&*vfs, &wal_dir)? {
@@ -122,8 +123,8 @@ impl StoreFiles {
         };
         drop(locked);
         let db = Db::create(dir, schema, install, options)?;
-        log_vfs.anchor()?;
-        Ok(StoreFiles { wal, db, wal_dir, kind, _dir_lock: dir_lock })
+        let tree = log_vfs.anchor()?;
+        Ok(StoreFiles { wal, db, wal_dir, tree, kind, _dir_lock: dir_lock })
     }
 
     /// Passes the entries that the tree file lacks to `apply`, in bounded parts.

@@ -294,7 +294,7 @@ impl UpkeepWorker {
         let now_ms = self.shared.now_ms();
         let spare = self.prepare_spare()?;
         let maintenance = self.shared.maintenance.step()?;
-        let shrinks = db.shrink(now_ms, ShrinkUrgency::Background)? == ShrinkStep::Checkpoint;
+        let shrinks = self.shrink(ShrinkUrgency::Background)?;
         let frees_space = shrinks || maintenance == MaintenanceStep::AwaitsCheckpoint;
         let tidies =
             if frees_space { self.last_checkpoint.elapsed() >= TIDY_INTERVAL } else { db.tidy_due() };
@@ -316,14 +316,26 @@ impl UpkeepWorker {
         // A writer that retries without a pause leaves no time for a round.
         self.catch_up()?;
         for _ in 0..FREEING_CHECKPOINTS_MAX {
-            let shrinks =
-                files.db.shrink(self.shared.now_ms(), ShrinkUrgency::Goal)? == ShrinkStep::Checkpoint;
+            let shrinks = self.shrink(ShrinkUrgency::Goal)?;
             if !shrinks && !files.db.tidy_due() {
                 break;
             }
             self.checkpoint()?;
         }
+        if !files.can_afford_shrinking() {
+            files.db.give_back(self.shared.now_ms(), u64::MAX)?;
+        }
         files.db.cut().map(drop)
+    }
+
+    /// Returns whether pages wait for a checkpoint that moves them.
+    fn shrink(&self, urgency: ShrinkUrgency) -> Result<bool> {
+        let files = &*self.shared.files;
+        if !files.can_afford_shrinking() {
+            files.db.stop_shrinking();
+            return Ok(false);
+        }
+        Ok(files.db.shrink(self.shared.now_ms(), urgency)? == ShrinkStep::Checkpoint)
     }
 
     /// The writer waits meanwhile, so no new work arrives.

@@ -306,6 +306,13 @@ impl VFile for StdFile {
         Ok(self.file.metadata()?.len())
     }
 
+    fn allocated_bytes(&self) -> io::Result<Option<u64>> {
+        use std::os::unix::fs::MetadataExt as _;
+        // Some network file systems report no blocks at all.
+        let blocks = self.file.metadata()?.blocks();
+        Ok((blocks > 0).then_some(blocks * 512))
+    }
+
     fn identity(&self) -> io::Result<Option<u64>> {
         use std::os::unix::fs::MetadataExt as _;
         let metadata = self.file.metadata()?;

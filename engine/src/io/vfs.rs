@@ -102,6 +102,11 @@ pub trait VFile: Send + Sync + fmt::Debug {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Returns the length in bytes. The engine never relies on it alone; the file formats say why.
     fn size(&self) -> io::Result<u64>;
+    /// Returns the disk space that the file takes, which is less than its length if it has holes. Returns `None` if
+    /// that is unknown.
+    fn allocated_bytes(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
     /// Returns a number that a rename and a restart of the machine keep, and that a copy of the file does not have.
     /// Returns `None` if the file has no such number. A type that wraps another file should forward this call.
     fn identity(&self) -> io::Result<Option<u64>> {

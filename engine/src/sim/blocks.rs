@@ -44,6 +44,12 @@ impl BlockUsage {
         self.taken * BLOCK_BYTES
     }
 
+    pub(super) fn bytes_of(&self, ino: Ino) -> u64 {
+        let taken =
+            self.files.get(&ino).map_or(0, |blocks| blocks.iter().filter(|is_taken| **is_taken).count());
+        taken as u64 * BLOCK_BYTES
+    }
+
     pub(super) fn free_bytes(&self) -> u64 {
         self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.taken_bytes()))
     }

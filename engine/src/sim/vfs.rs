@@ -589,6 +589,10 @@ impl VFile for SimFile {
         Ok(self.disk.state().cache.files[&self.ino].len())
     }
 
+    fn allocated_bytes(&self) -> io::Result<Option<u64>> {
+        Ok(Some(self.disk.state().blocks.bytes_of(self.ino)))
+    }
+
     fn identity(&self) -> io::Result<Option<u64>> {
         Ok(Some(self.ino))
     }

@@ -152,6 +152,38 @@ fn neither_a_new_segment_nor_the_rounding_to_pages_takes_the_reserve() {
 }
 
 #[test]
+fn the_holes_of_a_restored_file_are_no_reserve() -> Result<(), Box<dyn std::error::Error>> {
+    let disk = SimVfs::new();
+    let db = open_with_capacity(&disk, 1 << 30);
+    for key in 0..800_u32 {
+        db.put(key.to_be_bytes(), vec![7; 100_000])?;
+    }
+    db.delete_range(..480_u32.to_be_bytes().as_slice())?;
+    db.compact(db.revision())?;
+    drop(db);
+    open_with_capacity(&disk, 1 << 30).backup("/store/saved")?;
+    let mut options = Database::default_options();
+    options.vfs = Arc::new(disk.clone());
+    options.compress_values = false;
+    StoreFiles::restore(
+        "/store/saved".as_ref(),
+        "/copy".as_ref(),
+        EmbeddedKind::Database,
+        SCHEMA,
+        options.clone(),
+    )?;
+    let capacity = disk.used_bytes() + (34 << 20);
+    disk.set_capacity(Some(capacity));
+
+    let db = Database::open_with("/copy", options)?;
+    put_until_full(&db, 1, 40, 2000, 50);
+    assert!(capacity - disk.used_bytes() >= 16 << 20, "{} bytes are free", capacity - disk.used_bytes());
+    delete_all(&db);
+    db.compact(db.revision())?;
+    Ok(db.put("next", "").map(drop)?)
+}
+
+#[test]
 fn a_compaction_after_a_refused_put_drops_the_last_tombstones() {
     let db = open_small(&SimVfs::new());
     db.put("k", "v").expect("it fits");
