@@ -19,6 +19,7 @@ use tonic::Status;
 const AUTH_OFF_RECHECK: Duration = Duration::from_secs(2);
 /// A login goes on for this long without a caller, so that calls with a shorter deadline get a token too.
 const UNATTENDED_LOGIN_MAX: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The most logins for one call. The users may change again between a login and the next attempt.
 pub(crate) const LOGINS_MAX: u32 = 20;
 /// The text of `AUTH_OLD_REVISION` in etcd 3.5.1.
@@ -58,6 +59,7 @@ struct TokenState {
     token: Option<AuthToken>,
     logins: u64,
     recheck_at: Option<Instant>,
+    refreshed_at: Option<Instant>,
 }
 
 impl TokenCache {
@@ -102,7 +104,28 @@ impl TokenCache {
         if let Some(token) = self.current() {
             return Ok(token);
         }
-        let header = log_in.await?.map(HeaderValue::try_from).transpose();
+        self.store(log_in.await?)
+    }
+
+    /// Logs in beside the calls, which keep their token until that succeeds. All of them share these logins.
+    pub fn refresh(
+        self: &Arc<Self>,
+        log_in: impl FnOnce() -> BoxFuture<'static, Result<Option<String>, Status>>,
+    ) {
+        let mut state = self.state.lock();
+        if !self.has_password() || state.refreshed_at.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL_MIN) {
+            return;
+        }
+        state.refreshed_at = Some(Instant::now());
+        drop(state);
+        let cache = self.clone();
+        let login = log_in();
+        // After a failure, the calls go on with their token.
+        tokio::spawn(timeout(UNATTENDED_LOGIN_MAX, async move { cache.store(login.await?) }));
+    }
+
+    fn store(&self, token: Option<String>) -> Result<AuthToken, Status> {
+        let header = token.map(HeaderValue::try_from).transpose();
         let mut header = header.map_err(|_| Status::invalid_argument("the token can be in no header"))?;
         header.iter_mut().for_each(|header| header.set_sensitive(true));
         let mut state = self.state.lock();

@@ -200,6 +200,11 @@ impl Channel {
         self.redial();
     }
 
+    /// Gets a new token, and lets no call wait for it.
+    pub(crate) fn refresh_token(&self) {
+        self.tokens.refresh(|| Box::pin(self.clone().authenticate()));
+    }
+
     /// Makes a small call that is safe to repeat, and makes it again if it hangs.
     pub(crate) async fn repeat_if_hung<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
         let mut is_first = true;

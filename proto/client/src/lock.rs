@@ -62,8 +62,10 @@ impl Lock {
         self.head.create_revision
     }
 
-    /// Waits until another program may have the lock: its key was deleted or cannot be read, or its lease was not
-    /// renewed in time. It is safe to cancel, as in a loop with `select!`.
+    /// Waits until another program may have the lock: its key was deleted, the cluster refuses to show it, or its lease
+    /// was not renewed in time. A holder that is cut off learns of a deletion only then, so after up to one TTL.
+    ///
+    /// It is safe to cancel, as in a loop with `select!`.
     pub async fn lost(&mut self) {
         let session = self.session.0.as_mut().expect("it has not ended");
         if self.is_key_lost {

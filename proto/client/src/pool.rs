@@ -52,6 +52,8 @@ struct EndpointSlot {
     dial: Option<AbortHandle>,
     /// The last dial, if it has failed.
     failure: Option<DialFailure>,
+    /// The next connection replaces the present ones.
+    is_suspect: bool,
 }
 
 struct DialFailure {
@@ -90,13 +92,16 @@ impl ConnectionPool {
         self.options.is_balanced || self.state.lock().slots.len() > 1
     }
 
-    /// Follows a sign that a member is sick. If the only endpoint is balanced, later calls get a new connection.
-    /// Calls under way continue on theirs.
-    pub fn redial(&self) {
-        if self.options.is_balanced
-            && let [only] = &mut self.state.lock().slots[..]
-        {
-            only.connections.retain(|connection| connection.age() < REDIAL_INTERVAL);
+    /// Follows a sign that a member is sick. If the only endpoint is balanced, a new connection replaces the present
+    /// ones once it is open. Calls under way continue on theirs.
+    pub fn redial(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        let [only] = &mut state.slots[..] else { return };
+        let is_new = only.connections.iter().any(|connection| connection.age() < REDIAL_INTERVAL);
+        let has_just_failed = only.failure.as_ref().is_some_and(|failure| Instant::now() < failure.retry_at);
+        if self.options.is_balanced && !is_new && !has_just_failed {
+            only.is_suspect = true;
+            self.start_dial(only, BALANCED_DIALS_MAX);
         }
     }
 
@@ -205,6 +210,9 @@ impl ConnectionPool {
             match (opened, slot.failure.take()) {
                 (Ok(connection), _) => {
                     self.dialer.report(endpoint, EndpointEvent::Connected);
+                    if std::mem::take(&mut slot.is_suspect) {
+                        slot.connections.clear();
+                    }
                     slot.connections.push(Arc::new(connection));
                 }
                 (Err(cause), earlier) => {
@@ -235,6 +243,7 @@ impl EndpointSlot {
             connections: Vec::new(),
             dial: None,
             failure: None,
+            is_suspect: false,
         }
     }
 

@@ -26,9 +26,8 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 /// A renewal has time for this many attempts. A follower of etcd holds one from before an election for 7 s, so it must
 /// be asked again.
 const ATTEMPTS_MIN: u32 = 8;
-/// One in this many attempts logs in again, because a restored etcd never answers a call with an older token. The
-/// others keep their token, so that they do not wait for a login after an election.
-const ATTEMPTS_PER_LOGIN: u32 = 4;
+/// With more unanswered attempts the client logs in again, because a restored etcd never answers an older token.
+const UNANSWERED_ATTEMPTS_MAX: usize = 2;
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
 const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
@@ -109,6 +108,10 @@ impl LeaseSession {
     pub(crate) async fn in_doubt(&mut self) {
         loop {
             let safe_until = *self.renewed_at.borrow_and_update() + self.ttl;
+            // After a blocked runtime, its timers have not fired yet.
+            if Instant::now() >= safe_until {
+                return;
+            }
             let Ok(Ok(())) = timeout_at(safe_until, self.renewed_at.changed()).await else { return };
         }
     }
@@ -205,10 +208,11 @@ pub async fn renew_lease(
         let mut logins = 0;
         // An attempt goes on beside the later ones, because its response may only be late.
         let mut running = FuturesUnordered::new();
-        let mut attempts = 0;
         loop {
-            attempts += 1;
-            running.push(renew_attempt(channel, id, attempts % ATTEMPTS_PER_LOGIN == 0));
+            if running.len() > UNANSWERED_ATTEMPTS_MAX {
+                channel.refresh_token();
+            }
+            running.push(renew_once(channel, id));
             match timeout(head_start, running.next()).await.ok().flatten().transpose() {
                 Ok(Some(response)) => return Ok(response),
                 Ok(None) if running.len() < channel.endpoints().len() => {}
@@ -230,19 +234,6 @@ pub async fn renew_lease(
 
 fn deadline_exceeded() -> Status {
     retry::to_status(errors::CONTEXT_DEADLINE_EXCEEDED)
-}
-
-async fn renew_attempt(
-    channel: &Channel,
-    id: i64,
-    logs_in: bool,
-) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    if !logs_in || !channel.tokens.has_password() {
-        return renew_once(channel, id).await;
-    }
-    let response = renew_once(&channel.with_credentials(channel.tokens.credentials.clone()), id).await?;
-    channel.tokens.forget(None);
-    Ok(response)
 }
 
 async fn renew_once(channel: &Channel, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {

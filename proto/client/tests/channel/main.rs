@@ -478,6 +478,31 @@ async fn a_lease_gets_a_new_token_from_a_restored_etcd() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn many_renewals_that_hang_share_their_logins() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 1000);
+    let channel = with_password(&channel);
+    *lock(&cluster.0[0].token) = Some("old".into());
+    channel.log_in().await.expect("a token");
+    *lock(&cluster.0[0].token) = Some("new".into());
+    cluster.set(0, MemberHealth::Restored);
+    let renewals = join_all((0..100).map(|id| renew_lease(&channel, id, Duration::from_secs(6)))).await;
+    assert!(renewals.iter().all(Result::is_ok));
+    assert_eq!(cluster.count("Authenticate"), [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_through_a_load_balancer_stays_until_another_is_open() {
+    let (cluster, channel) = FakeCluster::balanced().await;
+    cluster.set(0, MemberHealth::Leaderless);
+    cluster.set(1, MemberHealth::Down);
+    let election = async {
+        sleep(Duration::from_secs(2)).await;
+        cluster.set(0, MemberHealth::Well);
+    };
+    tokio::join!(get(&channel), election).0.expect("the first member has a leader again");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_does_not_open_gets_a_new_token() {
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
     *lock(&cluster.0[0].token) = Some("old".to_owned());
