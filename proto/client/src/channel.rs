@@ -34,7 +34,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, error::Elapsed, timeout, timeout_at};
-use tonic::{Code, Status, body::Body};
+use tonic::{Status, body::Body};
 
 /// The version of the API that the client announces to members.
 const API_VERSION: &str = "3.7";
@@ -372,7 +372,13 @@ impl<'a> PendingCall<'a> {
                         continue;
                     }
                     Err(AttemptError::Failed(status)) if self.may_repeat_after(&status) => status,
-                    Err(AttemptError::Failed(status)) => return Err(status),
+                    Err(AttemptError::Failed(status)) => {
+                        // This write is not sent again, but the next one may find a better member.
+                        if retry::may_succeed_elsewhere(&status) {
+                            pool.redial();
+                        }
+                        return Err(status);
+                    }
                 };
             skipped.push(endpoint);
             pool.redial();
@@ -407,10 +413,7 @@ impl<'a> PendingCall<'a> {
     }
 
     fn may_repeat_after(&self, status: &Status) -> bool {
-        // Only this member's disk may be full. But etcd may have applied the write that it refuses so.
-        let may_succeed_elsewhere =
-            status.code() == Code::Unavailable || retry::is_error(status, errors::NO_SPACE);
-        retry::is_rejection(status) || (self.is_repeatable && may_succeed_elsewhere)
+        retry::is_rejection(status) || (self.is_repeatable && retry::may_succeed_elsewhere(status))
     }
 
     /// Returns true if a round that ends with this error is the last one, whatever time is left.

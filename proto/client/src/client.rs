@@ -35,7 +35,8 @@ const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// A client of a Cairn or etcd cluster. Clones share their connections.
 ///
 /// A call moves to another member if its own fails. A write that fails with `Unavailable`, `DeadlineExceeded`,
-/// `Cancelled` or `Unknown` may have been applied, and is never sent twice. On etcd, so may one that fills the quota.
+/// `Cancelled` or `Unknown` may have been applied, and is never sent twice.
+/// On etcd, a write that fills the quota may also have been applied.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

@@ -16,7 +16,8 @@ const UNREADABLE_MAX: Duration = Duration::from_secs(5);
 
 /// A lock that this program holds. It excludes `etcdctl lock` and the mutex of etcd's Go client too.
 ///
-/// A program that is paused or partitioned loses the lock after its TTL. So make writes conditional on it:
+/// A program that is paused or partitioned loses the lock after its TTL. So does one that exits without
+/// [`unlock`](Lock::unlock), because a drop only starts the release. Make writes conditional on the lock:
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

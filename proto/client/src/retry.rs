@@ -71,6 +71,12 @@ pub fn is_rejection(status: &Status) -> bool {
         .any(|error| is_error(status, error))
 }
 
+/// Returns true if only this member may be at fault. It may have executed the call: etcd applies some writes that it
+/// refuses for lack of space.
+pub fn may_succeed_elsewhere(status: &Status) -> bool {
+    status.code() == Code::Unavailable || is_error(status, errors::NO_SPACE)
+}
+
 /// Returns true if the same request may succeed later. Members end their streams in many ways when they stop.
 pub fn is_transient(status: &Status) -> bool {
     use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};

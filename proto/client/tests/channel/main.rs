@@ -269,6 +269,17 @@ async fn calls_leave_a_sick_member_behind_a_load_balancer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_next_write_leaves_a_member_behind_a_load_balancer_whose_disk_is_full() {
+    let (cluster, channel) = FakeCluster::balanced().await;
+    cluster.set(0, MemberHealth::Failing(errors::NO_SPACE));
+    for succeeds in [false, true] {
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(put(&channel).await.is_ok(), succeeds);
+    }
+    assert_eq!(cluster.count("Put"), [1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dial_through_a_load_balancer_does_not_wait_for_a_paused_member() {
     let (cluster, _) =
         FakeCluster::start(&[MemberHealth::Frozen, MemberHealth::Frozen, MemberHealth::Well], 100);
