@@ -396,8 +396,10 @@ impl RecoveryReport {
             .collect()
         };
         // An acknowledged write is on a majority. So it can be lost only if a majority is missing.
-        let may_have_lost_writes =
-            newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
+        let lacks_majority = newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
+        // A `Database` has no voters, so its own WAL is the only copy.
+        let is_only_copy = newest.voters.iter().all(Vec::is_empty);
+        let may_have_lost_writes = lacks_majority || (is_only_copy && newest.lost_to_index.is_some());
         let missing_voters = newest.voters.iter().flat_map(missing).collect();
         // No index shows that a lost end is harmless: it may have had a later term, and its marker may lag.
         let is_damage_a_reason =
