@@ -19,7 +19,7 @@ const SILENT_TICKS: u64 = 4;
 /// Why a leader hands over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HandoverReason {
-    #[error("its disk hangs, or is much slower than those of the other voters")]
+    #[error("its disk is much slower than those of the other voters, or hangs")]
     SlowDisk,
     #[error("its disk hangs")]
     HungDisk,
