@@ -224,8 +224,6 @@ impl LogPart {
         wal.append(vec![Record::HardState(hard_state)])?;
         wal.sync()?;
         wal.seal()?;
-        // The log may lie unopened for long. The marker is only a second witness, so a failure does no harm.
-        wal.writer.lock().mark_end(&wal.files, self.member_id).ok();
         Ok(wal)
     }
 

@@ -21,8 +21,9 @@ use std::sync::Arc;
 use cairn_backup::load;
 use cairn_core::data_dir_owner::{DataDirOwner, UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
 use cairn_core::internal::PeerRecord;
+use cairn_engine::internal::{EmbeddedKind, WalExt as _};
 use cairn_engine::io::{StdVfs, Vfs};
-use cairn_engine::wal::WalOptions;
+use cairn_engine::wal::{LogPart, WalOptions};
 use cairn_engine::{Db, InstallId};
 use cairn_mvcc::SCHEMA;
 use tempfile::TempDir;
@@ -134,6 +135,16 @@ impl NewDataDir {
     /// The directory for the new log.
     pub fn log(&self) -> PathBuf {
         self.log.clone().unwrap_or_else(|| self.partial.join("wal"))
+    }
+
+    /// Makes the new log from `part`.
+    pub fn make_log(&self, part: &LogPart, install: InstallId) -> Outcome<()> {
+        let wal = part.make_log(&self.log(), wal_options(part.member_id)?, install)?;
+        // An embedded store may lie unopened for long, and has no peer that would show a lost end.
+        if EmbeddedKind::of_log_owner(part.member_id).is_some() {
+            wal.mark_end()?;
+        }
+        Ok(())
     }
 
     /// Renames the finished directory to `member`.

@@ -79,7 +79,7 @@ pub fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     let entries = load_all(&store, &db)?;
     load::finish(&db)?;
     drop(db);
-    part.make_log(&target.log(), target::wal_options(part.member_id)?, install)?;
+    target.make_log(&part, install)?;
     let made = Store::open(&vfs(), target.store(), SCHEMA)?;
     let report = DefragReport {
         from: args.place.dir.display().to_string(),

@@ -276,7 +276,7 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     }
     let new_cluster = match plan {
         None => {
-            part.make_log(&target.log(), target::wal_options(part.member_id)?, install)?;
+            target.make_log(&part, install)?;
             None
         }
         Some(plan) => Some(found(&target, part, &plan, install)?),

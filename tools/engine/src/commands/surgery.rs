@@ -31,7 +31,7 @@ use crate::member_paths::{MemberPaths, STORE_FILE};
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output, TextStyle};
 use crate::store_kind::StoreKind;
-use crate::target::{self, NewDataDir};
+use crate::target::NewDataDir;
 
 #[derive(Serialize)]
 struct SurgeryReport {
@@ -290,7 +290,7 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
         })?;
     }
     case.copy_store()?;
-    part.make_log(&case.target.log(), target::wal_options(part.member_id)?, install)?;
+    case.target.make_log(&part, install)?;
     let skipped = skipped_index(&store).filter(|skipped| *skipped > part.last_index());
     let last_known = known.max(skipped).unwrap_or(0);
     let lost = (!complete || skipped.is_some()).then(|| LostEntries::after(&part, last_known));
