@@ -417,6 +417,14 @@ impl Server {
         self.process = None;
     }
 
+    /// Sends SIGKILL if the server runs, and does not wait for the system calls that it has under way.
+    pub fn begin_kill(&self) {
+        if let Some(pid) = self.process.as_ref().and_then(ServerProcess::pid) {
+            // It may have ended by itself just now.
+            rustix::process::kill_process(pid, Signal::KILL).ok();
+        }
+    }
+
     /// Sends SIGTERM and waits until the server has ended.
     ///
     /// # Panics

@@ -8,7 +8,7 @@
 //! Owns      two images, their loop devices and their mounts.
 //! Holds     1. after a loss of power, each block has what was flushed, or something that was written since;
 //!           2. the shutdown reaches only a mount whose device is a loop device over one of these images.
-//! Never     tears a block of 4 KiB, damages a block that nobody wrote, or lies about a flush.
+//! Never     tears a block of 4 KiB, damages a block that nobody wrote, or lies about a flush that ends before a loss.
 
 use std::fmt;
 use std::fs::{self, File};

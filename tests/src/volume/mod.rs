@@ -38,6 +38,19 @@ pub struct Volume {
     home: TempDir,
 }
 
+/// Tells whether a volume has power, on any thread.
+#[derive(Clone)]
+pub struct Power {
+    image: PathBuf,
+}
+
+impl Power {
+    pub fn is_on(&self) -> bool {
+        // The cache loses its power first, and then opens no file.
+        File::open(&self.image).is_ok()
+    }
+}
+
 /// A line of the kernel's table of mounts.
 struct Mount {
     source: String,
@@ -126,7 +139,17 @@ impl Volume {
         self.disk().set_hung(is_hung);
     }
 
+    /// # Panics
+    /// If the volume is a tmpfs.
+    pub fn power(&self) -> Power {
+        Power { image: self.disk().image().to_owned() }
+    }
+
     /// Loses what no sync has made durable. A process that still runs gets errors from then on.
+    ///
+    /// **A sync that is under way may report success and lose its data.** ext4 takes a transaction of its journal that
+    /// the shutdown has discarded for a committed one. No program outlives a real loss of power to hear that. So
+    /// signal the process to end first, or believe it only while [`Power::is_on`].
     ///
     /// # Panics
     /// If the volume is a tmpfs.

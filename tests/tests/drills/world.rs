@@ -172,6 +172,7 @@ impl World {
         let mut rng = ChaCha8Rng::from_rng(&mut self.rng);
         let volumes: Vec<&Volume> = members.iter().filter_map(|member| self.volume(member)).collect();
         volumes.iter().for_each(|volume| volume.write_back_some(&mut rng));
+        members.iter().for_each(|member| member.begin_kill());
         volumes.iter().for_each(|volume| volume.cut_power());
         members.iter_mut().for_each(|member| member.kill());
         volumes.iter().for_each(|volume| volume.restore_power());

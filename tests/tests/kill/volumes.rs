@@ -36,7 +36,9 @@ fn a_loss_of_power_keeps_what_was_synced_and_loses_even_a_direct_write_that_was_
         direct.sync_data().expect("a sync");
         direct.write_all_at(&block.0, BLOCK_BYTES as u64).expect("a write");
         buffered.write_all_at(&block.0, 2 * BLOCK_BYTES as u64).expect("a write");
+        assert!(volume.power().is_on());
         volume.cut_power();
+        assert!(!volume.power().is_on());
         assert!(direct.sync_data().is_err(), "{file_system} syncs without power");
         drop((direct, buffered));
         volume.restore_power();

@@ -179,7 +179,8 @@ impl Site {
         let compacts = moment == Moment::Compaction || self.rng.random_ratio(1, 3);
         let urls: Vec<String> = self.members.iter().map(Server::url).collect();
         let shape = LoadShape { large_percent, compacts, defragments };
-        Writers::start(&urls, std::mem::take(&mut self.ledger), shape, &mut self.rng)
+        let powers = self.volumes.iter().map(Volume::power).collect();
+        Writers::start(&urls, powers, std::mem::take(&mut self.ledger), shape, &mut self.rng)
     }
 
     fn wait_for(&mut self, moment: Moment, writers: &Writers) {

@@ -2,7 +2,8 @@
 //! The load under which the power fails: writers, and an operator who compacts and defragments.
 //!
 //! Owns      their tasks, and the ledger while they run.
-//! Holds     each write enters the ledger, with or without its response. The writers go on while no member answers.
+//! Holds     1. each write enters the ledger, with or without its response. The writers go on while no member answers;
+//!           2. a response after the loss of power counts as none, because a real member could not have sent it.
 //! Never     reads.
 
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cairn_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest};
 use cairn_tests::client::Client;
 use cairn_tests::cluster::{HUNG, RETRY};
+use cairn_tests::volume::Power;
 use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -39,13 +41,21 @@ pub struct Writers {
 
 struct Shared {
     shape: LoadShape,
+    powers: Vec<Power>,
     ledger: Mutex<Ledger>,
     is_done: AtomicBool,
 }
 
 impl Writers {
-    pub fn start(urls: &[String], ledger: Ledger, shape: LoadShape, rng: &mut ChaCha8Rng) -> Writers {
-        let shared = Arc::new(Shared { shape, ledger: Mutex::new(ledger), is_done: AtomicBool::new(false) });
+    pub fn start(
+        urls: &[String],
+        powers: Vec<Power>,
+        ledger: Ledger,
+        shape: LoadShape,
+        rng: &mut ChaCha8Rng,
+    ) -> Writers {
+        let shared =
+            Arc::new(Shared { shape, powers, ledger: Mutex::new(ledger), is_done: AtomicBool::new(false) });
         let clients: Vec<Client> = urls.iter().map(|url| Client::lazy(url)).collect();
         let mut tasks = JoinSet::new();
         for client in clients.iter().cycle().take(WRITERS) {
@@ -72,15 +82,19 @@ impl Shared {
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
         self.ledger.lock()
     }
+
+    fn has_power(&self) -> bool {
+        self.powers.iter().all(Power::is_on)
+    }
 }
 
 async fn write(shared: Arc<Shared>, mut client: Client, mut rng: ChaCha8Rng) {
     while !shared.is_done.load(Ordering::Relaxed) {
         let write = draw_write(shared.shape, &mut rng);
         match send(&mut client, &write).await {
-            Ok(Some(revision)) => shared.ledger().acknowledge(revision, write),
+            Ok(Some(revision)) if shared.has_power() => shared.ledger().acknowledge(revision, write),
             Ok(None) => {}
-            Err(_) => {
+            Ok(Some(_)) | Err(_) => {
                 shared.ledger().miss_response(write);
                 tokio::time::sleep(RETRY).await;
             }
@@ -123,7 +137,8 @@ async fn maintain(shared: Arc<Shared>, clients: Vec<Client>) {
         if shared.shape.compacts && revision > 0 {
             shared.ledger().request_compaction(revision);
             // A physical compaction would have its response only after the purge.
-            if client.kv.compact(CompactionRequest { revision, physical: false }).await.is_ok() {
+            let compacted = client.kv.compact(CompactionRequest { revision, physical: false }).await;
+            if compacted.is_ok() && shared.has_power() {
                 shared.ledger().acknowledge_compaction(revision);
             }
         }

@@ -231,7 +231,7 @@ impl Cluster {
             }
             Fault::DiskHang | Fault::DiskStalls => self.volumes[member].set_hung(false),
             Fault::PowerFailure => {
-                self.members[member].signal(Signal::KILL);
+                self.members[member].begin_kill();
                 self.volumes[member].cut_power();
                 self.members[member].kill();
                 self.volumes[member].restore_power();
