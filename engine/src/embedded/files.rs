@@ -13,6 +13,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::anchor::AnchoredVfs;
 use crate::commit::CommitMeta;
 use crate::db::{Db, open_if};
@@ -67,7 +69,7 @@ impl EmbeddedKind {
         let mut wal = WalOptions::new(vfs, self as u64, random());
         // Only a replay reads the log.
         wal.cache_bytes = 0;
-        wal.spares_disk = true;
+        wal.tolerates_full_disk = true;
         wal
     }
 }
@@ -79,6 +81,8 @@ pub struct StoreFiles {
     pub wal_dir: PathBuf,
     pub(super) tree: Arc<dyn VFile>,
     kind: EmbeddedKind,
+    /// A backup holds this while it reads the log, so that no segment is released.
+    release_turn: Mutex<()>,
     _dir_lock: Option<Box<dyn FileLock>>,
 }
 
@@ -107,7 +111,15 @@ impl StoreFiles {
                 // A restore has ended before its last step.
                 remove_restore_mark(&*vfs, dir)?;
             }
-            return Ok(StoreFiles { wal, db, wal_dir, tree, kind, _dir_lock: dir_lock });
+            return Ok(StoreFiles {
+                wal,
+                db,
+                wal_dir,
+                tree,
+                kind,
+                release_turn: Mutex::default(),
+                _dir_lock: dir_lock,
+            });
         }
         refuse_unfinished_copy(&*vfs, dir)?;
         let (wal, install) = if Wal::exists(&*vfs, &wal_dir)? {
@@ -124,7 +136,7 @@ impl StoreFiles {
         drop(locked);
         let db = Db::create(dir, schema, install, options)?;
         let tree = log_vfs.anchor()?;
-        Ok(StoreFiles { wal, db, wal_dir, tree, kind, _dir_lock: dir_lock })
+        Ok(StoreFiles { wal, db, wal_dir, tree, kind, release_turn: Mutex::default(), _dir_lock: dir_lock })
     }
 
     /// Passes the entries that the tree file lacks to `apply`, in bounded parts.
@@ -140,13 +152,25 @@ impl StoreFiles {
         Ok(())
     }
 
+    /// Takes the disk space for entries with these lengths of data. Nothing is written if that fails.
+    pub fn reserve_log(&self, entry_bytes: impl Iterator<Item = usize>) -> Result<()> {
+        self.wal.reserve(entry_bytes)
+    }
+
+    /// Removes the segments that no checkpoint needs.
+    pub(super) fn release_log(&self) -> Result<()> {
+        let _turn = self.release_turn.lock();
+        self.wal.release(self.db.log_floor())
+    }
+
     pub fn bad_entry(&self, index: u64) -> Error {
         Corruption::new(&self.wal_dir, format!("entry {index} of the log")).into()
     }
 
     /// Writes the newest checkpoint to a new file, and the entries that it lacks up to `applied_index`. Returns the
-    /// checkpoint's stamp. If it lacks any, no checkpoint may follow meanwhile.
+    /// checkpoint's stamp.
     pub fn backup(&self, to: &Path, applied_index: u64) -> Result<u64> {
+        let turn = self.release_turn.lock();
         let snapshot = self.db.snapshot()?;
         let CommitMeta { applied_index: index, applied_term: term, .. } = snapshot.header().meta;
         let log = LogPart {
@@ -155,6 +179,7 @@ impl StoreFiles {
             hard_state: HardState::default(),
             entries: self.wal.read(index + 1, applied_index.max(index) + 1, usize::MAX)?,
         };
+        drop(turn);
         assert!(log.last_index() >= applied_index, "the log has all that the newest checkpoint lacks");
         snapshot::backup(&snapshot, Some(&log), &*self.db.shared().options().vfs, to, &mut |_| {})?;
         Ok(snapshot.header().stamp)

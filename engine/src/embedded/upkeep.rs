@@ -4,8 +4,9 @@
 //! Owns      the thread and its clock. It makes checkpoints, prepares, seals and releases log segments, gives free
 //!           space back, and runs the store's own maintenance.
 //! Holds     1. the writer waits while two overlays are full, so memory is bounded;
-//!           2. the thread ends at its first failure, and the writer gets that error;
-//!           3. the thread has ended when the drop of [`UpkeepThread`] returns.
+//!           2. a lack of disk space fails only the call that meets it, and the thread tries again;
+//!           3. the thread ends at any other failure, and the writer gets that error;
+//!           4. the thread has ended when the drop of [`UpkeepThread`] returns.
 //! Never     changes a value.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -25,6 +26,8 @@ use crate::wal::upkeep::WalExt as _;
 
 /// How long the idle thread waits before it looks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the thread waits after it has run out of disk space, unless the writer calls.
+const FULL_DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two checkpoints that only free space.
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 /// A busy log moves its end marker this often, as a member does.
@@ -58,17 +61,19 @@ pub enum MaintenanceStep {
     AwaitsCheckpoint,
 }
 
+type Reply = SyncSender<Result<()>>;
+
 enum UpkeepCommand {
     /// Do what is due.
     Check,
     /// Reply after the next checkpoint, and begin one even if none is due.
-    Checkpoint(SyncSender<()>),
+    Checkpoint(Reply),
     /// Reply once the overlays have room.
-    MakeRoom(SyncSender<()>),
+    MakeRoom(Reply),
     /// Reply once the files are as small as they can quickly be made.
-    FreeDiskSpace(SyncSender<()>),
+    FreeDiskSpace(Reply),
     /// Reply once no maintenance is left, and the log has only its newest segment.
-    CatchUp(SyncSender<()>),
+    CatchUp(Reply),
     Stop,
 }
 
@@ -187,15 +192,17 @@ impl UpkeepThread {
         if files.wal.stats().segments_bytes > CLOSED_LOG_BYTES_MAX {
             // The newest segment is never released, so a small one must take its place.
             files.wal.begin_erasure()?;
-            files.wal.release(files.db.log_floor())?;
+            files.release_log()?;
         }
         Ok(())
     }
 
-    fn call(&self, command: fn(SyncSender<()>) -> UpkeepCommand) -> Result<()> {
+    fn call(&self, command: fn(Reply) -> UpkeepCommand) -> Result<()> {
         let (reply, done) = sync_channel(1);
-        if self.commands.send(command(reply)).is_ok() && done.recv().is_ok() {
-            return Ok(());
+        if self.commands.send(command(reply)).is_ok()
+            && let Ok(result) = done.recv()
+        {
+            return result;
         }
         let after_panic = || Error::Poisoned { file: self.shared.files.wal_dir.clone(), full: false };
         Err(self.failure().unwrap_or_else(after_panic))
@@ -223,13 +230,14 @@ impl UpkeepShared {
 }
 
 /// Follows a checkpoint, and removes all files of the log but the newest.
-fn trim_log(StoreFiles { db, wal, .. }: &StoreFiles) -> Result<()> {
+fn trim_log(files: &StoreFiles) -> Result<()> {
+    let StoreFiles { db, wal, .. } = files;
     // The log keeps what the checkpoint before the newest lacks.
     if db.log_floor() < wal.last_index() {
         db.repeat_checkpoint()?;
         db.confirm()?;
     }
-    wal.release(db.log_floor())?;
+    files.release_log()?;
     wal.rest()?;
     wal.give_back_spares().map(drop)
 }
@@ -259,17 +267,30 @@ impl UpkeepWorker {
                 Ok(UpkeepCommand::CatchUp(reply)) => (self.catch_up().map(|()| Progress::Done), Some(reply)),
                 Ok(UpkeepCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             };
-            pause = match round {
-                Ok(Progress::More) => Duration::ZERO,
-                Ok(Progress::Done) => POLL_INTERVAL,
+            let next_pause = match &round {
+                Ok(Progress::More) => Ok(Duration::ZERO),
+                Ok(Progress::Done) => Ok(POLL_INTERVAL),
+                Err(Error::NoSpace { .. }) => self.back_off(),
+                Err(error) => Err(error.clone()),
+            };
+            pause = match next_pause {
+                Ok(pause) => pause,
                 Err(error) => {
                     self.shared.failure.get_or_init(|| error);
                     return;
                 }
             };
             if let Some(reply) = reply {
-                reply.send(()).expect("the caller waits for the reply");
+                reply.send(round.map(drop)).expect("the caller waits for the reply");
             }
+        }
+    }
+
+    /// Gives back the disk space that a failed checkpoint has taken, and returns the time until the next try.
+    fn back_off(&self) -> Result<Duration> {
+        match self.shared.files.db.cut() {
+            Ok(_) | Err(Error::NoSpace { .. }) => Ok(FULL_DISK_INTERVAL),
+            Err(error) => Err(error),
         }
     }
 
@@ -378,7 +399,7 @@ impl UpkeepWorker {
         }
         // The log may release what the previous checkpoint has only when this one is durable.
         db.confirm()?;
-        wal.release(db.log_floor())
+        self.shared.files.release_log()
     }
 
     fn prepare_spare(&self) -> Result<Progress> {

@@ -63,7 +63,7 @@ impl BlockUsage {
             file.resize(end, false);
         }
         let new = file[start..end].iter().filter(|taken| !**taken).count() as u64;
-        if self.capacity.is_some_and(|capacity| (self.taken + new) * BLOCK_BYTES > capacity) {
+        if new > 0 && self.capacity.is_some_and(|capacity| (self.taken + new) * BLOCK_BYTES > capacity) {
             return Err(ErrorKind::StorageFull.into());
         }
         file[start..end].fill(true);

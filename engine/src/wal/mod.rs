@@ -94,8 +94,9 @@ pub struct WalOptions {
     /// Each sync also writes one or two blocks of parity, so that any one damaged block can be rebuilt. A log can be
     /// opened with either value, and by builds that lack this option.
     pub parity: bool,
-    /// A new file takes only a small part of the free disk space, unless a write needs more.
-    pub(crate) spares_disk: bool,
+    /// A new file takes only a small part of the free disk space, unless a write needs more. An open that finds no space
+    /// for its segment leaves that to the first write.
+    pub(crate) tolerates_full_disk: bool,
 }
 
 impl WalOptions {
@@ -111,7 +112,7 @@ impl WalOptions {
             cache_bytes: 16 << 20,
             entries_kept: 5000,
             parity: false,
-            spares_disk: false,
+            tolerates_full_disk: false,
         }
     }
 
@@ -119,9 +120,13 @@ impl WalOptions {
     fn affordable_bytes(&self, dir: &Path, bytes: u64) -> u64 {
         const FREE_TO_FILE: u64 = 16;
         const FILE_BYTES_MIN: u64 = 128 << 10;
+        if !self.tolerates_full_disk {
+            return bytes;
+        }
         // If the file system does not say, the allocation finds out.
-        let Some(Ok(Some(disk))) = self.spares_disk.then(|| self.vfs.room(dir)) else { return bytes };
-        bytes.min((disk.free_bytes / FREE_TO_FILE).max(1).next_multiple_of(FILE_BYTES_MIN))
+        let Ok(Some(disk)) = self.vfs.room(dir) else { return bytes };
+        let share = (disk.free_bytes / FREE_TO_FILE).max(1);
+        bytes.min(share.next_multiple_of(FILE_BYTES_MIN))
     }
 }
 
@@ -280,7 +285,7 @@ impl Wal {
         let mut shared = WalShared::new(&options, index.clone());
         let start =
             writer::WritePosition { seq: 1, carry: index.carry(), new_base: None, last_no: 0, chain: 0 };
-        let writer = SegmentWriter::begin(&options, &files, start, &mut shared)?;
+        let writer = SegmentWriter::begin(&options, &files, &start, &mut shared)?;
         writer.count(&mut shared);
         Ok(Wal::new(options, files, writer, shared, Vec::new()))
     }
@@ -349,10 +354,18 @@ impl Wal {
             let replay = replay(&found.index, &evidence, found.tail);
             return Ok((Wal::new(options, files, writer, shared, found.damaged), replay));
         }
-        let writer = SegmentWriter::begin(&options, &files, start, &mut shared)?;
+        let writer = match SegmentWriter::begin(&options, &files, &start, &mut shared) {
+            Ok(writer) => {
+                // The cut comes after the new segment is durable: an open refuses a newest segment that is too short.
+                trim(&names[newest.file], handles[newest.file].as_deref(), newest.end)?;
+                writer
+            }
+            Err(Error::NoSpace { .. }) if options.tolerates_full_disk && start.new_base.is_none() => {
+                SegmentWriter::without_room(&start, &shared)
+            }
+            Err(error) => return Err(error),
+        };
         writer.count(&mut shared);
-        // The cut comes after the new segment is durable: an open refuses a newest segment that is too short.
-        trim(&names[newest.file], handles[newest.file].as_deref(), newest.end)?;
         for leftover in &found.leftovers {
             files.remove(&names[*leftover])?;
         }

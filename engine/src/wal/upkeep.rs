@@ -108,7 +108,7 @@ impl WalExt for Wal {
     fn begin_erasure(&self) -> Result<()> {
         // A spare may be a former segment.
         self.give_back_spares()?;
-        let seq = self.change_segment_now()?;
+        let seq = self.change_segment_now(0)?;
         self.shared().erased_below_seq = seq;
         Ok(())
     }

@@ -187,11 +187,27 @@ impl Wal {
         Ok(())
     }
 
-    /// Continues in a new segment, although the present one has room. Returns its number.
-    pub(super) fn change_segment_now(&self) -> Result<u64> {
+    /// Takes the disk space for entries with these lengths of data, which are then appended one by one and synced.
+    ///
+    /// # Errors
+    /// As [`Wal::sync`], but after [`Error::NoSpace`] no record waits in the queue.
+    pub(crate) fn reserve(&self, entry_bytes: impl Iterator<Item = usize>) -> Result<()> {
+        assert!(!self.options.parity, "this counts no parity blocks");
+        // At worst each entry has a batch of its own. One block covers its headers, and one its padding. The last
+        // block is for a seal that another thread writes meanwhile.
+        let bytes: u64 = entry_bytes.map(|bytes| bytes as u64 + 2 * BLOCK).sum::<u64>() + BLOCK;
+        if bytes <= self.shared().stats.segment_room_bytes {
+            return Ok(());
+        }
+        self.change_segment_now(bytes).map(drop)
+    }
+
+    /// Continues in a new segment with room for `batch_bytes`, even if the present one has some. Returns its number.
+    pub(super) fn change_segment_now(&self, batch_bytes: u64) -> Result<u64> {
         let mut writer = self.writer.lock();
         self.shared().healthy()?;
-        let changed = writer.sync_all().and_then(|()| writer.change_segment(self, OVERHEAD_BYTES));
+        let changed =
+            writer.sync_all().and_then(|()| writer.change_segment(self, batch_bytes + OVERHEAD_BYTES));
         let mut shared = self.shared();
         writer.count(&mut shared);
         changed.map_err(|error| writer.fail(&mut shared, error))?;
@@ -296,16 +312,24 @@ impl SegmentWriter {
     pub(super) fn begin(
         options: &WalOptions,
         files: &LogFiles,
-        start: WritePosition,
+        start: &WritePosition,
         shared: &mut WalShared,
     ) -> Result<SegmentWriter> {
         let spare =
             files.take(options.affordable_bytes(&files.dir, shared.next_segment_bytes), OVERHEAD_BYTES)?;
-        let (live, first) = name_segment(options, files, &start, spare)?;
+        let (live, first) = name_segment(options, files, start, spare)?;
         let writer =
-            SegmentWriter::at(Arc::clone(&live.segment), live.segment.bytes, 2 * BLOCK, &start, first);
+            SegmentWriter::at(Arc::clone(&live.segment), live.segment.bytes, 2 * BLOCK, start, first);
         shared.grow_segments(options, live);
         Ok(writer)
+    }
+
+    /// Stands at the end of a recovered segment, as if that were full. So the first write begins the next one.
+    pub(super) fn without_room(start: &WritePosition, shared: &WalShared) -> SegmentWriter {
+        let segment = Arc::clone(&shared.segments.back().expect("a log has a segment").segment);
+        assert_eq!(segment.seq + 1, start.seq, "the next segment follows the recovered one");
+        let writer = SegmentWriter::at(segment, 0, 0, start, (start.last_no, start.chain));
+        SegmentWriter { batches: 0, written_bytes: 0, syncs: 0, ..writer }
     }
 
     /// Appends to a recovered segment. This is the fault that a mutant plants.
@@ -325,7 +349,7 @@ impl SegmentWriter {
         last: (u64, u32),
     ) -> SegmentWriter {
         // Behind the torn tail of a recovered segment may lie whole batches of the earlier process.
-        assert!(segment.bytes > 0, "the log writes only to segments that this process made");
+        assert!(capacity <= segment.bytes, "the log writes only to segments that this process made");
         let base = start.new_base;
         let end = base.map_or(start.carry, |base| SegmentCarry {
             base,

@@ -2,11 +2,12 @@
 //! Keeps writes from taking the disk space that deletions and compactions need.
 //!
 //! Owns      how much may be written before the free space is measured again.
-//! Holds     it sees one group at a time, so two writes never count on the same space.
-//! Never     refuses a command that has no put.
+//! Holds     1. it sees one group at a time, so two writes never count on the same space;
+//!           2. a group that it admits has its place in the log and in memory, so a full disk leaves no write in doubt.
+//! Never     refuses a command without a put, unless another program or database has taken the reserve.
 
-use cairn_engine::Result;
 use cairn_engine::internal::{StoreFiles, UpkeepThread};
+use cairn_engine::{Error, Result};
 
 use super::command::{Command, Request};
 use crate::ops::Op;
@@ -36,9 +37,25 @@ impl DiskGuard {
         files: &StoreFiles,
         upkeep: &UpkeepThread,
     ) -> Result<Vec<bool>> {
+        let mut verdicts = self.protect_reserve(group, files, upkeep)?;
+        let admitted = group.iter().zip(&verdicts).filter_map(|(command, fits)| fits.then_some(command));
+        if verdicts.contains(&true) && !take_room(admitted, files, upkeep)? {
+            self.put_allowance = 0;
+            verdicts.fill(false);
+        }
+        Ok(verdicts)
+    }
+
+    /// Returns for each command whether it leaves the reserve intact, or may use it.
+    fn protect_reserve(
+        &mut self,
+        group: &[Command],
+        files: &StoreFiles,
+        upkeep: &UpkeepThread,
+    ) -> Result<Vec<bool>> {
         let make_room = |wanted: u64| match files.writable_bytes() {
             writable if writable >= wanted => Ok(writable),
-            _ => upkeep.free_disk_space().map(|()| files.writable_bytes()),
+            _ => had_space(upkeep.free_disk_space()).map(|_| files.writable_bytes()),
         };
         let mut admitted_bytes = 0;
         let mut verdicts = Vec::with_capacity(group.len());
@@ -79,6 +96,32 @@ impl DiskGuard {
             *next = Command::skip_revision();
         }
     }
+}
+
+/// Returns `false` for a step that has failed only for lack of disk space. Such a step changes nothing.
+pub(super) fn had_space<T>(step: Result<T>) -> Result<bool> {
+    match step {
+        Ok(_) => Ok(true),
+        Err(Error::NoSpace { .. }) => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Returns whether these commands now have room in memory and in the log.
+fn take_room<'c>(
+    commands: impl Iterator<Item = &'c Command> + Clone,
+    files: &StoreFiles,
+    upkeep: &UpkeepThread,
+) -> Result<bool> {
+    let reserve_log = || had_space(files.reserve_log(commands.clone().map(|command| command.entry.len())));
+    if !had_space(upkeep.wait_for_room())? {
+        return Ok(false);
+    }
+    if reserve_log()? {
+        return Ok(true);
+    }
+    had_space(upkeep.free_disk_space())?;
+    reserve_log()
 }
 
 fn disk_bytes(command: &Command) -> u64 {

@@ -44,10 +44,11 @@ pub enum DatabaseError {
     /// A key has more than 64 KiB, or a transaction more than 256 MiB.
     #[error("a key may have 64 KiB and a transaction 256 MiB: use a shorter key, or split the transaction")]
     TooLarge,
-    /// The put would leave too little disk space for checkpoints. Reads, deletions and compactions still work.
+    /// The write would leave too little disk space for checkpoints. Reads still work, and so do deletions and
+    /// compactions unless something else has filled the disk. Writes work again as soon as there is space.
     #[error("the disk is nearly full: free some space, or delete keys and compact")]
     DiskFull,
-    /// The disk failed or is completely full, the files are corrupt, or the directory is in use.
+    /// The disk failed or has no space for a new file, the files are corrupt, or the directory is in use.
     #[error("{}", describe(.0))]
     Storage(Error),
 }

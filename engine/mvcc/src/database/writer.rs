@@ -16,11 +16,11 @@ use cairn_engine::internal::{
     DbExt as _, EMBEDDED_TERM, Maintenance, MaintenanceStep, StoreFiles, UpkeepThread,
 };
 use cairn_engine::wal::{Entry, Record};
-use cairn_engine::{Db, Result};
+use cairn_engine::{Db, Error, Result};
 use parking_lot::Mutex;
 
 use super::command::{Command, Request};
-use super::disk_guard::DiskGuard;
+use super::disk_guard::{DiskGuard, had_space};
 use super::error::DatabaseError;
 use crate::batch::Batch;
 use crate::outcome::OpDone;
@@ -65,7 +65,8 @@ struct LockedStore {
 impl Writer {
     /// Replays the log, and starts the background thread.
     pub fn start(files: StoreFiles) -> Result<(Writer, Reader)> {
-        files.db.ensure_fallback_slot()?;
+        // On a full disk, the next checkpoint makes that slot.
+        had_space(files.db.ensure_fallback_slot())?;
         let store = Store::open(files.db.clone())?.without_compaction_hashes();
         let reader = store.reader();
         let files = Arc::new(files);
@@ -79,8 +80,8 @@ impl Writer {
         };
         writer.files.replay(|entries| writer.replay(entries))?;
         writer.upkeep.catch_up_after_short_runs();
-        if writer.files.wal.last_index() == 0 {
-            writer.commit(vec![Command::begin()])?;
+        if writer.files.wal.last_index() == 0 && writer.commit(vec![Command::begin()])?[0].is_err() {
+            return Err(Error::NoSpace { file: writer.files.wal_dir.clone() });
         }
         Ok((writer, reader))
     }
@@ -102,7 +103,6 @@ impl Writer {
     fn commit_admitted(&self, mut group: Vec<Command>) -> Result<Vec<CommandResult>> {
         let Some(first) = group.first_mut() else { return Ok(Vec::new()) };
         self.disk_guard.lock().widen_compaction(first, &self.files);
-        self.upkeep.wait_for_room()?;
         let mut store = self.store.store.lock();
         let mut batch = store.batch()?;
         let logged_before = self.files.wal.last_index();
@@ -166,7 +166,7 @@ impl Writer {
         let applied_index = view.meta().applied_index;
         let revision = view.stamp();
         drop(view);
-        // After a failure, as on a full disk, no checkpoint is made any more. The backup then takes the log instead.
+        // If this fails, as on a full disk, the backup takes the log instead.
         self.upkeep.checkpoint().ok();
         Ok(self.files.backup(file, applied_index)?.max(revision) as i64)
     }
@@ -176,7 +176,8 @@ impl Writer {
     }
 
     fn replay(&self, entries: &[Entry]) -> Result<()> {
-        self.upkeep.wait_for_room()?;
+        // On a full disk the entries stay in memory, as they did in the process that wrote them.
+        had_space(self.upkeep.wait_for_room())?;
         let mut store = self.store.store.lock();
         let mut batch = store.batch()?;
         for entry in entries {

@@ -82,10 +82,73 @@ fn open_small(disk: &SimVfs) -> Database {
 
 fn open_with_capacity(disk: &SimVfs, bytes: u64) -> Database {
     disk.set_capacity(Some(bytes));
+    open_as_is(disk, "/store")
+}
+
+/// Plays another program that takes every byte as soon as it is free.
+fn take_free_space(disk: &SimVfs) {
+    disk.set_capacity(Some(0));
+}
+
+fn open_as_is(disk: &SimVfs, dir: &str) -> Database {
     let mut options = Database::default_options();
     options.vfs = Arc::new(disk.clone());
     options.compress_values = false;
-    Database::open_with("/store", options).expect("it opens")
+    Database::open_with(dir, options).expect("it opens")
+}
+
+#[test]
+fn a_disk_that_another_program_has_filled_costs_no_read_and_no_reopen() {
+    let disk = SimVfs::new();
+    let mut db = open_as_is(&disk, "/store");
+    (0..100_u8).for_each(|key| _ = db.put([key], vec![key; 100_000]).expect("it fits"));
+    take_free_space(&disk);
+    for _open in 0..3 {
+        assert!(matches!(db.put("refused", vec![7; 1 << 20]), Err(DatabaseError::DiskFull)));
+        assert_eq!(all(db.range(..)).len(), 100);
+        drop(db);
+        db = open_as_is(&disk, "/store");
+    }
+    assert_eq!(db.get([99]).expect("it reads"), Some(vec![99; 100_000]));
+
+    disk.set_capacity(None);
+    assert_eq!(db.put("next", "value").expect("there is space again"), 102);
+    drop(db);
+    assert_eq!(all(open_as_is(&disk, "/store").range(..)).len(), 101);
+}
+
+#[test]
+fn a_deletion_that_finds_no_space_in_the_log_is_refused_and_can_be_repeated() {
+    let disk = SimVfs::new();
+    drop(open_as_is(&disk, "/store"));
+    let db = open_as_is(&disk, "/store");
+    let mut puts = Transaction::new();
+    (0..5000_u32).for_each(|key| _ = puts.put(key.to_be_bytes(), ""));
+    db.commit(&puts).expect("it fits");
+    take_free_space(&disk);
+    let refused = (0..5000_u32).map(u32::to_be_bytes).find(|key| match db.delete(key) {
+        Err(DatabaseError::DiskFull) => true,
+        deleted => !deleted.expect("nothing else fails"),
+    });
+    let refused = refused.expect("the log fills");
+
+    disk.set_capacity(None);
+    assert!(db.delete(refused).expect("there is space again"));
+}
+
+#[test]
+fn databases_that_share_a_disk_only_refuse_puts() {
+    let disk = SimVfs::new();
+    disk.set_capacity(Some(100 << 20));
+    let dirs = ["/a", "/b", "/c", "/d"];
+    let databases = dirs.map(|dir| open_as_is(&disk, dir));
+    thread::scope(|scope| {
+        for db in &databases {
+            scope.spawn(|| put_until_full(db, 1, 8, 100_000, 1));
+        }
+    });
+    let revisions = databases.map(|db| db.revision());
+    assert_eq!(dirs.map(|dir| open_as_is(&disk, dir).revision()), revisions);
 }
 
 #[test]
