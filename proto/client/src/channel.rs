@@ -182,6 +182,11 @@ impl Channel {
         Channel { requires_leader, ..self.clone() }
     }
 
+    /// Returns a channel for small, urgent calls. Its connections carry none of this channel's large requests.
+    pub(crate) fn bypass(&self) -> Channel {
+        Channel { pool: self.pool.bypass(), ..self.clone() }
+    }
+
     /// Lets later calls try another member behind the same endpoint.
     pub(crate) fn redial(&self) {
         self.pool.redial();

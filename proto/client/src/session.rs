@@ -26,6 +26,8 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 /// A renewal has time for this many attempts. A follower of etcd holds one from before an election for 7 s, so it must
 /// be asked again.
 const ATTEMPTS_MIN: u32 = 8;
+/// A renewal that has used this part of its time may be waiting behind the client's own uploads.
+const BYPASS_AFTER_PART: u32 = 3;
 /// With more unanswered attempts the client logs in again, because a restored etcd never answers an older token.
 const UNANSWERED_ATTEMPTS_MAX: usize = 2;
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
@@ -196,6 +198,23 @@ pub async fn wait_for_renewal(ttl_s: i64) -> Duration {
 /// # Errors
 /// If a member refuses, or none answers. A lease that is gone has a response without a time to live.
 pub async fn renew_lease(
+    channel: &Channel,
+    id: i64,
+    time_left: Duration,
+) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    let bypass = async {
+        sleep(time_left / BYPASS_AFTER_PART).await;
+        renew_through(&channel.bypass(), id, time_left).await
+    };
+    // The bypass only adds a chance. It needs new connections, so it can fail where the old ones work.
+    tokio::select! {
+        biased;
+        renewed = renew_through(channel, id, time_left) => renewed,
+        Ok(response) = bypass => Ok(response),
+    }
+}
+
+async fn renew_through(
     channel: &Channel,
     id: i64,
     time_left: Duration,

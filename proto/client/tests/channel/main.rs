@@ -246,6 +246,23 @@ async fn a_renewal_asks_again_where_an_attempt_from_before_an_election_still_wai
 }
 
 #[tokio::test(start_paused = true)]
+async fn renewals_pass_the_uploads_of_their_own_client_on_one_further_connection() {
+    let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
+    channel.connect().await.expect("it is well");
+    let mut kv = KvClient::new(channel.clone());
+    // The link needs 20 s for this.
+    let upload = kv.put(pb::PutRequest { value: vec![0; 5_000_000].into(), ..Default::default() });
+    let renewals = async {
+        sleep(Duration::from_secs(1)).await;
+        join_all((0..2).map(|id| renew_lease(&channel, id, Duration::from_secs(4)))).await
+    };
+    let (upload, renewals) = tokio::join!(upload, renewals);
+    upload.expect("it arrives");
+    assert!(renewals.iter().all(Result::is_ok), "{renewals:?}");
+    assert_eq!(*lock(&cluster.0[0].connections), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_leave_a_sick_member_behind_a_load_balancer() {
     let learner = MemberHealth::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
     for fault in [MemberHealth::Frozen, MemberHealth::Leaderless, learner] {
