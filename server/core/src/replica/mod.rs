@@ -10,6 +10,7 @@
 //!           6. Raft's applied index never passes a change of the membership that the host has not reported.
 //! Never     applies entries, reads a clock, uses unseeded random numbers, or waits for a disk.
 
+mod backlog;
 pub mod conf;
 mod election;
 mod failover;
@@ -30,6 +31,7 @@ mod receiving;
 mod sending;
 
 use crate::{EntryId, MemberId, Term, buffers::clear_for_reuse, mutants::planted};
+use backlog::ApplyBacklog;
 use bytes::Bytes;
 use cairn_proto::errors;
 use conf::ConfChange;
@@ -137,6 +139,7 @@ pub struct Replica<W, R> {
     proposals: PendingProposals<W>,
     gathered: ProposalBuffer<W>,
     in_sync: VecDeque<InSync>,
+    backlog: ApplyBacklog<W>,
     /// Memory for the entries of the next Ready.
     spare_entries: Vec<LogEntry>,
     durable_term: u64,
@@ -241,6 +244,7 @@ impl<W, R> Replica<W, R> {
             proposals: PendingProposals::new(config.election_ticks),
             gathered: ProposalBuffer::default(),
             in_sync: VecDeque::new(),
+            backlog: ApplyBacklog::new(),
             spare_entries: Vec::new(),
             durable_term: promise.term,
             recorded: promise,
@@ -330,6 +334,7 @@ impl<W, R> Replica<W, R> {
     /// Refuses everything that waits, because the member stops.
     pub fn drain(&mut self, effects: &mut Effects<W, R>) {
         self.proposals.drain(&mut effects.refused);
+        effects.refused.extend(self.backlog.drain().map(|carried| (carried, errors::STOPPED)));
         let gathered = std::mem::take(&mut self.gathered).own.into_iter();
         effects.refused.extend(gathered.map(|proposal| (proposal.carried, crate::RETRY_ELSEWHERE)));
         let reads = self.reads.drain().into_iter();
@@ -344,6 +349,10 @@ impl<W, R> Replica<W, R> {
         while let Some(append) = self.node.mut_store().fetcher.as_mut().and_then(|f| f.get_mut().take_ready())
         {
             self.node.on_entries_fetched(append);
+        }
+        if let Err(error) = self.backlog.refill(self.reported_applied, &*self.log, &mut effects.committed) {
+            effects.failed = Some(error.into());
+            return;
         }
         self.campaign_early(now_ms);
         // The last two steps can give Raft new work, which the steps before them must handle in this turn.
@@ -597,7 +606,7 @@ impl<W, R> Replica<W, R> {
                 self.unreported_changes.push_back(entry.index);
             }
             let carried = self.proposals.committed(&entry, &mut effects.refused);
-            effects.committed.push(CommittedEntry { entry, carried });
+            self.backlog.add(CommittedEntry { entry, carried }, &mut effects.committed);
         }
     }
 

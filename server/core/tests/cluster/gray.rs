@@ -260,6 +260,30 @@ fn a_follower_that_applies_nothing_knows_it_after_an_election_timeout() {
 }
 
 #[test]
+fn entries_beyond_128_mib_wait_in_the_log_until_the_host_applies_again() {
+    const WRITES: u64 = 140;
+    let mut cluster = Cluster::led(1);
+    cluster.work(1);
+    let first = cluster.last(1) + 1;
+    for id in 1..=WRITES {
+        let put =
+            cairn_proto::etcdserverpb::PutRequest { value: vec![0; 1 << 20].into(), ..Default::default() };
+        let data = Command::Put(put).encode(id);
+        let proposal = Proposal { id, kind: EntryKind::Normal, leader_only: false, data, carried: "put" };
+        cluster.step(1, Input::Propose(vec![proposal]));
+        let batch = cluster.member(1).log.batches();
+        cluster.step(1, Input::Durable { batch });
+    }
+    assert_eq!(cluster.member(1).replica.committed(), first + WRITES - 1);
+    assert_eq!(cluster.member(1).effects.committed.len(), 128);
+
+    cluster.work(1);
+    cluster.work(1);
+    let applied = &cluster.members[&1].applied[first as usize - 1..];
+    assert_eq!(applied, Vec::from_iter((first..first + WRITES).map(|index| (index, Some("put")))));
+}
+
+#[test]
 fn a_partitioned_member_knows_it_after_an_election_timeout() {
     for alone in [1, 2] {
         let mut timed = TimedCluster::new(&[0; 3]);
