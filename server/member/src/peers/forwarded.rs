@@ -108,7 +108,7 @@ fn admit(shared: &SharedState, is_certified: bool, headers: &HeaderMap) -> Resul
 }
 
 fn unavailable(reason: &str) -> PeerRejection {
-    PeerRejection(StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
+    PeerRejection(StatusCode::MISDIRECTED_REQUEST, reason.to_owned())
 }
 
 async fn read_first<M: Message + Default>(

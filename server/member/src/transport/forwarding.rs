@@ -2,7 +2,8 @@
 //! The protocol by which an unhealthy member lets a peer serve its clients.
 //!
 //! Owns      its paths and messages, and the connections to that peer.
-//! Holds     1. an HTTP status other than 200 means that the peer has executed nothing. 0.3.0 responds with 404;
+//! Holds     1. an HTTP status of 4xx means that the peer has executed nothing. 0.3.0 responds with 404. A proxy in
+//!              between may respond with 5xx after the peer has the request;
 //!           2. a client that reads nothing holds up no other client's responses.
 //! Never     chooses a peer, or retries.
 
@@ -204,8 +205,8 @@ impl Upstream {
         }
         match connection.send(Method::POST, path, &self.headers, body).await {
             Ok(response) if response.status() == StatusCode::OK => Ok(response),
-            Ok(_) => Err(ForwardError::NotExecuted),
-            Err(_) => Err(ForwardError::ConnectionLost),
+            Ok(response) if response.status().is_client_error() => Err(ForwardError::NotExecuted),
+            Ok(_) | Err(_) => Err(ForwardError::ConnectionLost),
         }
     }
 }
