@@ -20,8 +20,11 @@ use crate::{
     net::transport::connection::ConnectionState,
     security::pki::{PkiDir, renewal::OwnCertificate},
 };
-use cairn_core::registry::{KeyRecord, Registry, Revocation};
-use cairn_member::internal::note_other_cluster;
+use cairn_core::{
+    RETRY_ELSEWHERE,
+    registry::{KeyRecord, Registry, Revocation},
+};
+use cairn_member::internal::{member_health, note_other_cluster};
 use certificate::{DROPPED, KeyStatus, REVOKED, UNRECORDED};
 use peers::PeerKeys;
 use std::{future::pending, sync::Arc, time::Duration};
@@ -96,6 +99,10 @@ impl GatedConnection<'_> {
         let is_unrecorded = || self.certificate.status(&member.registry(), false) == KeyStatus::Unrecorded;
         if !is_unrecorded() || self.is_own_root_key().await {
             return;
+        }
+        // The client must not wait for a catch-up that will not come.
+        if member_health(member).is_left_behind() {
+            return self.state.refuse(RETRY_ELSEWHERE);
         }
         match member.catch_up().await {
             Ok(()) if is_unrecorded() => self.state.refuse(UNRECORDED),
