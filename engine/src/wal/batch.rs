@@ -120,11 +120,14 @@ pub(super) fn begin(buffer: &mut Vec<u8>) {
 
 /// Returns the number of bytes that `record` takes in a batch.
 pub(super) fn record_bytes(record: &Record) -> usize {
-    RECORD_HEADER_BYTES
-        + match record {
-            Record::Entry(entry) => entry.data.len().next_multiple_of(8),
-            Record::HardState(_) | Record::Base(_) => 8,
-        }
+    match record {
+        Record::Entry(entry) => entry_record_bytes(entry.data.len()),
+        Record::HardState(_) | Record::Base(_) => RECORD_HEADER_BYTES + 8,
+    }
+}
+
+pub(super) fn entry_record_bytes(data_bytes: usize) -> usize {
+    RECORD_HEADER_BYTES + data_bytes.next_multiple_of(8)
 }
 
 pub(super) fn push_record(buffer: &mut Vec<u8>, record: &Record) {

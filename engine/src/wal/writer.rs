@@ -193,9 +193,10 @@ impl Wal {
     /// As [`Wal::sync`], but after [`Error::NoSpace`] no record waits in the queue.
     pub(crate) fn reserve(&self, entry_bytes: impl Iterator<Item = usize>) -> Result<()> {
         assert!(!self.options.parity, "this counts no parity blocks");
-        // At worst each entry has a batch of its own. One block covers its headers, and one its padding. The last
-        // block is for a seal that another thread writes meanwhile.
-        let bytes: u64 = entry_bytes.map(|bytes| bytes as u64 + 2 * BLOCK).sum::<u64>() + BLOCK;
+        let records: usize = entry_bytes.map(batch::entry_record_bytes).sum();
+        // Any two batches in a row exceed the limit of one. Another thread's seal may split a batch, and takes a block.
+        let batches = 2 * (records / self.options.batch_bytes_max) + 3;
+        let bytes = (records + batches * (BATCH_HEADER_BYTES + BLOCK_BYTES) + BLOCK_BYTES) as u64;
         if bytes <= self.shared().stats.segment_room_bytes {
             return Ok(());
         }

@@ -65,6 +65,9 @@ fn describe(error: &Error) -> String {
                 file.display()
             )
         }
+        Error::SnapshotEnded { .. } => {
+            "the backup was stopped because the database's disk is nearly full: free some space, and repeat it".to_owned()
+        }
         Error::Io(failure) if failure.source.kind() == ErrorKind::AlreadyExists => {
             format!("{} exists already: choose another name", failure.file.display())
         }

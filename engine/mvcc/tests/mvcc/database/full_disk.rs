@@ -65,6 +65,22 @@ fn the_log_of_single_deletions_does_not_take_the_reserve() {
 }
 
 #[test]
+fn the_log_of_large_groups_of_deletions_does_not_take_the_reserve() {
+    const THREADS: usize = 400;
+    let delete_in_threads = |db: &Database| {
+        let entries = all(db.range(..));
+        thread::scope(|scope| {
+            for part in entries.chunks(entries.len().div_ceil(THREADS)) {
+                scope.spawn(move || {
+                    part.iter().for_each(|entry| assert!(db.delete(entry.key()).expect("it deletes")))
+                });
+            }
+        })
+    };
+    fill_and_empty(|db| put_until_full(db, 1, 16, 400, 100), delete_in_threads);
+}
+
+#[test]
 fn concurrent_puts_do_not_count_on_the_same_space() {
     let fill = |db: &Database| {
         thread::scope(|scope| {
