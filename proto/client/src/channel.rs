@@ -33,7 +33,7 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::time::{Instant, error::Elapsed, timeout, timeout_at};
+use tokio::time::{Instant, error::Elapsed, sleep, timeout, timeout_at};
 use tonic::{Status, body::Body};
 
 /// The version of the API that the client announces to members.
@@ -182,9 +182,24 @@ impl Channel {
         Channel { requires_leader, ..self.clone() }
     }
 
-    /// Returns a channel for small, urgent calls. Its connections carry none of this channel's large requests.
-    pub(crate) fn bypass(&self) -> Channel {
-        Channel { pool: self.pool.bypass(), ..self.clone() }
+    /// Makes a small, urgent call that is safe to repeat. It is also made on separate connections if it has no result
+    /// after `patience`, or soon if this client's uploads are in its way.
+    pub(crate) async fn with_bypass<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        patience: Duration,
+        call: impl Fn(Channel) -> F,
+    ) -> Result<T, Status> {
+        let is_uploading = self.pool.links().iter().any(|link| link.sending_time() > HEAD_START);
+        let bypass = async {
+            sleep(if is_uploading { patience.min(HEAD_START) } else { patience }).await;
+            call(Channel { pool: self.pool.bypass(), ..self.clone() }).await
+        };
+        // The bypass only adds a chance. It needs new connections, so it can fail where the old ones work.
+        tokio::select! {
+            biased;
+            result = call(self.clone()) => result,
+            Ok(response) = bypass => Ok(response),
+        }
     }
 
     /// Lets later calls try another member behind the same endpoint.
@@ -239,15 +254,18 @@ impl Channel {
                 AuthenticateRequest { name: user.clone(), password: password.clone() }
             }
         };
-        let channel = self.with_credentials(Credentials::None).spreading_calls();
         let head_start = self.allow_for_distance(LOGIN_HEAD_START);
-        let log_in = || {
-            let mut client = AuthClient::new(channel.clone());
-            let request = request.clone();
-            async move { client.authenticate(request).await }
+        let log_in_through = |channel: Channel| {
+            let client = AuthClient::new(channel.spreading_calls());
+            let request = &request;
+            first_result(head_start, channel.endpoints().len(), move || {
+                let mut client = client.clone();
+                async move { client.authenticate(request.clone()).await }
+            })
         };
-        // All calls wait for the login, so one member that hangs must not hold it up.
-        match first_result(head_start, self.endpoints().len(), log_in).await {
+        // All calls wait for the login, so neither a member that hangs nor an upload may hold it up. A slow member gets
+        // no second login, which would only slow it down more.
+        match self.with_credentials(Credentials::None).with_bypass(Duration::MAX, log_in_through).await {
             Ok(response) => Ok(Some(response.into_inner().token)),
             // Like etcd's client, this one ignores its user while the cluster has authentication off.
             Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),

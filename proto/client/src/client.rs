@@ -217,7 +217,8 @@ impl Client {
         self.watch_range(range_of(prefix.as_ref()), revision).await
     }
 
-    /// Grants a lease, and keeps it alive until the session is ended or dropped. The TTL is rounded up to seconds.
+    /// Grants a lease, and keeps it alive until the session is ended or dropped. The TTL is rounded up to seconds,
+    /// and to the cluster's minimum, which is 2 s by default.
     ///
     /// The renewals end for good if the cluster is out of reach for two thirds of the TTL. Wait for
     /// [`LeaseSession::lost`], and then take a new lease. The grant itself can fail as any write can.
@@ -225,7 +226,8 @@ impl Client {
         self.limit(LeaseSession::begin(&self.patient_channel(), ttl.as_secs_f64().ceil() as i64)).await
     }
 
-    /// Waits for a lock, without a time limit. If this program dies, the lock is free again after `ttl`.
+    /// Waits for a lock, without a time limit. If this program dies, the lock is free again after the TTL of its
+    /// [`lease`](Client::lease).
     ///
     /// As in etcd, the lock owns all keys that begin with `name/`. Any other key there, or a lock `name/x`, blocks it.
     ///

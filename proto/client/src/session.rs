@@ -26,7 +26,7 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 /// A renewal has time for this many attempts. A follower of etcd holds one from before an election for 7 s, so it must
 /// be asked again.
 const ATTEMPTS_MIN: u32 = 8;
-/// A renewal that has used this part of its time may be waiting behind the client's own uploads.
+/// A renewal that has used this part of its time may be waiting behind other traffic of the client.
 const BYPASS_AFTER_PART: u32 = 3;
 /// With more unanswered attempts the client logs in again, because a restored etcd never answers an older token.
 const UNANSWERED_ATTEMPTS_MAX: usize = 2;
@@ -181,7 +181,11 @@ async fn keep_alive(channel: Channel, id: i64, mut time_left: Duration, renewals
             (_, Some(granted_s)) => granted_s,
             (_, None) => return,
         };
-        time_left = wait_for_renewal(ttl_s).await;
+        let ttl = Duration::from_secs(ttl_s.unsigned_abs());
+        let answered_at = Instant::now();
+        // The holder can count only on a TTL from the request, so a slow renewal must not delay the next one.
+        sleep((ttl / RENEWALS_PER_TTL).saturating_sub(sent_at.elapsed())).await;
+        time_left = ttl.saturating_sub(answered_at.elapsed()).max(ttl - ttl / RENEWALS_PER_TTL);
         sent_at = Instant::now();
     }
 }
@@ -202,20 +206,11 @@ pub async fn renew_lease(
     id: i64,
     time_left: Duration,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    let bypass = async {
-        sleep(time_left / BYPASS_AFTER_PART).await;
-        renew_through(&channel.bypass(), id, time_left).await
-    };
-    // The bypass only adds a chance. It needs new connections, so it can fail where the old ones work.
-    tokio::select! {
-        biased;
-        renewed = renew_through(channel, id, time_left) => renewed,
-        Ok(response) = bypass => Ok(response),
-    }
+    channel.with_bypass(time_left / BYPASS_AFTER_PART, |channel| renew_through(channel, id, time_left)).await
 }
 
 async fn renew_through(
-    channel: &Channel,
+    channel: Channel,
     id: i64,
     time_left: Duration,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {

@@ -246,15 +246,20 @@ async fn a_renewal_asks_again_where_an_attempt_from_before_an_election_still_wai
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_pass_the_uploads_of_their_own_client_on_one_further_connection() {
+async fn logins_and_renewals_pass_the_uploads_of_their_own_client_on_one_further_connection() {
     let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
     channel.connect().await.expect("it is well");
     let mut kv = KvClient::new(channel.clone());
+    // The renewals need a login first.
+    let channel = with_password(&channel);
     // The link needs 20 s for this.
     let upload = kv.put(pb::PutRequest { value: vec![0; 5_000_000].into(), ..Default::default() });
     let renewals = async {
         sleep(Duration::from_secs(1)).await;
-        join_all((0..2).map(|id| renew_lease(&channel, id, Duration::from_secs(4)))).await
+        *lock(&cluster.0[0].token) = Some("good".into());
+        let renewals = join_all((0..2).map(|id| renew_lease(&channel, id, Duration::from_secs(2)))).await;
+        *lock(&cluster.0[0].token) = None;
+        renewals
     };
     let (upload, renewals) = tokio::join!(upload, renewals);
     upload.expect("it arrives");
