@@ -90,6 +90,8 @@ pub struct GrpcCall {
     requires_leader: bool,
     /// The member was unhealthy when the call began, and the client would retry at another one.
     may_redirect: bool,
+    /// The call is a keep-alive stream that this member cannot serve, from a client that has logged in at another.
+    is_misplaced: bool,
     /// An unhealthy peer has forwarded the call.
     is_from_peer: bool,
     remote: RemoteClient,
@@ -170,7 +172,7 @@ pub(super) fn begin(
 /// Serves a call, or refuses one that could not begin.
 pub(super) async fn run(call: &Result<GrpcCall, RpcStatus>, upload: IncomingBody) -> ServiceResponse {
     let reply = match call {
-        Ok(call) if call.is_too_late() => {
+        Ok(call) if call.is_misplaced || call.is_too_late() => {
             wait_for_first_frame(upload).await;
             Err(cairn_core::RETRY_ELSEWHERE.into())
         }
@@ -248,7 +250,8 @@ impl GrpcCall {
         }
         let requires_leader = metadata.has_leader == Some(b"true");
         let is_forwarded = || Forwarder(&member).is_active() && forwarding::is_forwardable(route.rpc);
-        if requires_leader && member.lacks_leader() && !is_forwarded() {
+        let is_misplaced = route.rpc == Rpc::LeaseKeepAlive && redirect::is_misplaced(&member, metadata);
+        if requires_leader && member.lacks_leader() && !is_forwarded() && !is_misplaced {
             return Err(leaderless_error(route.rpc).into());
         }
         let may_redirect = metadata.is_go_client() && member_health(&member).redirects_clients();
@@ -277,6 +280,7 @@ impl GrpcCall {
             deadline,
             requires_leader,
             may_redirect,
+            is_misplaced,
             is_from_peer: false,
             remote,
             user,

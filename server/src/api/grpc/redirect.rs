@@ -6,16 +6,31 @@
 //!           2. serializable reads, the status and the diagnosis are always served.
 //! Never     redirects a client that would report an error instead of retrying.
 
-use super::{GrpcCall, status::RpcStatus};
+use super::{CallMetadata, GrpcCall, status::RpcStatus};
+use crate::member::Member;
 use bytes::Bytes;
-use cairn_core::validate::{TXN_TOTAL_FACTOR, TxnPath, txn_path};
-use cairn_member::internal::redirect_if_unhealthy;
+use cairn_core::{
+    internal::Health,
+    validate::{TXN_TOTAL_FACTOR, TxnPath, txn_path},
+};
+use cairn_member::internal::{Forwarder, member_health, redirect_if_unhealthy};
 use cairn_proto::{
     etcdserverpb::{RangeRequest, TxnRequest},
     policy::Rpc,
     txn::has_too_many_parts,
 };
 use prost::Message as _;
+
+/// Returns whether this member cannot serve a new keep-alive stream of a Go client with a password. That client has just
+/// logged in, which this member would have redirected, so it has another endpoint.
+pub(super) fn is_misplaced(member: &Member, metadata: &CallMetadata<'_>) -> bool {
+    let health = member_health(member);
+    let cannot_check_login = health == Health::Partitioned || health.is_left_behind();
+    cannot_check_login
+        && !Forwarder(member).is_active()
+        && metadata.is_go_client()
+        && metadata.token.is_some()
+}
 
 impl GrpcCall {
     pub(super) async fn redirect(&self, message: &Bytes) -> Result<(), RpcStatus> {

@@ -12,6 +12,7 @@
 use super::{GrpcCall, status::RpcStatus};
 use crate::net::transport::{body::ResponseBody, connection::ConnectionState, reply::RefuseStream};
 use cairn_core::RETRY_ELSEWHERE;
+use cairn_host::internal::MisplacedStream;
 use cairn_proto::{
     errors::{self, WireError},
     methods::MethodKind,
@@ -75,6 +76,9 @@ pub(super) fn failure_response(call: Option<&GrpcCall>, status: RpcStatus) -> Re
     let mut response = status.response();
     if is_refused {
         response.extensions_mut().insert(RefuseStream);
+    }
+    if call.is_some_and(|call| call.is_misplaced) {
+        response.extensions_mut().insert(MisplacedStream);
     }
     response
 }

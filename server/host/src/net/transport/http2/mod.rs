@@ -11,6 +11,7 @@
 
 pub(crate) mod acceptor;
 mod adapter;
+pub(crate) mod eviction;
 mod flow;
 mod near_timer;
 mod ready;
@@ -105,6 +106,9 @@ where
             && Pin::new(closing).poll(context).is_ready()
         {
             self.closing = None;
+            self.machine.shut_down();
+        }
+        if self.streams.eviction.take_due(now) {
             self.machine.shut_down();
         }
         if self.machine.output_bytes() > 0 {
@@ -225,8 +229,15 @@ where
     /// Makes sure that the timer wakes the task in time. Returns true if that time has come.
     fn is_timer_due(&mut self, context: &mut Context<'_>, now: Instant, pause: Option<Instant>) -> bool {
         let flow = self.flow.as_ref().and_then(FlowController::deadline);
-        let times =
-            [self.machine.deadline().map(Instant::from), self.next_check, self.near_wake, pause, flow];
+        let eviction = self.streams.eviction.deadline();
+        let times = [
+            self.machine.deadline().map(Instant::from),
+            self.next_check,
+            self.near_wake,
+            pause,
+            flow,
+            eviction,
+        ];
         let Some(due) = times.into_iter().flatten().min() else { return false };
         // Each read moves the time of the next ping. An early wake-up costs less than moving the timer each time.
         if due < self.timer.deadline() || self.timer.deadline() <= now {

@@ -11,6 +11,7 @@
 
 use super::{
     adapter::{head_block, trailer_block},
+    eviction::{Eviction, MisplacedStream},
     ready::{ReadyQueue, StreamWaker},
 };
 use crate::memory::{Account, MemoryPool};
@@ -58,6 +59,7 @@ pub struct StreamSet<H, F> {
     free_slots: Vec<FutureSlot<F>>,
     /// A larger body keeps its part of the connection's window until its reader has memory for it.
     whole_bytes_max: usize,
+    pub(super) eviction: Eviction,
 }
 
 struct StreamTask<F> {
@@ -96,6 +98,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
             paused: VecDeque::new(),
             free_slots: Vec::new(),
             whole_bytes_max,
+            eviction: Eviction::default(),
         }
     }
 
@@ -239,7 +242,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
                 machine.recycle(head);
             }
         }
-        if stream.poll_response(machine, context, &mut self.free_slots).is_ready()
+        if stream.poll_response(machine, context, &mut self.free_slots, &mut self.eviction).is_ready()
             && stream.poll_send(machine, context).is_ready()
         {
             return Poll::Ready(());
@@ -292,12 +295,13 @@ impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
         machine: &mut Connection,
         context: &mut Context<'_>,
         free_slots: &mut Vec<FutureSlot<F>>,
+        eviction: &mut Eviction,
     ) -> Poll<()> {
         let StreamStage::Responding(slot) = &mut self.stage else { return Poll::Ready(()) };
         let future = slot.as_mut().as_pin_mut().expect("a place in use has a future");
         let reply = ready!(poll_tracking_policy(&mut self.stall_policy, || future.poll(context)));
         slot.set(None);
-        let body = respond(machine, self.id, reply);
+        let body = respond(machine, self.id, reply, eviction);
         let next = body.map_or(StreamStage::Done, |body| StreamStage::Sending { body, is_blocked: false });
         let finished = std::mem::replace(&mut self.stage, next);
         if let StreamStage::Responding(slot) = finished
@@ -343,7 +347,12 @@ impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
 }
 
 /// Sends the beginning of a response. Returns the rest.
-fn respond(machine: &mut Connection, id: StreamId, reply: ServiceResponse) -> Option<ResponseBody> {
+fn respond(
+    machine: &mut Connection,
+    id: StreamId,
+    reply: ServiceResponse,
+    eviction: &mut Eviction,
+) -> Option<ResponseBody> {
     match reply {
         ServiceResponse::Message(message) => {
             machine.respond(id, &HeaderBlock::GrpcHead, false);
@@ -359,6 +368,10 @@ fn respond(machine: &mut Connection, id: StreamId, reply: ServiceResponse) -> Op
             None
         }
         ServiceResponse::Http(response) => {
+            let is_misplaced = response.extensions().get::<MisplacedStream>().is_some();
+            if is_misplaced && eviction.on_misplaced(id, machine.round_trip()) {
+                machine.announce_streams_max(0);
+            }
             let ends = response.body().is_end_stream();
             machine.respond(id, &head_block(&response), ends);
             (!ends).then(|| response.into_body())
