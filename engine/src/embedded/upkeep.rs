@@ -21,6 +21,7 @@ use crate::db_ext::DbExt as _;
 use crate::error::{Error, Result};
 use crate::io::{Budget, Progress};
 use crate::logsize::LogSize;
+use crate::recover::FILE_NAME;
 use crate::shrink::{ShrinkStep, ShrinkUrgency};
 use crate::wal::upkeep::WalExt as _;
 
@@ -32,6 +33,8 @@ const FULL_DISK_INTERVAL: Duration = Duration::from_secs(1);
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 /// A busy log moves its end marker this often, as a member does.
 const MARK_INTERVAL_MS: u64 = 10;
+/// A checkpoint on a full disk may succeed only by putting its purges off. So a wait for them ends after this many.
+const FULL_DISK_CHECKPOINTS_MAX: u64 = 16;
 const FREEING_CHECKPOINTS_MAX: usize = 16;
 /// A smaller log is not worth a new segment at the close.
 const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
@@ -90,6 +93,8 @@ struct UpkeepShared {
     maintenance: Arc<dyn Maintenance>,
     started: Instant,
     failure: OnceLock<Error>,
+    /// The number of checkpoints so far that have met a full disk.
+    full_disk_checkpoints: AtomicU64,
 }
 
 struct UpkeepWorker {
@@ -105,7 +110,13 @@ impl UpkeepThread {
     pub fn start(files: Arc<StoreFiles>, maintenance: Arc<dyn Maintenance>) -> Result<UpkeepThread> {
         let started = Instant::now();
         let last_index = files.wal.last_index();
-        let shared = Arc::new(UpkeepShared { files, maintenance, started, failure: OnceLock::new() });
+        let shared = Arc::new(UpkeepShared {
+            files,
+            maintenance,
+            started,
+            failure: OnceLock::new(),
+            full_disk_checkpoints: AtomicU64::new(0),
+        });
         let mut worker = UpkeepWorker {
             shared: Arc::clone(&shared),
             last_checkpoint: started,
@@ -171,13 +182,15 @@ impl UpkeepThread {
     /// Waits until no commit, purge or maintenance is left. The caller must not write meanwhile.
     pub fn settle(&self) -> Result<()> {
         let db = &self.shared.files.db;
-        loop {
+        let is_worth_waiting = self.shared.bound_full_disk_checkpoints();
+        while is_worth_waiting() {
             match self.shared.maintenance.step()? {
                 MaintenanceStep::More => {}
                 MaintenanceStep::Idle if !db.shared().has_work() && db.purges_waiting() == 0 => return Ok(()),
                 MaintenanceStep::Idle | MaintenanceStep::AwaitsCheckpoint => self.checkpoint()?,
             }
         }
+        Err(Error::NoSpace { file: self.shared.files.wal_dir.with_file_name(FILE_NAME) })
     }
 
     /// Settles, ends the thread, and gives back the space that only further writes would use. A program that never runs
@@ -226,6 +239,12 @@ impl Drop for UpkeepThread {
 impl UpkeepShared {
     fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
+    }
+
+    /// Returns a check that fails once too many further checkpoints have met a full disk.
+    fn bound_full_disk_checkpoints(&self) -> impl Fn() -> bool {
+        let end = self.full_disk_checkpoints.load(Relaxed) + FULL_DISK_CHECKPOINTS_MAX;
+        move || self.full_disk_checkpoints.load(Relaxed) < end
     }
 }
 
@@ -359,16 +378,18 @@ impl UpkeepWorker {
         Ok(files.db.shrink(self.shared.now_ms(), urgency)? == ShrinkStep::Checkpoint)
     }
 
-    /// The writer waits meanwhile, so no new work arrives.
+    /// The writer waits meanwhile, so no new work arrives. On a full disk, some may be left.
     fn finish_maintenance(&self) -> Result<()> {
         let db = &self.shared.files.db;
-        loop {
+        let is_worth_waiting = self.shared.bound_full_disk_checkpoints();
+        while is_worth_waiting() {
             match self.shared.maintenance.step()? {
-                MaintenanceStep::Idle => return Ok(()),
+                MaintenanceStep::Idle => break,
                 MaintenanceStep::More if db.checkpoint_due(self.shared.now_ms()).is_none() => {}
                 MaintenanceStep::More | MaintenanceStep::AwaitsCheckpoint => self.checkpoint()?,
             }
         }
+        Ok(())
     }
 
     fn catch_up(&self) -> Result<()> {
@@ -390,6 +411,7 @@ impl UpkeepWorker {
                 Ok(Progress::More) => self.prepare_spare().map(drop)?,
                 Err(Error::NoSpace { .. }) if !is_disk_full => {
                     is_disk_full = true;
+                    self.shared.full_disk_checkpoints.fetch_add(1, Relaxed);
                     db.stop_shrinking();
                     wal.rest()?;
                     wal.give_back_spares()?;

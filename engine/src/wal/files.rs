@@ -273,11 +273,17 @@ impl LogFiles {
                     let path = self.dir.join(spare_name(spares.next_name));
                     spares.next_name += 1;
                     drop(spares);
-                    self.vfs
-                        .rename(&segment.path, &path)
-                        .map_err(|e| Error::io("rename", &segment.path, None, e))?;
-                    let SegmentFile { file, bytes, salt, .. } = segment;
-                    recycled.push(SpareFile { path, file, bytes, former_salt: salt });
+                    let SegmentFile { path: old_path, file, bytes, salt, .. } = segment;
+                    match self
+                        .vfs
+                        .rename(&old_path, &path)
+                        .map_err(|e| Error::io("rename", &old_path, None, e))
+                    {
+                        Ok(()) => recycled.push(SpareFile { path, file, bytes, former_salt: salt }),
+                        // The log no longer lists the segment, so nothing would remove it later.
+                        Err(Error::NoSpace { .. }) => self.remove(&old_path)?,
+                        Err(error) => return Err(error),
+                    }
                 }
                 unwanted => {
                     // A removal may take long, and a change of segment must not wait for it.

@@ -153,6 +153,28 @@ fn a_deletion_that_finds_no_space_in_the_log_is_refused_and_can_be_repeated() {
 }
 
 #[test]
+fn no_call_waits_for_a_compaction_that_a_full_disk_keeps_from_finishing() {
+    let disk = SimVfs::new();
+    let db = open_as_is(&disk, "/store");
+    for step in [1, 2] {
+        let mut puts = Transaction::new();
+        (0..4000_u32).step_by(step).for_each(|key| _ = puts.put(key.to_be_bytes(), vec![7; 1000]));
+        db.commit(&puts).expect("it fits");
+    }
+    drop(db);
+    let db = open_as_is(&disk, "/store");
+    take_free_space(&disk);
+    db.compact(db.revision()).expect("the log has room for it");
+    for _ in 0..20 {
+        assert!(matches!(db.put("refused", "value"), Err(DatabaseError::DiskFull)));
+    }
+    drop(db);
+
+    disk.set_capacity(None);
+    assert_eq!(all(open_as_is(&disk, "/store").range(..)).len(), 4000);
+}
+
+#[test]
 fn databases_that_share_a_disk_only_refuse_puts() {
     let disk = SimVfs::new();
     disk.set_capacity(Some(100 << 20));
