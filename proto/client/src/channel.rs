@@ -22,7 +22,7 @@ use crate::{
 };
 use cairn_proto::{
     errors,
-    etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
+    etcdserverpb::{AuthenticateRequest, AuthenticateResponse, auth_client::AuthClient},
 };
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, header, uri::PathAndQuery};
@@ -183,15 +183,20 @@ impl Channel {
     }
 
     /// Makes a small, urgent call that is safe to repeat. It is also made on separate connections if it has no result
-    /// after `patience`, or soon if this client's uploads are in its way.
+    /// after `patience`, or soon if this client's own transfers may be in its way.
     pub(crate) async fn with_bypass<T, F: Future<Output = Result<T, Status>>>(
         &self,
         patience: Duration,
         call: impl Fn(Channel) -> F,
     ) -> Result<T, Status> {
-        let is_uploading = self.pool.links().iter().any(|link| link.sending_time() > HEAD_START);
+        let until_busy = async {
+            sleep(HEAD_START).await;
+            while !self.is_busy() {
+                sleep(HEAD_START).await;
+            }
+        };
         let bypass = async {
-            sleep(if is_uploading { patience.min(HEAD_START) } else { patience }).await;
+            timeout(patience, until_busy).await.ok();
             call(Channel { pool: self.pool.bypass(), ..self.clone() }).await
         };
         // The bypass only adds a chance. It needs new connections, so it can fail where the old ones work.
@@ -200,6 +205,10 @@ impl Channel {
             result = call(self.clone()) => result,
             Ok(response) = bypass => Ok(response),
         }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.pool.links().iter().any(LinkStats::is_busy)
     }
 
     /// Lets later calls try another member behind the same endpoint.
@@ -216,7 +225,12 @@ impl Channel {
     /// Follows a call that has got no response. A restored etcd holds up each call with an older token, and never
     /// refuses it.
     pub(crate) fn start_afresh(&self) {
-        self.tokens.forget(None);
+        if self.is_busy() {
+            // The call may only have waited behind others, so the token is likely to be good.
+            self.refresh_token();
+        } else {
+            self.tokens.forget(None);
+        }
         self.redial();
     }
 
@@ -260,17 +274,12 @@ impl Channel {
             let request = &request;
             first_result(head_start, channel.endpoints().len(), move || {
                 let mut client = client.clone();
-                async move { client.authenticate(request.clone()).await }
+                async move { token_in(client.authenticate(request.clone()).await) }
             })
         };
-        // All calls wait for the login, so neither a member that hangs nor an upload may hold it up. A slow member gets
-        // no second login, which would only slow it down more.
-        match self.with_credentials(Credentials::None).with_bypass(Duration::MAX, log_in_through).await {
-            Ok(response) => Ok(Some(response.into_inner().token)),
-            // Like etcd's client, this one ignores its user while the cluster has authentication off.
-            Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
-            Err(status) => Err(status),
-        }
+        // All calls wait for the login, so neither a member that hangs nor a large transfer may hold it up. A member
+        // that is only slow gets no second login, which would slow it down more.
+        self.with_credentials(Credentials::None).with_bypass(Duration::MAX, log_in_through).await
     }
 
     async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
@@ -301,6 +310,15 @@ impl Channel {
                 return Err(status);
             }
         }
+    }
+}
+
+fn token_in(login: Result<tonic::Response<AuthenticateResponse>, Status>) -> Result<Option<String>, Status> {
+    match login {
+        Ok(response) => Ok(Some(response.into_inner().token)),
+        // Like etcd's client, this one ignores its user while the cluster has authentication off.
+        Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
+        Err(status) => Err(status),
     }
 }
 

@@ -17,6 +17,8 @@ const RESPONSE_ROUND_TRIPS: u32 = 20;
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// A link makes progress each time it has delivered this much.
 const PROGRESS_BYTES: usize = 16 << 10;
+/// A link counts as busy for this long after it has made progress.
+const BUSY_TIME: Duration = Duration::from_secs(2);
 /// The client cannot see a request travel: buffers take it at once, and members pass it on before they respond. This
 /// rate leaves time for four hops at 2 Mbit/s.
 const REQUEST_BYTES_PER_S_MIN: f64 = 62_500.0;
@@ -74,6 +76,13 @@ impl LinkStats {
     /// Returns the time that the requests on their way may need.
     pub fn sending_time(&self) -> Duration {
         sending_time(self.0.lock().pending_request_bytes)
+    }
+
+    /// Returns whether a small call may have to wait behind large requests or responses.
+    pub fn is_busy(&self) -> bool {
+        let state = self.0.lock();
+        let is_receiving = state.last_progress.is_some_and(|at| at.elapsed() < BUSY_TIME);
+        is_receiving || state.pending_request_bytes >= PROGRESS_BYTES
     }
 
     /// Returns when a wait that began at `start` has seen no progress for `limit`, as far as is known now.

@@ -151,8 +151,9 @@ impl Dialer for FakeCluster {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             *lock(&member.connections) += 1;
-            let (client, server) = tokio::io::duplex(1 << 16);
             let round_trip = *lock(&member.round_trip);
+            let (client, server) =
+                tokio::io::duplex(if round_trip.is_some() { BUFFER_BYTES as usize } else { 1 << 16 });
             tokio::spawn(member.run(server));
             let Some(round_trip) = round_trip else { return Ok(Box::new(client) as Box<dyn Io>) };
             sleep(round_trip).await;

@@ -268,6 +268,28 @@ async fn logins_and_renewals_pass_the_uploads_of_their_own_client_on_one_further
 }
 
 #[tokio::test(start_paused = true)]
+async fn logins_and_renewals_pass_the_downloads_of_their_own_client() {
+    for has_auth in [true, false] {
+        let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
+        // The link needs 8 s for this.
+        *lock(&cluster.0[0].value_bytes) = 2_000_000;
+        let channel_with_login = with_password(&channel);
+        let urgent_call = async {
+            sleep(Duration::from_secs(1)).await;
+            if !has_auth {
+                cluster.set(0, MemberHealth::Failing(errors::AUTH_NOT_ENABLED));
+                return channel_with_login.log_in().await;
+            }
+            *lock(&cluster.0[0].token) = Some("good".into());
+            renew_lease(&channel_with_login, 1, Duration::from_secs(9)).await.map(drop)
+        };
+        let (download, urgent) = tokio::join!(get(&channel), timeout(Duration::from_secs(2), urgent_call));
+        download.expect("it arrives");
+        assert!(matches!(urgent, Ok(Ok(()))), "{urgent:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_leave_a_sick_member_behind_a_load_balancer() {
     let learner = MemberHealth::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
     for fault in [MemberHealth::Frozen, MemberHealth::Leaderless, learner] {
