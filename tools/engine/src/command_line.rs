@@ -203,7 +203,7 @@ pub(crate) enum SurgeryCommand {
     #[command(verbatim_doc_comment)]
     CutWal(SurgeryArgs),
 
-    /// Copy all that can be read into a new cluster, and list what is lost
+    /// Copy all that can be read into a new store, and list what is lost
     ///
     /// For damage to a store or its log. Keeps the newest readable value of each key, and no history. The
     /// result is a cluster of one member, with new ids and a revision that is higher by a billion. If a lost
