@@ -90,8 +90,8 @@ pub struct GrpcCall {
     requires_leader: bool,
     /// The member was unhealthy when the call began, and the client would retry at another one.
     may_redirect: bool,
-    /// The call is a keep-alive stream that this member cannot serve, from a client that has logged in at another.
-    is_misplaced: bool,
+    /// The refusal of a stream that this member cannot serve, if its client has logged in at another.
+    misplaced: Option<errors::WireError>,
     /// An unhealthy peer has forwarded the call.
     is_from_peer: bool,
     remote: RemoteClient,
@@ -172,9 +172,9 @@ pub(super) fn begin(
 /// Serves a call, or refuses one that could not begin.
 pub(super) async fn run(call: &Result<GrpcCall, RpcStatus>, upload: IncomingBody) -> ServiceResponse {
     let reply = match call {
-        Ok(call) if call.is_misplaced || call.is_too_late() => {
+        Ok(call) if call.misplaced.is_some() || call.is_too_late() => {
             wait_for_first_frame(upload).await;
-            Err(cairn_core::RETRY_ELSEWHERE.into())
+            Err(call.misplaced.unwrap_or(cairn_core::RETRY_ELSEWHERE).into())
         }
         Ok(call) if call.route.method.kind == MethodKind::Unary => call.unary(upload).await,
         Ok(call) => call.dispatch_stream(upload).await.map(|body| call.reply(body)),
@@ -250,9 +250,11 @@ impl GrpcCall {
         }
         let requires_leader = metadata.has_leader == Some(b"true");
         let is_forwarded = || Forwarder(&member).is_active() && forwarding::is_forwardable(route.rpc);
-        let is_misplaced = route.rpc == Rpc::LeaseKeepAlive && redirect::is_misplaced(&member, metadata);
-        if requires_leader && member.lacks_leader() && !is_forwarded() && !is_misplaced {
-            return Err(leaderless_error(route.rpc).into());
+        let lacks_leader = requires_leader && member.lacks_leader() && !is_forwarded();
+        let refusal = || if lacks_leader { leaderless_error(route.rpc) } else { cairn_core::RETRY_ELSEWHERE };
+        let misplaced = redirect::is_misplaced(&member, route.rpc, metadata).then(refusal);
+        if lacks_leader && misplaced.is_none() {
+            return Err(refusal().into());
         }
         let may_redirect = metadata.is_go_client() && member_health(&member).redirects_clients();
         let user = member.caller_name();
@@ -280,7 +282,7 @@ impl GrpcCall {
             deadline,
             requires_leader,
             may_redirect,
-            is_misplaced,
+            misplaced,
             is_from_peer: false,
             remote,
             user,

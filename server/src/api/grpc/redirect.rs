@@ -21,15 +21,19 @@ use cairn_proto::{
 };
 use prost::Message as _;
 
-/// Returns whether this member cannot serve a new keep-alive stream of a Go client with a password. That client has just
-/// logged in, which this member would have redirected, so it has another endpoint.
-pub(super) fn is_misplaced(member: &Member, metadata: &CallMetadata<'_>) -> bool {
+/// Returns whether this member cannot serve a new stream of a Go client with a password. That client has just logged
+/// in, which this member would have redirected, so it has another endpoint.
+#[inline]
+pub(super) fn is_misplaced(member: &Member, rpc: Rpc, metadata: &CallMetadata<'_>) -> bool {
+    if !matches!(rpc, Rpc::LeaseKeepAlive | Rpc::Watch) || metadata.token.is_none() {
+        return false;
+    }
     let health = member_health(member);
-    let cannot_check_login = health == Health::Partitioned || health.is_left_behind();
-    cannot_check_login
-        && !Forwarder(member).is_active()
+    // A member that is left behind still renews leases, unless it lacks the login.
+    let lacks_entries = health.is_left_behind() && (rpc == Rpc::Watch || !member.is_caller_known());
+    (health == Health::Partitioned || lacks_entries)
         && metadata.is_go_client()
-        && metadata.token.is_some()
+        && !Forwarder(member).is_active()
 }
 
 impl GrpcCall {

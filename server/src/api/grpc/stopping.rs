@@ -77,7 +77,7 @@ pub(super) fn failure_response(call: Option<&GrpcCall>, status: RpcStatus) -> Re
     if is_refused {
         response.extensions_mut().insert(RefuseStream);
     }
-    if call.is_some_and(|call| call.is_misplaced) {
+    if call.is_some_and(|call| call.misplaced.is_some()) {
         response.extensions_mut().insert(MisplacedStream);
     }
     response

@@ -7,15 +7,16 @@
 //! when its connection gets a GOAWAY. So the connection first allows no new stream, and then shuts down.
 //!
 //! Owns      the sign of that cycle, and the time of the shutdown.
-//! Holds     a client that makes any other call between two such streams is left alone, since it breaks the cycle itself.
+//! Holds     a client whose next stream goes elsewhere by itself is left alone.
 //! Never     ends an open stream.
 
-use cairn_http2::StreamId;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The Go client opens its next stream after 500 ms and a login.
 const HOLD: Duration = Duration::from_millis(1200);
+/// A second misplaced stream within this time shows the cycle.
+const CYCLE_MAX: Duration = Duration::from_secs(5);
 
 /// As an extension of a response: this member cannot serve the stream, and the client has another endpoint.
 #[derive(Clone)]
@@ -23,17 +24,16 @@ pub struct MisplacedStream;
 
 #[derive(Default)]
 pub(super) struct Eviction {
-    last_misplaced: Option<StreamId>,
+    last_misplaced: Option<Instant>,
     shutdown_at: Option<Instant>,
 }
 
 impl Eviction {
     /// Returns whether the connection must allow no new stream from now on.
-    pub fn on_misplaced(&mut self, id: StreamId, round_trip: Duration) -> bool {
-        // A client's streams have consecutive odd numbers.
-        let is_cycle = self.last_misplaced.replace(id).is_some_and(|last| last + 2 == id);
+    pub fn on_misplaced(&mut self, now: Instant, round_trip: Duration) -> bool {
+        let is_cycle = self.last_misplaced.replace(now).is_some_and(|last| now - last < CYCLE_MAX);
         if is_cycle {
-            self.shutdown_at.get_or_insert(Instant::now() + HOLD + 2 * round_trip);
+            self.shutdown_at.get_or_insert(now + HOLD + 2 * round_trip);
         }
         is_cycle
     }
@@ -53,11 +53,13 @@ impl Eviction {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn only_two_misplaced_streams_in_a_row_end_the_connection() {
+    #[test]
+    fn only_a_second_misplaced_stream_soon_after_the_first_ends_the_connection() {
         let mut eviction = Eviction::default();
-        assert_eq!([1, 5, 7].map(|id| eviction.on_misplaced(id, Duration::ZERO)), [false, false, true]);
-        let now = Instant::now();
-        assert_eq!([now, now + HOLD, now + HOLD].map(|time| eviction.take_due(time)), [false, true, false]);
+        let start = Instant::now();
+        let times = [0, 10, 11].map(|seconds| start + Duration::from_secs(seconds));
+        assert_eq!(times.map(|now| eviction.on_misplaced(now, Duration::ZERO)), [false, false, true]);
+        let due = times[2] + HOLD;
+        assert_eq!([times[2], due, due].map(|now| eviction.take_due(now)), [false, true, false]);
     }
 }

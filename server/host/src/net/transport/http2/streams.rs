@@ -369,7 +369,7 @@ fn respond(
         }
         ServiceResponse::Http(response) => {
             let is_misplaced = response.extensions().get::<MisplacedStream>().is_some();
-            if is_misplaced && eviction.on_misplaced(id, machine.round_trip()) {
+            if is_misplaced && eviction.on_misplaced(Instant::now(), machine.round_trip()) {
                 machine.announce_streams_max(0);
             }
             let ends = response.body().is_end_stream();
