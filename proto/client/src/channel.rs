@@ -66,6 +66,8 @@ const RECONNECTS_MAX: u32 = 2;
 #[derive(Clone)]
 pub struct Channel {
     pool: Arc<ConnectionPool>,
+    /// Set if `pool` is the bypass of this one.
+    main_pool: Option<Arc<ConnectionPool>>,
     pub(crate) tokens: Arc<TokenCache>,
     pub(crate) retry_timeout: Duration,
     pub(crate) requires_leader: bool,
@@ -78,6 +80,7 @@ impl Channel {
     pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: ConnectionOptions) -> Channel {
         Channel {
             pool: Arc::new(ConnectionPool::new(endpoints, dialer, options)),
+            main_pool: None,
             tokens: Arc::default(),
             retry_timeout: Duration::ZERO,
             requires_leader: false,
@@ -183,10 +186,10 @@ impl Channel {
     }
 
     /// Makes a small, urgent call that is safe to repeat. It is also made on separate connections if it has no result
-    /// after `patience`, or soon if this client's own transfers may be in its way.
+    /// after `delay_max`, or soon if this client's own transfers may be in its way.
     pub(crate) async fn with_bypass<T, F: Future<Output = Result<T, Status>>>(
         &self,
-        patience: Duration,
+        delay_max: Duration,
         call: impl Fn(Channel) -> F,
     ) -> Result<T, Status> {
         let until_busy = async {
@@ -196,8 +199,9 @@ impl Channel {
             }
         };
         let bypass = async {
-            timeout(patience, until_busy).await.ok();
-            call(Channel { pool: self.pool.bypass(), ..self.clone() }).await
+            timeout(delay_max, until_busy).await.ok();
+            call(Channel { pool: self.pool.bypass(), main_pool: Some(self.pool.clone()), ..self.clone() })
+                .await
         };
         // The bypass only adds a chance. It needs new connections, so it can fail where the old ones work.
         tokio::select! {
@@ -260,7 +264,11 @@ impl Channel {
         self.tokens.get(|| Box::pin(self.clone().authenticate())).await
     }
 
-    async fn authenticate(self) -> Result<Option<String>, Status> {
+    async fn authenticate(mut self) -> Result<Option<String>, Status> {
+        // Other calls share this login, so it must not depend on a bypass that may be unable to connect.
+        if let Some(main_pool) = self.main_pool.take() {
+            self.pool = main_pool;
+        }
         let request = match &self.tokens.credentials {
             Credentials::None => return Ok(None),
             Credentials::AuthToken(token) => return Ok(Some(token.clone())),
@@ -277,8 +285,8 @@ impl Channel {
                 async move { token_in(client.authenticate(request.clone()).await) }
             })
         };
-        // All calls wait for the login, so neither a member that hangs nor a large transfer may hold it up. A member
-        // that is only slow gets no second login, which would slow it down more.
+        // All calls wait for the login, so neither a member that hangs nor a large transfer may hold it up. An idle
+        // client sends no second login to a slow member, which would slow it down more.
         self.with_credentials(Credentials::None).with_bypass(Duration::MAX, log_in_through).await
     }
 

@@ -64,6 +64,8 @@ pub struct FakeMember {
     /// The methods of all calls that have arrived, except probes.
     calls: Mutex<Vec<String>>,
     pub connections: Mutex<usize>,
+    /// It refuses new connections, and serves the open ones.
+    pub is_draining: Mutex<bool>,
     /// The only token that is good. `None` if the member asks for none.
     pub token: Mutex<Option<String>>,
     /// The round trip of a slow link to the member. `None` for no link.
@@ -85,6 +87,7 @@ impl FakeCluster {
                 calls,
                 connections,
                 token,
+                is_draining: Mutex::default(),
                 round_trip: Mutex::default(),
                 value_bytes: Mutex::default(),
                 watched_from: Mutex::default(),
@@ -147,7 +150,7 @@ impl Dialer for FakeCluster {
             number => self.0[number.parse::<usize>().expect("a number")].clone(),
         };
         Box::pin(async move {
-            if *member.health.borrow() == MemberHealth::Down {
+            if *member.health.borrow() == MemberHealth::Down || *lock(&member.is_draining) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             *lock(&member.connections) += 1;

@@ -290,6 +290,25 @@ async fn logins_and_renewals_pass_the_downloads_of_their_own_client() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_login_for_a_late_renewal_needs_no_new_connection() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(errors::AUTH_NOT_ENABLED)], 100);
+    let channel = with_password(&channel).with_retry_timeout(Duration::MAX);
+    channel.log_in().await.expect("authentication is off");
+    *lock(&cluster.0[0].is_draining) = true;
+    // The first attempts hang. When the bypass begins, the client must ask about authentication again.
+    cluster.set(0, MemberHealth::Slow(Duration::from_secs(60)));
+    let later = async {
+        sleep(Duration::from_millis(2_250)).await;
+        *lock(&cluster.0[0].token) = Some("good".into());
+        cluster.set(0, MemberHealth::Well);
+        sleep(Duration::from_millis(200)).await;
+        timeout(Duration::from_secs(2), get(&channel)).await
+    };
+    let (_, read) = tokio::join!(renew_lease(&channel, 1, Duration::from_secs(7)), later);
+    assert!(matches!(read, Ok(Ok(()))), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_leave_a_sick_member_behind_a_load_balancer() {
     let learner = MemberHealth::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
     for fault in [MemberHealth::Frozen, MemberHealth::Leaderless, learner] {
