@@ -80,7 +80,7 @@ pub(super) fn write_blocks(path: &Path, file: &dyn VFile, blocks: &RebuiltBlocks
 /// A file that can become a segment.
 #[derive(Debug)]
 pub(super) struct SpareFile {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     file: Arc<dyn VFile>,
     pub(super) bytes: u64,
     /// The salt of the old batches still in the file; 0 if it is all zeros.

@@ -94,8 +94,8 @@ pub struct WalOptions {
     /// Each sync also writes one or two blocks of parity, so that any one damaged block can be rebuilt. A log can be
     /// opened with either value, and by builds that lack this option.
     pub parity: bool,
-    /// A new file takes only a small part of the free disk space, unless a write needs more. An open that finds no space
-    /// for its segment leaves that to the first write.
+    /// A new file takes only a small part of the free disk space, unless a write needs more. If a new segment finds no
+    /// space, the next write tries again, also after an open.
     pub(crate) tolerates_full_disk: bool,
 }
 

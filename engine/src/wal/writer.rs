@@ -549,7 +549,16 @@ impl SegmentWriter {
         let spare = wal.files.take(wal.options.affordable_bytes(&wal.files.dir, bytes), bytes_min)?;
         // From here to the end of this function, a failure leaves a file that may or may not be the next segment.
         self.dirty = true;
-        let (live, (last_no, chain)) = name_segment(&wal.options, &wal.files, &start, spare)?;
+        let spare_path = spare.path.clone();
+        let (live, (last_no, chain)) = match name_segment(&wal.options, &wal.files, &start, spare) {
+            // The file has not got its name, if its old one can still be removed.
+            Err(Error::NoSpace { file }) if wal.options.tolerates_full_disk && file == spare_path => {
+                wal.files.remove(&spare_path)?;
+                self.dirty = false;
+                return Err(Error::NoSpace { file });
+            }
+            named => named?,
+        };
         self.dirty = false;
         self.capacity = live.segment.bytes;
         self.segment = Arc::clone(&live.segment);
