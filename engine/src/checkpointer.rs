@@ -94,6 +94,7 @@ pub(crate) struct Checkpointer {
     unread: Option<UnreadMap>,
     /// The map that was read late was damaged, and the owner has not asked for its repair yet.
     pub(crate) was_map_damaged: bool,
+    are_bitmaps_reserved: bool,
     building: Option<CheckpointBuild>,
     /// Checkpoints that were published and replaced. This list is the table of readers.
     retained: Vec<RetainedCheckpoint>,
@@ -136,6 +137,7 @@ impl Checkpointer {
             space,
             unread,
             was_map_damaged: false,
+            are_bitmaps_reserved: false,
             building: None,
             retained: Vec::new(),
             written,
@@ -232,7 +234,7 @@ impl Checkpointer {
 
     /// Continues the checkpoint that was begun, and ends it after a failure.
     fn build(&mut self, shared: &DbShared, budget: Budget) -> Result<Progress> {
-        let done = self.advance(shared, budget);
+        let done = self.reserve_bitmaps().and_then(|()| self.advance(shared, budget));
         match &done {
             Ok(Progress::More) => {}
             Ok(Progress::Done) => self.cut_short = self.cut_short.saturating_sub(1),
@@ -243,6 +245,21 @@ impl Checkpointer {
         }
         self.publish_stats(shared);
         done
+    }
+
+    /// A restore or a sparse copy leaves holes where a region's unused bitmaps belong. A full disk must show here, where
+    /// it is not final, and not in their first write. The first region's are among the header pages.
+    fn reserve_bitmaps(&mut self) -> Result<()> {
+        if self.are_bitmaps_reserved {
+            return Ok(());
+        }
+        let file_pages = self.space.file_pages();
+        for region in 1..space::regions(file_pages) {
+            let first = space::map_page(region, 0).get();
+            self.file.reserve(first, file_pages.min(first + space::MAPS_OF_REGION))?;
+        }
+        self.are_bitmaps_reserved = true;
+        Ok(())
     }
 
     /// Begins to write the frozen overlay into the trees. Returns `false` if no overlay is frozen.

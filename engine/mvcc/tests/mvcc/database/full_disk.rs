@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread;
 
 use cairn_engine::internal::{EmbeddedKind, StoreFiles, UpkeepThread};
+use cairn_engine::io::{OpenHow, Vfs as _};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Error, PurgeRequest};
 use cairn_mvcc::{Database, DatabaseError, SCHEMA, Transaction};
@@ -282,6 +283,27 @@ fn the_holes_of_a_restored_file_are_no_reserve() -> Result<(), Box<dyn std::erro
     delete_all(&db);
     db.compact(db.revision())?;
     Ok(db.put("next", "").map(drop)?)
+}
+
+#[test]
+fn the_bitmaps_of_a_restored_file_have_their_disk_space_before_they_are_written()
+-> Result<(), Box<dyn std::error::Error>> {
+    /// The offset and the length of the four bitmaps of the second region.
+    const BITMAPS: (u64, u64) = (32_256 * 4096, 4 * 4096);
+    let disk = SimVfs::new();
+    let db = open_as_is(&disk, "/store");
+    for key in 0..130_u8 {
+        db.put([key], vec![key; 1 << 20])?;
+    }
+    db.backup("/store/saved")?;
+    drop(db);
+    let mut options = Database::default_options();
+    options.vfs = Arc::new(disk.clone());
+    StoreFiles::restore("/store/saved".as_ref(), "/copy".as_ref(), EmbeddedKind::Database, SCHEMA, options)?;
+    open_as_is(&disk, "/copy").put("next", "")?;
+
+    take_free_space(&disk);
+    Ok(disk.open("/copy/engine.db".as_ref(), OpenHow::ReadWrite)?.allocate(BITMAPS.0, BITMAPS.1)?)
 }
 
 #[test]
