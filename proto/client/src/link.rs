@@ -40,6 +40,8 @@ struct LinkState {
     last_progress: Option<Instant>,
     bytes_since_progress: usize,
     pending_request_bytes: usize,
+    /// Until this time, cancelled requests may still fill the buffers.
+    drained_at: Option<Instant>,
 }
 
 impl LinkStats {
@@ -82,7 +84,8 @@ impl LinkStats {
     pub fn is_busy(&self) -> bool {
         let state = self.0.lock();
         let is_receiving = state.last_progress.is_some_and(|at| at.elapsed() < BUSY_TIME);
-        is_receiving || state.pending_request_bytes >= PROGRESS_BYTES
+        let is_draining = state.drained_at.is_some_and(|at| Instant::now() < at);
+        is_receiving || is_draining || state.pending_request_bytes >= PROGRESS_BYTES
     }
 
     /// Returns when a wait that began at `start` has seen no progress for `limit`, as far as is known now.
@@ -101,16 +104,22 @@ pub struct PendingRequest {
 
 impl PendingRequest {
     /// Records that the member has accepted the request.
-    pub fn finish(self) {
+    pub fn finish(mut self) {
         self.link.record_delivery(self.bytes);
-        // No response is faster than the link.
         let mut state = self.link.0.lock();
+        state.pending_request_bytes -= std::mem::take(&mut self.bytes);
+        // No response is faster than the link.
         state.round_trip = state.round_trip.min(self.sent_at.elapsed());
     }
 }
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        self.link.0.lock().pending_request_bytes -= self.bytes;
+        let mut state = self.link.0.lock();
+        if self.bytes > 0 && state.pending_request_bytes >= PROGRESS_BYTES {
+            let drained_at = Instant::now() + sending_time(state.pending_request_bytes);
+            state.drained_at = state.drained_at.max(Some(drained_at));
+        }
+        state.pending_request_bytes -= self.bytes;
     }
 }

@@ -80,9 +80,11 @@ impl LeaseSession {
     /// If no lease is granted.
     pub async fn begin(channel: &Channel, ttl_s: i64) -> Result<LeaseSession, Status> {
         // A second grant leaves a lease without keys, which expires.
-        let mut leases = LeaseClient::new(channel.repeating_writes());
+        let request = pb::LeaseGrantRequest { ttl: ttl_s, id: 0 };
+        let grant = |channel| async move { LeaseClient::new(channel).lease_grant(request).await };
         let (renewals, renewed_at) = watch::channel(Instant::now());
-        let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: ttl_s, id: 0 }).await?.into_inner();
+        // The lease runs down while its response waits behind a download.
+        let granted = channel.repeating_writes().with_bypass(Duration::MAX, grant).await?.into_inner();
         let ttl = Duration::from_secs(granted.ttl.max(1).unsigned_abs());
         let keeper = tokio::spawn(keep_alive(channel.clone(), granted.id, ttl, renewals));
         Ok(LeaseSession { lease: granted.id, ttl, channel: channel.clone(), keeper, renewed_at })

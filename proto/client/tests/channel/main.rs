@@ -290,6 +290,29 @@ async fn logins_and_renewals_pass_the_downloads_of_their_own_client() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_grant_passes_a_download_and_an_upload_that_was_cancelled() {
+    for is_upload in [false, true] {
+        let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
+        *lock(&cluster.0[0].value_bytes) = 2_000_000;
+        let transfer = async {
+            if !is_upload {
+                return get(&channel).await.expect("it arrives");
+            }
+            let upload = pb::PutRequest { value: vec![0; 2_000_000].into(), ..Default::default() };
+            let cancelled =
+                timeout(Duration::from_millis(500), KvClient::new(channel.clone()).put(upload)).await;
+            assert!(cancelled.is_err());
+        };
+        let grant = async {
+            sleep(Duration::from_secs(1)).await;
+            timeout(Duration::from_secs(1), LeaseSession::begin(&channel, 5)).await
+        };
+        let ((), granted) = tokio::join!(transfer, grant);
+        assert!(matches!(granted, Ok(Ok(_))), "upload: {is_upload}, {granted:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_login_for_a_late_renewal_needs_no_new_connection() {
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(errors::AUTH_NOT_ENABLED)], 100);
     let channel = with_password(&channel).with_retry_timeout(Duration::MAX);
