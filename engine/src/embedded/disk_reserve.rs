@@ -27,6 +27,8 @@ const PADDING_PART: u64 = (VALUE_INLINE_MAX / PAGE_BYTES) as u64;
 const LOG_FLOOR_BYTES: u64 = 2 << 20;
 /// The pages that a purge frees can be used only some checkpoints later, so each takes a part of the free space.
 const FREE_TO_PURGE: u64 = 4;
+/// This part of an intact reserve holds a list of all keys.
+const FREE_TO_DELETIONS: u64 = 4;
 /// A purge must always advance.
 const PURGE_BYTES_MIN: u64 = 64 << 10;
 /// With this much free space, the disk sets no limit to a purge.
@@ -82,6 +84,12 @@ impl StoreFiles {
     /// Returns how much it can fall when `bytes` go to the log and to an append tree.
     pub fn cost_of_appended(bytes: usize) -> u64 {
         (bytes as u64 + padded(bytes as u64)).div_ceil(2)
+    }
+
+    /// Returns how many bytes of deletions the log may take at once, so that their checkpoints still fit.
+    pub fn deletable_bytes(&self) -> u64 {
+        let Ok(Some(disk)) = self.db.shared().options().vfs.room(&self.wal_dir) else { return u64::MAX };
+        disk.free_bytes / FREE_TO_DELETIONS
     }
 
     /// Returns how many bytes of further writes leave the reserve intact. Each goes to the log and to the tree file.

@@ -38,6 +38,8 @@ const FULL_DISK_CHECKPOINTS_MAX: u64 = 16;
 const FREEING_CHECKPOINTS_MAX: usize = 16;
 /// A smaller log is not worth a new segment at the close.
 const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
+/// A full disk gets back a segment with more room than this, which is that of a new one.
+const UNUSED_SEGMENT_BYTES_MAX: u64 = 2 << 20;
 /// An open that finds more segments does the work that earlier runs have left.
 const OPENED_SEGMENTS_MAX: u64 = 8;
 const STEP: Budget = Budget::bytes(4 << 20);
@@ -395,6 +397,15 @@ impl UpkeepWorker {
     fn catch_up(&self) -> Result<()> {
         self.finish_maintenance()?;
         self.checkpoint()?;
+        let wal = &self.shared.files.wal;
+        if wal.stats().segment_room_bytes > UNUSED_SEGMENT_BYTES_MAX {
+            // The newest segment is never released, so a small one must take its place.
+            wal.rest()?;
+            match wal.begin_erasure() {
+                Ok(()) | Err(Error::NoSpace { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
         trim_log(&self.shared.files)
     }
 

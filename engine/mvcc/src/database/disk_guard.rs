@@ -4,7 +4,7 @@
 //! Owns      how much may be written before the free space is measured again.
 //! Holds     1. it sees one group at a time, so two writes never count on the same space;
 //!           2. a group that it admits has its place in the log and in memory, so a full disk leaves no write in doubt.
-//! Never     refuses a command without a put, unless another program or database has taken the reserve.
+//! Never     refuses a small command without a put, unless another program or database has taken the reserve.
 
 use cairn_engine::internal::{StoreFiles, UpkeepThread};
 use cairn_engine::{Error, Result};
@@ -15,6 +15,8 @@ use crate::ops::Op;
 const UNMEASURED_PUT_BYTES_MAX: u64 = 256 << 10;
 /// On a full disk, the log is trimmed each time that deletions have added this much to it.
 const UNMEASURED_DELETE_BYTES_MAX: u64 = 1 << 20;
+/// A longer list of deletions must leave space for its checkpoints. Its keys need not exist, so no reserve covers it.
+const SMALL_DELETION_BYTES_MAX: u64 = 8 << 10;
 /// The entries of a write in `hist` and `idx`.
 const WRITE_OVERHEAD_BYTES: usize = 64;
 /// What `idx` has for a key, besides the key.
@@ -57,7 +59,15 @@ impl DiskGuard {
             writable if writable >= wanted => Ok(writable),
             _ => had_space(upkeep.free_disk_space()).map(|_| files.writable_bytes()),
         };
+        let may_delete = |bytes: u64| -> Result<bool> {
+            if bytes <= UNMEASURED_DELETE_BYTES_MAX || bytes <= files.deletable_bytes() {
+                return Ok(true);
+            }
+            had_space(upkeep.free_disk_space())?;
+            Ok(bytes <= files.deletable_bytes())
+        };
         let mut admitted_bytes = 0;
+        let mut logged_bytes = 0;
         let mut verdicts = Vec::with_capacity(group.len());
         for command in group {
             let bytes = disk_bytes(command) + if admitted_bytes == 0 { GROUP_OVERHEAD_BYTES } else { 0 };
@@ -66,14 +76,19 @@ impl DiskGuard {
                 let left = make_room(admitted_bytes + bytes)?.saturating_sub(admitted_bytes);
                 self.put_allowance = left.min(bytes + UNMEASURED_PUT_BYTES_MAX);
             }
-            if !has_put {
-                self.unmeasured_delete_bytes += bytes;
-            }
-            let is_admitted = !has_put || bytes <= self.put_allowance;
+            let entry_bytes = command.entry.len() as u64;
+            let is_admitted = if has_put {
+                bytes <= self.put_allowance
+            } else {
+                entry_bytes <= SMALL_DELETION_BYTES_MAX || may_delete(logged_bytes + entry_bytes)?
+            };
             if has_put {
                 self.was_last_put_refused = !is_admitted;
+            } else if is_admitted {
+                self.unmeasured_delete_bytes += bytes;
             }
             if is_admitted {
+                logged_bytes += entry_bytes;
                 self.put_allowance = self.put_allowance.saturating_sub(bytes);
                 admitted_bytes += bytes;
             }

@@ -44,7 +44,7 @@ pub enum DatabaseError {
     /// A key has more than 64 KiB, or a transaction more than 256 MiB.
     #[error("a key may have 64 KiB and a transaction 256 MiB: use a shorter key, or split the transaction")]
     TooLarge,
-    /// The write would leave too little disk space for checkpoints. Reads still work, and so do deletions and
+    /// The write would leave too little disk space for checkpoints. Reads still work, and so do small deletions and
     /// compactions unless something else has filled the disk. Writes work again as soon as there is space.
     #[error("the disk is nearly full: free some space, or delete keys and compact")]
     DiskFull,

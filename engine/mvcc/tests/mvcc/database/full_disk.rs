@@ -8,7 +8,7 @@ use cairn_engine::internal::{EmbeddedKind, StoreFiles, UpkeepThread};
 use cairn_engine::io::{OpenHow, Vfs as _};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Error, PurgeRequest};
-use cairn_mvcc::{Database, DatabaseError, SCHEMA, Transaction};
+use cairn_mvcc::{Condition, Database, DatabaseError, SCHEMA, Transaction};
 
 use super::all;
 
@@ -79,6 +79,31 @@ fn the_log_of_large_groups_of_deletions_does_not_take_the_reserve() {
         })
     };
     fill_and_empty(|db| put_until_full(db, 1, 16, 400, 100), delete_in_threads);
+}
+
+#[test]
+fn a_list_of_deletions_that_would_take_the_reserve_is_refused() {
+    let delete_after_refusal = |db: &Database| {
+        let mut absent = Transaction::new();
+        (0..10_000_u64).for_each(|key| _ = absent.delete(key.to_be_bytes().repeat(125)));
+        assert!(matches!(db.commit(&absent), Err(DatabaseError::DiskFull)));
+        let mut present = Transaction::new();
+        all(db.range(..)).iter().for_each(|entry| _ = present.delete(entry.key()));
+        db.commit(&present).expect("the reserve holds a list of all keys");
+    };
+    fill_and_empty(|db| put_until_full(db, 1, 200, 1000, 100), delete_after_refusal);
+}
+
+#[test]
+fn a_large_write_that_fails_its_condition_leaves_its_space_to_the_next() {
+    let db = open_with_capacity(&SimVfs::new(), 64 << 20);
+    let put_if = |revision| {
+        let mut transaction = Transaction::new();
+        transaction.when(Condition::mod_revision_is("k", revision)).put("k", vec![7; 20 << 20]);
+        db.commit(&transaction)
+    };
+    assert!(matches!(put_if(9), Err(DatabaseError::ConditionFailed)));
+    assert_eq!(put_if(0).expect("it fits"), 2);
 }
 
 #[test]
