@@ -186,14 +186,15 @@ impl Channel {
     }
 
     /// Makes a small, urgent call that is safe to repeat. It is also made on separate connections if it has no result
-    /// after `delay_max`, or soon if this client's own transfers may be in its way.
+    /// after `delay_max`, or after `delay_min` if this client's own transfers may be in its way.
     pub(crate) async fn with_bypass<T, F: Future<Output = Result<T, Status>>>(
         &self,
+        delay_min: Duration,
         delay_max: Duration,
         call: impl Fn(Channel) -> F,
     ) -> Result<T, Status> {
         let until_busy = async {
-            sleep(HEAD_START).await;
+            sleep(delay_min.max(HEAD_START)).await;
             while !self.is_busy() {
                 sleep(HEAD_START).await;
             }
@@ -287,7 +288,9 @@ impl Channel {
         };
         // All calls wait for the login, so neither a member that hangs nor a large transfer may hold it up. An idle
         // client sends no second login to a slow member, which would slow it down more.
-        self.with_credentials(Credentials::None).with_bypass(Duration::MAX, log_in_through).await
+        self.with_credentials(Credentials::None)
+            .with_bypass(Duration::ZERO, Duration::MAX, log_in_through)
+            .await
     }
 
     async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {

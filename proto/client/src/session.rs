@@ -28,6 +28,8 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 const ATTEMPTS_MIN: u32 = 8;
 /// A renewal that has used this part of its time may be waiting behind other traffic of the client.
 const BYPASS_AFTER_PART: u32 = 3;
+/// A grant may wait for this part of its TTL.
+const GRANT_BYPASS_AFTER_PART: u32 = 5;
 /// With more unanswered attempts the client logs in again, because a restored etcd never answers an older token.
 const UNANSWERED_ATTEMPTS_MAX: usize = 2;
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
@@ -83,8 +85,11 @@ impl LeaseSession {
         let request = pb::LeaseGrantRequest { ttl: ttl_s, id: 0 };
         let grant = |channel| async move { LeaseClient::new(channel).lease_grant(request).await };
         let (renewals, renewed_at) = watch::channel(Instant::now());
-        // The lease runs down while its response waits behind a download.
-        let granted = channel.repeating_writes().with_bypass(Duration::MAX, grant).await?.into_inner();
+        // The lease runs down while its response waits behind a download. A long one can afford that, and its twin
+        // would stay for long.
+        let delay_min = Duration::from_secs(ttl_s.max(0).unsigned_abs()) / GRANT_BYPASS_AFTER_PART;
+        let granted =
+            channel.repeating_writes().with_bypass(delay_min, Duration::MAX, grant).await?.into_inner();
         let ttl = Duration::from_secs(granted.ttl.max(1).unsigned_abs());
         let keeper = tokio::spawn(keep_alive(channel.clone(), granted.id, ttl, renewals));
         Ok(LeaseSession { lease: granted.id, ttl, channel: channel.clone(), keeper, renewed_at })
@@ -208,7 +213,11 @@ pub async fn renew_lease(
     id: i64,
     time_left: Duration,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    channel.with_bypass(time_left / BYPASS_AFTER_PART, |channel| renew_through(channel, id, time_left)).await
+    channel
+        .with_bypass(Duration::ZERO, time_left / BYPASS_AFTER_PART, |channel| {
+            renew_through(channel, id, time_left)
+        })
+        .await
 }
 
 async fn renew_through(

@@ -19,6 +19,7 @@ use tonic::{Status, Streaming};
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A watch that takes this long to open gets a new token. A restored etcd never answers one with an older token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(20);
+const TOKEN_TIMEOUT_MAX: Duration = Duration::from_secs(640);
 /// The watch ID of the response to a request for progress.
 const ALL_WATCHES: i64 = -1;
 
@@ -42,12 +43,14 @@ pub struct ResumingWatcher {
     response_bytes_max: usize,
     responses: Option<Streaming<pb::WatchResponse>>,
     /// The call that opens the next stream, if one is under way. It goes on when a wait for it is cancelled.
-    opening: JoinSet<Result<Streaming<pb::WatchResponse>, Status>>,
+    opening: JoinSet<Result<Option<Streaming<pb::WatchResponse>>, Status>>,
     /// The revision from which the current stream was asked for, or the one after its last event.
     first_unseen: i64,
     has_begun: bool,
     /// The logins since the last good response, also in waits that were cancelled.
     logins: u32,
+    /// It doubles each time it runs out, because the response may only wait behind the client's downloads.
+    token_timeout: Duration,
     progress: Arc<Notify>,
 }
 
@@ -70,6 +73,7 @@ impl ResumingWatcher {
             first_unseen: 0,
             has_begun: false,
             logins: 0,
+            token_timeout: TOKEN_TIMEOUT,
             progress: Arc::default(),
         }
     }
@@ -174,19 +178,26 @@ impl ResumingWatcher {
             let requests = self.requests();
             self.first_unseen = self.create.start_revision;
             let tokens = self.channel.tokens.clone();
-            let limit = self.channel.allow_for_distance(TOKEN_TIMEOUT);
+            let limit = self.channel.allow_for_distance(self.token_timeout);
             self.opening.spawn(async move {
                 let call = client.watch(requests);
                 let opened = if tokens.has_password() { timeout(limit, call).await } else { Ok(call.await) };
                 let Ok(response) = opened else {
                     tokens.forget(None);
-                    return Err(TransportError::broken("no member has opened the watch in time"));
+                    return Ok(None);
                 };
-                Ok(response?.into_inner())
+                Ok(Some(response?.into_inner()))
             });
         }
         let opened = self.opening.join_next().await.expect("a call is under way");
-        opened.map_err(|_| TransportError::broken("the runtime of the watch has ended"))?
+        let Some(responses) =
+            opened.map_err(|_| TransportError::broken("the runtime of the watch has ended"))??
+        else {
+            self.token_timeout = TOKEN_TIMEOUT_MAX.min(2 * self.token_timeout);
+            return Err(TransportError::broken("no member has opened the watch in time"));
+        };
+        self.token_timeout = TOKEN_TIMEOUT;
+        Ok(responses)
     }
 
     /// Moves the revision at which the next stream begins.

@@ -45,6 +45,8 @@ pub enum MemberHealth {
     Refusing,
     /// Answers each call after this time.
     Slow(Duration),
+    /// The same for watches alone.
+    SlowWatches(Duration),
     /// Reports a progress that its watch has not made, as etcd 3.5.1 does, and ends the watch.
     AheadOfItsWatches,
     /// Sends the events of the revisions 1 to 3 twice to each watch, as etcd 3.5.1 can after a snapshot.
@@ -255,6 +257,10 @@ impl FakeMember {
             }
             MemberHealth::Failing(error) | MemberHealth::FailingLate(error) => Some(error),
             MemberHealth::Slow(time) => {
+                sleep(time).await;
+                None
+            }
+            MemberHealth::SlowWatches(time) if method == "Watch" => {
                 sleep(time).await;
                 None
             }

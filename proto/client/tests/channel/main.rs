@@ -305,11 +305,33 @@ async fn a_grant_passes_a_download_and_an_upload_that_was_cancelled() {
         };
         let grant = async {
             sleep(Duration::from_secs(1)).await;
-            timeout(Duration::from_secs(1), LeaseSession::begin(&channel, 5)).await
+            timeout(Duration::from_secs(2), LeaseSession::begin(&channel, 5)).await
         };
         let ((), granted) = tokio::join!(transfer, grant);
         assert!(matches!(granted, Ok(Ok(_))), "upload: {is_upload}, {granted:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_lease_is_granted_only_once_beside_a_download() {
+    let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
+    *lock(&cluster.0[0].value_bytes) = 2_000_000;
+    let grant = async {
+        sleep(Duration::from_secs(1)).await;
+        LeaseSession::begin(&channel, 3600).await
+    };
+    tokio::try_join!(get(&channel), grant).expect("both arrive");
+    assert_eq!(cluster.count("LeaseGrant"), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_with_a_login_opens_although_each_response_takes_long() {
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
+    let channel = with_password(&channel).with_retry_timeout(Duration::MAX);
+    *lock(&cluster.0[0].token) = Some("good".into());
+    cluster.set(0, MemberHealth::SlowWatches(Duration::from_secs(30)));
+    let mut watcher = ResumingWatcher::new(&channel, Default::default());
+    timeout(Duration::from_secs(60), watcher.next()).await.expect("in time").expect("it opens");
 }
 
 #[tokio::test(start_paused = true)]
