@@ -63,6 +63,10 @@ pub type RecordBatch = Vec<Record>;
 /// The most spares that are made ahead, once segments have their full size.
 const SPARES_MAX: usize = 2;
 
+/// While a full disk allows no checkpoint, no segment is released, and each takes a file descriptor. So with this many,
+/// an open that follows a run without a write begins no further one.
+const PILED_UP_SEGMENTS: usize = 16;
+
 /// Up to this size each segment is twice as large as the one before.
 const DOUBLING_BYTES: u64 = 8 << 20;
 /// A larger segment is at most this part of the log, so that little of the log's space is empty.
@@ -354,16 +358,20 @@ impl Wal {
             let replay = replay(&found.index, &evidence, found.tail);
             return Ok((Wal::new(options, files, writer, shared, found.damaged), replay));
         }
-        let writer = match SegmentWriter::begin(&options, &files, &start, &mut shared) {
-            Ok(writer) => {
-                // The cut comes after the new segment is durable: an open refuses a newest segment that is too short.
-                trim(&names[newest.file], handles[newest.file].as_deref(), newest.end)?;
-                writer
+        let may_defer = options.tolerates_full_disk && start.new_base.is_none();
+        let only_piles_up = found.run.len() >= PILED_UP_SEGMENTS && newest.max_index == 0;
+        let writer = if may_defer && only_piles_up {
+            SegmentWriter::without_room(&start, &shared)
+        } else {
+            match SegmentWriter::begin(&options, &files, &start, &mut shared) {
+                Err(Error::NoSpace { .. }) if may_defer => SegmentWriter::without_room(&start, &shared),
+                begun => {
+                    let writer = begun?;
+                    // The cut comes after the new segment is durable: an open refuses a newest one that is too short.
+                    trim(&names[newest.file], handles[newest.file].as_deref(), newest.end)?;
+                    writer
+                }
             }
-            Err(Error::NoSpace { .. }) if options.tolerates_full_disk && start.new_base.is_none() => {
-                SegmentWriter::without_room(&start, &shared)
-            }
-            Err(error) => return Err(error),
         };
         writer.count(&mut shared);
         for leftover in &found.leftovers {

@@ -67,7 +67,7 @@ impl DiskGuard {
             Ok(bytes <= files.deletable_bytes())
         };
         let mut admitted_bytes = 0;
-        let mut logged_bytes = 0;
+        let mut deletion_bytes = 0;
         let mut verdicts = Vec::with_capacity(group.len());
         for command in group {
             let bytes = disk_bytes(command) + if admitted_bytes == 0 { GROUP_OVERHEAD_BYTES } else { 0 };
@@ -80,15 +80,15 @@ impl DiskGuard {
             let is_admitted = if has_put {
                 bytes <= self.put_allowance
             } else {
-                entry_bytes <= SMALL_DELETION_BYTES_MAX || may_delete(logged_bytes + entry_bytes)?
+                entry_bytes <= SMALL_DELETION_BYTES_MAX || may_delete(deletion_bytes + entry_bytes)?
             };
             if has_put {
                 self.was_last_put_refused = !is_admitted;
             } else if is_admitted {
                 self.unmeasured_delete_bytes += bytes;
+                deletion_bytes += entry_bytes;
             }
             if is_admitted {
-                logged_bytes += entry_bytes;
                 self.put_allowance = self.put_allowance.saturating_sub(bytes);
                 admitted_bytes += bytes;
             }

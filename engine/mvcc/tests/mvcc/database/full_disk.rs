@@ -201,6 +201,26 @@ fn no_call_waits_for_a_compaction_that_a_full_disk_keeps_from_finishing() {
 }
 
 #[test]
+fn opens_that_cannot_make_a_checkpoint_pile_up_no_segments() {
+    let disk = SimVfs::new();
+    let mut db = open_as_is(&disk, "/store");
+    db.put("pending", vec![7; 3 << 20]).expect("it fits");
+    for _open in 0..40 {
+        take_free_space(&disk);
+        drop(db);
+        disk.set_capacity(Some(disk.used_bytes() + (256 << 10)));
+        db = open_as_is(&disk, "/store");
+    }
+    let files = disk.list("/store/wal".as_ref()).expect("it exists").len();
+    assert!((16..20).contains(&files), "{files} files");
+
+    disk.set_capacity(None);
+    db.put("next", "value").expect("there is space again");
+    drop(db);
+    assert_eq!(all(open_as_is(&disk, "/store").range(..)).len(), 2);
+}
+
+#[test]
 fn databases_that_share_a_disk_only_refuse_puts() {
     let disk = SimVfs::new();
     disk.set_capacity(Some(100 << 20));
