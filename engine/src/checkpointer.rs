@@ -247,8 +247,8 @@ impl Checkpointer {
         done
     }
 
-    /// A restore or a sparse copy leaves holes where a region's unused bitmaps belong. A full disk must show here, where
-    /// it is not final, and not in their first write. The first region's are among the header pages.
+    /// A restore or a sparse copy leaves holes in place of a region's unused bitmaps. A write into a hole that finds no
+    /// space is final, while a reservation can be repeated. A restore reserves the first region's bitmaps itself.
     fn reserve_bitmaps(&mut self) -> Result<()> {
         if self.are_bitmaps_reserved {
             return Ok(());

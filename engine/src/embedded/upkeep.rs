@@ -38,7 +38,7 @@ const FULL_DISK_CHECKPOINTS_MAX: u64 = 16;
 const FREEING_CHECKPOINTS_MAX: usize = 16;
 /// A smaller log is not worth a new segment at the close.
 const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
-/// A full disk gets back a segment with more room than this, which is that of a new one.
+/// When space is short, the newest segment is replaced if it has more unused space than a new one would have.
 const UNUSED_SEGMENT_BYTES_MAX: u64 = 2 << 20;
 /// An open that finds more segments does the work that earlier runs have left.
 const OPENED_SEGMENTS_MAX: u64 = 8;

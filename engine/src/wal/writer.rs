@@ -551,7 +551,7 @@ impl SegmentWriter {
         self.dirty = true;
         let spare_path = spare.path.clone();
         let (live, (last_no, chain)) = match name_segment(&wal.options, &wal.files, &start, spare) {
-            // The file has not got its name, if its old one can still be removed.
+            // The removal succeeds only if the rename has not happened. No segment is in doubt then.
             Err(Error::NoSpace { file }) if wal.options.tolerates_full_disk && file == spare_path => {
                 wal.files.remove(&spare_path)?;
                 self.dirty = false;

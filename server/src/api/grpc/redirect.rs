@@ -21,8 +21,9 @@ use cairn_proto::{
 };
 use prost::Message as _;
 
-/// Returns whether this member cannot serve a new stream of a Go client with a password. That client has just logged
-/// in, which this member would have redirected, so it has another endpoint.
+/// Returns whether this member cannot serve a new stream of a Go client with a token. A client with a password has just
+/// logged in, which this member would have redirected, so it has another endpoint. One with a fixed token looks the
+/// same, and may have none.
 #[inline]
 pub(super) fn is_misplaced(member: &Member, rpc: Rpc, metadata: &CallMetadata<'_>) -> bool {
     if !matches!(rpc, Rpc::LeaseKeepAlive | Rpc::Watch) || metadata.token.is_none() {
