@@ -14,6 +14,7 @@ use crate::{
     Backoff, ConnectionOptions, Credentials, Dialer, Endpoint, TransportError,
     auth::{AuthToken, LOGINS_MAX, TokenCache},
     connection::StreamPermit,
+    control::{self, ControlPool},
     exchange::{AttemptError, RequestBody, attempt},
     link::LinkStats,
     pool::ConnectionPool,
@@ -33,7 +34,7 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::time::{Instant, error::Elapsed, sleep, timeout, timeout_at};
+use tokio::time::{Instant, error::Elapsed, timeout, timeout_at};
 use tonic::{Status, body::Body};
 
 /// The version of the API that the client announces to members.
@@ -66,8 +67,8 @@ const RECONNECTS_MAX: u32 = 2;
 #[derive(Clone)]
 pub struct Channel {
     pool: Arc<ConnectionPool>,
-    /// Set if `pool` is the bypass of this one.
-    main_pool: Option<Arc<ConnectionPool>>,
+    control: Option<Arc<ControlPool>>,
+    makes_control_calls: bool,
     pub(crate) tokens: Arc<TokenCache>,
     pub(crate) retry_timeout: Duration,
     pub(crate) requires_leader: bool,
@@ -80,7 +81,8 @@ impl Channel {
     pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: ConnectionOptions) -> Channel {
         Channel {
             pool: Arc::new(ConnectionPool::new(endpoints, dialer, options)),
-            main_pool: None,
+            control: None,
+            makes_control_calls: false,
             tokens: Arc::default(),
             retry_timeout: Duration::ZERO,
             requires_leader: false,
@@ -111,7 +113,7 @@ impl Channel {
     /// Returns a channel to one endpoint, with a connection of its own and with this channel's token.
     pub fn to_endpoint(&self, endpoint: &Endpoint) -> Channel {
         let pool = ConnectionPool::new(vec![endpoint.clone()], self.pool.dialer.clone(), self.pool.options);
-        Channel { pool: Arc::new(pool), ..self.clone() }
+        Channel { pool: Arc::new(pool), control: None, ..self.clone() }
     }
 
     pub fn endpoints(&self) -> Vec<Endpoint> {
@@ -120,6 +122,9 @@ impl Channel {
 
     /// Replaces the endpoints. Calls under way continue on their connections.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
+        if let Some(control) = &self.control {
+            control.own.set_endpoints(endpoints.clone());
+        }
         self.pool.set_endpoints(endpoints);
     }
 
@@ -185,40 +190,22 @@ impl Channel {
         Channel { requires_leader, ..self.clone() }
     }
 
-    /// Makes a small, urgent call that is safe to repeat. It is also made on separate connections if it has no result
-    /// after `delay_max`, or after `delay_min` if this client's own transfers may be in its way.
-    pub(crate) async fn with_bypass<T, F: Future<Output = Result<T, Status>>>(
-        &self,
-        delay_min: Duration,
-        delay_max: Duration,
-        call: impl Fn(Channel) -> F,
-    ) -> Result<T, Status> {
-        let until_busy = async {
-            sleep(delay_min.max(HEAD_START)).await;
-            while !self.is_busy() {
-                sleep(HEAD_START).await;
-            }
-        };
-        let bypass = async {
-            timeout(delay_max, until_busy).await.ok();
-            call(Channel { pool: self.pool.bypass(), main_pool: Some(self.pool.clone()), ..self.clone() })
-                .await
-        };
-        // The bypass only adds a chance. It needs new connections, so it can fail where the old ones work.
-        tokio::select! {
-            biased;
-            result = call(self.clone()) => result,
-            Ok(response) = bypass => Ok(response),
-        }
+    /// Returns the channel for a login, or for a call of a lease or a lock.
+    pub(crate) fn for_control_calls(&self) -> Channel {
+        Channel { makes_control_calls: true, ..self.clone() }
     }
 
-    fn is_busy(&self) -> bool {
-        self.pool.links().iter().any(LinkStats::is_busy)
+    fn active_control(&self) -> Option<&ControlPool> {
+        self.control.as_deref().filter(|_| self.makes_control_calls)
+    }
+
+    fn preferred_pool(&self) -> &Arc<ConnectionPool> {
+        self.active_control().map_or(&self.pool, |control| &control.own)
     }
 
     /// Lets later calls try another member behind the same endpoint.
     pub(crate) fn redial(&self) {
-        self.pool.redial();
+        self.preferred_pool().redial();
     }
 
     /// Returns whether a stream that has ended with this error may work if it is opened again. On a TLS port, etcd
@@ -230,12 +217,7 @@ impl Channel {
     /// Follows a call that has got no response. A restored etcd holds up each call with an older token, and never
     /// refuses it.
     pub(crate) fn start_afresh(&self) {
-        if self.is_busy() {
-            // The call may only have waited behind others, so the token is likely to be good.
-            self.refresh_token();
-        } else {
-            self.tokens.forget(None);
-        }
+        self.tokens.forget(None);
         self.redial();
     }
 
@@ -265,11 +247,7 @@ impl Channel {
         self.tokens.get(|| Box::pin(self.clone().authenticate())).await
     }
 
-    async fn authenticate(mut self) -> Result<Option<String>, Status> {
-        // Other calls share this login, so it must not depend on a bypass that may be unable to connect.
-        if let Some(main_pool) = self.main_pool.take() {
-            self.pool = main_pool;
-        }
+    async fn authenticate(self) -> Result<Option<String>, Status> {
         let request = match &self.tokens.credentials {
             Credentials::None => return Ok(None),
             Credentials::AuthToken(token) => return Ok(Some(token.clone())),
@@ -278,27 +256,25 @@ impl Channel {
             }
         };
         let head_start = self.allow_for_distance(LOGIN_HEAD_START);
-        let log_in_through = |channel: Channel| {
-            let client = AuthClient::new(channel.spreading_calls());
-            let request = &request;
-            first_result(head_start, channel.endpoints().len(), move || {
-                let mut client = client.clone();
-                async move { token_in(client.authenticate(request.clone()).await) }
-            })
-        };
-        // All calls wait for the login, so neither a member that hangs nor a large transfer may hold it up. An idle
-        // client sends no second login to a slow member, which would slow it down more.
-        self.with_credentials(Credentials::None)
-            .with_bypass(Duration::ZERO, Duration::MAX, log_in_through)
-            .await
+        // All calls wait for the login, so neither a member that hangs nor a large transfer may hold it up.
+        let channel = self.with_credentials(Credentials::None).for_control_calls().spreading_calls();
+        let log_in = || async { AuthClient::new(channel.clone()).authenticate(request.clone()).await };
+        token_in(first_result(head_start, self.endpoints().len(), log_in).await)
+    }
+
+    async fn acquire_any(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
+        match self.active_control() {
+            Some(control) => control.acquire(skipped, self.allow_for_distance(control::DIAL_WAIT)).await,
+            None => self.pool.acquire(skipped).await,
+        }
     }
 
     async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
-        let Some(used) = &self.used_endpoints else { return self.pool.acquire(skipped).await };
+        let Some(used) = &self.used_endpoints else { return self.acquire_any(skipped).await };
         let avoided = [&used.lock()[..], skipped].concat();
-        let permit = match self.pool.acquire_ready(&avoided) {
+        let permit = match self.preferred_pool().acquire_ready(&avoided) {
             Some(permit) => permit,
-            None => self.pool.acquire(skipped).await?,
+            None => self.acquire_any(skipped).await?,
         };
         if !avoided.contains(permit.endpoint()) {
             used.lock().push(permit.endpoint().clone());
@@ -322,6 +298,11 @@ impl Channel {
             }
         }
     }
+}
+
+/// Returns a channel whose logins, leases and locks have connections of their own.
+pub fn with_control_connections(channel: &Channel) -> Channel {
+    Channel { control: Some(Arc::new(ControlPool::beside(&channel.pool))), ..channel.clone() }
 }
 
 fn token_in(login: Result<tonic::Response<AuthenticateResponse>, Status>) -> Result<Option<String>, Status> {
@@ -383,7 +364,7 @@ impl<'a> PendingCall<'a> {
 
     /// Tries each endpoint. The outer error ends the call, and the inner one allows another round.
     async fn round(&mut self) -> Result<Result<Response<Body>, Status>, Status> {
-        let pool = &self.channel.pool;
+        let pool = self.channel.preferred_pool();
         let tokens = &self.channel.tokens;
         let kind = self.policy.kind();
         let prefetch_bytes = pool.options().prefetch_bytes;

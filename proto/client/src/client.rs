@@ -7,6 +7,7 @@
 
 use crate::{
     Channel, ConnectionOptions, Credentials, Endpoint, EndpointAddress, LeaseSession, Lock, ResumingWatcher,
+    channel::with_control_connections,
     connection::with_balanced_endpoints,
     retry,
     tls_dialer::TlsDialer,
@@ -123,7 +124,8 @@ impl ClientBuilder {
         // A refused certificate says more than the timeout in which it was tried again.
         connected.map_err(|timeout| client.channel.last_failure().map_or(timeout, Status::from))?;
         client.limit(client.channel.log_in()).await?;
-        Ok(client)
+        // No transfer was in the way of the first login, so it has needed no second connection.
+        Ok(Client { channel: with_control_connections(&client.channel), timeout })
     }
 }
 
@@ -223,7 +225,8 @@ impl Client {
     /// The renewals end for good if the cluster is out of reach for two thirds of the TTL. Wait for
     /// [`LeaseSession::lost`], and then take a new lease. The grant itself can fail as any write can.
     pub async fn lease(&self, ttl: Duration) -> Result<LeaseSession, Status> {
-        self.limit(LeaseSession::begin(&self.patient_channel(), ttl.as_secs_f64().ceil() as i64)).await
+        let control = Client { channel: self.channel.for_control_calls(), timeout: self.timeout };
+        control.limit(LeaseSession::begin(&self.patient_channel(), ttl.as_secs_f64().ceil() as i64)).await
     }
 
     /// Waits for a lock, without a time limit. If this program dies, the lock is free again after the TTL of its

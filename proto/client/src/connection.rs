@@ -81,6 +81,8 @@ pub struct ConnectionOptions {
     pub frame_bytes_max: u32,
     /// An endpoint may stand for several members, so a new connection to it may reach a better one.
     pub(crate) is_balanced: bool,
+    /// A connection without streams is closed once it has been silent this long.
+    pub(crate) idle_timeout: Option<Duration>,
 }
 
 impl Default for ConnectionOptions {
@@ -96,6 +98,7 @@ impl Default for ConnectionOptions {
             prefetch_bytes: 4 << 20,
             frame_bytes_max: 16 << 10,
             is_balanced: false,
+            idle_timeout: None,
         }
     }
 }
@@ -304,8 +307,16 @@ impl ConnectionState {
             _ = driver => {}
             () = self.keep_alive(pings, options) => {}
             () = self.probe_open_streams() => {}
+            () = self.until_idle(options.idle_timeout) => {}
         }
         self.retired.store(true, Relaxed);
+    }
+
+    async fn until_idle(&self, idle_timeout: Option<Duration>) {
+        let Some(idle_timeout) = idle_timeout else { return pending().await };
+        while self.streams.load(Relaxed) > 0 || self.last_read.get().elapsed() < idle_timeout {
+            sleep(PROBE_INTERVAL).await;
+        }
     }
 
     /// Returns when a ping has got no answer.

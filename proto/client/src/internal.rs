@@ -4,6 +4,7 @@
 //! Owns      the list of those items.
 //! Never     has code.
 
+pub use crate::channel::with_control_connections;
 pub use crate::connection::with_balanced_endpoints;
 pub use crate::race::resolved::connect_resolved;
 pub use crate::tls_dialer::TlsDialer;

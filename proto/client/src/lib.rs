@@ -21,6 +21,7 @@ mod backoff;
 mod channel;
 mod client;
 mod connection;
+mod control;
 mod dialer;
 mod endpoint;
 mod error;

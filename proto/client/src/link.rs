@@ -17,8 +17,6 @@ const RESPONSE_ROUND_TRIPS: u32 = 20;
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// A link makes progress each time it has delivered this much.
 const PROGRESS_BYTES: usize = 16 << 10;
-/// A link counts as busy for this long after it has made progress.
-const BUSY_TIME: Duration = Duration::from_secs(2);
 /// The client cannot see a request travel: buffers take it at once, and members pass it on before they respond. This
 /// rate leaves time for four hops at 2 Mbit/s.
 const REQUEST_BYTES_PER_S_MIN: f64 = 62_500.0;
@@ -40,8 +38,6 @@ struct LinkState {
     last_progress: Option<Instant>,
     bytes_since_progress: usize,
     pending_request_bytes: usize,
-    /// Until this time, cancelled requests may still fill the buffers.
-    drained_at: Option<Instant>,
 }
 
 impl LinkStats {
@@ -80,14 +76,6 @@ impl LinkStats {
         sending_time(self.0.lock().pending_request_bytes)
     }
 
-    /// Returns whether a small call may have to wait behind large requests or responses.
-    pub fn is_busy(&self) -> bool {
-        let state = self.0.lock();
-        let is_receiving = state.last_progress.is_some_and(|at| at.elapsed() < BUSY_TIME);
-        let is_draining = state.drained_at.is_some_and(|at| Instant::now() < at);
-        is_receiving || is_draining || state.pending_request_bytes >= PROGRESS_BYTES
-    }
-
     /// Returns when a wait that began at `start` has seen no progress for `limit`, as far as is known now.
     pub fn idle_deadline(&self, start: Instant, limit: Duration) -> Instant {
         let last_progress = self.0.lock().last_progress.map_or(start, |at| at.max(start));
@@ -115,11 +103,6 @@ impl PendingRequest {
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        let mut state = self.link.0.lock();
-        if self.bytes > 0 && state.pending_request_bytes >= PROGRESS_BYTES {
-            let drained_at = Instant::now() + sending_time(state.pending_request_bytes);
-            state.drained_at = state.drained_at.max(Some(drained_at));
-        }
-        state.pending_request_bytes -= self.bytes;
+        self.link.0.lock().pending_request_bytes -= self.bytes;
     }
 }

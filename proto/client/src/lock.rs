@@ -73,7 +73,7 @@ impl Lock {
             return;
         }
         if self.key_watch.is_empty() {
-            let channel = session.channel().clone();
+            let channel = session.channel().for_control_calls();
             let head = self.head.clone();
             self.key_watch.spawn(async move { deleted_or_unreadable(&channel, &head).await });
         }
@@ -89,7 +89,7 @@ impl Lock {
     /// If no member answers. That takes up to twice the TTL, plus 20 s.
     pub async fn unlock(mut self) -> Result<bool, Status> {
         let session = self.session.0.as_mut().expect("it has not ended");
-        let channel = session.channel().clone();
+        let channel = session.channel().for_control_calls();
         let has_key = tokio::select! {
             read = queue::read_one(&channel, self.head.own_key()) => read?.0.is_some(),
             () = session.lost() => false,

@@ -14,12 +14,7 @@ use crate::{
     race::first_result,
 };
 use parking_lot::Mutex;
-use std::{
-    io,
-    pin::pin,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::Notify,
     task::AbortHandle,
@@ -43,7 +38,6 @@ pub struct ConnectionPool {
     pub options: ConnectionOptions,
     state: Mutex<PoolState>,
     dial_ended: Notify,
-    bypass: OnceLock<Arc<ConnectionPool>>,
 }
 
 struct PoolState {
@@ -79,21 +73,7 @@ impl ConnectionPool {
         // Clients begin at different endpoints, so that short ones spread too.
         let next_slot = fastrand::usize(..endpoints.len().max(1));
         let state = PoolState { slots: endpoints.into_iter().map(EndpointSlot::new).collect(), next_slot };
-        ConnectionPool {
-            dialer,
-            options,
-            state: Mutex::new(state),
-            dial_ended: Notify::new(),
-            bypass: OnceLock::new(),
-        }
-    }
-
-    /// Returns a second pool for the same endpoints. All callers share it, and it dials only once it is used.
-    pub fn bypass(&self) -> Arc<ConnectionPool> {
-        let empty = || Arc::new(ConnectionPool::new(Vec::new(), self.dialer.clone(), self.options));
-        let bypass = self.bypass.get_or_init(empty);
-        bypass.set_endpoints(self.endpoints());
-        bypass.clone()
+        ConnectionPool { dialer, options, state: Mutex::new(state), dial_ended: Notify::new() }
     }
 
     pub fn options(&self) -> &ConnectionOptions {

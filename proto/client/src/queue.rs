@@ -60,7 +60,7 @@ pub async fn wait_until_first(
     name: &[u8],
     value: Bytes,
 ) -> Result<QueueHead, Status> {
-    let channel = session.channel().clone();
+    let channel = session.channel().for_control_calls();
     let lease = session.lease();
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
     let expired = || retry::to_status(errors::SESSION_EXPIRED);

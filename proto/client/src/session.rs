@@ -26,10 +26,6 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 /// A renewal has time for this many attempts. A follower of etcd holds one from before an election for 7 s, so it must
 /// be asked again.
 const ATTEMPTS_MIN: u32 = 8;
-/// A renewal that has used this part of its time may be waiting behind other traffic of the client.
-const BYPASS_AFTER_PART: u32 = 3;
-/// A grant may wait for this part of its TTL.
-const GRANT_BYPASS_AFTER_PART: u32 = 5;
 /// With more unanswered attempts the client logs in again, because a restored etcd never answers an older token.
 const UNANSWERED_ATTEMPTS_MAX: usize = 2;
 /// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
@@ -83,13 +79,9 @@ impl LeaseSession {
     pub async fn begin(channel: &Channel, ttl_s: i64) -> Result<LeaseSession, Status> {
         // A second grant leaves a lease without keys, which expires.
         let request = pb::LeaseGrantRequest { ttl: ttl_s, id: 0 };
-        let grant = |channel| async move { LeaseClient::new(channel).lease_grant(request).await };
+        let mut leases = LeaseClient::new(channel.for_control_calls().repeating_writes());
         let (renewals, renewed_at) = watch::channel(Instant::now());
-        // The lease runs down while its response waits behind a download. A long one can afford that, and its twin
-        // would stay for long.
-        let delay_min = Duration::from_secs(ttl_s.max(0).unsigned_abs()) / GRANT_BYPASS_AFTER_PART;
-        let granted =
-            channel.repeating_writes().with_bypass(delay_min, Duration::MAX, grant).await?.into_inner();
+        let granted = leases.lease_grant(request).await?.into_inner();
         let ttl = Duration::from_secs(granted.ttl.max(1).unsigned_abs());
         let keeper = tokio::spawn(keep_alive(channel.clone(), granted.id, ttl, renewals));
         Ok(LeaseSession { lease: granted.id, ttl, channel: channel.clone(), keeper, renewed_at })
@@ -132,15 +124,15 @@ impl LeaseSession {
     pub async fn end(self) -> Result<SessionEnd, Status> {
         self.keeper.abort();
         let request = pb::LeaseRevokeRequest { id: self.lease };
-        let mut leases = LeaseClient::new(self.channel.clone());
+        let channel = self.channel.for_control_calls();
+        let mut leases = LeaseClient::new(channel.clone());
         let attempts = async {
             let mut backoff = Backoff::new(Duration::MAX);
             let mut is_first = true;
             loop {
-                let attempt =
-                    timeout(self.channel.allow_for_distance(HANG_TIMEOUT), leases.lease_revoke(request));
+                let attempt = timeout(channel.allow_for_distance(HANG_TIMEOUT), leases.lease_revoke(request));
                 let Ok(result) = attempt.await else {
-                    self.channel.start_afresh();
+                    channel.start_afresh();
                     is_first = false;
                     continue;
                 };
@@ -155,7 +147,7 @@ impl LeaseSession {
                 }
             }
         };
-        let limit = self.ttl.max(self.channel.allow_for_distance(REVOKE_TIMEOUT_MIN));
+        let limit = self.ttl.max(channel.allow_for_distance(REVOKE_TIMEOUT_MIN));
         timeout(limit, attempts).await.unwrap_or_else(|_| Err(deadline_exceeded()))
     }
 }
@@ -213,19 +205,7 @@ pub async fn renew_lease(
     id: i64,
     time_left: Duration,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    channel
-        .with_bypass(Duration::ZERO, time_left / BYPASS_AFTER_PART, |channel| {
-            renew_through(channel, id, time_left)
-        })
-        .await
-}
-
-async fn renew_through(
-    channel: Channel,
-    id: i64,
-    time_left: Duration,
-) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    let channel = &channel.spreading_calls();
+    let channel = &channel.for_control_calls().spreading_calls();
     let attempts = async {
         let head_start_max = time_left / ATTEMPTS_MIN;
         let mut head_start = FIRST_HEAD_START.min(head_start_max);

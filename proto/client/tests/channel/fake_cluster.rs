@@ -5,7 +5,9 @@
 //! Never     stores a key, or opens a socket.
 
 use bytes::Bytes;
-use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io, internal::with_balanced_endpoints};
+use cairn_client::{
+    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, internal::with_balanced_endpoints,
+};
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
@@ -66,8 +68,8 @@ pub struct FakeMember {
     /// The methods of all calls that have arrived, except probes.
     calls: Mutex<Vec<String>>,
     pub connections: Mutex<usize>,
-    /// It refuses new connections, and serves the open ones.
-    pub is_draining: Mutex<bool>,
+    /// What only new connections meet, if that is `Down` or `Frozen`.
+    pub listener: Mutex<MemberHealth>,
     /// The only token that is good. `None` if the member asks for none.
     pub token: Mutex<Option<String>>,
     /// The round trip of a slow link to the member. `None` for no link.
@@ -89,7 +91,7 @@ impl FakeCluster {
                 calls,
                 connections,
                 token,
-                is_draining: Mutex::default(),
+                listener: Mutex::new(MemberHealth::Well),
                 round_trip: Mutex::default(),
                 value_bytes: Mutex::default(),
                 watched_from: Mutex::default(),
@@ -152,7 +154,11 @@ impl Dialer for FakeCluster {
             number => self.0[number.parse::<usize>().expect("a number")].clone(),
         };
         Box::pin(async move {
-            if *member.health.borrow() == MemberHealth::Down || *lock(&member.is_draining) {
+            let listener = *lock(&member.listener);
+            if listener == MemberHealth::Frozen {
+                return pending().await;
+            }
+            if *member.health.borrow() == MemberHealth::Down || listener == MemberHealth::Down {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             *lock(&member.connections) += 1;
@@ -341,4 +347,8 @@ pub async fn watch(channel: &Channel) -> tonic::Streaming<pb::WatchResponse> {
         WatchClient::new(channel.clone()).watch(requests).await.expect("a stream").into_inner();
     responses.message().await.expect("its first response");
     responses
+}
+
+pub fn with_password(channel: &Channel) -> Channel {
+    channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() })
 }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The channel against scripted members, in memory and in virtual time.
 
+mod control;
 mod fake_cluster;
 
 use cairn_client::{
@@ -25,7 +26,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use fake_cluster::{FakeCluster, MemberHealth, get, lock, put, watch};
+use fake_cluster::{FakeCluster, MemberHealth, get, lock, put, watch, with_password};
 
 #[tokio::test(start_paused = true)]
 async fn calls_take_turns_among_the_members() {
@@ -246,85 +247,6 @@ async fn a_renewal_asks_again_where_an_attempt_from_before_an_election_still_wai
 }
 
 #[tokio::test(start_paused = true)]
-async fn logins_and_renewals_pass_the_uploads_of_their_own_client_on_one_further_connection() {
-    let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
-    channel.connect().await.expect("it is well");
-    let mut kv = KvClient::new(channel.clone());
-    // The renewals need a login first.
-    let channel = with_password(&channel);
-    // The link needs 20 s for this.
-    let upload = kv.put(pb::PutRequest { value: vec![0; 5_000_000].into(), ..Default::default() });
-    let renewals = async {
-        sleep(Duration::from_secs(1)).await;
-        *lock(&cluster.0[0].token) = Some("good".into());
-        let renewals = join_all((0..2).map(|id| renew_lease(&channel, id, Duration::from_secs(2)))).await;
-        *lock(&cluster.0[0].token) = None;
-        renewals
-    };
-    let (upload, renewals) = tokio::join!(upload, renewals);
-    upload.expect("it arrives");
-    assert!(renewals.iter().all(Result::is_ok), "{renewals:?}");
-    assert_eq!(*lock(&cluster.0[0].connections), 2);
-}
-
-#[tokio::test(start_paused = true)]
-async fn logins_and_renewals_pass_the_downloads_of_their_own_client() {
-    for has_auth in [true, false] {
-        let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
-        // The link needs 8 s for this.
-        *lock(&cluster.0[0].value_bytes) = 2_000_000;
-        let channel_with_login = with_password(&channel);
-        let urgent_call = async {
-            sleep(Duration::from_secs(1)).await;
-            if !has_auth {
-                cluster.set(0, MemberHealth::Failing(errors::AUTH_NOT_ENABLED));
-                return channel_with_login.log_in().await;
-            }
-            *lock(&cluster.0[0].token) = Some("good".into());
-            renew_lease(&channel_with_login, 1, Duration::from_secs(9)).await.map(drop)
-        };
-        let (download, urgent) = tokio::join!(get(&channel), timeout(Duration::from_secs(2), urgent_call));
-        download.expect("it arrives");
-        assert!(matches!(urgent, Ok(Ok(()))), "{urgent:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_grant_passes_a_download_and_an_upload_that_was_cancelled() {
-    for is_upload in [false, true] {
-        let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
-        *lock(&cluster.0[0].value_bytes) = 2_000_000;
-        let transfer = async {
-            if !is_upload {
-                return get(&channel).await.expect("it arrives");
-            }
-            let upload = pb::PutRequest { value: vec![0; 2_000_000].into(), ..Default::default() };
-            let cancelled =
-                timeout(Duration::from_millis(500), KvClient::new(channel.clone()).put(upload)).await;
-            assert!(cancelled.is_err());
-        };
-        let grant = async {
-            sleep(Duration::from_secs(1)).await;
-            timeout(Duration::from_secs(2), LeaseSession::begin(&channel, 5)).await
-        };
-        let ((), granted) = tokio::join!(transfer, grant);
-        assert!(matches!(granted, Ok(Ok(_))), "upload: {is_upload}, {granted:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_long_lease_is_granted_only_once_beside_a_download() {
-    let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
-    *lock(&cluster.0[0].value_bytes) = 2_000_000;
-    let grant = async {
-        sleep(Duration::from_secs(1)).await;
-        LeaseSession::begin(&channel, 3600).await
-    };
-    tokio::try_join!(get(&channel), grant).expect("both arrive");
-    assert_eq!(cluster.count("LeaseGrant"), [1]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_watch_with_a_login_opens_although_each_response_takes_long() {
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
     let channel = with_password(&channel).with_retry_timeout(Duration::MAX);
@@ -332,25 +254,6 @@ async fn a_watch_with_a_login_opens_although_each_response_takes_long() {
     cluster.set(0, MemberHealth::SlowWatches(Duration::from_secs(30)));
     let mut watcher = ResumingWatcher::new(&channel, Default::default());
     timeout(Duration::from_secs(60), watcher.next()).await.expect("in time").expect("it opens");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_login_for_a_late_renewal_needs_no_new_connection() {
-    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(errors::AUTH_NOT_ENABLED)], 100);
-    let channel = with_password(&channel).with_retry_timeout(Duration::MAX);
-    channel.log_in().await.expect("authentication is off");
-    *lock(&cluster.0[0].is_draining) = true;
-    // The first attempts hang. When the bypass begins, the client must ask about authentication again.
-    cluster.set(0, MemberHealth::Slow(Duration::from_secs(60)));
-    let later = async {
-        sleep(Duration::from_millis(2_250)).await;
-        *lock(&cluster.0[0].token) = Some("good".into());
-        cluster.set(0, MemberHealth::Well);
-        sleep(Duration::from_millis(200)).await;
-        timeout(Duration::from_secs(2), get(&channel)).await
-    };
-    let (_, read) = tokio::join!(renew_lease(&channel, 1, Duration::from_secs(7)), later);
-    assert!(matches!(read, Ok(Ok(()))), "{read:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -513,10 +416,6 @@ async fn a_new_lease_is_lost_only_if_its_second_renewal_does_not_find_it_either(
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
     LeaseSession::begin(&channel, 1).await.expect("a lease").lost().await;
     assert_eq!(cluster.count("LeaseKeepAlive"), [2]);
-}
-
-fn with_password(channel: &Channel) -> Channel {
-    channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() })
 }
 
 #[tokio::test(start_paused = true)]
