@@ -22,7 +22,7 @@ pub use crate::io::new_file::{
 pub use crate::io::replace::{FileAccess, ReplaceOptions, TempName, replace_file};
 pub use crate::recheck::rechecking;
 #[cfg(feature = "sim")]
-pub use crate::sim::vfs::make_unreadable;
+pub use crate::sim::vfs::{limit_open_files, make_unreadable};
 pub use crate::snapshot::copy::backup_through;
 pub use crate::wal::end::{END_MARKER_FILE, LostEnd};
 pub use crate::wal::inspect::{harmless_log_damage, inspect_across_gaps};

@@ -69,6 +69,8 @@ struct VfsState {
     fired: bool,
     sync_failed: bool,
     punch_refused: bool,
+    open_files: usize,
+    open_files_max: Option<usize>,
     /// Each read that includes one of these bytes fails, until a write replaces it.
     unreadable: Vec<(Ino, u64)>,
     blocks: BlockUsage,
@@ -82,6 +84,12 @@ struct SimFile {
     disk: SimVfs,
     ino: Ino,
     how: OpenHow,
+}
+
+impl Drop for SimFile {
+    fn drop(&mut self) {
+        self.disk.state().open_files -= 1;
+    }
 }
 
 #[derive(Debug)]
@@ -306,6 +314,11 @@ pub fn make_unreadable(disk: &SimVfs, path: &Path, offset: u64) {
     state.unreadable.push((ino, offset));
 }
 
+/// Makes an open fail with EMFILE while this many files are open.
+pub fn limit_open_files(disk: &SimVfs, open_files_max: usize) {
+    disk.state().open_files_max = Some(open_files_max);
+}
+
 impl VfsState {
     fn point(&self) -> CrashPoint {
         CrashPoint {
@@ -419,6 +432,9 @@ impl Vfs for SimVfs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
         let mut state = self.state();
         state.enter_or_fail(CallKind::Name)?;
+        if state.open_files_max.is_some_and(|max| state.open_files >= max) {
+            return Err(rustix::io::Errno::MFILE.into());
+        }
         let ino = match (state.cache.names.get(path), how) {
             (Some(_), OpenHow::CreateNew) => return Err(ErrorKind::AlreadyExists.into()),
             (Some(ino), _) => *ino,
@@ -433,6 +449,7 @@ impl Vfs for SimVfs {
                 ino
             }
         };
+        state.open_files += 1;
         drop(state);
         Ok(Arc::new(SimFile { disk: self.clone(), ino, how }))
     }

@@ -21,6 +21,7 @@ use super::batch::{
 };
 use super::end::{EndMarker, LostEnd, lost_end};
 use super::load::read_segment;
+use super::on_demand::is_piled_up;
 use super::recover::{
     self, EntryVisitor, Evidence, ReadExtent, ReadScope, RecoveredLog, RunSegment, TailState, newest_run,
 };
@@ -31,6 +32,8 @@ use crate::io::{OpenHow, VFile, Vfs};
 
 /// The number of readings before the check is given up.
 const ATTEMPTS_MAX: u32 = 20;
+/// An old segment of up to this size is kept in memory, so that a pile of them needs no file descriptors.
+const COPIED_BYTES_MAX: u64 = 1 << 20;
 
 /// The state of a log as it was found.
 #[derive(Clone, Debug)]
@@ -64,10 +67,17 @@ pub struct SegmentInfo {
     pub end: u64,
     /// The largest index of any entry in the segment, including void ones; 0 = none.
     pub max_index: u64,
-    file: Arc<dyn VFile>,
+    content: SegmentContent,
     found: RunSegment,
     /// The damage of the whole log, which only its newest segment has.
     harmless: Vec<Error>,
+}
+
+/// What keeps a segment readable after its release.
+#[derive(Clone, Debug)]
+enum SegmentContent {
+    File(Arc<dyn VFile>),
+    Copy(Bytes),
 }
 
 /// Returns the damage of a log that costs no entry which its tree file lacks.
@@ -101,7 +111,8 @@ pub enum LogRecord {
 pub(super) struct SegmentReader<'v> {
     vfs: &'v dyn Vfs,
     names: Vec<PathBuf>,
-    handles: Vec<Option<(Arc<dyn VFile>, u64)>>,
+    /// The segments that were read as a whole, with their sizes.
+    contents: Vec<Option<(SegmentContent, u64)>>,
     others: Vec<(PathBuf, u64)>,
     marker: Option<EndMarker>,
 }
@@ -177,7 +188,10 @@ impl LogInspector {
         mut each: impl FnMut(&SegmentInfo, &BatchInfo) -> Result<(), E>,
     ) -> Result<(), E> {
         for segment in &self.segments {
-            let mut bytes = read(&segment.path, &*segment.file, segment.end)?;
+            let mut bytes = match &segment.content {
+                SegmentContent::File(file) => read(&segment.path, &**file, segment.end)?,
+                SegmentContent::Copy(bytes) => bytes.to_vec(),
+            };
             for (offset, block) in &segment.found.rebuilt {
                 bytes[*offset as usize..][..block.bytes.len()].copy_from_slice(&*block.bytes);
             }
@@ -267,8 +281,8 @@ impl<'v> SegmentReader<'v> {
         if names.is_empty() {
             return Err(Corruption::new(dir, "there is no log segment").into());
         }
-        let handles = vec![None; names.len()];
-        let mut reading = SegmentReader { vfs, handles, names, others: Vec::new(), marker };
+        let contents = vec![None; names.len()];
+        let mut reading = SegmentReader { vfs, contents, names, others: Vec::new(), marker };
         for spare in strangers.into_iter().filter(|path| is_spare(path)) {
             let (_, bytes) = reading.open(&spare)?;
             reading.others.push((spare, bytes));
@@ -284,9 +298,16 @@ impl<'v> SegmentReader<'v> {
 
     fn load(&mut self, at: usize, want: ReadExtent) -> Result<Vec<u8>> {
         let (file, size) = self.open(&self.names[at])?;
-        let wanted = if want == ReadExtent::Head { size.min(HEAD_BYTES) } else { size };
-        let bytes = read(&self.names[at], &*file, wanted)?;
-        self.handles[at] = Some((file, size));
+        if want == ReadExtent::Head {
+            return read(&self.names[at], &*file, size.min(HEAD_BYTES));
+        }
+        let bytes = read(&self.names[at], &*file, size)?;
+        let content = if size <= COPIED_BYTES_MAX && is_piled_up(at, self.names.len()) {
+            SegmentContent::Copy(Bytes::copy_from_slice(&bytes))
+        } else {
+            SegmentContent::File(file)
+        };
+        self.contents[at] = Some((content, size));
         Ok(bytes)
     }
 
@@ -334,11 +355,11 @@ impl<'v> SegmentReader<'v> {
         }
         // A segment that was passed over has no known end.
         let segments = found.run.into_iter().filter(|run| run.end > 0).map(|run| {
-            let (file, file_bytes) =
-                self.handles[run.file].clone().expect("each segment of the run was loaded");
+            let (content, file_bytes) =
+                self.contents[run.file].take().expect("each segment of the run was loaded");
             let path = names[run.file].clone();
             let RunSegment { seq, end, max_index, .. } = run;
-            SegmentInfo { path, seq, file_bytes, end, max_index, file, found: run, harmless: Vec::new() }
+            SegmentInfo { path, seq, file_bytes, end, max_index, content, found: run, harmless: Vec::new() }
         });
         let mut segments = Vec::from_iter(segments);
         let newest = segments.last_mut().expect("the newest segment is always read");

@@ -22,6 +22,7 @@ mod index;
 pub(crate) mod inspect;
 pub(crate) mod join;
 mod load;
+mod on_demand;
 mod parity;
 mod part;
 mod reader;
@@ -42,6 +43,7 @@ use self::cache::EntryCache;
 use self::end::{END_MARKER_FILE, EndMarker, LostEnd, lost_end};
 use self::files::{LogFiles, SegmentFile};
 use self::index::{BatchMap, LogOutline};
+use self::on_demand::{OnDemandFile, is_piled_up};
 use self::recover::{ReadExtent, RunSegment};
 use self::writer::{PendingBatch, SegmentWriter};
 use crate::error::{Corruption, Error, Result};
@@ -63,8 +65,8 @@ pub type RecordBatch = Vec<Record>;
 /// The most spares that are made ahead, once segments have their full size.
 const SPARES_MAX: usize = 2;
 
-/// While a full disk allows no checkpoint, no segment is released, and each takes a file descriptor. So with this many,
-/// an open that follows a run without a write begins no further one.
+/// While a full disk allows no checkpoint, no segment is released. So with this many, an open that follows a run without
+/// a write takes no space for a further one.
 const PILED_UP_SEGMENTS: usize = 16;
 
 /// Up to this size each segment is twice as large as the one before.
@@ -316,6 +318,9 @@ impl Wal {
         let load = |at: usize, want: ReadExtent, bytes: &mut Vec<u8>| {
             let file = match &mut handles[at] {
                 Some(file) => file,
+                // Other logs may be read while their segments are released.
+                none if options.tolerates_full_disk && is_piled_up(at, names.len()) => none
+                    .insert(Arc::new(OnDemandFile { vfs: Arc::clone(&files.vfs), path: names[at].clone() })),
                 none => none.insert(files.open(&names[at])?),
             };
             if want == ReadExtent::Whole {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::thread;
 
-use cairn_engine::internal::{EmbeddedKind, StoreFiles, UpkeepThread};
+use cairn_engine::internal::{EmbeddedKind, StoreFiles, UpkeepThread, limit_open_files};
 use cairn_engine::io::{OpenHow, Vfs as _};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Error, PurgeRequest};
@@ -218,6 +218,28 @@ fn opens_that_cannot_make_a_checkpoint_pile_up_no_segments() {
     db.put("next", "value").expect("there is space again");
     drop(db);
     assert_eq!(all(open_as_is(&disk, "/store").range(..)).len(), 2);
+}
+
+#[test]
+fn a_pile_of_segments_needs_no_file_descriptor_for_each() {
+    let disk = SimVfs::new();
+    limit_open_files(&disk, 32);
+    let mut db = open_as_is(&disk, "/store");
+    (0..60_u8).for_each(|key| _ = db.put([key], "value").expect("it fits"));
+    db.put("pending", vec![7; 3 << 20]).expect("it fits");
+    for key in 0..50_u8 {
+        take_free_space(&disk);
+        drop(db);
+        disk.set_capacity(Some(disk.used_bytes() + (256 << 10)));
+        db = open_as_is(&disk, "/store");
+        db.delete([key]).expect("a deletion fits");
+    }
+    assert!(disk.list("/store/wal".as_ref()).expect("it exists").len() > 50);
+
+    disk.set_capacity(None);
+    drop(db);
+    assert_eq!(all(open_as_is(&disk, "/store").range(..)).len(), 11);
+    assert!(disk.list("/store/wal".as_ref()).expect("it exists").len() < 8);
 }
 
 #[test]
