@@ -78,6 +78,10 @@ impl<W> ApplyBacklog<W> {
         Ok(())
     }
 
+    pub fn last_withheld(&self) -> Option<u64> {
+        self.withheld.clone().next_back()
+    }
+
     /// Returns what the host has kept with the withheld entries, because the member stops.
     pub fn drain(&mut self) -> impl Iterator<Item = W> {
         self.carried.drain(..).map(|(_, carried)| carried)

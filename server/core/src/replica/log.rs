@@ -209,6 +209,11 @@ impl LogStorage {
         self.behind.take()
     }
 
+    fn is_change(&self, index: u64) -> bool {
+        let read = self.log.entries(index, index + 1, 0);
+        read.is_ok_and(|entries| entries.iter().any(|entry| entry.kind != EntryKind::Normal))
+    }
+
     /// Returns the first failed read, if there was one.
     pub fn take_failure(&self) -> Option<LogError> {
         self.failed.borrow_mut().take()
@@ -230,7 +235,12 @@ impl Storage for LogStorage {
         if low < self.log.first_index() {
             return Err(Error::Store(StorageError::Compacted));
         }
-        let bytes_max = max_size.into().map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
+        let bytes_max = match max_size.into() {
+            Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
+            // Only the search for a change of the membership has no limit, and the first one ends it.
+            None if self.is_change(low) => 0,
+            None => usize::MAX,
+        };
         let is_for_follower = context.can_async();
         let read = match &self.fetcher {
             Some(fetcher) if is_for_follower && !self.log.is_in_memory(low) => {

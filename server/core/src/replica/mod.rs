@@ -457,10 +457,19 @@ impl<W, R> Replica<W, R> {
     /// old voters, and a former sole voter would elect itself beside the leader of the others.
     fn on_applied(&mut self, reported: u64) {
         self.reported_applied = self.reported_applied.max(reported);
-        let limit = self.unreported_changes.front().map_or(u64::MAX, |change| change - 1);
-        let index = self.reported_applied.min(limit);
-        if index > self.applied {
-            self.applied = index;
+        self.applied = self.applied.max(self.before_unreported_change(self.reported_applied));
+        self.advance_raft_applied(self.applied);
+    }
+
+    fn before_unreported_change(&self, index: u64) -> u64 {
+        self.unreported_changes.front().map_or(index, |change| index.min(change - 1))
+    }
+
+    /// Before each campaign, raft-rs reads all entries after its applied index, to look for a change of the membership.
+    /// The backlog has no bound, so its entries count as applied up to such a change.
+    fn advance_raft_applied(&mut self, index: u64) {
+        let index = self.before_unreported_change(index.max(self.backlog.last_withheld().unwrap_or(0)));
+        if index > self.node.raft.raft_log.applied {
             self.node.advance_apply_to(index);
         }
     }
@@ -581,6 +590,7 @@ impl<W, R> Replica<W, R> {
         assert_eq!(self.recorded.term, raft.term, "the log has the member's term");
         assert_eq!(self.recorded.vote, raft.vote, "the log has the member's vote");
         self.node.advance_append_async(ready);
+        self.advance_raft_applied(self.applied);
         if self.in_sync.is_empty() {
             self.node.on_persist_ready(number);
         }

@@ -284,6 +284,32 @@ fn entries_beyond_128_mib_wait_in_the_log_until_the_host_applies_again() {
 }
 
 #[test]
+fn a_member_that_applies_nothing_campaigns_without_reading_its_backlog() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.is_busy = false;
+    timed.stuck.push(2);
+    let put = cairn_proto::etcdserverpb::PutRequest { value: vec![0; 1 << 20].into(), ..Default::default() };
+    let data = Command::Put(put).encode(1);
+    for id in 1..=140 {
+        let proposal =
+            Proposal { id, kind: EntryKind::Normal, leader_only: false, data: data.clone(), carried: "put" };
+        timed.cluster.step(1, Input::Propose(vec![proposal]));
+        timed.run(STEP_MS);
+    }
+    timed.run(200);
+    assert_eq!(timed.cluster.member(2).replica.committed(), timed.cluster.last(1));
+
+    let read_before = timed.cluster.member(2).log.entries_read();
+    for _ in 0..100 {
+        timed.cluster.now_ms += TICK_MS;
+        timed.cluster.step(2, Input::Tick);
+    }
+    let asks_for_votes = |message: &PeerMessage| message.kind() == Some(MessageKind::PreVote);
+    assert!(timed.cluster.member(2).effects.messages.iter().any(asks_for_votes));
+    assert_eq!(timed.cluster.member(2).log.entries_read(), read_before);
+}
+
+#[test]
 fn a_partitioned_member_knows_it_after_an_election_timeout() {
     for alone in [1, 2] {
         let mut timed = TimedCluster::new(&[0; 3]);

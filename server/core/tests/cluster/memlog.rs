@@ -17,6 +17,7 @@ struct Inner {
     entries: Vec<LogEntry>,
     promise: Promise,
     batches: u64,
+    entries_read: u64,
 }
 
 impl MemLog {
@@ -28,6 +29,10 @@ impl MemLog {
     /// Returns the number of appends so far.
     pub fn batches(&self) -> u64 {
         self.0.lock().expect("one thread").batches
+    }
+
+    pub fn entries_read(&self) -> u64 {
+        self.0.lock().expect("one thread").entries_read
     }
 
     /// Returns the newest appended promise.
@@ -57,7 +62,8 @@ impl RaftLog for MemLog {
         Ok(inner.batches)
     }
     fn entries(&self, low: u64, high: u64, _bytes_max: usize) -> Result<Vec<LogEntry>, LogError> {
-        let inner = self.0.lock().expect("one thread");
+        let mut inner = self.0.lock().expect("one thread");
+        inner.entries_read += high - low;
         let at = |index: u64| (index - inner.base.0) as usize - 1;
         Ok(inner.entries[at(low)..at(high)].to_vec())
     }
