@@ -18,7 +18,7 @@ use crate::{
     exchange::{AttemptError, RequestBody, attempt},
     link::LinkStats,
     pool::ConnectionPool,
-    race::{HEAD_START, first_result},
+    race::{HEAD_START, first_result, first_result_of_endless},
     retry::{self, MethodPolicy},
 };
 use cairn_proto::{
@@ -47,7 +47,8 @@ const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const LOGIN_HEAD_START: Duration = Duration::from_millis(700);
 /// A small call that has no response after this time is suspected to hang.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
-const HUNG_ATTEMPTS_MAX: usize = 8;
+/// A login is expensive for a member that may only be overloaded, so its repeats slow down, up to this factor.
+const LOGIN_BACKOFF_MAX: u32 = 4;
 /// How often a call goes to a new connection of the same endpoint without a pause.
 const RECONNECTS_MAX: u32 = 2;
 
@@ -235,7 +236,7 @@ impl Channel {
             }
             call()
         };
-        first_result(self.allow_for_distance(HANG_TIMEOUT), HUNG_ATTEMPTS_MAX, attempt).await
+        first_result_of_endless(|_| self.allow_for_distance(HANG_TIMEOUT), attempt).await
     }
 
     /// Returns a channel whose calls prefer an endpoint that none of them has used yet.
@@ -255,11 +256,22 @@ impl Channel {
                 AuthenticateRequest { name: user.clone(), password: password.clone() }
             }
         };
-        let head_start = self.allow_for_distance(LOGIN_HEAD_START);
         // All calls wait for the login, so neither a member that hangs nor a large transfer may hold it up.
-        let channel = self.with_credentials(Credentials::None).for_control_calls().spreading_calls();
-        let log_in = || async { AuthClient::new(channel.clone()).authenticate(request.clone()).await };
-        token_in(first_result(head_start, self.endpoints().len(), log_in).await)
+        let channel = self.with_credentials(Credentials::None).for_control_calls();
+        let head_start = self.allow_for_distance(LOGIN_HEAD_START);
+        let hang_timeout = self.allow_for_distance(HANG_TIMEOUT);
+        let round = || async {
+            let channel = channel.spreading_calls();
+            let log_in = || async { AuthClient::new(channel.clone()).authenticate(request.clone()).await };
+            let mut round = pin!(first_result(head_start, channel.endpoints().len(), log_in));
+            if let Ok(login) = timeout(hang_timeout / 2, &mut round).await {
+                return login;
+            }
+            // The next round then finds a new connection.
+            channel.redial();
+            round.await
+        };
+        token_in(first_result_of_endless(|number| hang_timeout * number.min(LOGIN_BACKOFF_MAX), round).await)
     }
 
     async fn acquire_any(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {

@@ -5,7 +5,7 @@
 //! Holds     an address that loses packets delays the connection by [`HEAD_START`], and does not prevent it.
 //! Never     resolves a name twice, or sends anything.
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
 use std::{collections::VecDeque, future::Future, io, net::SocketAddr, time::Duration};
 use tokio::{
     net::{TcpStream, lookup_host},
@@ -18,6 +18,7 @@ pub const HEAD_START: Duration = Duration::from_millis(250);
 const RESPONSE_TIME_FACTOR: u32 = 4;
 /// Most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
+const HUNG_ATTEMPTS_MAX: usize = 8;
 
 /// Connects to a host and a port.
 ///
@@ -78,6 +79,26 @@ pub(crate) async fn first_result<F: Future>(
         let first =
             if is_last { Ok(running.next().await) } else { timeout(head_start, running.next()).await };
         if let Ok(Some(result)) = first {
+            return result;
+        }
+    }
+}
+
+/// Like [`first_result`], but never runs out of attempts, because all so far may hang for good. `head_start` gets the
+/// number of the attempt, from 1. The first one stays, since it may only be slow.
+pub(crate) async fn first_result_of_endless<F: Future>(
+    head_start: impl Fn(u32) -> Duration,
+    mut attempt: impl FnMut() -> F,
+) -> F::Output {
+    let mut running = Vec::new();
+    let mut number = 0_u32;
+    loop {
+        if running.len() == HUNG_ATTEMPTS_MAX {
+            drop(running.remove(1));
+        }
+        running.push(Box::pin(attempt()));
+        number = number.saturating_add(1);
+        if let Ok((result, ..)) = timeout(head_start(number), select_all(&mut running)).await {
             return result;
         }
     }

@@ -175,3 +175,21 @@ async fn a_control_connection_leaves_a_sick_member_behind_a_load_balancer() {
         renew_lease(&channel, 1, TIME_LEFT).await.expect("the other member renews it");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_login_leaves_a_member_that_hangs_behind_a_load_balancer() {
+    for (hang_s, waited_s_max) in [(0, 5), (600, 640)] {
+        let (cluster, channel) = FakeCluster::balanced().await;
+        let channel = with_password(&with_control_connections(&channel));
+        cluster.0.iter().for_each(|member| *lock(&member.token) = Some("good".into()));
+        // These members answer probes. Only the first recovers, and never answers what it has got before.
+        (0..2).for_each(|member| cluster.set(member, MemberHealth::Slow(Duration::from_secs(3600))));
+        let began = Instant::now();
+        let recovery = async {
+            sleep(Duration::from_secs(hang_s + 1)).await;
+            cluster.set(0, MemberHealth::Well);
+        };
+        tokio::join!(channel.log_in(), recovery).0.expect("the password is right");
+        assert!(began.elapsed().as_secs() <= waited_s_max, "{:?}", began.elapsed());
+    }
+}
