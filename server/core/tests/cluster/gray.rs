@@ -532,6 +532,19 @@ fn the_pause_between_handovers_holds_no_hung_leader() {
 }
 
 #[test]
+fn the_pause_between_handovers_holds_no_leader_that_applies_nothing() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.stuck.push(1);
+    for round in 0..6 {
+        timed.run(2_500);
+        let next = timed.leader().filter(|leader| *leader != 1).unwrap_or_else(|| panic!("round {round}"));
+        timed.cluster.step(next, Input::Transfer { to: 1 });
+        timed.run(200);
+        assert_eq!(timed.leader(), Some(1));
+    }
+}
+
+#[test]
 fn a_leader_knows_which_voters_would_lead_badly() {
     let mut timed = TimedCluster::new(&[0, 600, 0, 0, 0, 0, 0]);
     timed.starved.push(3);

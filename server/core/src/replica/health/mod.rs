@@ -322,7 +322,9 @@ impl HealthMonitor {
 
         let handover = leading.handover(symptoms, others)?;
         let timeouts_since = (self.now - self.handover_at) / self.election_ticks;
-        if timeouts_since < self.handover_pause && handover.reason != HandoverReason::HungDisk {
+        // Such a leader renews no lease, so it must not wait for the end of the pause.
+        let is_hung = matches!(handover.reason, HandoverReason::HungDisk | HandoverReason::ApplyStalled);
+        if timeouts_since < self.handover_pause && !is_hung {
             return None;
         }
         let doubled = if timeouts_since > 2 * HANDOVER_PAUSE_MAX { 0 } else { 2 * self.handover_pause };
