@@ -18,11 +18,13 @@ use cairn_proto::{errors, etcdserverpb::RangeRequest, policy::Rpc};
 use http::{Request, Response};
 use prost::Message as _;
 use std::{sync::Arc, time::Duration};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::{Status, body::Body};
 
 /// `etcdctl endpoint health` reads this key. An operator must not take a peer's health for this member's.
 const HEALTH_KEY: &str = "health";
+/// After a peer has crashed, the member needs a moment to choose another one.
+const FORWARD_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns whether a peer may serve this method for another member.
 pub(super) fn is_forwardable(rpc: Rpc) -> bool {
@@ -108,10 +110,16 @@ impl GrpcCall {
         Some(result)
     }
 
-    /// Forwards a repeatable call that waits on this member, once that begins to forward.
-    pub(super) async fn forward_later(&self, message: &Bytes) -> Option<Result<ResponseBody, RpcStatus>> {
-        self.forwarder().wait_until_active().await;
-        Box::pin(self.forward(message)).await
+    /// Forwards a repeatable call that waits on this member, once that has a peer which serves it. The caller drops
+    /// this future when the call ends here.
+    pub(super) async fn forward_later(&self, message: &Bytes) -> Result<ResponseBody, RpcStatus> {
+        loop {
+            self.forwarder().wait_until_active().await;
+            if let Some(result) = Box::pin(self.forward(message)).await {
+                return result;
+            }
+            Box::pin(sleep(FORWARD_RETRY_PAUSE)).await;
+        }
     }
 }
 

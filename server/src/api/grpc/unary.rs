@@ -304,7 +304,7 @@ impl GrpcCall {
         tokio::select! {
             biased;
             response = &mut local => response.map(UnaryOutcome::Here),
-            Some(result) = self.forward_later(read) => Ok(UnaryOutcome::AtPeer(result)),
+            result = self.forward_later(read) => Ok(UnaryOutcome::AtPeer(result)),
         }
     }
 
