@@ -34,6 +34,7 @@ const WAL_DIR: &str = "wal";
 /// The `engine` tool puts a store into this subdirectory, and builds it in the second.
 const TOOL_DIR: &str = "member";
 const UNFINISHED_TOOL_DIR: &str = "member.partial";
+const NAME_IS_RESERVED: &str = "the store in its parent directory would no longer open: choose another path";
 const RESTORE_MARK: &str = "RESTORING";
 /// The most bytes of the log that a replay reads at a time.
 const REPLAY_BYTES: usize = 8 << 20;
@@ -170,6 +171,12 @@ impl StoreFiles {
     /// Writes the newest checkpoint to a new file, and the entries that it lacks up to `applied_index`. Returns the
     /// checkpoint's stamp.
     pub fn backup(&self, to: &Path, applied_index: u64) -> Result<u64> {
+        if to.as_os_str().is_empty() {
+            return Err(unusable(to, "the path is empty: name a file"));
+        }
+        if is_tool_dir_of_store(&*self.db.shared().options().vfs, to)? {
+            return Err(unusable(to, NAME_IS_RESERVED));
+        }
         let turn = self.release_turn.lock();
         let snapshot = self.db.snapshot()?;
         let CommitMeta { applied_index: index, applied_term: term, .. } = snapshot.header().meta;
@@ -296,12 +303,8 @@ fn locate(vfs: &dyn Vfs, dir: &Path, kind: EmbeddedKind) -> Result<PathBuf> {
     }
     // The log creates files long after the open, and the program may have changed its working directory by then.
     let dir = &*vfs.absolute(dir);
-    let is_inside_store = dir.ends_with(TOOL_DIR) && exists(vfs, &dir.with_file_name(FILE_NAME))?;
-    if is_inside_store && kind == EmbeddedKind::Database {
-        return Err(unusable(
-            dir,
-            "the store in its parent directory would no longer open: choose another path",
-        ));
+    if is_tool_dir_of_store(vfs, dir)? && kind == EmbeddedKind::Database {
+        return Err(unusable(dir, NAME_IS_RESERVED));
     }
     let inner = dir.join(TOOL_DIR);
     if !exists(vfs, &inner)? {
@@ -316,6 +319,10 @@ fn locate(vfs: &dyn Vfs, dir: &Path, kind: EmbeddedKind) -> Result<PathBuf> {
         _ if exists(vfs, &inner.join(FILE_NAME))? => Ok(inner),
         _ => Err(Error::io("open", &inner.join(FILE_NAME), None, ErrorKind::NotFound.into())),
     }
+}
+
+fn is_tool_dir_of_store(vfs: &dyn Vfs, path: &Path) -> Result<bool> {
+    Ok(path.ends_with(TOOL_DIR) && exists(vfs, &path.with_file_name(FILE_NAME))?)
 }
 
 fn refuse_unfinished_copy(vfs: &dyn Vfs, dir: &Path) -> Result<()> {

@@ -341,9 +341,18 @@ impl Wal {
             let file = handles[segment.file].as_deref().expect("each segment of the run was loaded");
             files::write_blocks(&names[segment.file], file, &segment.rebuilt)?;
         }
+        let (newest, older) = found.run.split_last().expect("a recovered log has a segment");
+        if options.tolerates_full_disk {
+            // An open that began no segment could not cut the empty one before it.
+            let is_unused =
+                |segment: &&RunSegment| segment.end > 0 && segment.max_index == 0 && segment.gaps.is_empty();
+            for unused in older.iter().filter(is_unused) {
+                // A failure costs only that space.
+                trim(&names[unused.file], handles[unused.file].as_deref(), unused.end).ok();
+            }
+        }
         let mut shared = WalShared::new(&options, found.index.clone());
         shared.batches = found.batches;
-        let newest = found.run.last().expect("a recovered log has a segment");
         shared.segments = live_segments(&found.run, &names, &handles)?;
         let sized = (2 * newest.end).next_power_of_two().min(DOUBLING_BYTES);
         shared.next_segment_bytes = sized.max(options.first_segment_bytes).min(options.segment_bytes);

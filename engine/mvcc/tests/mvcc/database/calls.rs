@@ -145,6 +145,19 @@ fn a_directory_with_other_or_incomplete_data_never_opens_empty() -> TestResult {
 }
 
 #[test]
+fn a_backup_refuses_an_empty_path_and_the_name_that_the_tool_uses() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let db = Database::open(dir.path())?;
+    for (path, cause) in
+        [("".into(), "the path is empty"), (dir.path().join("member"), "would no longer open")]
+    {
+        let refusal = db.backup(&path).expect_err("it is refused");
+        assert!(refusal.to_string().contains(cause), "{refusal}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_bulk_write_survives_a_power_failure_and_one_that_meets_damage_leaves_the_rest_readable() -> TestResult {
     let first_disk = SimVfs::new();
     let running = open(&first_disk);

@@ -243,6 +243,22 @@ fn a_pile_of_segments_needs_no_file_descriptor_for_each() {
 }
 
 #[test]
+fn runs_that_only_read_leave_no_unused_space_in_a_pile_of_segments() {
+    let disk = SimVfs::new();
+    let db = open_as_is(&disk, "/store");
+    (0..60_u8).for_each(|key| _ = db.put([key], "value").expect("it fits"));
+    db.put("pending", vec![7; 8 << 20]).expect("it fits");
+    take_free_space(&disk);
+    drop(db);
+    disk.set_capacity(Some(disk.used_bytes() + (2 << 20)));
+    for key in 0..40_u8 {
+        drop(open_as_is(&disk, "/store"));
+        open_as_is(&disk, "/store").delete([key]).unwrap_or_else(|error| panic!("run {key}: {error}"));
+    }
+    assert!(disk.list("/store/wal".as_ref()).expect("it exists").len() > 40, "no checkpoint has fitted");
+}
+
+#[test]
 fn databases_that_share_a_disk_only_refuse_puts() {
     let disk = SimVfs::new();
     disk.set_capacity(Some(100 << 20));
