@@ -14,7 +14,7 @@ use crate::{
     Backoff, ConnectionOptions, Credentials, Dialer, Endpoint, TransportError,
     auth::{AuthToken, LOGINS_MAX, TokenCache},
     connection::StreamPermit,
-    control::{self, ControlPool},
+    control::ControlPool,
     exchange::{AttemptError, RequestBody, attempt},
     link::LinkStats,
     pool::ConnectionPool,
@@ -274,9 +274,16 @@ impl Channel {
         token_in(first_result_of_endless(|number| hang_timeout * number.min(LOGIN_BACKOFF_MAX), round).await)
     }
 
+    fn acquire_ready(&self, skipped: &[Endpoint]) -> Option<StreamPermit> {
+        match self.active_control() {
+            Some(control) => control.acquire_ready(skipped),
+            None => self.pool.acquire_ready(skipped),
+        }
+    }
+
     async fn acquire_any(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
         match self.active_control() {
-            Some(control) => control.acquire(skipped, self.allow_for_distance(control::DIAL_WAIT)).await,
+            Some(control) => control.acquire(skipped).await,
             None => self.pool.acquire(skipped).await,
         }
     }
@@ -284,7 +291,7 @@ impl Channel {
     async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
         let Some(used) = &self.used_endpoints else { return self.acquire_any(skipped).await };
         let avoided = [&used.lock()[..], skipped].concat();
-        let permit = match self.preferred_pool().acquire_ready(&avoided) {
+        let permit = match self.acquire_ready(&avoided) {
             Some(permit) => permit,
             None => self.acquire_any(skipped).await?,
         };

@@ -8,22 +8,23 @@
 //! Holds     a call does not depend on a new connection while a shared one works.
 //! Never     sends a call twice.
 
-use crate::{ConnectionOptions, Endpoint, TransportError, connection::StreamPermit, pool::ConnectionPool};
-use parking_lot::Mutex;
+use crate::{
+    ConnectionOptions, Endpoint, TransportError,
+    connection::StreamPermit,
+    pool::{ConnectionPool, RECHECK_INTERVAL},
+};
 use std::{pin::pin, sync::Arc, time::Duration};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-/// How long a call waits for a new control connection to a near cluster. Then it may take a shared one.
-pub(crate) const DIAL_WAIT: Duration = Duration::from_secs(3);
-/// For this long after such a fallback, calls do not wait for a dial.
-const FALLBACK_TIME: Duration = Duration::from_secs(30);
+/// Once a dial to a near member has taken this long, calls use the shared connection to it. This is shorter than a
+/// call's search for a leader, which must be able to reach that member.
+const DIAL_WAIT: Duration = Duration::from_secs(2);
 /// An idle connection is closed after this time, before a firewall would drop it silently.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct ControlPool {
     pub own: Arc<ConnectionPool>,
     shared: Arc<ConnectionPool>,
-    fell_back_at: Mutex<Option<Instant>>,
 }
 
 impl ControlPool {
@@ -31,29 +32,30 @@ impl ControlPool {
     pub fn beside(shared: &Arc<ConnectionPool>) -> ControlPool {
         let options = ConnectionOptions { idle_timeout: Some(IDLE_TIMEOUT), ..shared.options };
         let own = Arc::new(ConnectionPool::new(shared.endpoints(), shared.dialer.clone(), options));
-        ControlPool { own, shared: shared.clone(), fell_back_at: Mutex::default() }
+        ControlPool { own, shared: shared.clone() }
     }
 
-    /// Like [`ConnectionPool::acquire`].
-    pub async fn acquire(
-        &self,
-        skipped: &[Endpoint],
-        dial_wait: Duration,
-    ) -> Result<StreamPermit, TransportError> {
-        let has_fallen_back = self.fell_back_at.lock().is_some_and(|at| at.elapsed() < FALLBACK_TIME);
-        let dial_wait = if has_fallen_back { Duration::ZERO } else { dial_wait };
+    /// Like [`ConnectionPool::acquire`]. The fallback depends on the dials and not on this call, so it also serves
+    /// callers that give up early.
+    pub async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
         let mut own = pin!(self.own.acquire(skipped));
-        match timeout(dial_wait, &mut own).await {
-            Ok(Ok(permit)) => return Ok(permit),
-            Ok(Err(_)) => return self.shared.acquire(skipped).await,
-            Err(_) => {}
+        loop {
+            if let Some(permit) = self.acquire_ready(skipped) {
+                return Ok(permit);
+            }
+            match timeout(RECHECK_INTERVAL, &mut own).await {
+                Ok(Ok(permit)) => return Ok(permit),
+                Ok(Err(error)) => return self.shared.acquire_ready(skipped).ok_or(error),
+                Err(_) => {}
+            }
         }
-        let shared = tokio::select! {
-            biased;
-            Ok(permit) = own => return Ok(permit),
-            shared = self.shared.acquire(skipped) => shared?,
-        };
-        *self.fell_back_at.lock() = Some(Instant::now());
-        Ok(shared)
+    }
+
+    /// Like [`ConnectionPool::acquire_ready`].
+    pub fn acquire_ready(&self, skipped: &[Endpoint]) -> Option<StreamPermit> {
+        self.own.acquire_ready(skipped).or_else(|| {
+            let unusable = [skipped, &self.own.endpoints_without_late_dial(DIAL_WAIT)].concat();
+            self.shared.acquire_ready(&unusable)
+        })
     }
 }

@@ -24,7 +24,7 @@ use tokio::{
 /// The most connections to one endpoint. When all are full, calls wait for a stream.
 const CONNECTIONS_MAX: usize = 256;
 /// How often a call that waits looks for a free stream, and for an endpoint whose pause has ended.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A balanced endpoint is dialled again at most this often, so that an election causes no storm of handshakes.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
 /// A paused member accepts connections, and completes none. So a balanced endpoint gets a further dial after this time
@@ -51,6 +51,7 @@ struct EndpointSlot {
     connections: Vec<Arc<Connection>>,
     /// The task of a dial. It ends without a result if its runtime does.
     dial: Option<AbortHandle>,
+    dialled_at: Instant,
     /// The last dial, if it has failed.
     failure: Option<DialFailure>,
     /// The next connection replaces the present ones.
@@ -86,6 +87,22 @@ impl ConnectionPool {
 
     pub fn links(&self) -> Vec<LinkStats> {
         self.state.lock().slots.iter().map(|slot| slot.link.clone()).collect()
+    }
+
+    /// A dial is late after `wait` and what the distance adds. After a failed one, it gets only a head start.
+    pub fn endpoints_without_late_dial(&self, wait: Duration) -> Vec<Endpoint> {
+        let is_late = |slot: &EndpointSlot| match (&slot.dial, &slot.failure) {
+            (Some(_), None) => slot.dialled_at.elapsed() >= wait + slot.link.distance_allowance(),
+            (Some(_), Some(_)) => slot.dialled_at.elapsed() >= dial_head_start(&slot.link),
+            (None, failure) => failure.is_some(),
+        };
+        self.state
+            .lock()
+            .slots
+            .iter()
+            .filter(|slot| !is_late(slot))
+            .map(|slot| slot.endpoint.clone())
+            .collect()
     }
 
     /// Returns whether a call could go to another member than its first.
@@ -191,7 +208,7 @@ impl ConnectionPool {
         let endpoint = slot.endpoint.clone();
         let link = slot.link.clone();
         let task = tokio::spawn(async move {
-            let head_start = DIAL_HEAD_START + HANDSHAKE_ROUND_TRIPS * link.round_trip();
+            let head_start = dial_head_start(&link);
             let dial = || Connection::open_on(link.clone(), &endpoint, dialer.clone(), options);
             let opened = first_result(head_start, dials_max, dial).await;
             if let Some(pool) = pool.upgrade() {
@@ -199,6 +216,7 @@ impl ConnectionPool {
             }
         });
         slot.dial = Some(task.abort_handle());
+        slot.dialled_at = Instant::now();
     }
 
     fn end_dial(&self, endpoint: &Endpoint, opened: io::Result<Connection>) {
@@ -228,6 +246,10 @@ impl ConnectionPool {
     }
 }
 
+fn dial_head_start(link: &LinkStats) -> Duration {
+    DIAL_HEAD_START + HANDSHAKE_ROUND_TRIPS * link.round_trip()
+}
+
 impl PoolState {
     fn last_failure(&self) -> Option<TransportError> {
         let failures = self.slots.iter().rev().filter_map(|slot| Some((slot, slot.failure.as_ref()?)));
@@ -243,6 +265,7 @@ impl EndpointSlot {
             link: LinkStats::default(),
             connections: Vec::new(),
             dial: None,
+            dialled_at: Instant::now(),
             failure: None,
             is_suspect: false,
         }

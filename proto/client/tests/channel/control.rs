@@ -134,7 +134,7 @@ async fn a_revocation_passes_a_download() {
 
 #[tokio::test(start_paused = true)]
 async fn renewals_share_the_open_connection_while_no_new_one_can_be_made() {
-    for (listener, waits_s) in [(MemberHealth::Down, [0, 0, 0]), (MemberHealth::Frozen, [3, 0, 0])] {
+    for (listener, waits_s) in [(MemberHealth::Down, [0, 0, 0]), (MemberHealth::Frozen, [2, 0, 0])] {
         let (cluster, channel) = behind_a_slow_link();
         channel.connect().await.expect("it is well");
         *lock(&cluster.0[0].listener) = listener;
@@ -191,5 +191,31 @@ async fn a_login_leaves_a_member_that_hangs_behind_a_load_balancer() {
         };
         tokio::join!(channel.log_in(), recovery).0.expect("the password is right");
         assert!(began.elapsed().as_secs() <= waited_s_max, "{:?}", began.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_leaves_a_member_without_a_leader_for_one_that_takes_no_new_connection() {
+    for listener in [MemberHealth::Down, MemberHealth::Frozen] {
+        let (cluster, channel) = FakeCluster::connected(2).await;
+        let channel = with_control_connections(&channel);
+        cluster.set(0, MemberHealth::Leaderless);
+        *lock(&cluster.0[1].listener) = listener;
+        let granted = timeout(Duration::from_secs(4), LeaseSession::begin(&channel, 5)).await;
+        assert!(matches!(granted, Ok(Ok(_))), "{listener:?}: {granted:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_impatient_caller_fails_while_dials_hang() {
+    for pause_s in [2, 5, 600] {
+        let (cluster, channel) = FakeCluster::connected(1).await;
+        let channel = with_control_connections(&channel);
+        *lock(&cluster.0[0].listener) = MemberHealth::Frozen;
+        for call in 0..4 {
+            let granted = timeout(Duration::from_millis(500), LeaseSession::begin(&channel, 5)).await;
+            assert_eq!(granted.is_ok(), call > 0, "call {call}, pauses of {pause_s} s");
+            sleep(Duration::from_secs(pause_s)).await;
+        }
     }
 }
