@@ -209,6 +209,8 @@ pub(crate) enum SurgeryCommand {
     /// result is a cluster of one member, with new ids and a revision that is higher by a billion. If a lost
     /// record may have restricted access, only a new administrator has any. The exit status is 1 if anything
     /// but history is lost. If other members are left, run `cairnctl recover` on all of them first.
+    ///
+    /// The result for an embedded Database is a Database again.
     #[command(verbatim_doc_comment)]
     Salvage(SalvageArgs),
 }
