@@ -486,6 +486,35 @@ fn a_leader_that_is_starved_or_applies_nothing_leaves_only_for_a_voter_that_does
 }
 
 #[test]
+fn members_that_are_starved_in_turn_keep_their_leader_until_it_is_clearly_the_worst() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    let term = timed.term();
+    for starved in [2, 3, 1].repeat(3) {
+        timed.starved = vec![starved];
+        timed.run(1_000);
+        timed.starved.clear();
+        timed.run(5_000);
+    }
+    assert_eq!((timed.leader(), timed.term()), (Some(1), term));
+    timed.starved = vec![1];
+    timed.run(15_000);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn an_overload_of_all_members_is_forgotten_after_five_minutes() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.is_busy = false;
+    timed.starved = vec![1, 2, 3];
+    timed.run(20_000);
+    timed.starved.clear();
+    timed.run(301_000);
+    timed.starved = vec![1];
+    timed.run(2_000);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
 fn a_write_survives_a_leader_that_pauses_during_its_handover() {
     let mut timed = TimedCluster::new(&[0; 3]);
     timed.cluster.step(1, Input::Transfer { to: 3 });

@@ -5,7 +5,7 @@
 //! Holds     each reason is a comparison that has held for a while. So a leader stays if all members are equally slow.
 //! Never     names a voter that does not respond.
 
-use super::{HealthReport, LogPosition};
+use super::{HealthReport, LogPosition, cpu};
 use std::collections::BTreeMap;
 
 /// In election timeouts.
@@ -45,6 +45,7 @@ pub(super) struct OwnSymptoms {
     /// For this many ticks, one sync has been behind the quorum.
     pub ticks_behind: u64,
     pub is_starved: bool,
+    pub late_ticks: usize,
     pub is_apply_stalled: bool,
 }
 
@@ -148,7 +149,7 @@ impl LeaderEvidence {
         } else if symptoms.is_apply_stalled {
             (HandoverReason::ApplyStalled, fit_voter)
         } else if symptoms.is_starved && has_quorum_without_self {
-            (HandoverReason::Starved, fit_voter)
+            (HandoverReason::Starved, self.more_punctual(symptoms.late_ticks, others))
         } else if 2 * self.outreached_ticks >= self.election_ticks {
             (HandoverReason::FewerVoters, self.better_connected(others))
         } else {
@@ -180,6 +181,11 @@ impl LeaderEvidence {
     fn is_fit(&self, peer: u64) -> bool {
         let follower = self.follower(peer);
         follower.report.is_fit && self.now - follower.unfit_at >= self.election_ticks
+    }
+
+    fn more_punctual(&self, late_ticks: usize, others: &[u64]) -> Option<u64> {
+        let is_better = |peer| cpu::is_clearly_later(late_ticks, self.follower(peer).report.late_ticks);
+        self.responsive(others).find(|peer| self.is_fit(*peer) && is_better(*peer))
     }
 
     fn better_connected(&self, others: &[u64]) -> Option<u64> {

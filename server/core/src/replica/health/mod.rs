@@ -5,6 +5,7 @@
 //! Holds     it counts ticks, so a pause of this process is no evidence against its disk or its peers.
 //! Never     affects safety: a wrong result costs an election, or a client's retry.
 
+mod cpu;
 mod disk;
 mod leader;
 mod report;
@@ -13,6 +14,7 @@ pub(super) use leader::Handover;
 pub use leader::HandoverReason;
 pub(super) use report::HealthReport;
 
+use cpu::CpuEvidence;
 use disk::DiskEvidence;
 use leader::{LeaderEvidence, OwnSymptoms};
 
@@ -31,9 +33,6 @@ const HANDOVER_PAUSE_MAX: u64 = 64;
 const BLOCKED_UPLINK_MEMORY: u64 = 5;
 /// Only a leader can show whether its entries get through, and each trial stops all writes for a moment.
 const PROBATION_AFTER_LOST_ENTRIES: u64 = 300;
-/// A late tick counts as much as this many punctual ones, however late it is. So one long pause starves no member.
-const LATE_TICK_WEIGHT: u64 = 4;
-const STARVED_WEIGHT: u64 = 3 * LATE_TICK_WEIGHT;
 
 /// Whether a member can serve requests that need consensus.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -132,7 +131,7 @@ pub(super) struct HealthMonitor {
     disk: DiskEvidence,
     /// From this tick on, the disk counts as sound again.
     recovered_at: u64,
-    late_weight: u64,
+    cpu: CpuEvidence,
     applied: u64,
     /// For this many ticks, the entry after `applied` has been ready to apply.
     unapplied_ticks: u64,
@@ -157,7 +156,12 @@ pub(super) struct HealthMonitor {
 impl HealthMonitor {
     pub fn new(election_ticks: usize) -> HealthMonitor {
         let election_ticks = election_ticks as u64;
-        HealthMonitor { election_ticks, disk: DiskEvidence::new(election_ticks), ..HealthMonitor::default() }
+        HealthMonitor {
+            election_ticks,
+            disk: DiskEvidence::new(election_ticks),
+            cpu: CpuEvidence::new(election_ticks),
+            ..HealthMonitor::default()
+        }
     }
 
     /// `persisted` is the last entry that is synced now, so a recovery shows before the next tick.
@@ -204,11 +208,12 @@ impl HealthMonitor {
         let hears_leaderless_voter = self.pre_vote_at.is_some_and(is_recent);
         HealthReport {
             is_fit: self.health(persisted) == Health::Healthy
-                && self.late_weight == 0
+                && self.cpu.is_punctual()
                 && self.unapplied_ticks <= 1,
             is_uplink_blocked: self.now < self.uplink_blocked_until,
             is_on_probation: self.now < self.probation_until,
             connected_voters: Some(self.host.connected_voters),
+            late_ticks: self.cpu.late_ticks(),
             reached_voters: if hears_leaderless_voter { self.host.connected_voters } else { 0 },
         }
     }
@@ -288,11 +293,7 @@ impl HealthMonitor {
 
     pub fn tick(&mut self, log: LogPosition) {
         self.now += 1;
-        self.late_weight = if self.host.is_late {
-            (self.late_weight + LATE_TICK_WEIGHT).min(STARVED_WEIGHT)
-        } else {
-            self.late_weight.saturating_sub(1)
-        };
+        self.cpu.tick(self.now, self.host.is_late);
         let is_stuck = log.applied == self.applied && log.applied < log.committed.min(log.persisted);
         self.unapplied_ticks = if is_stuck { self.unapplied_ticks + 1 } else { 0 };
         self.applied = log.applied;
@@ -303,7 +304,7 @@ impl HealthMonitor {
         if self.host.is_receiving_snapshot {
             self.snapshot_until = self.now + ENTRIES_MISSING_AFTER * self.election_ticks;
         }
-        self.disk.tick(log, self.expected, self.late_weight > 0);
+        self.disk.tick(log, self.expected, !self.cpu.is_punctual());
         if self.disk.ticks_behind(log.persisted) > 0 || self.is_blocked_by_disk() {
             self.recovered_at = self.now + RECOVERED_AFTER * self.election_ticks;
         }
@@ -313,7 +314,8 @@ impl HealthMonitor {
     pub fn tick_as_leader(&mut self, log: LogPosition, others: &[u64]) -> Option<Handover> {
         let symptoms = OwnSymptoms {
             ticks_behind: self.disk.ticks_behind(log.persisted),
-            is_starved: self.late_weight == STARVED_WEIGHT,
+            is_starved: self.cpu.is_starved(),
+            late_ticks: self.cpu.late_ticks(),
             is_apply_stalled: self.unapplied_ticks >= APPLY_STALLED_AFTER * self.election_ticks,
         };
         let leading = self.leading.as_mut()?;

@@ -17,6 +17,8 @@ pub(in crate::replica) struct HealthReport {
     pub reached_voters: usize,
     /// The other voters with which it has connections. `None` from a member that reports nothing.
     pub connected_voters: Option<usize>,
+    /// How often it has lacked CPU time in the last minutes.
+    pub late_ticks: usize,
 }
 
 impl HealthReport {
@@ -26,18 +28,19 @@ impl HealthReport {
         let flags = u8::from(self.is_fit)
             | u8::from(self.is_on_probation) << 1
             | u8::from(self.is_uplink_blocked) << 2;
-        u32::from_le_bytes([flags, byte(self.reached_voters), connected_voters, 0]).into()
+        u32::from_le_bytes([flags, byte(self.reached_voters), connected_voters, byte(self.late_ticks)]).into()
     }
 
     /// Ignores the bits that a later version may use.
     pub fn decode(index: u64) -> HealthReport {
-        let [flags, reached_voters, connected_voters, ..] = index.to_le_bytes();
+        let [flags, reached_voters, connected_voters, late_ticks, ..] = index.to_le_bytes();
         HealthReport {
             is_fit: flags & 1 != 0,
             is_on_probation: flags & 2 != 0,
             is_uplink_blocked: flags & 4 != 0,
             reached_voters: reached_voters.into(),
             connected_voters: usize::from(connected_voters).checked_sub(1),
+            late_ticks: late_ticks.into(),
         }
     }
 }
