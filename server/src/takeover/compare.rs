@@ -295,6 +295,7 @@ impl Takeover {
 
     /// Waits for a member that is a little behind, but not for one that has stopped answering.
     pub(super) async fn fetch_etcd_hash(&self, url: &str, revision: i64) -> Result<ScopedHash, HashError> {
+        self.warm_up_etcd(url).await;
         let began = Instant::now();
         while began.elapsed() < CATCH_UP_TIME {
             match self.while_answering(url, fetch_hash(&self.options.reach, url, revision)).await {

@@ -26,6 +26,7 @@ mod source;
 mod survey;
 mod swap_plan;
 pub(crate) mod undo;
+mod warm_up;
 mod wire;
 
 pub(crate) use etcd_peer::runs_etcd;
