@@ -217,11 +217,11 @@ impl Takeover {
         if self.attempt.lock().has_diverged { Layout::of(&self.dirs).kept_dirs() } else { Vec::new() }
     }
 
-    /// Records durably that this member's data contradict the origin. A peer's store will hide that.
-    async fn note_divergence(&self) -> Result<()> {
+    /// Records durably how this member's data compare with the origin. A peer's store will hide that.
+    async fn note(&self, change: impl FnOnce(&mut Attempt)) -> Result<()> {
         let _writing = self.writing.lock().await;
         let record = self.record.borrow().clone().expect("the seal has the origin");
-        self.attempt.lock().has_diverged = true;
+        change(&mut self.attempt.lock());
         let attempt = self.attempt.lock().clone();
         Seal { record, attempt, is_aborted: false }.write(&self.dirs)
     }

@@ -81,13 +81,23 @@ impl Takeover {
             {
                 self.build_alone(&origin).await
             }
-            Err(TakeoverError::WrongHash(_)) => self.note_divergence().await.and(Err(TakeoverError::Misfit)),
-            Err(TakeoverError::Misfit)
-                if self.contradicts_source(&origin, files.position()).await == Some(true) =>
-            {
-                self.note_divergence().await.and(Err(TakeoverError::Misfit))
+            Err(TakeoverError::WrongHash(_)) => {
+                self.note(|attempt| attempt.has_diverged = true).await.and(Err(TakeoverError::Misfit))
+            }
+            Err(TakeoverError::Misfit) => {
+                self.judge_unused_files(&origin, files.position()).await.and(Err(TakeoverError::Misfit))
             }
             finished => finished,
+        }
+    }
+
+    /// Records what is known of files that do not lead to the origin. Most are just a moment newer than its database.
+    async fn judge_unused_files(&self, origin: &Origin, own: DatabasePosition) -> Result<()> {
+        match self.contradicts_source(origin, own).await {
+            Some(true) => self.note(|attempt| attempt.has_diverged = true).await,
+            // The origin has every entry of this database, so its log has the rest.
+            Some(false) => self.note(|attempt| attempt.is_proven = true).await,
+            None => Ok(()),
         }
     }
 

@@ -96,3 +96,20 @@ async fn a_member_starts_again_on_a_volume_that_it_may_write_and_does_not_own() 
     until("it warns", async || server.log().contains("cannot close the directory")).await;
     assert_eq!(etcdctl(server, "get k"), "k\nv\n");
 }
+
+#[tokio::test]
+async fn files_that_are_a_little_newer_than_the_database_of_the_origin_are_proven() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut servers = found(&Program::etcd(&etcd).arg("--backend-batch-interval=1h"), 3, Layout::Plain).await;
+    etcdctl(&servers[2], "put only-in-one-database v");
+    for server in &servers[..2] {
+        etcdctl(server, "get only-in-one-database");
+    }
+    servers[..2].iter_mut().for_each(Server::kill);
+    servers[2].stop().await;
+    start_all(&mut servers[..2], &tools::cairn()).await;
+    start_all(&mut servers, &tools::cairn()).await;
+    until("it is complete", async || servers[2].log().contains("takeover from etcd is complete")).await;
+    let log = servers[2].log();
+    assert!(log.contains("it gets the store of a peer") && log.contains("its files may be removed"), "{log}");
+}
