@@ -8,6 +8,7 @@ pub use crate::boot::error::BootError;
 pub use crate::boot::open::{boot, derive_founders, first_log};
 pub use crate::etcd::hash::{DatabaseHashes, hash_change, hash_database, hash_revisions};
 pub use crate::etcd::preflight::EtcdTables;
+pub use crate::etcd::roster::Roster;
 pub use crate::lessor::ext::LessorExt;
 pub use crate::peer_record::{ForeignPeer, PeerRecord};
 pub use crate::replica::health::{HandoverReason, Health, HostStatus};

@@ -117,6 +117,13 @@ async fn take_over(api: &ApiState, takeover: &Arc<Takeover>, setup: MemberSetup)
         && let Some(origin) = takeover.origin_if_alone()
     {
         let store = takeover.build_alone(&origin).await?;
+        // No other member has a say in this decision, so a voter that its files miss would go on beside it.
+        if !takeover.is_sealed()
+            && !setup.options.force_new_cluster
+            && let Some(obstacle) = takeover.voter_obstacle().await
+        {
+            return Err(StartAbort::Failed(ExitStatus::DataForeign, obstacle));
+        }
         takeover.decide(&origin).await?;
         takeover.install(Some(store)).await?;
         return Ok(false);

@@ -384,6 +384,10 @@ fn check_files(dirs: &DataDirs, files: &EtcdFiles, flags: &FlagValues) -> Result
     if files.has_v2_keys && !drops_v2_keys {
         return Err(TakeoverError::V2Keys);
     }
+    // A seal of 0.3.0 cannot be taken back by a refusal.
+    if dirs.read_seal()?.is_none() {
+        prerequisites::check_listed_members(&files.summary)?;
+    }
     check_wal_space(dirs)?;
     check_space(&Layout::of(dirs).base, &files.database, &dirs.options)
 }

@@ -1,16 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Checks what a member of Cairn needs, and would first use after the seal.
 //!
-//! Owns      the checks of the JWT keys, of the free disk space, and of HTTP/2 at the peer URLs.
+//! Owns      the checks of the JWT keys, of the voters, of the free disk space, and of HTTP/2 at the peer URLs.
 //! Holds     a peer URL that this member cannot reach at all is no obstacle, because a NAT may hide it from itself.
-//! Never     reads etcd's files.
+//! Never     opens etcd's files.
 
-use super::{Takeover, in_thread, wire::Report};
-use crate::{config::DaemonOptions, member::TokenKind};
+use super::{
+    Takeover, in_thread,
+    survey::{ClusterSurvey, name_of},
+    wire::Report,
+};
+use crate::{
+    config::DaemonOptions,
+    member::{MemberId, TokenKind, printable},
+};
+use cairn_core::state::members::peer_urls_of;
 use cairn_host::security::jwt::JwtProvider;
 use cairn_member::internal::{StartError, probe_http2};
-use cairn_takeover::internal::check_headroom;
-use std::{convert::Infallible, time::Duration};
+use cairn_takeover::{TakeoverError, agreement::LogSummary, internal::check_headroom};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    time::Duration,
+};
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +35,49 @@ pub(crate) fn check_token_keys(options: &DaemonOptions) -> Result<(), StartError
     Ok(())
 }
 
+/// After a restore by etcd 3.4, etcd 3.6 also lists the members of the old cluster. Cairn would wait for their votes.
+pub(super) fn check_listed_members(log: &LogSummary) -> cairn_takeover::Result<()> {
+    let mut urls = BTreeMap::new();
+    for member in &log.members {
+        for url in peer_urls_of(member) {
+            if urls.insert(url.clone(), member.id).is_some_and(|other| other != member.id) {
+                return Err(TakeoverError::SharedPeerUrl(printable(url.as_bytes())));
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Takeover {
+    /// Compares the voters in this member's files, from which the quorum is counted, with those that etcd lists.
+    pub async fn voter_obstacle(&self) -> Option<String> {
+        let files = self.files()?;
+        let mut surveys = self.survey.subscribe();
+        let urls = self.urls_to_ask();
+        let is_known = |survey: &ClusterSurvey| {
+            survey.etcd_members().next().is_some() || urls.iter().all(|url| survey.answers.contains_key(url))
+        };
+        let survey = surveys.wait_for(is_known).await.ok()?;
+        let listed = BTreeSet::from_iter(survey.voters().map(|voter| voter.id));
+        let mut disputed = BTreeSet::new();
+        for set in &files.summary.voter_sets {
+            disputed.extend(&listed ^ &BTreeSet::from_iter(set.ids.iter().copied()));
+        }
+        // A member that lags may still list a voter that has been removed.
+        disputed.retain(|id| !files.summary.removed_ids.contains(id));
+        let name = |id: &u64| {
+            let member = survey.members.iter().find(|member| member.id == *id);
+            member.map_or_else(|| MemberId(*id).to_string(), name_of)
+        };
+        let names = Vec::from_iter(disputed.iter().map(name)).join(", ");
+        (!disputed.is_empty()).then(|| {
+            format!(
+                "etcd's member list and the Raft configuration in this member's files disagree on who votes \
+                 ({names}): if these files are current, remove each named member and add it again"
+            )
+        })
+    }
+
     /// A disk may fill up while this member waits for the next swap.
     pub(super) async fn keep_checking_space(&self) -> Infallible {
         loop {
@@ -60,5 +114,28 @@ impl Takeover {
             ));
         }
         obstacle
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_proto::membershippb::{Member, RaftAttributes};
+
+    #[test]
+    fn two_listed_members_with_one_peer_url_are_refused() {
+        let check = |urls: [&str; 2]| {
+            let member = |(id, url): (u64, &str)| Member {
+                id,
+                raft_attributes: Some(RaftAttributes { peer_urls: vec![url.to_owned()], is_learner: false }),
+                ..Member::default()
+            };
+            check_listed_members(&LogSummary {
+                members: (1..).zip(urls).map(member).collect(),
+                ..LogSummary::default()
+            })
+        };
+        assert!(check(["a", "b"]).is_ok());
+        assert!(matches!(check(["a", "a"]), Err(TakeoverError::SharedPeerUrl(url)) if url == "a"));
     }
 }

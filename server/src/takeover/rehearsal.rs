@@ -193,7 +193,8 @@ impl Rehearsal<'_> {
             |survey: &ClusterSurvey| survey.members.iter().all(|member| survey.answer_of(member).is_some());
         drop(takeover.survey.subscribe().wait_for(is_complete).await);
         self.record("version", check_version(takeover, &files).await);
-        let voters = check_voters(&takeover.survey.borrow());
+        let obstacle = takeover.voter_obstacle().await;
+        let voters = obstacle.map_or_else(|| check_voters(&takeover.survey.borrow()), Err);
         self.record("voters", voters);
         if takeover.survey.borrow().reports().next().is_some() {
             self.record("swapped", check_swapped_members(takeover).await);

@@ -236,7 +236,7 @@ impl Takeover {
     }
 
     /// The files of a member that is far behind may name other members than the cluster has now.
-    fn urls_to_ask(&self) -> BTreeSet<String> {
+    pub(super) fn urls_to_ask(&self) -> BTreeSet<String> {
         let survey = self.survey.borrow();
         let mut members = survey.members.clone();
         members.extend(survey.reports().filter_map(|(_, report)| report.log.as_ref()).flat_map(members_of));

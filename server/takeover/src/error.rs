@@ -80,6 +80,11 @@ pub enum TakeoverError {
     Aborted,
     #[error("the takeover cannot be undone: {0}")]
     CannotUndo(String),
+    #[error(
+        "etcd lists two members at {0}: with etcd on all members, remove each ID in `etcdctl member list` that \
+         `etcdctl endpoint status --cluster` does not show"
+    )]
+    SharedPeerUrl(String),
 }
 
 fn replay_advice(error: &ReplayError) -> &'static str {

@@ -19,10 +19,9 @@ use cairn_core::{
     etcd::{
         EtcdDatabase, Release,
         log::{EtcdEntry, LogError, LogReader, LogTail, sequence_of},
-        membership,
         v2::{self, V2Snapshot},
     },
-    internal::{DatabaseHashes, EtcdTables, hash_database, hash_revisions},
+    internal::{DatabaseHashes, EtcdTables, Roster, hash_database, hash_revisions},
     mirror::MirrorChange,
     state::members::Members,
 };
@@ -310,29 +309,29 @@ pub fn members_at(
     let mut found = FoundMembers::default();
     let mut entries = Vec::new();
     let mut known_index = applied;
-    if database.storage_version().is_some() {
-        database.members()?.into_iter().for_each(|member| found.members.restore(member));
-        database.removed_members()?.into_iter().for_each(|id| found.members.restore_removed(id));
+    let mut roster = if let Some(roster) = Roster::from_database(database)? {
+        roster
     } else {
         let snapshot = newest_snapshot(snap, committed)?;
         known_index = snapshot.index;
-        found.members = snapshot.members;
         found.has_v2_keys = snapshot.has_keys;
         for path in segments_from(segments, known_index) {
             let searched = File::open(path).and_then(|file| v2::search_segment(file, &mut entries));
             searched.map_err(TakeoverError::io(path))?;
         }
         entries.retain(|entry| entry.index <= applied);
-    }
-    let voters = |members: &Members| VoterSet { ids: members.voters_and_learners().0 };
+        Roster::from_snapshot(database, snapshot, entries.iter().chain(&tail.entries))?
+    };
+    let voter_sets = |roster: &Roster| roster.possible_voters().into_iter().map(|ids| VoterSet { ids });
     for entry in entries.iter().chain(&tail.entries).filter(|entry| entry.index > known_index) {
         if entry.kind != 0 && entry.index > committed {
-            found.voter_sets.push(voters(&found.members));
+            found.voter_sets.extend(voter_sets(&roster));
         }
         found.has_v2_keys |= v2::writes_v2_key(entry);
-        membership::apply(&mut found.members, entry).map_err(|error| TakeoverError::damaged(snap, error))?;
+        roster.apply(entry).map_err(|error| TakeoverError::damaged(snap, error))?;
     }
-    found.voter_sets.push(voters(&found.members));
+    found.voter_sets.extend(voter_sets(&roster));
+    found.members = roster.members;
     Ok(found)
 }
 

@@ -186,6 +186,13 @@ pub async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
 
 /// Adds a member as kubeadm does: as a learner that is then promoted.
 pub async fn join(servers: &mut Vec<Server>, program: &Program) {
+    let promote = pb::MemberPromoteRequest { id: add_learner(servers, program).await };
+    let cluster = servers[0].client().await.cluster;
+    accepted(async || cluster.clone().member_promote(promote).await).await;
+}
+
+/// Adds a learner, starts it, and returns its ID.
+pub async fn add_learner(servers: &mut Vec<Server>, program: &Program) -> u64 {
     let mut new = Server::idle(program.clone());
     let cluster = servers[0].client().await.cluster;
     let add = pb::MemberAddRequest { peer_urls: vec![new.peer_url()], is_learner: true };
@@ -200,9 +207,8 @@ pub async fn join(servers: &mut Vec<Server>, program: &Program) {
     new.give(cluster_flags(&format!("m{}", servers.len()), &all));
     new.give(["--initial-cluster-state=existing".to_owned()]);
     new.start_learner().await;
-    let promote = pb::MemberPromoteRequest { id: added.member.expect("a member").id };
-    accepted(async || cluster.clone().member_promote(promote).await).await;
     servers.push(new);
+    added.member.expect("a member").id
 }
 
 /// Stops all members of Cairn, and starts etcd on the directories that `migrate to-etcd` has made in `dirs`.

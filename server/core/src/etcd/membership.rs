@@ -72,7 +72,7 @@ pub fn apply(members: &mut Members, entry: &EtcdEntry) -> Result<(), MembershipE
     Ok(())
 }
 
-fn parse_change(entry: &EtcdEntry) -> Option<conf::ConfChange> {
+pub(super) fn parse_change(entry: &EtcdEntry) -> Option<conf::ConfChange> {
     if entry.kind != CONF_CHANGE {
         return None;
     }

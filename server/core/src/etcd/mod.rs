@@ -16,6 +16,7 @@ pub(crate) mod preflight;
 mod release;
 mod requests;
 mod restart;
+pub(crate) mod roster;
 mod save;
 pub mod v2;
 
@@ -87,7 +88,8 @@ fn revision_of(key: &[u8]) -> Option<(Revision, bool)> {
 }
 
 /// BM-2.
-#[derive(Serialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 struct ConfState {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     voters: Vec<u64>,

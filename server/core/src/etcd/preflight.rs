@@ -27,12 +27,16 @@ pub struct EtcdTables {
     pub has_alarm: bool,
 }
 
+pub(super) fn cluster_version<R: ReadAt>(database: &EtcdDatabase<R>) -> Result<Option<Version>, LoadError> {
+    let text = database.value(CLUSTER, CLUSTER_VERSION)?.unwrap_or_default();
+    Ok(Version::parse(&String::from_utf8_lossy(&text)))
+}
+
 impl EtcdTables {
     /// # Errors
     /// If a record cannot be read, or the database is of a newer etcd.
     pub fn read<R: ReadAt>(database: &EtcdDatabase<R>) -> Result<EtcdTables, LoadError> {
-        let text = database.value(CLUSTER, CLUSTER_VERSION)?.unwrap_or_default();
-        let cluster_version = Version::parse(&String::from_utf8_lossy(&text));
+        let cluster_version = cluster_version(database)?;
         if let Some(found) = cluster_version.max(database.storage_version())
             && found > Version::OWN
         {

@@ -12,6 +12,7 @@
 use super::{
     MemberRecord,
     log::{ENTRY, EtcdEntry, RECORD_BYTES_MAX, SnapshotRecord, VoterLists, WalRecord},
+    roster::correct_roles,
 };
 use crate::state::members::Members;
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use prost::{Message, encoding::decode_varint};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, BufReader, ErrorKind, Read, Seek},
 };
 
@@ -36,6 +37,8 @@ pub struct V2Snapshot {
     pub members: Members,
     /// Whether clients have keys in the store of version 2.
     pub has_keys: bool,
+    /// The learners that the store has as voters.
+    pub(super) misrecorded: BTreeSet<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -121,7 +124,9 @@ impl V2Snapshot {
             members.restore_removed(u64::from_str_radix(id, 16).ok()?);
         }
         let has_keys = root.child("1").is_some_and(|keys| keys.children().next().is_some());
-        Some(V2Snapshot { index: snapshot.metadata.index, members, has_keys })
+        let raft = snapshot.metadata.voters.unwrap_or_default();
+        let misrecorded = correct_roles(&mut members, &raft.voters, &raft.learners);
+        Some(V2Snapshot { index: snapshot.metadata.index, members, has_keys, misrecorded })
     }
 }
 

@@ -13,10 +13,10 @@ use cairn_proto::etcdserverpb::{self as pb, request_op::Request::RequestPut};
 use cairn_tests::cluster::{HUNG, RETRY, accepted, leader};
 use cairn_tests::request::{get, put, txn, with_token};
 use cairn_tests::server::{Program, Server};
-use cairn_tests::tools;
+use cairn_tests::tools::{self, Etcd};
 
 use super::curl;
-use crate::moving::support::{etcdctl, protect, run};
+use crate::moving::support::{etcdctl, must, protect, run};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {
@@ -107,6 +107,16 @@ pub async fn start_all(servers: &mut [Server], program: &Path) {
     for server in servers {
         server.begun().await;
     }
+}
+
+/// Replaces the directory of a stopped member with what etcdutl restores. The member keeps its ID.
+pub fn restore(server: &Server, etcd: &Etcd, snapshot: &str) {
+    fs::remove_dir_all(server.data_dir()).expect("ours");
+    let mut flags = server.flags();
+    let kept =
+        ["--name=", "--data-dir=", "--initial-cluster=", "--initial-cluster-token=", "--initial-advertise"];
+    flags.retain(|flag| kept.iter().any(|start| flag.starts_with(start)));
+    must(&etcd.etcdutl, &format!("snapshot restore {snapshot} {}", flags.join(" ")));
 }
 
 /// Makes a follower skip the put of the key `skipped`. Returns its place.

@@ -1,14 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A member that was left out of a restore has the same ids, and must not bring its old history into a takeover.
 
-use std::fs;
-
 use cairn_tests::server::Server;
 use cairn_tests::tools::{self, Etcd};
 
-use super::cluster::{Layout, found, start_all, swap, swap_unless, takeover_command};
+use super::cluster::{Layout, found, restore, start_all, swap, swap_unless, takeover_command};
 use super::curl;
-use crate::moving::support::{etcdctl, etcds, fill, must, revision, run, until};
+use crate::moving::support::{etcdctl, etcds, fill, revision, run, until};
 
 /// Returns three members of etcd, and a snapshot from before a compaction.
 async fn with_early_snapshot(etcd: &Etcd) -> (Vec<Server>, String) {
@@ -28,17 +26,7 @@ async fn restore_two(servers: &mut [Server], etcd: &Etcd, snapshot: &str) {
 async fn restore_two_without_a_write(servers: &mut [Server], etcd: &Etcd, snapshot: &str) {
     servers.iter_mut().for_each(Server::kill);
     for server in &servers[..2] {
-        fs::remove_dir_all(server.data_dir()).expect("ours");
-        let mut flags = server.flags();
-        let kept = [
-            "--name=",
-            "--data-dir=",
-            "--initial-cluster=",
-            "--initial-cluster-token=",
-            "--initial-advertise",
-        ];
-        flags.retain(|flag| kept.iter().any(|start| flag.starts_with(start)));
-        must(&etcd.etcdutl, &format!("snapshot restore {snapshot} {}", flags.join(" ")));
+        restore(server, etcd, snapshot);
     }
     start_all(&mut servers[..2], &etcd.etcd).await;
 }

@@ -10,9 +10,9 @@ use cairn_tests::tools;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::cluster::{Layout, found, start_all, swap, swap_unless, takeover_command};
+use super::cluster::{Layout, found, restore, start_all, swap, swap_unless, takeover_command};
 use super::refusal;
-use crate::moving::support::{etcdctl, etcds, must, until};
+use crate::moving::support::{add_learner, etcdctl, etcds, join, members, must, until};
 
 #[tokio::test]
 async fn a_jwt_key_that_only_etcd_accepts_fails_the_rehearsal_and_seals_nothing() {
@@ -97,6 +97,49 @@ async fn a_member_starts_again_on_a_volume_that_it_may_write_and_does_not_own() 
     assert_eq!(etcdctl(server, "get k"), "k\nv\n");
 }
 
+/// The database then names a storage version, although etcd 3.5 keeps its members elsewhere.
+#[tokio::test]
+async fn learners_that_were_promoted_after_the_restore_of_a_newer_snapshot_count_as_voters() {
+    let Some(etcd) = tools::etcd() else { return };
+    let newer = found(&Program::cairn(), 1, Layout::Plain).await;
+    let snapshot = newer[0].data_dir().with_file_name("newer.db").display().to_string();
+    etcdctl(&newer[0], &format!("snapshot save {snapshot}"));
+    let program = Program::etcd(&etcd).arg("--strict-reconfig-check=false");
+    let mut servers = found(&program, 1, Layout::Plain).await;
+    servers[0].kill();
+    restore(&servers[0], &etcd, &snapshot);
+    start_all(&mut servers, &etcd.etcd).await;
+    join(&mut servers, &program).await;
+    join(&mut servers, &program).await;
+    let before = members(&servers[0]).await;
+
+    swap(&mut servers[0]).await.expect("a standby");
+    assert!(!servers[0].data_dir().join("proxy").exists(), "{}", servers[0].log());
+    for server in &mut servers[1..] {
+        swap(server).await.expect("a takeover");
+    }
+    until("it is complete", async || servers[0].log().contains("takeover from etcd is complete")).await;
+    assert_eq!(members(&servers[0]).await, before);
+}
+
+#[tokio::test]
+async fn a_member_whose_files_miss_the_other_voters_does_not_take_over_alone() {
+    let Some(etcd) = tools::etcd() else { return };
+    let program = Program::etcd(&etcd).arg("--strict-reconfig-check=false");
+    let mut servers = found(&program, 1, Layout::Plain).await;
+    let [dir, old] = [servers[0].data_dir(), servers[0].data_dir().with_file_name("old")];
+    servers[0].stop().await;
+    must(Path::new("cp"), &format!("-a {} {}", dir.display(), old.display()));
+    servers[0].restart().await;
+    join(&mut servers, &program).await;
+    servers[0].kill();
+    std::fs::remove_dir_all(&dir).expect("ours");
+    std::fs::rename(old, dir).expect("ours");
+    let peers = format!("--initial-cluster=m0={},m1={}", servers[0].peer_url(), servers[1].peer_url());
+    servers[0].give([peers]);
+    refusal(&mut servers[0], 5, "disagree on who votes (m1)").await;
+}
+
 #[tokio::test]
 async fn files_that_are_a_little_newer_than_the_database_of_the_origin_are_proven() {
     let Some(etcd) = tools::etcd() else { return };
@@ -112,4 +155,53 @@ async fn files_that_are_a_little_newer_than_the_database_of_the_origin_are_prove
     until("it is complete", async || servers[2].log().contains("takeover from etcd is complete")).await;
     let log = servers[2].log();
     assert!(log.contains("it gets the store of a peer") && log.contains("its files may be removed"), "{log}");
+}
+
+/// etcd 3.5.1 then lists the learner as a voter, and logs its promotion without making it one.
+#[tokio::test]
+async fn learners_whose_urls_were_updated_make_no_quorum() {
+    let Some(etcd) = tools::etcd() else { return };
+    for (snapshot_count, tries_promotion) in [(5, false), (100_000, true)] {
+        let program = Program::etcd(&etcd)
+            .arg("--strict-reconfig-check=false")
+            .arg(format!("--snapshot-count={snapshot_count}"));
+        let mut servers = found(&program, 1, Layout::Plain).await;
+        let mut cluster = servers[0].client().await.cluster;
+        for at in 1..3 {
+            let id = add_learner(&mut servers, &program).await;
+            let update = pb::MemberUpdateRequest { id, peer_urls: vec![servers[at].peer_url()] };
+            cluster.member_update(update).await.expect("an update");
+            if tries_promotion {
+                let promote = async || cluster.clone().member_promote(pb::MemberPromoteRequest { id }).await;
+                let is_final = |status: tonic::Status| status.message().ends_with("promote a learner member");
+                until("etcd refuses it", async || promote().await.is_err_and(is_final)).await;
+            }
+        }
+        (0..10).for_each(|_| drop(etcdctl(&servers[0], "put k v")));
+        let (code, report) = takeover_command(&servers[0], "rehearse --json");
+        assert!(code == 1 && report.contains("disagree on who votes"), "{report}");
+
+        swap(&mut servers[1]).await.expect("a standby");
+        swap_unless(&mut servers[2], &["no other member can serve"]).await.expect_err("it is not ready");
+        let has_compared = |server: &Server| server.log().matches("compared etcd's data").count() >= 2;
+        until("both have compared", async || servers[1..].iter().all(has_compared)).await;
+        etcdctl(&servers[0], "put etcd-still-serves v");
+        assert!(servers.iter().all(|server| !server.data_dir().join("proxy").exists()));
+    }
+}
+
+#[tokio::test]
+async fn a_second_learner_that_etcd_has_refused_is_no_member() {
+    let Some(etcd) = tools::etcd() else { return };
+    let program = Program::etcd(&etcd).arg("--strict-reconfig-check=false");
+    let mut servers = found(&program, 1, Layout::Plain).await;
+    add_learner(&mut servers, &program).await;
+    let add = pb::MemberAddRequest {
+        peer_urls: vec![format!("http://127.0.0.1:{}", free_port())],
+        is_learner: true,
+    };
+    servers[0].client().await.cluster.member_add(add).await.expect_err("too many learners");
+    let before = members(&servers[0]).await;
+    swap(&mut servers[0]).await.expect("a takeover");
+    assert_eq!(members(&servers[0]).await, before);
 }
