@@ -265,8 +265,11 @@ fn own_release(takeover: &Takeover) -> Option<Release> {
 fn check_voters(survey: &ClusterSurvey) -> CheckResult {
     let running = survey.voters().filter(|member| survey.is_up(member)).count();
     let counts = format!("{running} of {} up", counted(survey.voters().count() as u64, "voter"));
-    let describe =
-        |member| Some(format!("; {}: {}", name_of(member), survey.answer_of(member)?.as_ref().err()?));
+    let describe = |member| {
+        let error = survey.answer_of(member)?.as_ref().err()?;
+        let urls = cairn_syntax::escape_bytes(member.peer_urls.join(",").as_bytes());
+        Some(format!("; {} at {urls}: {error}", name_of(member)))
+    };
     let down =
         String::from_iter(survey.members.iter().filter(|member| !survey.is_up(member)).filter_map(describe));
     if survey.spare_voters(|member| survey.is_up(member)) < 0 {

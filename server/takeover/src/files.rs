@@ -306,24 +306,18 @@ pub fn members_at(
 ) -> Result<FoundMembers> {
     let applied = database.consistent_index()?;
     let committed = applied.max(tail.hard_state.commit);
-    let mut found = FoundMembers::default();
-    let mut entries = Vec::new();
-    let mut known_index = applied;
-    let mut roster = if let Some(roster) = Roster::from_database(database)? {
-        roster
-    } else {
-        let snapshot = newest_snapshot(snap, committed)?;
-        known_index = snapshot.index;
-        found.has_v2_keys = snapshot.has_keys;
-        for path in segments_from(segments, known_index) {
-            let searched = File::open(path).and_then(|file| v2::search_segment(file, &mut entries));
-            searched.map_err(TakeoverError::io(path))?;
+    let replay = || replay_members(snap, segments, database, tail);
+    let ReplayedMembers { mut roster, index, has_v2_keys } = match Roster::from_database(database)? {
+        None => replay()?,
+        Some(listed) => {
+            let is_exact = Roster::is_raft_built_from_list(database)?;
+            let roster = if is_exact { listed } else { listed.checked_against(&replay()?.roster) };
+            ReplayedMembers { roster, index: applied, has_v2_keys: false }
         }
-        entries.retain(|entry| entry.index <= applied);
-        Roster::from_snapshot(database, snapshot, entries.iter().chain(&tail.entries))?
     };
+    let mut found = FoundMembers { has_v2_keys, ..FoundMembers::default() };
     let voter_sets = |roster: &Roster| roster.possible_voters().into_iter().map(|ids| VoterSet { ids });
-    for entry in entries.iter().chain(&tail.entries).filter(|entry| entry.index > known_index) {
+    for entry in tail.entries.iter().filter(|entry| entry.index > index) {
         if entry.kind != 0 && entry.index > committed {
             found.voter_sets.extend(voter_sets(&roster));
         }
@@ -333,6 +327,37 @@ pub fn members_at(
     found.voter_sets.extend(voter_sets(&roster));
     found.members = roster.members;
     Ok(found)
+}
+
+struct ReplayedMembers {
+    roster: Roster,
+    /// The last entry that the roster contains.
+    index: u64,
+    has_v2_keys: bool,
+}
+
+/// Reads the members from the newest snapshot, and from the log up to the database's index.
+fn replay_members(
+    snap: &Path,
+    segments: &[PathBuf],
+    database: &EtcdDatabase<File>,
+    tail: &LogTail,
+) -> Result<ReplayedMembers> {
+    let applied = database.consistent_index()?;
+    let snapshot = newest_snapshot(snap, applied.max(tail.hard_state.commit))?;
+    let mut entries = Vec::new();
+    for path in segments_from(segments, snapshot.index) {
+        let searched = File::open(path).and_then(|file| v2::search_segment(file, &mut entries));
+        searched.map_err(TakeoverError::io(path))?;
+    }
+    entries.retain(|entry| snapshot.index < entry.index && entry.index <= applied);
+    let index = applied.max(snapshot.index);
+    let has_v2_keys = snapshot.has_keys || entries.iter().any(v2::writes_v2_key);
+    let mut roster = Roster::from_snapshot(database, snapshot, entries.iter().chain(&tail.entries))?;
+    for entry in &entries {
+        roster.apply(entry).map_err(|error| TakeoverError::damaged(snap, error))?;
+    }
+    Ok(ReplayedMembers { roster, index, has_v2_keys })
 }
 
 /// Returns the newest whole `.snap` file that is committed. A young cluster has none, and its log has all changes.

@@ -2,7 +2,7 @@
 //! Follows who is a member of an etcd cluster, and who votes in it.
 //!
 //! Owns      where each release keeps its members, and which changes in its log it has refused.
-//! Holds     Raft's configuration decides who votes. etcd's member records may lack a promotion, and early releases
+//! Holds     before 3.7, the member records do not decide who votes. They may lack a promotion, and early releases
 //!           record a learner as a voter when its URLs are updated.
 //! Never     opens a file.
 
@@ -24,7 +24,10 @@ use std::collections::BTreeSet;
 
 /// Older releases keep the members in their store of version 2, and allow only one learner.
 const FIRST_WITH_LIST: Version = Version::new(3, 6);
+/// An earlier release keeps Raft's configuration in its snapshot and its log.
+const FIRST_WITH_RAFT_FROM_LIST: Version = Version::new(3, 7);
 
+#[derive(Default)]
 pub struct Roster {
     pub members: Members,
     /// Raft has counted these as voters, and etcd never demotes a voter.
@@ -52,14 +55,15 @@ pub(super) fn correct_roles(members: &mut Members, voters: &[u64], learners: &[u
     misrecorded
 }
 
-/// etcd 3.4 stores none. After a restore it is that of the old cluster, so it says nothing about an id that it lacks.
+/// Only a change under etcd 3.5 or later stores one, and a restore leaves that of the old cluster. So it says nothing
+/// about an id that it lacks.
 fn stored_configuration<R: ReadAt>(database: &EtcdDatabase<R>) -> Result<ConfState, LoadError> {
     let json = database.value(META, CONF_STATE)?.unwrap_or_default();
     Ok(serde_json::from_slice(&json).unwrap_or_default())
 }
 
 impl Roster {
-    /// Returns the members at the database's index, or `None` if etcd reads them from its snapshot and its log.
+    /// Returns the members that the database lists, or `None` if etcd reads them from its snapshot and its log.
     ///
     /// # Errors
     /// If a record cannot be read.
@@ -72,9 +76,34 @@ impl Roster {
         let mut members = Members::default();
         database.members()?.into_iter().for_each(|member| members.restore(member));
         database.removed_members()?.into_iter().for_each(|id| members.restore_removed(id));
-        let raft = stored_configuration(database)?;
-        let misrecorded = correct_roles(&mut members, &raft.voters, &raft.learners);
-        Ok(Some(Roster { members, known_voters: raft.voters, misrecorded, accepted: None }))
+        Ok(Some(Roster { members, ..Roster::default() }))
+    }
+
+    /// Returns whether etcd builds Raft's configuration from the list in its database, so that the two cannot differ.
+    ///
+    /// # Errors
+    /// If a record cannot be read.
+    pub fn is_raft_built_from_list<R: ReadAt>(database: &EtcdDatabase<R>) -> Result<bool, LoadError> {
+        let version = cluster_version(database)?.min(database.storage_version());
+        Ok(version >= Some(FIRST_WITH_RAFT_FROM_LIST))
+    }
+
+    /// Corrects a list by what the snapshot and the log show. A listed voter that they have as a learner stays in
+    /// doubt, because a member that has been upgraded already counts its vote.
+    #[must_use]
+    pub fn checked_against(mut self, replayed: &Roster) -> Roster {
+        self.known_voters = [replayed.known_voters.clone(), replayed.certain_voters()].concat();
+        correct_roles(&mut self.members, &self.known_voters, &[]);
+        self.misrecorded.extend(&replayed.misrecorded);
+        self.misrecorded.extend(
+            replayed
+                .members
+                .voters_and_learners()
+                .1
+                .into_iter()
+                .filter(|id| self.members.get(*id).is_some_and(|member| !is_learner(member))),
+        );
+        self
     }
 
     /// Returns the members at the snapshot's index. `later` are the entries that will be applied.
@@ -118,9 +147,13 @@ impl Roster {
     /// Returns the voters. If etcd may have refused some promotions, it also returns the voters without those.
     pub fn possible_voters(&self) -> Vec<Vec<u64>> {
         let voters = self.members.voters_and_learners().0;
-        let is_certain = |id: &u64| !self.misrecorded.contains(id) || self.known_voters.contains(id);
-        let certain = Vec::from_iter(voters.iter().copied().filter(is_certain));
+        let certain = self.certain_voters();
         if certain.is_empty() || certain == voters { vec![voters] } else { vec![voters, certain] }
+    }
+
+    fn certain_voters(&self) -> Vec<u64> {
+        let is_certain = |id: &u64| !self.misrecorded.contains(id) || self.known_voters.contains(id);
+        self.members.voters_and_learners().0.into_iter().filter(is_certain).collect()
     }
 }
 
@@ -129,5 +162,32 @@ fn shows_acceptance(entry: &EtcdEntry) -> Option<u64> {
     match parse_change(entry) {
         Some(change) => (change.kind == ChangeKind::Promote).then_some(change.member_id),
         None => Some(V2Request::of(entry)?.published()?.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_proto::membershippb::{Member, RaftAttributes};
+
+    fn roster(voters: &[u64], learners: &[u64]) -> Roster {
+        let mut roster = Roster::default();
+        for &id in voters.iter().chain(learners) {
+            let raft = RaftAttributes { is_learner: learners.contains(&id), ..RaftAttributes::default() };
+            roster.members.restore(Member { id, raft_attributes: Some(raft), ..Member::default() });
+        }
+        roster
+    }
+
+    #[test]
+    fn a_listed_voter_that_raft_has_as_a_learner_counts_both_ways() {
+        let checked = roster(&[1, 2, 3], &[]).checked_against(&roster(&[1], &[2, 3]));
+        assert_eq!(checked.possible_voters(), [vec![1, 2, 3], vec![1]]);
+    }
+
+    #[test]
+    fn a_promotion_counts_if_either_the_log_or_the_stored_configuration_shows_it() {
+        let replayed = Roster { known_voters: vec![3], ..roster(&[1, 2], &[3, 4]) };
+        assert_eq!(roster(&[1, 3], &[2, 4]).checked_against(&replayed).possible_voters(), [[1, 2, 3]]);
     }
 }
