@@ -306,14 +306,10 @@ pub fn members_at(
 ) -> Result<FoundMembers> {
     let applied = database.consistent_index()?;
     let committed = applied.max(tail.hard_state.commit);
-    let replay = || replay_members(snap, segments, database, tail);
-    let ReplayedMembers { mut roster, index, has_v2_keys } = match Roster::from_database(database)? {
-        None => replay()?,
-        Some(listed) => {
-            let is_exact = Roster::is_raft_built_from_list(database)?;
-            let roster = if is_exact { listed } else { listed.checked_against(&replay()?.roster) };
-            ReplayedMembers { roster, index: applied, has_v2_keys: false }
-        }
+    let replayed = replay_members(snap, segments, database, tail)?;
+    let (mut roster, index, has_v2_keys) = match Roster::from_database(database)? {
+        Some(listed) => (listed.checked_against(&replayed.roster), applied, false),
+        None => (replayed.roster, replayed.index, replayed.has_v2_keys),
     };
     let mut found = FoundMembers { has_v2_keys, ..FoundMembers::default() };
     let voter_sets = |roster: &Roster| roster.possible_voters().into_iter().map(|ids| VoterSet { ids });

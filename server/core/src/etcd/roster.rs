@@ -2,7 +2,7 @@
 //! Follows who is a member of an etcd cluster, and who votes in it.
 //!
 //! Owns      where each release keeps its members, and which changes in its log it has refused.
-//! Holds     before 3.7, the member records do not decide who votes. They may lack a promotion, and early releases
+//! Holds     the member records do not decide who votes. They may lack a promotion, and early releases
 //!           record a learner as a voter when its URLs are updated.
 //! Never     opens a file.
 
@@ -24,8 +24,6 @@ use std::collections::BTreeSet;
 
 /// Older releases keep the members in their store of version 2, and allow only one learner.
 const FIRST_WITH_LIST: Version = Version::new(3, 6);
-/// An earlier release keeps Raft's configuration in its snapshot and its log.
-const FIRST_WITH_RAFT_FROM_LIST: Version = Version::new(3, 7);
 
 #[derive(Default)]
 pub struct Roster {
@@ -79,17 +77,8 @@ impl Roster {
         Ok(Some(Roster { members, ..Roster::default() }))
     }
 
-    /// Returns whether etcd builds Raft's configuration from the list in its database, so that the two cannot differ.
-    ///
-    /// # Errors
-    /// If a record cannot be read.
-    pub fn is_raft_built_from_list<R: ReadAt>(database: &EtcdDatabase<R>) -> Result<bool, LoadError> {
-        let version = cluster_version(database)?.min(database.storage_version());
-        Ok(version >= Some(FIRST_WITH_RAFT_FROM_LIST))
-    }
-
     /// Corrects a list by what the snapshot and the log show. A listed voter that they have as a learner stays in
-    /// doubt, because a member that has been upgraded already counts its vote.
+    /// doubt, because etcd 3.7 builds Raft's configuration from the list, but only when it starts.
     #[must_use]
     pub fn checked_against(mut self, replayed: &Roster) -> Roster {
         self.known_voters = [replayed.known_voters.clone(), replayed.certain_voters()].concat();
