@@ -73,7 +73,7 @@ impl Takeover {
         (!disputed.is_empty()).then(|| {
             format!(
                 "etcd's member list and the Raft configuration in this member's files disagree on who votes \
-                 ({names}): if these files are current, remove each named member and add it again"
+                 ({names}): if these files are current, replace each named member in turn, with an empty directory"
             )
         })
     }

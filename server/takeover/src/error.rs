@@ -81,8 +81,8 @@ pub enum TakeoverError {
     #[error("the takeover cannot be undone: {0}")]
     CannotUndo(String),
     #[error(
-        "etcd lists two members at {0}, and may crash if you remove one: save a snapshot, and restore all members from \
-         it with the etcdutl of their release"
+        "etcd lists two members at {0}, and may crash if you remove one: stop the clients, save a snapshot, and \
+         restore all members from it with the etcdutl of their release"
     )]
     SharedPeerUrl(String),
 }
