@@ -195,9 +195,11 @@ async fn a_write_that_etcd_answered_under_nospace_is_kept_or_ends_the_conversion
         }
         etcdctl(&old, &format!("snapshot save {}", early.display()));
         let mut alarm = tonic::Request::new(pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 });
+        let mut read = tonic::Request::new(cairn_tests::request::get("k"));
         let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
         if let Ok(response) = client.auth.authenticate(login).await {
             alarm.metadata_mut().insert("token", response.into_inner().token.parse().expect("ASCII"));
+            *read.metadata_mut() = alarm.metadata().clone();
         }
         client.maintenance.alarm(alarm).await.expect("NOSPACE");
         if has_users {
@@ -207,6 +209,8 @@ async fn a_write_that_etcd_answered_under_nospace_is_kept_or_ends_the_conversion
             let inner = Request::RequestTxn(txn([Request::RequestPut(put("inner".into(), 1, 0))]));
             client.kv.txn(txn([inner])).await.expect("etcd 3.5.1 accepts it");
         }
+        // A lone etcd 3.5.1 responds before it writes its WAL. A linearizable read waits for that write.
+        client.kv.range(read).await.expect("a read");
         old.kill();
         fs::copy(&early, dir.join("member/snap/db")).expect("ours");
         let line = format!("migrate from-data-dir {0} --data-dir={0}.new", dir.display());
