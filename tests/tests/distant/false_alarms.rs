@@ -9,6 +9,7 @@ use super::cluster::{DistantCluster, VOTERS};
 use cairn_tests::client::Client;
 use cairn_tests::server::Program;
 use cairn_tests::{request, tools};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use tokio::task::JoinSet;
@@ -18,26 +19,28 @@ const REQUESTS_PER_S: u32 = 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const BUSY_THREADS_PER_CORE: u32 = 16;
 
-#[derive(Debug)]
 struct Disruptions {
     new_terms: u64,
     failed_requests: usize,
+    /// How many of those had each error.
+    errors: BTreeMap<String, usize>,
 }
 
 fn setting(name: &str, default: u32) -> u32 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Sends a put or a linearizable get, in turn. Returns whether it has succeeded.
-async fn send(mut client: Client, number: u32) -> bool {
+/// Sends a put or a linearizable get, in turn.
+async fn send(mut client: Client, number: u32) -> Result<(), String> {
     let key = format!("k{}", number / 2 % 100);
     let call = async {
         match number % 2 {
-            0 => client.kv.put(request::put(key, [b'v'; 500])).await.is_ok(),
-            _ => client.kv.range(request::get(key)).await.is_ok(),
+            0 => client.kv.put(request::put(key, [b'v'; 500])).await.map(drop),
+            _ => client.kv.range(request::get(key)).await.map(drop),
         }
     };
-    timeout(REQUEST_TIMEOUT, call).await.unwrap_or(false)
+    let result = timeout(REQUEST_TIMEOUT, call).await.map_err(|elapsed| elapsed.to_string())?;
+    result.map_err(|status| status.message().to_owned())
 }
 
 async fn measure(cluster: &DistantCluster, requests: u32) -> Disruptions {
@@ -49,8 +52,12 @@ async fn measure(cluster: &DistantCluster, requests: u32) -> Disruptions {
         due.tick().await;
         calls.spawn(send(clients[number as usize % VOTERS].clone(), number));
     }
-    let failed_requests = calls.join_all().await.into_iter().filter(|is_ok| !is_ok).count();
-    Disruptions { new_terms: super::term(&cluster.members[0]).await - first_term, failed_requests }
+    let mut errors = BTreeMap::new();
+    for error in calls.join_all().await.into_iter().filter_map(Result::err) {
+        *errors.entry(error).or_default() += 1;
+    }
+    let new_terms = super::term(&cluster.members[0]).await - first_term;
+    Disruptions { new_terms, failed_requests: errors.values().sum(), errors }
 }
 
 async fn compare(round_trip: Duration, busy_threads: u32) {
@@ -65,7 +72,9 @@ async fn compare(round_trip: Duration, busy_threads: u32) {
     let requests = setting("CAIRN_MINUTES", 60) * 60 * REQUESTS_PER_S;
     let (ours, theirs) = tokio::join!(measure(&cairn, requests), measure(&etcd, requests));
     println!("{requests} requests, round trips of {round_trip:?}, {busy_threads} busy threads");
-    println!("Cairn: {ours:?}\netcd:  {theirs:?}");
+    for (name, Disruptions { new_terms, failed_requests, errors }) in [("Cairn", &ours), ("etcd", &theirs)] {
+        println!("{name}: {new_terms} new terms, {failed_requests} failed requests {errors:?}");
+    }
     for member in &cairn.members {
         member.log().lines().filter(|line| line.contains("hands over")).for_each(|line| println!("{line}"));
     }
