@@ -73,7 +73,8 @@ impl Takeover {
         (!disputed.is_empty()).then(|| {
             format!(
                 "etcd's member list and the Raft configuration in this member's files disagree on who votes \
-                 ({names}): if these files are current, replace each named member in turn, with an empty directory"
+                 ({names}), so a swap of any member could split the cluster: if these files are current, replace each \
+                 named member in turn, with an empty directory"
             )
         })
     }
