@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 /// After the decision a member waits this long for its store before it becomes a witness: if its copy was ready, and if
-/// it was not.
+/// it still converts a small database.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
 const COPYING_WAIT_MAX: Duration = Duration::from_millis(200);
 /// The time for a witness to stop, and then to let go of its directory.
@@ -140,7 +140,11 @@ async fn take_over(api: &ApiState, takeover: &Arc<Takeover>, setup: MemberSetup)
         if takeover.origin().is_none() {
             return Err(built.and_then(Result::err).expect("no store is finished without an origin").into());
         }
-        let wait_max = if takeover.stage() == Stage::Ready { READY_WAIT_MAX } else { COPYING_WAIT_MAX };
+        let wait_max = match takeover.stage() {
+            Stage::Ready => READY_WAIT_MAX,
+            _ if takeover.has_large_database() => Duration::ZERO,
+            _ => COPYING_WAIT_MAX,
+        };
         let campaigns = takeover.campaigns_first();
         if built.is_none() {
             built = timeout(wait_max, &mut building).await.ok();

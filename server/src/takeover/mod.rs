@@ -15,6 +15,7 @@ mod early_hashes;
 mod etcd_peer;
 mod facts;
 mod forward;
+mod give_way;
 mod mirror;
 mod prerequisites;
 mod progress;
@@ -66,6 +67,9 @@ use std::{
 use survey::ClusterSurvey;
 use tokio::sync::{Notify, oneshot, watch};
 use tracing::{info, warn};
+
+/// Any disk reads and converts a smaller database in a moment.
+const LARGE_DATABASE_BYTES: u64 = 64 << 20;
 
 pub(crate) struct Takeover {
     pub dirs: DataDirs,
@@ -259,6 +263,10 @@ impl Takeover {
 
     fn files(&self) -> Option<Arc<EtcdFiles>> {
         self.files.lock().clone()
+    }
+
+    pub fn has_large_database(&self) -> bool {
+        self.files().is_some_and(|files| files.database.bytes() >= LARGE_DATABASE_BYTES)
     }
 
     /// Returns the origin of a member that needs no other one for it.

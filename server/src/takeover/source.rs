@@ -49,6 +49,7 @@ impl Takeover {
         let files = self.files().ok_or(TakeoverError::Misfit)?;
         let loading = async {
             self.check_own_log(&files).await?;
+            self.give_way_to_election().await;
             self.load(files.clone()).await
         };
         // Clients may be waiting for this member's promise, so the check of its URLs runs beside that of its log.

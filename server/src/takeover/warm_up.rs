@@ -10,9 +10,6 @@ use super::{Takeover, etcd_peer::HASH_TIMEOUT};
 use cairn_proto::etcdserverpb::{HashRequest, maintenance_client::MaintenanceClient};
 use tokio::time::timeout;
 
-/// Any disk reads a smaller database in a moment.
-const DATABASE_BYTES_MIN: u64 = 64 << 20;
-
 impl Takeover {
     pub(super) async fn warm_up_etcd(&self, peer_url: &str) {
         for url in self.urls_to_warm_up(peer_url) {
@@ -25,14 +22,13 @@ impl Takeover {
     }
 
     fn urls_to_warm_up(&self, peer_url: &str) -> Vec<String> {
-        let is_large = self.files().is_some_and(|files| files.database.bytes() >= DATABASE_BYTES_MIN);
         let survey = self.survey.borrow();
         // Without a quorum, the clients wait for the takeover and not for etcd.
         let takes_writes = survey.spare_voters_of_etcd() >= 0;
+        if !takes_writes || !self.has_large_database() {
+            return Vec::new();
+        }
         let member = survey.etcd_members().find(|(_, url)| *url == peer_url);
-        member
-            .filter(|_| is_large && takes_writes)
-            .map(|(member, _)| member.client_urls.clone())
-            .unwrap_or_default()
+        member.map(|(member, _)| member.client_urls.clone()).unwrap_or_default()
     }
 }
