@@ -317,6 +317,8 @@ impl HistoryCopy {
         let HistoryCopy { dir, db, store, replayer, .. } = self;
         assert!(replayer.is_some(), "the copy has the whole database of the source");
         drop((store, replayer));
+        // Clients wait for the last checkpoints, and training a dictionary can take seconds.
+        db.set_compression(false);
         found(db, &dir, origin)
     }
 }
@@ -373,3 +375,7 @@ impl HistoryCopyExt for HistoryCopy {
         self.db.held_bytes()
     }
 }
+
+#[cfg(test)]
+#[path = "store_tests.rs"]
+mod tests;
