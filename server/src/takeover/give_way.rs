@@ -2,7 +2,7 @@
 //! Holds a large conversion back until Cairn has its first leader.
 //!
 //! Owns      when a member does so, and for how long.
-//! Holds     clients wait for that election, and its syncs would queue behind the writes of the conversion.
+//! Holds     clients wait for that election, and the conversion would compete with it for the disk.
 //! Never     delays a conversion that the clients wait for: another member must have its copy ready.
 
 use super::{Takeover, survey::ClusterSurvey, wire::Stage};
