@@ -5,6 +5,7 @@ mod cluster;
 mod drawn;
 mod leftover;
 mod prerequisites;
+mod released;
 mod standby;
 mod undo;
 

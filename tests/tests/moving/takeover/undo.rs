@@ -11,7 +11,7 @@ use super::cluster::{LAYOUTS, Layout, found, start_all, swap, takeover_command};
 use crate::moving::support::{Content, etcdctl, etcds, fill, run};
 
 /// Stops Cairn on these members, and runs the command on them at once.
-fn undo(servers: &mut [Server], timeout_s: u32) -> Vec<(i32, String)> {
+pub(super) fn undo(servers: &mut [Server], timeout_s: u32) -> Vec<(i32, String)> {
     servers.iter_mut().for_each(Server::kill);
     let lines = servers
         .iter()
