@@ -55,9 +55,17 @@ impl fmt::Debug for TimedFile {
     }
 }
 
-/// Returns the part of the member that a file belongs to.
-fn part_of(path: &Path) -> &'static str {
-    if path.extension().is_some_and(|extension| extension == "wal") { "log" } else { "store" }
+/// Returns the part of the member that a file belongs to, and the path at which an operator finds it.
+fn locate(path: &Path) -> (&'static str, &Path) {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if name.ends_with(".wal") {
+        ("log", path)
+    } else if name.starts_with("spare-") {
+        // A spare stays open while it is renamed to a segment, so only its directory is known.
+        ("log", path.parent().unwrap_or(path))
+    } else {
+        ("store", path)
+    }
 }
 
 impl CallTimer {
@@ -68,10 +76,11 @@ impl CallTimer {
         let took = since.elapsed();
         if took > self.slow {
             let text = if what == "sync" { "slow fdatasync" } else { "slow disk" };
+            let (part, path) = locate(path);
             warn!(
                 took = format_duration(took),
                 "expected-duration" = format_duration(self.slow),
-                stage = format!("{what} of the {}", part_of(path)),
+                stage = format!("{what} of the {part}"),
                 file = %path.display(),
                 "{text}"
             );
@@ -192,6 +201,11 @@ mod tests {
     use super::*;
     use cairn_engine::io::StdVfs;
     use cairn_host::log::{Log, LogConfig, LogLevel, LogOutput, Value};
+
+    #[test]
+    fn a_segment_that_was_opened_as_a_spare_belongs_to_the_log() {
+        assert_eq!(locate(Path::new("member/wal/spare-3")), ("log", Path::new("member/wal")));
+    }
 
     // rule: WA-7
     #[test]
