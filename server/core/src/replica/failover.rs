@@ -71,10 +71,8 @@ impl<W, R> Replica<W, R> {
             // Raft refuses it during a handover, and the next tick tries again.
             self.append(vec![Entry::default()], [], effects);
         }
-        let Some(Handover { to, reason }) = self.health.tick_as_leader(log, &others) else { return };
-        if self.hands_over() {
-            return;
-        }
+        let handover = self.health.tick_as_leader(log, &others, self.hands_over());
+        let Some(Handover { to, reason }) = handover else { return };
         self.handover = Some(reason);
         if matches!(reason, HandoverReason::EntriesLost | HandoverReason::HungDisk) {
             // A transfer would wait until the other voter has all entries, and Raft gives it up after an election timeout.

@@ -31,6 +31,8 @@ struct TimedCluster {
     gets_snapshot: Option<u64>,
     /// The host of this member reports that a write to its WAL hangs.
     has_hung_write: Option<u64>,
+    /// The heartbeat interval that the hosts report. The cluster's own clock ignores it.
+    reported_tick_ms: u64,
     /// Whether clients write.
     is_busy: bool,
     /// Every second tick of these members is late.
@@ -57,6 +59,7 @@ impl TimedCluster {
             loses_entries: None,
             gets_snapshot: None,
             has_hung_write: None,
+            reported_tick_ms: TICK_MS,
             is_busy: true,
             starved: Vec::new(),
             stuck: Vec::new(),
@@ -96,6 +99,10 @@ impl TimedCluster {
         member.replica.handle_and_settle(now_ms, input, &mut member.effects);
     }
 
+    fn set_sync_ms(&mut self, id: u64, sync_ms: u64) {
+        self.disks.get_mut(&id).expect("each member has one").sync_ms = sync_ms;
+    }
+
     fn report_leader_gone(&mut self, id: u64) {
         self.input(id, internal::Input::PeerGone { peer: 1, round_trip_ms: 0 });
     }
@@ -131,6 +138,7 @@ impl TimedCluster {
             is_receiving_snapshot,
             has_hung_write,
             awaits_checkpoint,
+            tick_ms: self.reported_tick_ms,
         };
         self.input(id, internal::Input::HostStatus(status));
         if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
@@ -214,7 +222,7 @@ fn slow_disks_elect_a_leader_and_keep_it() {
 
 #[test]
 fn a_leader_with_the_only_slow_disk_hands_over_once() {
-    for sync_ms in [600, HANGS] {
+    for sync_ms in [300, 600, 800, 1_200, 1_900, HANGS] {
         let mut timed = TimedCluster::new(&[sync_ms, 0, 0]);
         let term = timed.term();
         timed.run(2_500);
@@ -222,6 +230,49 @@ fn a_leader_with_the_only_slow_disk_hands_over_once() {
         assert!(timed.run(10_000) >= 195);
         assert_eq!((timed.term(), &timed.ever_unhealthy), (term + 1, &[1].into()));
     }
+}
+
+#[test]
+fn a_leader_keeps_the_lead_through_single_stalls_of_under_two_seconds() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    let term = timed.term();
+    for stall_ms in [1_100, 1_500, 1_900, 1_900] {
+        timed.set_sync_ms(1, HANGS);
+        assert!(timed.run(stall_ms) >= stall_ms / 50 - 1, "the others commit meanwhile");
+        timed.set_sync_ms(1, 0);
+        timed.run(2_000);
+        assert_eq!((timed.leader(), timed.term()), (Some(1), term), "{stall_ms} ms");
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_stalls_for_most_of_the_time_hands_over() {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    for _ in 0..2 {
+        timed.set_sync_ms(1, HANGS);
+        timed.run(1_900);
+        timed.set_sync_ms(1, 0);
+        timed.run(500);
+    }
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+/// etcd's Go client waits 3 s for the renewal of a lease of 5 s.
+#[test]
+fn a_hung_leader_is_replaced_within_three_seconds_even_if_the_others_sync_slowly() {
+    let mut timed = TimedCluster::new(&[130; 3]);
+    timed.run(2_000);
+    timed.set_sync_ms(1, HANGS);
+    timed.run(2_900);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn a_hung_leader_waits_only_one_election_timeout_if_that_is_long() {
+    let mut timed = TimedCluster::new(&[HANGS, 0, 0]);
+    timed.reported_tick_ms = 5 * TICK_MS;
+    timed.run(13 * TICK_MS);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
 }
 
 #[test]
@@ -397,7 +448,7 @@ fn the_leader_of_an_idle_cluster_leaves_if_a_write_hangs() {
     let mut timed = TimedCluster::new(&[0; 3]);
     timed.is_busy = false;
     timed.run(2_000);
-    timed.disks.get_mut(&1).expect("each member has one").sync_ms = 600_000;
+    timed.set_sync_ms(1, 600_000);
     timed.has_hung_write = Some(1);
     timed.run(3_000);
     assert!(timed.leader().is_some_and(|leader| leader != 1));

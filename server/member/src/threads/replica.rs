@@ -315,6 +315,7 @@ fn host_status(parts: &ReplicaParts, tick_delay: Duration) -> HostStatus {
         awaits_checkpoint: parts.cluster.raft.awaits_checkpoint.load(Ordering::Relaxed),
         has_hung_write: parts.disk.log_write.hangs(),
         connected_voters: voters.into_iter().filter(is_connected).count(),
+        tick_ms: parts.options.heartbeat_ms,
     }
 }
 

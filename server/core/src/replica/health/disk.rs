@@ -45,6 +45,11 @@ impl DiskEvidence {
         if persisted < self.worst_index { self.worst_ticks } else { 0 }
     }
 
+    /// Returns the age of the oldest entry that was not synced at the last tick.
+    pub fn unsynced_ticks(&self) -> u64 {
+        self.samples.first().map_or(0, |sample| sample.own_ticks)
+    }
+
     /// `announced` is the leader's commit index. In a starved process, the thread that syncs is late too.
     pub fn tick(&mut self, log: LogPosition, announced: u64, is_starved: bool) {
         self.lenient_ticks = self.lenient_ticks.saturating_sub(1);

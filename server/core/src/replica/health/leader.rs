@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// In election timeouts.
 const COMMITS_STALLED_AFTER: u64 = 2;
-/// By then, the transfer for a slow disk has failed or had to wait.
+/// A hung leader also waits one election timeout for the transfer that its stalled sync has begun.
 const DISK_HUNG_AFTER: u64 = 2;
 
 /// A voter that has missed more heartbeats than this gets the lead only if no other can.
@@ -19,8 +19,10 @@ const SILENT_TICKS: u64 = 4;
 /// Why a leader hands over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HandoverReason {
-    #[error("its disk is much slower than those of the other voters, or hangs")]
+    #[error("its disk is much slower than those of the other voters")]
     SlowDisk,
+    #[error("a write to its WAL has stalled, and the other voters have gone on without it")]
+    SyncStalled,
     #[error("its disk hangs")]
     HungDisk,
     #[error("it has stopped applying entries: check the disk of its store")]
@@ -44,6 +46,10 @@ pub(in crate::replica) struct Handover {
 pub(super) struct OwnSymptoms {
     /// For this many ticks, one sync has been behind the quorum.
     pub ticks_behind: u64,
+    /// The oldest entry that is not synced has waited for this many ticks.
+    pub unsynced_ticks: u64,
+    /// A sound disk may stall for this many ticks.
+    pub stall_ticks_max: u64,
     pub is_starved: bool,
     pub late_ticks: usize,
     pub is_apply_stalled: bool,
@@ -100,7 +106,7 @@ impl LeaderEvidence {
     pub fn tick(&mut self, log: LogPosition, symptoms: OwnSymptoms, others: &[u64]) {
         self.now += 1;
         self.slow_ticks = if symptoms.ticks_behind > 0 {
-            self.election_ticks.min(self.slow_ticks + 1)
+            symptoms.stall_ticks_max.min(self.slow_ticks + 1)
         } else {
             self.slow_ticks.saturating_sub(1)
         };
@@ -139,11 +145,17 @@ impl LeaderEvidence {
             self.responsive(others).filter(|peer| self.follower(*peer).report.is_uplink_blocked).count();
         let loses_entries =
             (is_stalled && connected < needed(others)) || others.len() - blocked < needed(others);
+        let OwnSymptoms { ticks_behind, unsynced_ticks, stall_ticks_max, .. } = symptoms;
+        let is_sync_stalled = ticks_behind >= self.election_ticks && unsynced_ticks >= stall_ticks_max;
+        let is_disk_hung = ticks_behind >= DISK_HUNG_AFTER * self.election_ticks
+            && unsynced_ticks >= stall_ticks_max + self.election_ticks;
         let (reason, to) = if loses_entries && has_quorum_without_self {
             (HandoverReason::EntriesLost, any_voter)
-        } else if symptoms.ticks_behind >= DISK_HUNG_AFTER * self.election_ticks && has_quorum_without_self {
+        } else if is_disk_hung && has_quorum_without_self {
             (HandoverReason::HungDisk, fit_voter.or(any_voter))
-        } else if self.slow_ticks >= self.election_ticks && has_quorum_without_self {
+        } else if is_sync_stalled && has_quorum_without_self {
+            (HandoverReason::SyncStalled, fit_voter.or(any_voter))
+        } else if self.slow_ticks >= stall_ticks_max && has_quorum_without_self {
             // The commits are the comparison, so a voter that reports nothing will do.
             (HandoverReason::SlowDisk, fit_voter.or(any_voter))
         } else if symptoms.is_apply_stalled {

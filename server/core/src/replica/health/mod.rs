@@ -34,6 +34,12 @@ const BLOCKED_UPLINK_MEMORY: u64 = 5;
 /// Only a leader can show whether its entries get through, and each trial stops all writes for a moment.
 const PROBATION_AFTER_LOST_ENTRIES: u64 = 300;
 
+/// A sound disk on an overloaded machine stalls for over a second now and then, whatever the timers are. A leader renews
+/// no lease meanwhile, and etcd's Go client waits 3 s for the renewal of a lease of 5 s.
+const STALL_MAX_MS: u64 = 2_000;
+/// etcd's default heartbeat interval.
+const DEFAULT_TICK_MS: u64 = 100;
+
 /// Whether a member can serve requests that need consensus.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Health {
@@ -103,6 +109,8 @@ pub struct HostStatus {
     pub awaits_checkpoint: bool,
     /// The other voters with which this member has a connection in each direction.
     pub connected_voters: usize,
+    /// The time between two ticks, or 0 for the default.
+    pub tick_ms: u64,
 }
 
 /// How far the Raft log has come on this member.
@@ -310,10 +318,24 @@ impl HealthMonitor {
         }
     }
 
+    /// Operators choose their leases' TTLs by the election timeout, so that bounds the result.
+    fn stall_ticks_max(&self) -> u64 {
+        let ticks = STALL_MAX_MS.checked_div(self.host.tick_ms).unwrap_or(STALL_MAX_MS / DEFAULT_TICK_MS);
+        ticks.clamp(self.election_ticks, 2 * self.election_ticks)
+    }
+
     /// Follows [`HealthMonitor::tick`] on the leader. `others` are the other voters, the best successor first.
-    pub fn tick_as_leader(&mut self, log: LogPosition, others: &[u64]) -> Option<Handover> {
+    /// Returns `None` while `is_handing_over`, so that one handover lengthens the pause only once.
+    pub fn tick_as_leader(
+        &mut self,
+        log: LogPosition,
+        others: &[u64],
+        is_handing_over: bool,
+    ) -> Option<Handover> {
         let symptoms = OwnSymptoms {
             ticks_behind: self.disk.ticks_behind(log.persisted),
+            unsynced_ticks: self.disk.unsynced_ticks(),
+            stall_ticks_max: self.stall_ticks_max(),
             is_starved: self.cpu.is_starved(),
             late_ticks: self.cpu.late_ticks(),
             is_apply_stalled: self.unapplied_ticks >= APPLY_STALLED_AFTER * self.election_ticks,
@@ -322,10 +344,13 @@ impl HealthMonitor {
         leading.tick(log, symptoms, others);
         self.contact_at = self.now - leading.ticks_without_quorum(others);
 
-        let handover = leading.handover(symptoms, others)?;
+        let handover = leading.handover(symptoms, others).filter(|_| !is_handing_over)?;
         let timeouts_since = (self.now - self.handover_at) / self.election_ticks;
         // Such a leader renews no lease, so it must not wait for the end of the pause.
-        let is_hung = matches!(handover.reason, HandoverReason::HungDisk | HandoverReason::ApplyStalled);
+        let is_hung = matches!(
+            handover.reason,
+            HandoverReason::SyncStalled | HandoverReason::HungDisk | HandoverReason::ApplyStalled
+        );
         if timeouts_since < self.handover_pause && !is_hung {
             return None;
         }
