@@ -29,7 +29,7 @@ const GUIDES: &[(&str, usize)] = &[
     ("README.md", 2),
     ("docs/tutorial.md", 28),
     ("docs/cairnctl.md", 13),
-    ("docs/cluster.md", 16),
+    ("docs/cluster.md", 25),
     ("docs/security-setup.md", 26),
     ("docs/files.md", 9),
 ];
