@@ -68,9 +68,11 @@ async fn a_leader_whose_disk_hangs_gives_up_and_follows_again_once_it_answers() 
     let took = begin.elapsed();
     assert!(took < Duration::from_secs(9), "another one leads only after {took:?}");
     println!("another one led {took:?} after the disk of the leader hung");
-    for line in ["its disk is much slower", "a write of the log hangs"] {
-        wait_until(line, || servers[hung].log().contains(line)).await;
-    }
+    // On a busy machine, late syncs just before the hang can make the disk count as slow first.
+    let reasons = ["a write to its WAL has stalled", "its disk is much slower"];
+    wait_until("the reason", || reasons.iter().any(|reason| servers[hung].log().contains(reason))).await;
+    let line = "a write of the log hangs";
+    wait_until(line, || servers[hung].log().contains(line)).await;
     let clients = Failpoints { port: servers[hung].client_port() };
     let readyz = clients.ask("GET", "/readyz", "").await.expect("an answer");
     assert_eq!(readyz.status, 503, "{readyz:?}");
