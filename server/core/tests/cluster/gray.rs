@@ -8,6 +8,7 @@
 use super::*;
 use cairn_core::internal::{self, Health, HostStatus, ReplicaExt as _};
 use cairn_engine::random::draw;
+use raft::eraftpb::MessageType;
 use std::collections::BTreeSet;
 
 const STEP_MS: u64 = 10;
@@ -27,6 +28,8 @@ struct TimedCluster {
     disks: BTreeMap<u64, Disk>,
     /// This member's messages with entries are lost.
     loses_entries: Option<u64>,
+    /// No voter learns that it should campaign, so every transfer fails.
+    loses_transfers: bool,
     /// Bytes of a snapshot arrive at this member.
     gets_snapshot: Option<u64>,
     /// The host of this member reports that a write to its WAL hangs.
@@ -57,6 +60,7 @@ impl TimedCluster {
             cluster,
             disks,
             loses_entries: None,
+            loses_transfers: false,
             gets_snapshot: None,
             has_hung_write: None,
             reported_tick_ms: TICK_MS,
@@ -161,7 +165,9 @@ impl TimedCluster {
             let is_too_large =
                 [Some(id), Some(message.to)].contains(&self.loses_entries) && !message.entries.is_empty();
             let is_cut = self.cluster.cut.contains(&(id, message.to));
-            if !is_too_large && !is_cut && self.cluster.members.contains_key(&message.to) {
+            let is_lost_transfer = self.loses_transfers && message.msg_type == MessageType::MsgTimeoutNow;
+            let is_lost = is_too_large || is_cut || is_lost_transfer;
+            if !is_lost && self.cluster.members.contains_key(&message.to) {
                 self.cluster.step(message.to, Input::Received(Box::new(message)));
             }
         }
@@ -264,6 +270,34 @@ fn a_hung_leader_is_replaced_within_three_seconds_even_if_the_others_sync_slowly
     timed.run(2_000);
     timed.set_sync_ms(1, HANGS);
     timed.run(2_900);
+    assert!(timed.leader().is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn a_hung_leader_steps_down_after_three_seconds_even_during_a_transfer() {
+    for transfer_ms in [1_300, 1_600, 1_900] {
+        let mut timed = TimedCluster::new(&[HANGS, 0, 0]);
+        timed.loses_transfers = true;
+        timed.run(transfer_ms);
+        timed.cluster.step(1, Input::Transfer { to: 2 });
+        timed.run(2_900 - transfer_ms);
+        assert_eq!(timed.leader(), Some(1), "{transfer_ms} ms");
+        timed.run(300);
+        assert_ne!(timed.leader(), Some(1), "{transfer_ms} ms");
+    }
+}
+
+#[test]
+fn a_transfer_that_fails_lengthens_the_pause_only_once() {
+    let mut timed = TimedCluster::new(&[HANGS, 0, 0]);
+    timed.loses_transfers = true;
+    timed.run(2_600);
+    timed.set_sync_ms(1, 0);
+    timed.run(1_000);
+    assert_eq!(timed.leader(), Some(1));
+    timed.loses_transfers = false;
+    timed.set_sync_ms(1, 600);
+    timed.run(6_000);
     assert!(timed.leader().is_some_and(|leader| leader != 1));
 }
 

@@ -325,7 +325,6 @@ impl HealthMonitor {
     }
 
     /// Follows [`HealthMonitor::tick`] on the leader. `others` are the other voters, the best successor first.
-    /// Returns `None` while `is_handing_over`, so that one handover lengthens the pause only once.
     pub fn tick_as_leader(
         &mut self,
         log: LogPosition,
@@ -344,7 +343,11 @@ impl HealthMonitor {
         leading.tick(log, symptoms, others);
         self.contact_at = self.now - leading.ticks_without_quorum(others);
 
-        let handover = leading.handover(symptoms, others).filter(|_| !is_handing_over)?;
+        let handover = leading.handover(symptoms, others)?;
+        // A transfer gets its time, and lengthens the pause only once. A hung leader has no time left: leases run down.
+        if is_handing_over && handover.reason != HandoverReason::HungDisk {
+            return None;
+        }
         let timeouts_since = (self.now - self.handover_at) / self.election_ticks;
         // Such a leader renews no lease, so it must not wait for the end of the pause.
         let is_hung = matches!(
