@@ -28,6 +28,7 @@ pub use crate::wal::end::{END_MARKER_FILE, LostEnd};
 pub use crate::wal::inspect::{harmless_log_damage, inspect_across_gaps};
 pub use crate::wal::join::{EntryPool, JoinError, LogSurvey};
 pub use crate::wal::salvage::salvage_with_install;
+pub use crate::wal::segment::is_spare;
 pub use crate::wal::upkeep::{WalExt, WalScrubStep};
 
 /// Whether the engine was built with debug assertions. The crates that are built without any put theirs behind this.

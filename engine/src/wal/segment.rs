@@ -134,7 +134,7 @@ pub(super) fn spare_name(n: u64) -> String {
 }
 
 /// Returns true for a name that `spare_name` makes.
-pub(super) fn is_spare(path: &Path) -> bool {
+pub fn is_spare(path: &Path) -> bool {
     let number = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_prefix("spare-"));
     number.is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
 }

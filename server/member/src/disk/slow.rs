@@ -5,6 +5,7 @@
 //! Holds     a call that takes longer than a second leaves one line, with etcd's message if it is a sync (WA-7).
 //! Never     changes what a call does or returns.
 
+use cairn_engine::internal::is_spare;
 use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
 use cairn_syntax::format_duration;
 use std::{
@@ -57,10 +58,9 @@ impl fmt::Debug for TimedFile {
 
 /// Returns the part of the member that a file belongs to, and the path at which an operator finds it.
 fn locate(path: &Path) -> (&'static str, &Path) {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if name.ends_with(".wal") {
+    if path.extension().is_some_and(|extension| extension == "wal") {
         ("log", path)
-    } else if name.starts_with("spare-") {
+    } else if is_spare(path) {
         // A spare stays open while it is renamed to a segment, so only its directory is known.
         ("log", path.parent().unwrap_or(path))
     } else {
