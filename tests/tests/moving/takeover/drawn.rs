@@ -49,7 +49,11 @@ const SHAPES: [(usize, Sickness); 9] = [
 #[test]
 fn a_drawn_cluster_is_taken_over_whole_or_refused_as_its_rehearsal_said() {
     let Some(etcd) = tools::etcd() else { return };
-    let programs = etcds(&etcd);
+    let mut programs = etcds(&etcd);
+    if scale::is_full() {
+        let Some(patches) = tools::fixture("etcd-patches") else { return };
+        programs.extend(programs_in(&patches, &programs[0]));
+    }
     let count =
         std::env::var("CAIRN_DRILLS").map_or(scale::count(3, 300), |text| text.parse().expect("a number"));
     let first = if std::env::var_os("CAIRN_DRILLS").is_some() { scale::seed() } else { 0 };
@@ -61,6 +65,13 @@ fn a_drawn_cluster_is_taken_over_whole_or_refused_as_its_rehearsal_said() {
     let results = scale::in_lanes(LANES, count, play);
     let taken_over = results.iter().filter(|is_taken_over| **is_taken_over).count();
     println!("{taken_over} clusters were taken over, and {} refused", count - taken_over);
+}
+
+/// Returns a program like `model` for each binary in `dir`. They are sorted, so that a seed always draws the same one.
+fn programs_in(dir: &Path, model: &Program) -> Vec<Program> {
+    let entries = std::fs::read_dir(dir).expect("the fixture is a directory");
+    let paths = BTreeSet::from_iter(entries.map(|entry| entry.expect("an entry").path()));
+    paths.into_iter().map(|path| Program { path, ..model.clone() }).collect()
 }
 
 /// Returns whether Cairn has taken the cluster over.

@@ -196,6 +196,19 @@ pub(super) const FIXTURES: &[Fixture] = &[
         recipe: r#"go_build "$ROOT/tests/etcd-3.7" etcd"#,
     },
     Fixture {
+        name: "etcd-patches",
+        what: "micromamba and go: etcd 3.4.7, 3.4.16, 3.5.37, 3.6.0 and 3.7.0",
+        packages: &["go"],
+        inputs: &["tests/etcd-3.7/main.go"],
+        path: "bin",
+        recipe: r#"
+            mkdir bin
+            for version in 3.4.{7,16}; do conda etcd=$version $version; cp $version/bin/etcd bin/etcd-$version; done
+            for version in 3.5.37 3.6.0 3.7.0; do go_etcd $version bin/etcd-$version; done
+            rm -r 3.4.* source-*"#,
+        ..PLAIN
+    },
+    Fixture {
         name: "etcd-3.7-tools",
         what: "go: etcdctl and etcdutl 3.7",
         groups: &[FULL],

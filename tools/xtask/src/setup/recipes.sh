@@ -23,6 +23,15 @@ go_transports() {
     go_build "source-$1" "transports-$1"
 }
 
+# go_etcd VERSION NAME: builds a release of etcd that no module here pins. Go's checksum database verifies it.
+go_etcd() {
+    mkdir "source-$1"
+    cp "$ROOT/tests/etcd-3.7/main.go" "source-$1"
+    go -C "source-$1" mod init cairn.test/etcd
+    go -C "source-$1" get "go.etcd.io/etcd/server/v3/etcdmain@v$1"
+    go_build "source-$1" "$2"
+}
+
 # venv PIP_ARGUMENT...: creates a virtual environment with these packages.
 venv() {
     python3 -m venv .
