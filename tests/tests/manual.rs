@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The manual's references are current, and its links work in the repository and on the site.
+//! The manual's references and charts are current, and its links work in the repository and on the site.
 //!
-//! Owns      the calls of the programs in `tools/manual`, and of the link checker.
+//! Owns      the calls of the programs that write them, and of the link checker.
 //! Never     types a command of a page, which `tour` does, or follows a link to another host.
 
 use std::ffi::OsStr;
@@ -34,6 +34,11 @@ fn is_installed(program: &str) -> bool {
 fn the_references_say_what_the_programs_and_the_chart_say() {
     let programs = [tools::cairn(), tools::cairnctl(), tools::engine()];
     run("python3 -B tools/manual/references.py --check", &programs).unwrap_or_else(|text| panic!("{text}"));
+}
+
+#[test]
+fn the_charts_show_the_figures_of_their_tables() {
+    run("python3 -B tools/cairn-bench/chart.py", &["--check"]).unwrap_or_else(|text| panic!("{text}"));
 }
 
 #[test]

@@ -9,7 +9,9 @@ Holds     1. a ratio points to the right if Cairn is better, whether the figure 
 Never     measures.
 """
 
+import argparse
 import math
+import sys
 from html import escape
 from pathlib import Path
 
@@ -99,6 +101,20 @@ def draw_failover(rows: list[dict[str, str]]) -> str:
     return draw_page(TOP + ROW * len(rows) + 12, parts)
 
 
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Draws the charts in docs from the manual's tables.")
+    parser.add_argument("--check", action="store_true", help="write nothing, and fail if a chart is out of date")
+    arguments = parser.parse_args()
+    charts = {
+        "performance.svg": draw_performance(read_gains()),
+        "failover.svg": draw_failover(read_table("cluster.md", "Fault")),
+    }
+    for name, text in charts.items():
+        if not arguments.check:
+            (DOCS / name).write_text(text, encoding="utf-8")
+        elif (DOCS / name).read_text(encoding="utf-8") != text:
+            sys.exit(f"docs/{name} differs from its table: run tools/cairn-bench/chart.py without --check")
+
+
 if __name__ == "__main__":
-    (DOCS / "performance.svg").write_text(draw_performance(read_gains()), encoding="utf-8")
-    (DOCS / "failover.svg").write_text(draw_failover(read_table("cluster.md", "Fault")), encoding="utf-8")
+    main()
