@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the pages of docs/reference, or checks that they are current.
+"""Writes the pages of docs/reference and the tables of findings, or checks that they are current.
 
-Owns      the layout of those pages, and the check of the table of findings in docs/diagnosing.md.
-Holds     a flag, command, metric or chart value is described only where it is defined.
+Owns      the layout of those pages, and of the tables of findings in docs/diagnosing.md.
+Holds     a flag, command, metric, chart value or finding is described only where it is defined.
 Never     changes a file with --check.
 """
 
@@ -19,6 +19,8 @@ import metrics
 
 ROOT = Path(__file__).resolve().parents[2]
 NOTICE = "<!-- tools/manual/references.py writes this page. Do not edit it. -->"
+TABLE_NOTICE = "<!-- tools/manual/references.py writes this table. Do not edit it. -->"
+FINDINGS_HEADER = ["ID", "Severity", "Reported when"]
 
 FLAGS_INTRODUCTION = """\
 These are the flags of `cairn`, as `cairn --help` lists them. You can set each flag by its environment variable too.
@@ -147,21 +149,37 @@ def values_page() -> str:
     return page("Helm chart values", [VALUES_INTRODUCTION, table(["Value", "Default", "Description"], rows)])
 
 
-def check_findings() -> list[str]:
-    """Returns the differences between the IDs in the manual and those in the source."""
-    folders = ["proto/insight/src/diagnosis", "tools/cairnctl/src/commands/insight"]
-    source = "".join(file.read_text("utf-8") for folder in folders for file in (ROOT / folder).glob("*.rs"))
+def findings_table(files: list[Path]) -> str:
+    """A comment `// finding: ID | SEVERITY | REPORTED WHEN` stands above the function that makes the finding."""
+    source = "".join(file.read_text("utf-8") for file in files if file.name != "tests.rs")
+    comments = re.findall(r"^ *// finding: (.*(?:\n *//     .*)*)", source, re.MULTILINE)
+    rows = sorted(re.sub(r"\n *// +", " ", comment).split(" | ") for comment in comments)
+    described = [name for name, _, _ in rows]
     # An ID is the first argument of `Finding::new`, or comes from a tuple that begins with it.
     defined = set(re.findall(r'Finding::new\(\s*"([a-z-]+)"', source))
     defined |= set(re.findall(r'\s\(\s*"([a-z]+-[a-z-]+)",\s+(?:format!|")', source))
-    manual = (ROOT / "docs/diagnosing.md").read_text("utf-8")
-    documented = set(re.findall(r"^\| `([a-z-]+)` \| (?:Critical|Warning|Notice)", manual, re.MULTILINE))
-    missing = [f"docs/diagnosing.md lacks the finding {name}" for name in sorted(defined - documented)]
-    return missing + [f"no finding has the ID {name}" for name in sorted(documented) if f'"{name}"' not in source]
+    faults = [f"the finding {name} needs one comment `// finding:`" for name in defined if described.count(name) != 1]
+    faults += [f"no finding has the ID {name}" for name in described if f'"{name}"' not in source]
+    if faults:
+        sys.exit("\n".join(sorted(faults)))
+    return table(FINDINGS_HEADER, [[code(name), severity, text] for name, severity, text in rows])
+
+
+def diagnosing_page() -> str:
+    """Only the two tables of findings are generated: those of a cluster, and those of the disk test."""
+    commands = ROOT / "tools/cairnctl/src/commands/insight"
+    disk_test = commands / "disk_test.rs"
+    files = {*(ROOT / "proto/insight/src/diagnosis").glob("*.rs"), *commands.glob("*.rs")}
+    tables = [findings_table(sorted(files - {disk_test})), findings_table([disk_test])]
+    blocks = (ROOT / "docs/diagnosing.md").read_text("utf-8").split("\n\n")
+    places = [place + 1 for place, block in enumerate(blocks) if block == TABLE_NOTICE]
+    for place, text in zip(places, tables, strict=True):
+        blocks[place] = text
+    return "\n\n".join(blocks)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Writes the pages of docs/reference.")
+    parser = argparse.ArgumentParser(description="Writes the pages of docs/reference, and the tables of findings.")
     parser.add_argument("--check", action="store_true", help="write nothing, and fail if a page is out of date")
     names = ["cairn", "cairnctl", "engine"]
     for name in names:
@@ -169,18 +187,19 @@ def main() -> None:
     arguments = parser.parse_args()
     programs = {name: getattr(arguments, name).absolute() for name in names}
     pages = {
-        "flags.md": flags_page(programs["cairn"]),
-        "commands.md": commands_page(programs),
-        "metrics.md": metrics_page(programs["cairn"], programs["cairnctl"]),
-        "chart-values.md": values_page(),
+        "reference/flags.md": flags_page(programs["cairn"]),
+        "reference/commands.md": commands_page(programs),
+        "reference/metrics.md": metrics_page(programs["cairn"], programs["cairnctl"]),
+        "reference/chart-values.md": values_page(),
+        "diagnosing.md": diagnosing_page(),
     }
-    faults = check_findings()
+    faults: list[str] = []
     for name, text in pages.items():
-        file = ROOT / "docs/reference" / name
+        file = ROOT / "docs" / name
         if not arguments.check:
             file.write_text(text, "utf-8")
         elif (old := file.read_text("utf-8")) != text:
-            faults.append(f"docs/reference/{name} is out of date: run tools/manual/references.py without --check")
+            faults.append(f"docs/{name} is out of date: run tools/manual/references.py without --check")
             faults += difflib.unified_diff(old.splitlines(), text.splitlines(), lineterm="", n=0)
     if faults:
         sys.exit("\n".join(faults))

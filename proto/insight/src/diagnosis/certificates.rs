@@ -21,6 +21,9 @@ pub const ENDED_DAYS_MAX: i64 = 7;
 const LIFETIME_PARTS: i64 = 10;
 const CLIENTS_NAMED_MAX: usize = 8;
 
+// finding: authority-ends | Warning; critical once expired | A CA expires in less than 30 days.
+// finding: certificate-ends | Warning; critical once expired | A member certificate that is not renewed automatically
+//     expires in less than 30 days.
 /// Returns at most one finding about authorities and one about the members' own certificates.
 pub(super) fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
     let ending = |is_authority: bool| {
@@ -56,6 +59,7 @@ pub(super) fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
     [true, false].into_iter().filter_map(finding).collect()
 }
 
+// finding: renewal-fails | Warning | A member cannot renew its own certificates.
 pub(super) fn failed_renewal(member: &MemberFacts) -> Option<Finding> {
     if member.renewal_error.is_empty() {
         return None;
@@ -112,6 +116,8 @@ fn ending_clients(facts: &ClusterFacts) -> Vec<ClientEnd<'_>> {
     ends
 }
 
+// finding: client-certificate-ends | Warning | A client certificate expires in less than 30 days. Without `cairn
+//     init`, it must also be in use by a connected client, and in the last tenth of its lifetime.
 pub(super) fn of_clients(facts: &ClusterFacts) -> Option<Finding> {
     let ends = ending_clients(facts);
     let first = ends.first()?;
@@ -133,6 +139,10 @@ pub(super) fn of_clients(facts: &ClusterFacts) -> Option<Finding> {
     Some(finding)
 }
 
+// finding: rotation-unfinished | Warning | A [CA rotation](cluster.md#rotate-the-ca) has started, but is not
+//     complete.
+// finding: unrecorded-certificates | Notice | The CA has signed certificates that the cluster cannot list or revoke,
+//     so a CA rotation is due.
 pub(super) fn of_authority(facts: &ClusterFacts) -> Option<Finding> {
     let authority = facts.authority.as_ref()?;
     if !authority.next_id.is_empty() {

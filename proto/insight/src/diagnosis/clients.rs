@@ -22,6 +22,8 @@ const LAGGING_PERIODS_MIN: usize = 2;
 /// A watcher whose client reads may be this far behind.
 const LAG_REVISIONS_MAX: u64 = 10_000;
 
+// finding: flooding-client | Warning | One user or address causes at least half of the load, and has 100 requests in
+//     flight, 20,000 requests per second or 100 MB per second.
 /// `is_held_up` says that requests wait for another reason.
 pub(super) fn flood(facts: &ClusterFacts, is_held_up: bool) -> Option<Finding> {
     let load = facts.load.as_ref()?;
@@ -66,6 +68,8 @@ pub(super) fn flood(facts: &ClusterFacts, is_held_up: bool) -> Option<Finding> {
     }))
 }
 
+// finding: lagging-watcher | Warning | Watchers have lagged for 4 s, and one of them is not being read or is over
+//     10,000 revisions behind.
 pub(super) fn lagging_watcher(member: &MemberFacts) -> Option<Finding> {
     let periods = member.history.iter().rev().take_while(|sample| sample.lagging_watchers > 0);
     let lagging = periods.clone().next()?.lagging_watchers;
@@ -91,6 +95,7 @@ pub(super) fn lagging_watcher(member: &MemberFacts) -> Option<Finding> {
     Some(finding.then(format!("{step} A compaction past its revision ends its watch.")))
 }
 
+// finding: audit-drops | Warning | The [audit log](audit.md#slow-or-full-disk) has dropped records in the last 30 s.
 pub(super) fn dropped_audit_lines(member: &MemberFacts) -> Option<Finding> {
     let recent = member.recent();
     (recent.dropped_audit_lines > 0).then(|| {
@@ -108,6 +113,7 @@ pub(super) fn dropped_audit_lines(member: &MemberFacts) -> Option<Finding> {
     })
 }
 
+// finding: audit-closed | Warning | A member cannot open the audit log that the cluster setting names.
 pub(super) fn closed_audit_log(member: &MemberFacts) -> Option<Finding> {
     if member.audit_error.is_empty() {
         return None;

@@ -34,6 +34,8 @@ fn hears_leader(facts: &ClusterFacts) -> bool {
     reporter.is_some_and(|member| !member.leader_id.is_empty() && is_in_contact(member))
 }
 
+// finding: other-cluster | Critical | [Members of two different clusters](recovery.md#two-clusters-meet) contact each
+//     other.
 /// Two clusters meet if one has replaced the other, and members of the old one have started again.
 pub(super) fn other_cluster(facts: &ClusterFacts) -> Option<Finding> {
     let cause = "members of two clusters run, and clients may write to both.";
@@ -52,6 +54,9 @@ pub(super) fn other_cluster(facts: &ClusterFacts) -> Option<Finding> {
     (!finding.measurements.is_empty()).then(|| finding.then(step))
 }
 
+// finding: no-quorum | Critical | Too many voters are missing, so [the quorum is
+//     lost](recovery.md#recover-from-quorum-loss).
+// finding: facts-lost | Critical | Most voters do not respond although Raft has a leader, as with an MTU mismatch.
 pub(super) fn lost_quorum(facts: &ClusterFacts) -> Option<Finding> {
     if facts.spare_voters >= 0 {
         return None;
@@ -112,6 +117,7 @@ pub(super) fn cut_links(facts: &ClusterFacts) -> Vec<Finding> {
     findings
 }
 
+// finding: link-cut | Warning | One running member has no connection to another.
 fn cut_link(one: &MemberFacts, other: &MemberFacts) -> Option<Finding> {
     let cause = format!("the link between {} and {} is cut.", one.name, other.name);
     let mut finding = Finding::new("link-cut", Severity::Warning, cause)
@@ -124,6 +130,8 @@ fn cut_link(one: &MemberFacts, other: &MemberFacts) -> Option<Finding> {
     (!finding.measurements.is_empty()).then_some(finding)
 }
 
+// finding: member-down | Warning | A member refuses connections.
+// finding: member-frozen | Warning | A member does not respond, because it hangs or is behind a network partition.
 pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let absent = facts.members.iter().filter(|member| !member.answers() && facts.spare_voters >= 0);
     absent.filter(|member| member.standby() == Standby::None).map(|member| {
@@ -145,6 +153,7 @@ pub(super) fn absent(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     })
 }
 
+// finding: no-leader | Critical | A majority of the voters responds, but there is no leader.
 pub(super) fn no_leader(facts: &ClusterFacts) -> Option<Finding> {
     (facts.spare_voters >= 0 && facts.leader().is_none() && !hears_leader(facts)).then(|| {
         Finding::new("no-leader", Severity::Critical, "no member leads, so writes wait.")
@@ -155,6 +164,8 @@ pub(super) fn no_leader(facts: &ClusterFacts) -> Option<Finding> {
     })
 }
 
+// finding: member-forwards | Notice | An unhealthy member [forwards its clients' requests to a
+//     peer](cluster.md#failover-and-gray-failures).
 /// This is only a notice: clients are served, and a lasting cause has a finding of its own.
 pub(super) fn forwarding(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     facts.members.iter().filter(|member| !member.forwards_to_id.is_empty()).map(|member| {
@@ -173,6 +184,8 @@ pub(super) fn forwarding(facts: &ClusterFacts) -> impl Iterator<Item = Finding> 
     })
 }
 
+// finding: peer-url-unreachable | Warning | Other members cannot dial a member's peer URL, so [it opens the
+//     connections for them](cluster.md#dns-failures-and-unreachable-peer-urls).
 pub(super) fn not_dialable(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     facts.members.iter().filter_map(|member| {
         let name = &member.name;
@@ -186,6 +199,8 @@ pub(super) fn not_dialable(facts: &ClusterFacts) -> impl Iterator<Item = Finding
     })
 }
 
+// finding: member-lags | Warning | A member is over 20,000 entries behind, is receiving a snapshot, has stopped
+//     receiving or applying entries, or does not hear from the leader.
 pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let members =
         facts.members.iter().filter(|member| member.presence() == Presence::Up && facts.leader().is_some());
@@ -210,6 +225,7 @@ pub(super) fn lagging(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     })
 }
 
+// finding: member-starting | Warning | A member follows the leader, but does not serve clients yet.
 /// Finds members that follow the leader closely, and still serve no clients. Other findings explain the rest.
 pub(super) fn starting(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let follows = |member: &&MemberFacts| {
@@ -223,6 +239,7 @@ pub(super) fn starting(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     })
 }
 
+// finding: frequent-elections | Warning | There were more than six leader elections in 15 minutes.
 pub(super) fn frequent_elections(facts: &ClusterFacts) -> Option<Finding> {
     let events = facts.events().into_iter();
     let elections = events
@@ -235,6 +252,8 @@ pub(super) fn frequent_elections(facts: &ClusterFacts) -> Option<Finding> {
     })
 }
 
+// finding: clock-off | Warning | Clock skew exceeds 5 s from the median. The machine that runs `cairnctl` is checked
+//     too.
 /// The median of the clocks counts as right. The client's clock takes part, so that it decides between two members.
 pub(super) fn wrong_clocks(facts: &ClusterFacts) -> Vec<Finding> {
     let members = facts.members.iter().filter(|member| member.time_ms != 0);

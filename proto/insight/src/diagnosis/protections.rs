@@ -24,6 +24,8 @@ pub(super) fn missing(facts: &ClusterFacts) -> Vec<Finding> {
     by_name.into_iter().map(|(name, reports)| describe(name, &reports)).collect()
 }
 
+// finding: missing-protection | Warning or notice | The system denies [a feature that a member relies
+//     on](#missing-protections).
 fn describe(name: &str, reports: &[(&str, &MissingProtection)]) -> Finding {
     let severity = if WARNINGS.contains(&name) { Severity::Warning } else { Severity::Healthy };
     let members = listed(&Vec::from_iter(reports.iter().map(|(member, _)| *member)));

@@ -24,6 +24,8 @@ pub(super) fn differences(facts: &ClusterFacts) -> Vec<Finding> {
     names.into_iter().filter_map(|name| difference(facts, &members, name)).collect()
 }
 
+// finding: settings-differ | Warning | Members have different values for [a
+//     setting](cluster.md#cluster-wide-settings).
 fn difference(facts: &ClusterFacts, members: &[&MemberFacts], name: &String) -> Option<Finding> {
     let mut holders = BTreeMap::<&str, Vec<&str>>::new();
     for member in members {
@@ -52,6 +54,8 @@ fn difference(facts: &ClusterFacts, members: &[&MemberFacts], name: &String) -> 
     Some(finding.then(step))
 }
 
+// finding: changes-skipped | Warning | A member missed changes to settings or certificates while it ran an older
+//     version.
 /// Finds the members that have applied entries about the registry with a version that skips them.
 pub(super) fn skipped_changes(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(complete) = up_to_date(facts).into_iter().min_by_key(|member| member.applied_index) else {

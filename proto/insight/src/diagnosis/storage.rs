@@ -29,6 +29,10 @@ const FIRST_BACKUP_S_MAX: u64 = 24 * 3600;
 const BACKUP_SILENT: &str = "See whether `cairnctl backup --continuous` runs, and read its output. If you have \
                              ended it on purpose, run `cairnctl backup --forget`.";
 
+// finding: corrupt | Critical | The [CORRUPT alarm](recovery.md#repair-data-corruption-or-inconsistency) blocks
+//     writes.
+// finding: fenced | Critical | A [migration](migrating.md#live-migration-from-a-running-etcd) has fenced this source
+//     cluster, so it rejects writes.
 pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     facts.alarms.iter().filter(|alarm| alarm.kind == "CORRUPT").map(|alarm| {
         let is_fence = u64::from_str_radix(&alarm.member_id, 16).is_ok_and(|id| id >> 32 == FENCE_MARK);
@@ -75,6 +79,8 @@ fn is_majority_corrupt(facts: &ClusterFacts) -> bool {
     facts.members.iter().filter(has_alarm).count() >= facts.members.len().div_ceil(2).max(2)
 }
 
+// finding: disk-full | Critical | A member rejects writes because [its disk is full](operating.md#full-disk).
+// finding: disk-low | Warning | Free space is below 5 % of the disk, and below twice the unused quota.
 pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
     let name = &member.name;
     let disk = member.disk.as_ref()?;
@@ -107,6 +113,8 @@ pub(super) fn disk_space(member: &MemberFacts) -> Option<Finding> {
     Some(finding.then(format!("Free space in {} on {name}, or enlarge that disk.", disk.path)))
 }
 
+// finding: store-damaged | Warning | A member waits for [the repair of its
+//     store](operating.md#database-corruption-and-automatic-repair).
 /// With the alarm CORRUPT, [`corruption`] has the advice.
 pub(super) fn damaged_stores(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
     let has_alarm = corruption(facts).next().is_some();
@@ -128,6 +136,9 @@ pub(super) fn damaged_stores(facts: &ClusterFacts) -> impl Iterator<Item = Findi
     )
 }
 
+// finding: disk-hangs | Critical | A WAL write hangs.
+// finding: slow-disk | Warning | Within 30 s, most of at least five fsyncs took over 32 ms, or three took over 512
+//     ms.
 pub(super) fn slow_disk(member: &MemberFacts) -> Option<Finding> {
     let name = &member.name;
     let recent = member.recent();
@@ -165,6 +176,13 @@ pub(super) fn slow_disk(member: &MemberFacts) -> Option<Finding> {
     Some(finding.measured("a good disk needs under 10 ms").then(step))
 }
 
+// finding: quota-history | Warning; critical with the NOSPACE alarm | Over 80 % of the quota is used, mostly by
+//     history.
+// finding: quota-live | Warning; critical with the NOSPACE alarm | Over 80 % of the quota is used, mostly by live
+//     keys.
+// finding: quota | Warning; critical with the NOSPACE alarm | Over 80 % of the quota is used, and the server gives no
+//     breakdown, as with etcd.
+// finding: nospace-alarm | Critical | The NOSPACE alarm blocks writes although there is enough space.
 pub(super) fn quota(facts: &ClusterFacts) -> Option<Finding> {
     let stores = facts.members.iter().filter_map(|member| {
         let store = member.store?;
@@ -226,6 +244,7 @@ fn doubled(bytes: u64) -> String {
     bytes.saturating_mul(2).checked_next_power_of_two().unwrap_or(bytes).to_string()
 }
 
+// finding: closed | Critical | This cluster is the target of a migration, and rejects writes until the cutover.
 pub(super) fn closed(facts: &ClusterFacts) -> Option<Finding> {
     let migration = facts.migration.as_ref().filter(|migration| migration.is_closed)?;
     let finding =
@@ -235,6 +254,7 @@ pub(super) fn closed(facts: &ClusterFacts) -> Option<Finding> {
     Some(finding)
 }
 
+// finding: prefix-full | Warning | A prefix has reached 90 % of an enforced [prefix quota](limits.md#prefix-quotas).
 pub(super) fn full_prefix(full: &FullPrefix) -> Finding {
     let FullPrefix { prefix, is_of_keys, used, max } = full;
     let cause = match used < max {
@@ -257,6 +277,7 @@ pub(super) fn full_prefix(full: &FullPrefix) -> Finding {
         .then(format!("Delete keys there, or {raise}."))
 }
 
+// finding: no-backup | Notice; warning after a day | A cluster created with `cairn init` has keys but no backup.
 /// Another kind of cluster may have a backup that no member can see, such as one of its volumes.
 pub(super) fn no_backup(facts: &ClusterFacts) -> Option<Finding> {
     let has_snapshots = facts.members.iter().any(|member| member.has_served_snapshot);
@@ -283,6 +304,7 @@ pub(super) fn backups_behind(facts: &ClusterFacts) -> Vec<Finding> {
     backups.iter().filter_map(check).collect()
 }
 
+// finding: backup-behind | Warning | The newest restore point of a continuous backup is over 30 s old.
 fn backup_behind(backup: &BackupFacts, now_ms: i64, name: &str) -> Option<Finding> {
     let age_ms = now_ms - backup.point_ms;
     let silence_ms = now_ms - backup.reported_ms;

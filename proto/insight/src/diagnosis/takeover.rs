@@ -13,6 +13,8 @@ use crate::{
 /// The controller may not create a deleted pod again while an earlier one is not ready.
 const STATEFUL_SET_STEP: &str = "If a StatefulSet waits, run `kubectl set image` on each pod that runs etcd.";
 
+// finding: takeover | Warning; critical without a quorum | A [takeover from etcd](replacing.md#the-phases) is in
+//     progress.
 /// Returns the phase of a takeover, and how many voters may fail. Returns `None` if no takeover is under way.
 pub fn takeover_finding(facts: &ClusterFacts) -> Option<Finding> {
     let names_of = |is_named: fn(&MemberFacts) -> bool| {
@@ -78,6 +80,8 @@ pub fn takeover_finding(facts: &ClusterFacts) -> Option<Finding> {
     Some(facts.members.iter().fold(finding, measure).then(step))
 }
 
+// finding: etcd-diverged | Warning | A member still has the files of an etcd whose [data
+//     differed](replacing.md#the-procedure) from those that were taken over.
 pub(super) fn diverged_files(member: &MemberFacts) -> Option<Finding> {
     if member.diverged_etcd_dirs.is_empty() {
         return None;

@@ -121,6 +121,11 @@ fn measurements(disk: &DiskStats) -> [String; 2] {
     ]
 }
 
+// finding: slow-disk | Warning; critical if the median is above 32 ms | The 99th percentile of the fsync latency is
+//     above 10 ms.
+// finding: volatile-disk | Critical | The file system is in memory.
+// finding: remote-disk | Warning | The file system is NFS, SMB or 9P.
+// finding: disk-low | Warning | Less than 4 GiB is free.
 fn diagnose(disk: &DiskStats) -> Diagnosis {
     let named = |kinds: &[(u32, &'static str)]| {
         kinds.iter().find(|(kind, _)| *kind == disk.file_system).map(|(_, name)| *name)

@@ -116,6 +116,7 @@ impl FactsSource {
         }
     }
 
+    // finding: no-answer | Critical | No member responds.
     /// A login with a password needs a quorum. Without one, only the metrics still tell that.
     async fn explain_silence(&self, failures: &[(&Endpoint, Failure)]) -> Finding {
         let lacks_leader = async |(endpoint, _): &(&Endpoint, Failure)| {
