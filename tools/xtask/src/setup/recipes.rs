@@ -172,7 +172,8 @@ pub(super) const FIXTURES: &[Fixture] = &[
         path: "debian.tar",
         recipe: r#"
             . /etc/os-release
-            unshare --mount mmdebstrap --quiet --variant=apt --include=systemd,passwd "$VERSION_CODENAME" debian.tar"#,
+            packages=systemd,passwd,sudo,curl,age,e2fsprogs
+            unshare --mount mmdebstrap --quiet --variant=apt --include=$packages "$VERSION_CODENAME" debian.tar"#,
         ..PLAIN
     },
     Fixture {
