@@ -34,7 +34,7 @@ def pattern(output: str) -> str:
     """Returns a pattern with one group for each id."""
     lines = re.escape(output).replace("\\.\\.\\.\\\n", "\0").replace("\\.\\.\\.", ".*")
     # At the end of a line, `...` stands for the rest of it. Alone it stands for any lines.
-    lines = re.sub(r"(?<![^\n])\0", lambda _: "(?:.*\n)*", lines).replace("\0", ".*\n")
+    lines = re.sub(r"(?<![^\n\0])\0", lambda _: "(?:.*\n)*", lines).replace("\0", ".*\n")
     return ID.sub("([0-9a-f]+)", lines)
 
 
