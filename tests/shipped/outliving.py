@@ -15,26 +15,11 @@ import sys
 from pathlib import Path
 
 from apiserver import ApiServer
+from bucket import TARGET, start_bucket
 from machines import Machine, Writer, endpoints_of, three
 from support import PATIENCE_S, says, sh, start, until
 
 ETCDCTL, RECIPIENT, IDENTITY, *FULL = sys.argv[3:]
-
-
-def start_bucket(weed: str) -> str:
-    os.environ.update(AWS_ENDPOINT_URL="http://127.0.0.1:8333", AWS_ALLOW_HTTP="true")
-    os.environ.update(AWS_ACCESS_KEY_ID="test-access", AWS_SECRET_ACCESS_KEY="test-secret")
-    credentials = {"accessKey": "test-access", "secretKey": "test-secret"}
-    identity = {"name": "test", "credentials": [credentials], "actions": ["Admin", "Read", "Write", "List"]}
-    Path("s3.json").write_text(json.dumps({"identities": [identity]}))
-    sh("mkdir weed")
-    flags = "-ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none -volume.minFreeSpace=0"
-    flags += " -master.volumeSizeLimitMB=1024 -volume.max=32 -filer.localSocket=filer.sock -s3.localSocket=s3.sock"
-    start(f"{weed} server -dir=weed -filer -s3 -s3.config=s3.json -s3.iam=false -s3.port.iceberg=0 {flags}", "weed")
-    put = "curl -sf --aws-sigv4 aws:amz:us-east-1:s3 -utest-access:test-secret -XPUT"
-    put += " -H'x-amz-content-sha256: UNSIGNED-PAYLOAD' -H'Content-Type: a/b' http://127.0.0.1:8333/backups"
-    until("the bucket", lambda: sh(f"{put} || true; {put}/probe -d probe; echo stored", None).endswith("stored"))
-    return "s3://backups/cluster"
 
 
 def a_frozen_member_holds_the_change_up() -> None:
@@ -124,7 +109,9 @@ def is_saved(revision: int) -> bool:
     return any(member["backup"] and member["backup"]["revision"] >= revision for member in facts)
 
 
-target = start_bucket(FULL[1]) if FULL else "backup"
+if FULL:
+    os.environ.update(start_bucket(FULL[1], "127.0.0.1"))
+target = TARGET if FULL else "backup"
 first, second, _ = members = three()
 endpoints, app = endpoints_of(members), first.add_user("app")
 a_frozen_member_holds_the_change_up()
