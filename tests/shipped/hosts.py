@@ -44,8 +44,8 @@ def prepare(debian: str, package: str) -> None:
 class Host:
     all: ClassVar[list["Host"]] = []
 
-    def __init__(self) -> None:
-        number = next(NUMBERS)
+    def __init__(self, number: int | None = None) -> None:
+        number = number or next(NUMBERS)
         self.name, self.address = f"m{number}", f"{NETWORK}.{number}"
         self.home = Path(self.name).absolute()
         self.power = contextlib.ExitStack()
@@ -89,8 +89,8 @@ class Host:
     def set_clock(self, offset_s: int) -> None:
         sh(f"cd srv/clocks; echo {offset_s:+} >new; mv new {self.name}")
 
-    def renumber(self) -> None:
-        old, self.address = self.address, f"{NETWORK}.{next(NUMBERS)}"
+    def renumber(self, number: int | None = None) -> None:
+        old, self.address = self.address, f"{NETWORK}.{number or next(NUMBERS)}"
         self.ip(f"address delete {old}/24 dev eth0", f"address add {self.address}/24 dev eth0")
 
     def line(self, line: str) -> str:

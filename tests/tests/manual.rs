@@ -2,7 +2,7 @@
 //! The manual's references and charts are current, and its links work in the repository and on the site.
 //!
 //! Owns      the calls of the programs that write them, and of the link checker.
-//! Never     types a command of a page, which `tour` does, or follows a link to another host.
+//! Never     types a command of a page, which `tour` and `shipped` do, or follows a link to another host.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -39,6 +39,11 @@ fn the_references_say_what_the_programs_and_the_chart_say() {
 #[test]
 fn the_charts_show_the_figures_of_their_tables() {
     run("python3 -B tools/cairn-bench/chart.py", &["--check"]).unwrap_or_else(|text| panic!("{text}"));
+}
+
+#[test]
+fn each_sh_block_is_typed_by_a_test_or_listed_with_a_reason() {
+    run("python3 -B", &["tests/shipped/blocks.py"]).unwrap_or_else(|text| panic!("{text}"));
 }
 
 #[test]

@@ -263,6 +263,39 @@ fn print_pairs(transcripts: &[String]) -> usize {
 }
 
 #[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn the_procedures_of_the_manual_work_as_printed() {
+    let Some((debian, etcd)) = debian().zip(tools::etcd()) else { return };
+    let Some(released) = tools::fixture("last-release") else { return };
+    if !has_packages(
+        "type xfs_io faketime mkfs.btrfs weed",
+        "xfsprogs, faketime and btrfs-progs, and SeaweedFS",
+    ) {
+        return;
+    }
+    let dir = tempdir().expect("a directory");
+    let archive = tools::release(dir.path()).archive().expect("the archive is made");
+    let weed = PathBuf::from(must(Command::new("sh").args(["-c", "command -v weed"])).trim());
+    let etcd_dir = etcd.etcd.parent().expect("a program is in a directory");
+    let programs = [
+        ("manual_backups.py", Some(&weed)),
+        ("manual_cluster.py", None),
+        ("manual_corruption.py", None),
+        ("manual_etcd.py", None),
+        ("manual_flags.py", None),
+        ("manual_recovery.py", None),
+        ("manual_single.py", Some(&archive)),
+        ("manual_takeover.py", None),
+        ("manual_upgrade.py", Some(&released)),
+    ];
+    scale::in_lanes(2, programs.len(), async |number| {
+        let (program, last) = programs[number];
+        let arguments = [&debian, &*PACKAGE, etcd_dir].into_iter().chain(last.map(PathBuf::as_path));
+        check(program, &Vec::from_iter(arguments));
+    });
+}
+
+#[test]
 fn a_cluster_to_try_things_on_leaves_nothing_behind() {
     if runs() && has_packages("type pgrep", "procps") {
         check("trying.py", &[&tools::cairn(), &tools::cairnctl()]);
