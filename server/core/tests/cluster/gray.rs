@@ -165,7 +165,7 @@ impl TimedCluster {
             let is_too_large =
                 [Some(id), Some(message.to)].contains(&self.loses_entries) && !message.entries.is_empty();
             let is_cut = self.cluster.cut.contains(&(id, message.to));
-            let is_lost_transfer = self.loses_transfers && message.msg_type == MessageType::MsgTimeoutNow;
+            let is_lost_transfer = self.loses_transfers && message.kind == MessageType::MsgTimeoutNow as i32;
             let is_lost = is_too_large || is_cut || is_lost_transfer;
             if !is_lost && self.cluster.members.contains_key(&message.to) {
                 self.cluster.step(message.to, Input::Received(Box::new(message)));
