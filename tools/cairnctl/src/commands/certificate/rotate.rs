@@ -31,6 +31,8 @@ use tokio::time::sleep;
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long clients may take to come back with their new files.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// A handshake that began with the old certificate can end after a request to reconnect, so the request is repeated.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(4);
 /// Each further rotation needs the removal of another member.
 const ROTATIONS_MAX: usize = 3;
 const EXPOSED: &str = "A machine that had the key of the new CA has left the cluster during the rotation,\n\
@@ -172,18 +174,20 @@ impl Rotation {
     /// Fails with status 8 while clients need the old authority.
     async fn check_clients(&self, authority: &AuthorityFacts, is_forced: bool) -> Outcome {
         let mut clients = self.old_clients(authority).await?;
-        if clients.iter().any(|client| client.is_renewed) {
-            self.step(RotationStep::Reconnect, "").await?;
-            let began = Instant::now();
-            while clients.iter().any(|client| client.is_renewed) && began.elapsed() < RECONNECT_TIMEOUT {
-                self.report.status(
-                    "reconnecting",
-                    Object::new(),
-                    "Waiting for clients to load their new files.",
-                )?;
-                sleep(POLL_PAUSE).await;
-                clients = self.old_clients(authority).await?;
+        let began = Instant::now();
+        let mut next_request = began;
+        while clients.iter().any(|client| client.is_renewed) && began.elapsed() < RECONNECT_TIMEOUT {
+            if Instant::now() >= next_request {
+                self.step(RotationStep::Reconnect, "").await?;
+                next_request = Instant::now() + RECONNECT_INTERVAL;
             }
+            self.report.status(
+                "reconnecting",
+                Object::new(),
+                "Waiting for clients to load their new files.",
+            )?;
+            sleep(POLL_PAUSE).await;
+            clients = self.old_clients(authority).await?;
         }
         if authority.needs_restarts {
             clients.extend(self.clients_to_restart(&clients).await?);
