@@ -78,7 +78,7 @@ impl<W, R> Replica<W, R> {
             // A transfer would wait until the other voter has all entries, and Raft gives it up after an election timeout.
             self.step_down(Some(to), effects);
         } else {
-            // If the other voter cannot take over after all, this member keeps the lead.
+            // This member keeps the lead unless the other voter catches up and campaigns.
             self.node.transfer_leader(to);
         }
     }
