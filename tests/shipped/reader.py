@@ -92,6 +92,7 @@ class Job:
         with contextlib.suppress(OSError):
             while data := os.read(self.ours, 1 << 16):
                 self.bytes += data
+        os.close(self.ours)
 
     def output(self) -> str:
         return TERMINAL_CODES.sub("", self.bytes.decode(errors="replace"))
