@@ -32,6 +32,12 @@ def is_healthy(shell: Shell) -> None:
     shell.until("sudo cairnctl status", HEALTHY)
 
 
+def findings(shell: Shell) -> set[str]:
+    """Returns their ids. The exit code depends on them, so only the JSON shows that `doctor` has worked."""
+    report = json.loads(shell.run("sudo cairnctl doctor --json 2>/dev/null", status=None))
+    return {finding["id"] for finding in report["findings"]}
+
+
 def revision(shell: Shell, ctl: str = "sudo cairnctl") -> str:
     return str(json.loads(shell.run(f"{ctl} get / -w json"))["header"]["revision"])
 

@@ -4,7 +4,7 @@
 import json
 import re
 
-from clusters import is_healthy, revision, token_in
+from clusters import findings, is_healthy, revision, token_in
 from reader import Shell, machines, section
 
 m1, m2, m3, m4 = machines(1, 2, 3, 4)
@@ -85,7 +85,7 @@ with section("cluster.md#rotate-the-ca") as steps:
     m1.run(steps.take("sudo cairnctl user add"))
     m1.run(steps.take("sudo cairnctl certificate rotate-ca"))
     m1.run(steps.take("sudo cairnctl user add"))
-    assert "rotation-unfinished" not in m1.run("sudo cairnctl doctor --json", status=None)
+    assert "rotation-unfinished" not in findings(m1)
     m1.run(f"{as_client('kubernetes.certs')} get /registry/k")
     m1.run(f"{as_client('old.certs')} --command-timeout=1s get /registry/k", status=1)
 

@@ -3,7 +3,7 @@
 
 import re
 
-from clusters import is_healthy, join, revision, secure_cluster, token_in
+from clusters import findings, is_healthy, join, revision, secure_cluster, token_in
 from reader import Shell, destroy, machines, section
 from support import until
 
@@ -89,5 +89,5 @@ with section("recovery.md#two-clusters-meet") as steps:
         old.run(stop)
     for old in m2, m3:
         join(old, m1.run("sudo cairn token"))
-    m1.until("sudo cairnctl doctor --json | grep -q other-cluster || echo gone", "gone")
+    until("the end of the finding", lambda: "other-cluster" not in findings(m1))
     m3.says("sudo cairnctl get /app/late", "only-in-the-new-cluster")

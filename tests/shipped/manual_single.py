@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The manual's commands for a single member: installation, HTTP and its files. The last argument is the archive."""
 
-from clusters import bare_machines
+from clusters import bare_machines, findings
 from reader import MORE, PACKAGE, Shell, section
 from support import sh, until
 
@@ -81,4 +81,4 @@ with section("operating.md#disable-copy-on-write-on-btrfs") as steps:
     assert "C" in root.run("lsattr engine.new").split()[0]
     root.run(steps.take("sync engine.new"))
     root.says("cairnctl get k", "kept")
-    assert "copy-on-write" not in root.run("cairnctl doctor --json", status=None)
+    assert "copy-on-write" not in findings(root)
