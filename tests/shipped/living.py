@@ -82,9 +82,16 @@ class Cluster:
         sh(f"cairnctl {flags} --endpoints={host.address}:2379 --command-timeout=60s get k")
         self.shut_out.append(flags)
 
+    def retire_backup(self, host: Host) -> None:
+        """Without `--forget`, `doctor` warns 30 s later that the old target is behind."""
+        host.run("systemctl disable --now cairn-backup")
+        # The member must have heard from all others. After a restart or a join, that can take a second.
+        until("all members to be connected", lambda: "is down" not in host.ctl("backup --forget", None))
+        host.ctl("backup --forget")
+
     def start_backup(self, host: Host) -> None:
         if self.backup and self.backup[0] in self.hosts:
-            self.backup[0].run("systemctl disable --now cairn-backup")
+            self.retire_backup(self.backup[0])
         bucket = f"/srv/bucket-{next(self.names)}"
         lines = [f"TARGET={bucket}", f"OPTIONS=--recipient={self.recipient} --with-authority"]
         lines += [f"ETCDCTL_ENDPOINTS=https://{host.address}:2379", "ETCDCTL_CACERT=/var/lib/cairn-pki/ca.pem"]
