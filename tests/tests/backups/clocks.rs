@@ -8,6 +8,7 @@
 use cairn_tests::clock::WallClock;
 use cairn_tests::cluster;
 use cairn_tests::server::{Program, Server};
+use serde_json::Value;
 
 use super::{Cairnctl, next_second, read, until};
 
@@ -101,4 +102,35 @@ async fn a_clock_that_is_a_month_ahead_for_a_while_expires_nothing() {
     }
     assert!(!read(&backup.log).contains("removed"));
     tool.ok(&format!("backup verify b --to={first}")).await;
+}
+
+#[tokio::test]
+async fn a_clock_that_steps_back_hides_no_stopped_backup() {
+    const AHEAD_S: i64 = 20 * 86_400;
+    let Some(clock) = WallClock::new(AHEAD_S) else { return };
+    let mut member = Server::idle(Program::cairn());
+    member.set_clock(&clock);
+    member.restart().await;
+    let tool = Cairnctl::new([&member]);
+    let wait_for_report = async |revision: i64| {
+        let has_it = async || {
+            let status: Value = serde_json::from_str(&tool.run("status --json").await.out).ok()?;
+            (status["cluster"]["members"][0]["backup"]["revision"].as_i64() >= Some(revision)).then_some(())
+        };
+        until(has_it, || format!("the member has no report of revision {revision}")).await;
+    };
+
+    // The clock steps back while the backup runs.
+    let backup = tool.start_backup("b", "--interval=100ms").await;
+    wait_for_report(tool.put("k ahead").await).await;
+    clock.set(AHEAD_S / 2);
+    wait_for_report(tool.put("k later").await).await;
+    backup.stop();
+
+    // It steps back again after the backup has stopped. The member sees that, and then a minute passes.
+    clock.set(0);
+    tool.run("status").await;
+    clock.set(60);
+    let warned = tool.run("status").await;
+    assert!(warned.code == 8 && warned.out.contains("newest point of the continuous backup"), "{warned:?}");
 }

@@ -31,6 +31,8 @@ const HOLDS_MAX: usize = 16;
 const TARGETS_MAX: usize = 8;
 /// After this member has proposed entries for a backup, it waits this long before it tries again.
 const PROPOSAL_PAUSE: Duration = Duration::from_secs(10);
+/// The wall clock and the monotonic clock are not read at the same moment, so a smaller difference is no step.
+const CLOCK_STEP_MS_MIN: i64 = 1000;
 
 const MEMBER_TOO_OLD: RpcError = RpcError {
     symbol: "HistoryUnsupported",
@@ -42,6 +44,7 @@ pub(crate) struct BackupTracker {
     /// Tells the cursors of this process from those of others.
     pub process: u64,
     started_ms: i64,
+    started_at: Instant,
     cluster: Arc<ClusterState>,
     proposer: Arc<Proposer>,
     history: Arc<std::sync::Mutex<History>>,
@@ -54,8 +57,30 @@ pub(crate) struct BackupTracker {
 
 struct BackupReport {
     facts: BackupFacts,
+    received_at: Instant,
     /// As in the history's record at that time. An operator may have ended the backup since, at another member.
     backups_forgotten: u64,
+}
+
+impl BackupReport {
+    /// Moves the report's times back if the wall clock has stepped back since. Otherwise the report would look new,
+    /// and hide a stopped backup, for as long as the step. A step forward may be a suspended machine, so it counts.
+    fn follow_clock(&mut self) {
+        let step_ms = self.facts.reported_ms - unix_ms_of(self.received_at);
+        if step_ms < CLOCK_STEP_MS_MIN {
+            return;
+        }
+        self.facts.reported_ms -= step_ms;
+        if self.facts.point_ms != 0 {
+            self.facts.point_ms = self.facts.point_ms.saturating_sub(step_ms);
+        }
+    }
+}
+
+/// Returns when `instant` was, by the present setting of the wall clock.
+fn unix_ms_of(instant: Instant) -> i64 {
+    let age_ms = instant.elapsed().as_millis() as i64;
+    unix_ms() - age_ms
 }
 
 pub(super) fn unix_ms() -> i64 {
@@ -75,6 +100,7 @@ impl BackupTracker {
         BackupTracker {
             process: fastrand::u64(1..),
             started_ms: unix_ms(),
+            started_at: Instant::now(),
             cluster,
             proposer,
             history,
@@ -93,6 +119,7 @@ impl BackupTracker {
         let record = self.history_record();
         let mut reports = self.reports.lock();
         reports.retain(|_, report| report.backups_forgotten == record.backups_forgotten);
+        reports.values_mut().for_each(BackupReport::follow_clock);
         let facts_of = |report: &BackupReport| {
             let mut facts = report.facts.clone();
             facts.is_remembered = record.has_backup;
@@ -105,8 +132,8 @@ impl BackupTracker {
     pub fn facts(&self) -> Option<BackupFacts> {
         let reports = self.reports();
         let Some(last_ms) = reports.iter().map(|report| report.reported_ms).max() else {
-            let unheard =
-                message!(BackupFacts { reported_ms: self.started_ms, is_unheard: true, is_remembered: true });
+            let reported_ms = self.started_ms.min(unix_ms_of(self.started_at));
+            let unheard = message!(BackupFacts { reported_ms, is_unheard: true, is_remembered: true });
             return self.history_record().has_backup.then_some(unheard);
         };
         reports.into_iter().filter(|report| is_fresh(report, last_ms)).max_by_key(|report| report.point_ms)
@@ -114,12 +141,16 @@ impl BackupTracker {
 
     /// Of two backups that run at once with one target, the one with the newer point counts.
     pub fn record(&self, mut facts: BackupFacts) {
+        let received_at = Instant::now();
         facts.reported_ms = unix_ms();
+        // The point may have its time from before a step of the clock.
+        facts.point_ms = facts.point_ms.min(facts.reported_ms);
         facts.error = printable(&facts.error);
         facts.target = printable(&facts.target);
         facts.is_unheard = false;
         let backups_forgotten = self.history_record().backups_forgotten;
         let mut reports = self.reports.lock();
+        reports.values_mut().for_each(BackupReport::follow_clock);
         let is_better = |known: &BackupReport| {
             let has_newer_point = known.facts.point_ms > facts.point_ms;
             is_fresh(&known.facts, facts.reported_ms)
@@ -127,7 +158,7 @@ impl BackupTracker {
                 && known.backups_forgotten == backups_forgotten
         };
         if !reports.get(&facts.target).is_some_and(is_better) {
-            reports.insert(facts.target.clone(), BackupReport { facts, backups_forgotten });
+            reports.insert(facts.target.clone(), BackupReport { facts, received_at, backups_forgotten });
         }
         if reports.len() > TARGETS_MAX {
             let oldest = reports.iter().min_by_key(|(_, report)| report.facts.reported_ms);
