@@ -65,7 +65,9 @@ impl<W, R> Replica<W, R> {
         // raft-rs asserts that a new leader has persisted its log. So the time until a member campaigns stands still
         // while its own log is being written. A vote has not even left before its sync.
         let is_synced = self.is_persisted() && self.node.raft.term <= self.durable_term;
-        let counts = self.backoff.tick();
+        // A former leader whose entries were lost has the longest log. It would win again if its successor failed.
+        let yields = self.node.raft.leader_id == 0 && self.health.distrusts_links();
+        let counts = self.backoff.tick() && !yields;
         if counts && (is_synced || planted("campaign-during-a-write-of-the-log")) {
             self.node.tick();
             self.forget_silent_leader();

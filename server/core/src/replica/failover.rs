@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Replaces a leader that is dead or sick, without waiting for an election timeout.
 //!
-//! Owns      the early pre-votes after a leader's death, and the handover that the health monitor asks for.
+//! Owns      the early pre-votes after a leader's death or a failed handover, and the handover that the health
+//!           monitor asks for.
 //! Holds     a voter only forgets a leader that seems dead. It keeps its term and vote, and an ordinary pre-vote decides.
 //!           So wrong evidence at a minority deposes no leader.
 //! Never     takes silence for evidence.
@@ -21,7 +22,7 @@ const CAMPAIGNS_MAX: u32 = 3;
 
 /// The early campaigns of this voter.
 pub(super) struct Failover {
-    /// The term of the dead leader.
+    /// The term that has no leader.
     term: u64,
     pub due_ms: u64,
     interval_ms: u64,
@@ -42,6 +43,21 @@ impl<W, R> Replica<W, R> {
         self.failover =
             Some(Failover { term, due_ms, interval_ms: order.voters * campaign_ms, campaigns: 0 });
         self.node.raft.become_follower(term, 0);
+    }
+
+    /// Follows a successor's request for a vote in `term`. The former leader may have missed acknowledgements, and
+    /// chosen a voter whose log is too short. One that has refused for that reason can win in its place.
+    pub(super) fn on_vote_after_handover(&mut self, now_ms: u64, successor: u64, term: u64) {
+        let raft = &self.node.raft;
+        let has_refused = raft.term == term && raft.vote == 0 && raft.leader_id == 0;
+        if !has_refused || !raft.pre_vote || self.health.distrusts_links() {
+            return;
+        }
+        let Some(order) = self.election_order(successor) else { return };
+        // The successor may still win without this vote, so it gets its time first.
+        let due_ms = now_ms + (1 + order.position) * CAMPAIGN_MS;
+        self.failover =
+            Some(Failover { term, due_ms, interval_ms: order.voters * CAMPAIGN_MS, campaigns: 0 });
     }
 
     pub(super) fn campaign_early(&mut self, now_ms: u64) {

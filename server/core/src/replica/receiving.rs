@@ -74,7 +74,8 @@ impl<W, R> Replica<W, R> {
         let is_accepted = !message.reject;
         let index = message.index;
         // Only a vote after a handover has a context.
-        if kind == MessageKind::TimeoutNow || (kind == MessageKind::Vote && !message.context.is_empty()) {
+        let is_vote_after_handover = kind == MessageKind::Vote && !message.context.is_empty();
+        if kind == MessageKind::TimeoutNow || is_vote_after_handover {
             self.proposals.await_handover(self.election_ticks);
         }
         // An error means that the message is outdated. Raft sends another.
@@ -83,6 +84,7 @@ impl<W, R> Replica<W, R> {
             MessageKind::Append => self.drop_repeated_acknowledgement(committed),
             MessageKind::Heartbeat => self.exchange_health(index),
             MessageKind::PreVote => self.health.on_pre_vote(),
+            MessageKind::Vote if is_vote_after_handover => self.on_vote_after_handover(now_ms, from, term),
             _ => {}
         }
         let from_follower = term == self.node.raft.term && self.leads();

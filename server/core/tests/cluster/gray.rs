@@ -441,6 +441,62 @@ fn a_leader_whose_links_are_blocked_hands_over_after_two_election_timeouts() {
     }
 }
 
+/// Returns a cluster in which member 1 is about to hand over, because its entries are lost. `behind` has fewer of them.
+fn losing_entries_with_one_behind(behind: u64, run_ms: u64) -> TimedCluster {
+    let mut timed = TimedCluster::new(&[0; 3]);
+    timed.run(run_ms);
+    timed.loses_entries = Some(behind);
+    timed.run(100);
+    timed.loses_entries = Some(1);
+    timed.run(1_500);
+    [2, 3].into_iter().for_each(|peer| timed.cluster.step(1, Input::Unreachable { peer }));
+    timed
+}
+
+#[test]
+fn a_voter_whose_log_is_longer_than_the_successors_wins_without_an_election_timeout() {
+    for (behind, ahead) in [(2, 3), (3, 2)] {
+        let mut timed = TimedCluster::new(&[0; 3]);
+        timed.run(2_000);
+        // The leader does not learn that one follower has more entries, and that one is a poor successor.
+        timed.loses_entries = Some(behind);
+        timed.cluster.cut = vec![(ahead, 1)];
+        timed.run(100);
+        timed.loses_entries = Some(1);
+        timed.cluster.cut.clear();
+        timed.run(1_400);
+        timed.input(ahead, internal::Input::LinkBlocked { peer: 1 });
+        [2, 3].into_iter().for_each(|peer| timed.cluster.step(1, Input::Unreachable { peer }));
+        let term = timed.term();
+        assert!(timed.run(1_000) > 0, "member {behind} is behind");
+        assert_eq!((timed.leader(), timed.term()), (Some(ahead), term + 2));
+    }
+}
+
+#[test]
+fn a_leader_that_loses_entries_does_not_win_the_election_after_a_failed_handover() {
+    for behind in [2, 3] {
+        for run_ms in (2_000..2_100).step_by(STEP_MS as usize) {
+            let mut timed = losing_entries_with_one_behind(behind, run_ms);
+            timed.loses_transfers = true;
+            assert!(timed.run(4_000) > 0, "member {behind} is behind after {run_ms} ms");
+            assert_ne!(timed.leader(), Some(1));
+        }
+    }
+}
+
+#[test]
+fn a_leader_that_has_lost_entries_leads_again_if_no_other_voter_can() {
+    let mut timed = losing_entries_with_one_behind(2, 2_000);
+    timed.loses_transfers = true;
+    timed.run(800);
+    assert_eq!(timed.leader(), None);
+    timed.cluster.members.remove(&3);
+    timed.loses_entries = None;
+    assert!(timed.run(6_500) > 0);
+    assert_eq!(timed.leader(), Some(1));
+}
+
 #[test]
 fn a_follower_that_gets_only_heartbeats_knows_it_after_two_election_timeouts() {
     let mut timed = TimedCluster::new(&[0; 3]);

@@ -233,6 +233,11 @@ impl HealthMonitor {
             .is_some_and(|leading| leading.is_poor_successor(peer, self.host.connected_voters))
     }
 
+    /// Returns whether this member has just given up the lead because its entries were lost.
+    pub fn distrusts_links(&self) -> bool {
+        self.now < self.distrusts_links_until
+    }
+
     #[inline]
     pub fn commit_stall(&self) -> u64 {
         self.leading.as_ref().map_or(0, LeaderEvidence::stalled_timeouts)
