@@ -31,12 +31,15 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
 pub(crate) mod resolved {
     use super::{SocketAddr, TcpStream, connect_first, interleave_families, io};
 
-    /// Like [`connect`](super::connect), for a caller that has resolved the name.
+    /// Like [`connect`](super::connect), for a caller that has resolved the name, and makes its own sockets.
     ///
     /// # Errors
     /// If no address answers: the error of the address that failed last.
-    pub async fn connect_resolved(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-        connect_first(interleave_families(addresses.into_iter()), TcpStream::connect).await
+    pub async fn connect_resolved<F: Future<Output = io::Result<TcpStream>>>(
+        addresses: Vec<SocketAddr>,
+        connect: impl Fn(SocketAddr) -> F,
+    ) -> io::Result<TcpStream> {
+        connect_first(interleave_families(addresses.into_iter()), connect).await
     }
 }
 

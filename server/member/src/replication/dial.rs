@@ -129,11 +129,19 @@ fn report_if_gone(shared: &SharedState, peer: &Peer) {
     shared.queues.replica.push(Input::PeerGone { peer: peer.id.0, round_trip_ms }.into()).ok();
 }
 
+/// Heartbeats, votes and lease renewals must pass a link that loses large packets.
+fn route_of(lane: Lane) -> DialRoute {
+    match lane {
+        Lane::Data => DialRoute::LastGood,
+        Lane::Urgent => DialRoute::SmallPackets,
+    }
+}
+
 /// Dials the peer, or else lets it call back. The error is that of the dial.
 async fn connect(shared: &SharedState, peer: &Peer, lane: Lane, url: &str) -> Result<OpenLane, DialError> {
     // A dial that began before the peer ran says nothing about its URL.
     let was_offered = peer.callbacks.is_offered();
-    let error = match open_lane(shared, peer, lane, url, DialRoute::LastGood).await {
+    let error = match open_lane(shared, peer, lane, url, route_of(lane)).await {
         Ok(open) => {
             callbacks::note_dialled(peer, url);
             return Ok(open);
@@ -207,7 +215,7 @@ async fn dial_until_answered(shared: &SharedState, peer: &Peer, lane: Lane) -> O
         tokio::time::sleep(RETRY_LASTING).await;
         return_to_runtime().await;
         for url in peer.urls_to_dial() {
-            if let Ok(open) = open_lane(shared, peer, lane, &url, DialRoute::LastGood).await {
+            if let Ok(open) = open_lane(shared, peer, lane, &url, route_of(lane)).await {
                 return open;
             }
         }

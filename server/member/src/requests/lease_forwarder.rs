@@ -3,7 +3,7 @@
 //!
 //! Owns      the two paths of the peer port for these requests, and the calls to them.
 //! Holds     1. a request opens no connection, and does not wait for a leader that has been replaced;
-//!           2. the requests on the urgent lane never fill a packet. With a wrong MTU, that would block the heartbeats.
+//!           2. the urgent lane has few requests at a time, so that heartbeats do not wait behind them.
 //! Never     measures the time of a lease.
 
 use crate::{

@@ -20,6 +20,7 @@ use cairn_host::{
     },
 };
 use futures_util::future::BoxFuture;
+use socket2::SockRef;
 use std::{
     fmt, io,
     net::SocketAddr,
@@ -29,7 +30,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpStream, UnixStream},
+    net::{TcpSocket, TcpStream, UnixStream},
 };
 
 /// How this member reaches others.
@@ -65,6 +66,9 @@ impl fmt::Debug for PeerDialer {
     }
 }
 
+/// The most payload in a packet of [`DialRoute::SmallPackets`]. Such a packet fits IPv4's 576 bytes, even in a tunnel.
+const SMALL_SEGMENT_BYTES: u32 = 400;
+
 /// How a connection finds its address.
 #[derive(Clone)]
 pub(crate) enum DialRoute {
@@ -72,6 +76,9 @@ pub(crate) enum DialRoute {
     Lookup,
     /// A lookup, or else the result of an earlier one. The caller must check who answers.
     LastGood,
+    /// The same, with packets that pass a link whose MTU is wrong. Otherwise a burst of small messages would fill a
+    /// large packet, and block all that follow.
+    SmallPackets,
     Callback(CallbackRequester),
 }
 
@@ -85,12 +92,27 @@ impl DialRoute {
         let stream = match self {
             DialRoute::Address(address) => TcpStream::connect(address).await?,
             DialRoute::Lookup => race::connect(authority).await?,
-            DialRoute::LastGood => connect_resolved(resolve_peer(authority).await?).await?,
+            DialRoute::LastGood => {
+                connect_resolved(resolve_peer(authority).await?, TcpStream::connect).await?
+            }
+            DialRoute::SmallPackets => {
+                connect_resolved(resolve_peer(authority).await?, connect_with_small_packets).await?
+            }
             DialRoute::Callback(requester) => requester.connect().await?,
         };
         stream.set_nodelay(true)?;
         Ok(stream)
     }
+}
+
+/// TCP announces the maximum segment size in its handshake, so it binds the other end too, whatever its version.
+async fn connect_with_small_packets(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    // A sandbox may deny the option, and the connection still works on a sound link.
+    if let Err(error) = SockRef::from(&socket).set_tcp_mss(SMALL_SEGMENT_BYTES) {
+        tracing::debug!(%error, "failed to limit the segment size of a connection to a peer");
+    }
+    socket.connect(address).await
 }
 
 /// Why a member cannot be reached.
@@ -235,5 +257,24 @@ impl AsyncWrite for PeerStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn small_packets_bind_both_ends_of_a_connection() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let authority = listener.local_addr().expect("it is bound").to_string();
+        for (route, is_small) in [(DialRoute::SmallPackets, true), (DialRoute::LastGood, false)] {
+            let dialled = route.connect(&authority).await.expect("it listens");
+            let (accepted, _) = listener.accept().await.expect("a connection");
+            for stream in [dialled, accepted] {
+                let segment_bytes = SockRef::from(&stream).tcp_mss().expect("a TCP socket");
+                assert_eq!(segment_bytes <= SMALL_SEGMENT_BYTES, is_small, "{segment_bytes} bytes");
+            }
+        }
     }
 }
