@@ -39,6 +39,9 @@ const DOUBLINGS_MAX: u32 = 10;
 const STEP_BYTES: u64 = 16 << 10;
 /// The room that is lent while a file gets its name. XFS wants about 200 KiB free for that, and uses hardly any.
 const LOAN_BYTES: u64 = 1 << 20;
+/// Room moves from the store's file to the store in at most this many pieces, each a multiple of `PIECE_BYTES`.
+const PIECES_MAX: u64 = 16;
+const PIECE_BYTES: u64 = 64 << 10;
 /// How often a call is repeated with more room.
 const TRIES_MAX: u32 = 4;
 /// The store's file shrinks once it has been too large for this long. A load that comes in waves then moves no space.
@@ -201,6 +204,24 @@ impl ReserveFiles {
             result = call();
         }
         result
+    }
+
+    /// Allocates a range of the store. If the disk is full, moves the room from the store's file piece by piece. Each
+    /// piece is free for a moment, and another program may take it if the member is killed just then.
+    pub fn allocate_for_store(&self, file: &dyn VFile, offset: u64, bytes: u64) -> io::Result<()> {
+        let whole = file.allocate(offset, bytes);
+        if !is_full(&whole) || bytes > self.store.measure() + self.store.free_bytes() {
+            return whole;
+        }
+        let piece_bytes = bytes.div_ceil(PIECES_MAX).next_multiple_of(PIECE_BYTES);
+        let end = offset + bytes;
+        let mut start = offset;
+        while start < end {
+            let piece = piece_bytes.min(end - start);
+            self.with_reserve(SpaceUser::Store, piece, || file.allocate(start, piece))?;
+            start += piece;
+        }
+        Ok(())
     }
 
     /// Runs a call that makes or renames a file. If the room that `user` may take is not enough, lends more for the

@@ -138,7 +138,12 @@ impl VFile for ReservedFile {
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.reserves.with_reserve(self.user, bytes, || self.inner.allocate(offset, bytes))
+        match self.user {
+            SpaceUser::Store => self.reserves.allocate_for_store(&*self.inner, offset, bytes),
+            SpaceUser::Log => {
+                self.reserves.with_reserve(self.user, bytes, || self.inner.allocate(offset, bytes))
+            }
+        }
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> io::Result<()> {
