@@ -89,7 +89,7 @@ pub(crate) fn open(options: MemberOptions) -> Result<OpenMember, StartError> {
     .map_err(start_error)?;
     reserves.started();
     dir.copies.get_or_init(|| CopyDetector::new([&dir.member, &dir.wal]));
-    let space = SpaceTracker::new(reserve_bytes, reserves, &dir);
+    let space = SpaceTracker::new(reserve_bytes, reserves, &dir, booted.wal.last_index());
     Ok(OpenMember { options, dir, overlay_bytes, space, booted, jwt })
 }
 

@@ -21,7 +21,7 @@ use cairn_tests::scale::seed;
 use cairn_tests::volume::{FileSystem, Volume};
 use futures_util::future::join_all;
 use rustix::process::Signal;
-use std::{cell::Cell, collections::BTreeMap, mem::take};
+use std::{cell::Cell, collections::BTreeMap, mem::take, os::unix::fs::MetadataExt as _};
 use tonic::{Code, Status, transport::Channel};
 
 const MIB: u32 = 64;
@@ -240,6 +240,54 @@ fn a_disk_that_another_program_filled_takes_many_starts_and_then_gives_deleted_s
         let revision = delete(&mut kv, 1, 0, 120).await.expect("deletions go on");
         compact(&mut kv, revision).await.expect("compactions go on");
         write(&kv, 2, 20).await;
+    });
+}
+
+/// Returns the disk space that the store and its reserve file hold.
+fn store_room_bytes(volume: &Volume) -> u64 {
+    let member = volume.path().join("data/member");
+    let blocks = |name| std::fs::metadata(member.join(name)).expect("the member has made it").blocks();
+    (blocks("engine.db") + blocks("reserve")) * 512
+}
+
+#[test]
+#[ignore = "needs root, to mount a file system"]
+fn a_start_on_a_full_disk_keeps_the_room_of_the_store_until_the_wal_is_applied() {
+    /// What a start may move from the store's reserve to the WAL's.
+    const START_BYTES: u64 = 256 << 10;
+    let Some(volumes) = (0..2).map(|_| Volume::make(2 * MIB)).collect::<Option<Vec<_>>>() else { return };
+    let all_urls = (0..2).map(|i| MemberUrls::new(format!("m{i}"))).collect();
+    let mut members =
+        Members::start_at(all_urls, |i, _| vec![format!("--data-dir={}/data", volumes[i].path().display())]);
+    run(async {
+        let leader = members.leader().await;
+        let follower = 1 - leader;
+        let volume = &volumes[leader];
+        let mut kv = members.urls(leader).kv().await;
+        write(&kv, 1, 120).await;
+        // The leader's WAL gets an entry that it cannot apply before the follower is back.
+        members.member(follower).signal(Signal::STOP);
+        put(&mut kv, key(2, 0), value(0, 1)).await.expect_err("there is no quorum");
+        let follower_dir = members.kill(follower);
+        let leader_dir = members.kill(leader);
+        volume.fill();
+        let before = store_room_bytes(volume);
+
+        let mut alone = members.spawn(leader, leader_dir);
+        alone.wait_for("no connection to a peer");
+        // A clean stop sizes the reserve once more.
+        let leader_dir = alone.stop();
+        let after = store_room_bytes(volume);
+        assert!(after + START_BYTES >= before, "the store had {before} bytes, and has kept {after}");
+
+        volume.fill();
+        let spawned =
+            [(leader, leader_dir), (follower, follower_dir)].map(|(i, dir)| (i, members.spawn(i, dir)));
+        spawned.into_iter().for_each(|(i, daemon)| members.put_back(i, daemon.ready()));
+        let mut kv = members.urls(members.leader().await).kv().await;
+        let revision = delete(&mut kv, 1, 0, 120).await.expect("deletions go on");
+        compact(&mut kv, revision).await.expect("compactions go on");
+        write(&kv, 2, 5).await;
     });
 }
 

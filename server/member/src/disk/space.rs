@@ -63,6 +63,8 @@ pub(crate) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mut WalOption
 pub(crate) struct SpaceTracker {
     /// The files that hold a part of the reserve.
     pub reserves: Arc<ReserveFiles>,
+    /// The last index of the WAL when the member started.
+    replay_end: u64,
     pub(super) reserve_bytes: u64,
     /// The log and the store are on the same file system.
     pub(super) one_disk: bool,
@@ -93,10 +95,16 @@ pub(super) struct ShortageLog {
 }
 
 impl SpaceTracker {
-    pub fn new(reserve_bytes: u64, reserves: Arc<ReserveFiles>, dir: &DataDir) -> SpaceTracker {
+    pub fn new(
+        reserve_bytes: u64,
+        reserves: Arc<ReserveFiles>,
+        dir: &DataDir,
+        replay_end: u64,
+    ) -> SpaceTracker {
         let device = |dir: &Path| metadata(dir).ok().map(|found| found.dev());
         SpaceTracker {
             reserves,
+            replay_end,
             reserve_bytes,
             one_disk: device(&dir.member) == device(&dir.wal),
             left: AtomicI64::new(0),
@@ -157,7 +165,14 @@ impl SpaceTracker {
         if self.waits() { 0 } else { 2 * self.reserve_bytes }
     }
 
-    pub(super) fn waits(&self) -> bool {
+    /// Returns whether the WAL still has entries from before the start that are not applied. A new leader may have cut
+    /// the WAL back to `last_index`.
+    pub fn is_replaying(&self, applied_index: u64, last_index: u64) -> bool {
+        applied_index < self.replay_end.min(last_index)
+    }
+
+    /// Returns whether the log or a checkpoint waits for room.
+    pub fn waits(&self) -> bool {
         self.log_waits.load(Ordering::Acquire) || self.fold_waits.load(Ordering::Acquire)
     }
 }

@@ -43,6 +43,8 @@ const LONE_LOG_BYTES: u64 = 64 << 20;
 /// do not use, so that the room serves whichever needs it next.
 pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Result<(), Error> {
     let space = &shared.disk.space;
+    // Asked first, so that the measurements below include the whole replay if it has ended.
+    let keeps_room = awaits_first_checkpoint(shared);
     space.set_deletion_bytes(shared.reads.reader.deletion_bytes()?);
     let mut needs = shared.disk.measure_space(0);
     let tight = needs.is_tight() || space.is_short();
@@ -51,15 +53,35 @@ pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Res
         if needs.wants_spares() || space.reserves.log_missing_bytes() > 0 {
             shared.disk.wal.give_back_spares()?;
         }
-        shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
+        // Pages that the store needs would only move to its reserve file, and another program could take them on the
+        // way. A write that waits gets them anyway: holes also turn scattered pages into room for a large value.
+        let needs_its_pages = keeps_room || needs.tree.lacks_bytes > 0;
+        if !needs_its_pages || space.waits() {
+            shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
+        }
         needs = shared.disk.needs();
     }
     let surplus = if tight { SurplusPolicy::Free } else { surplus };
-    if let Some(error) = space.reserves.fit(shared.disk.store_reserve(&needs, tight), surplus) {
+    let mut store = shared.disk.store_reserve(&needs, tight);
+    if keeps_room {
+        store.bytes = store.bytes.max(space.reserves.store_bytes());
+    }
+    if let Some(error) = space.reserves.fit(store, surplus) {
         let advice = "the member may not start on a full disk: mend the cause, and start it again";
         warn!(%error, advice, "cannot keep a reserve of disk space");
     }
     Ok(())
+}
+
+/// Returns whether the entries that the last process left in the WAL still need a checkpoint. That process has left the
+/// store the room for it. How much it takes is unknown until they are applied, so the store keeps all of it.
+fn awaits_first_checkpoint(shared: &SharedState) -> bool {
+    let applied = shared.raft.applied_index.load(Ordering::Acquire);
+    if shared.disk.space.is_replaying(applied, shared.disk.wal.last_index()) {
+        return true;
+    }
+    let store = shared.disk.db.stats();
+    store.checkpoints == 0 && store.overlay_bytes > 0
 }
 
 /// How fast a checkpoint is made. `Hurried` is for callers that wait.
