@@ -214,11 +214,17 @@ impl ReserveFiles {
             return whole;
         }
         let piece_bytes = bytes.div_ceil(PIECES_MAX).next_multiple_of(PIECE_BYTES);
+        let len = file.size()?;
         let end = offset + bytes;
         let mut start = offset;
         while start < end {
             let piece = piece_bytes.min(end - start);
-            self.with_reserve(SpaceUser::Store, piece, || file.allocate(start, piece))?;
+            let allocated = self.with_reserve(SpaceUser::Store, piece, || file.allocate(start, piece));
+            if is_full(&allocated) {
+                // The engine takes a failed call for one without effect, and would not count the earlier pieces.
+                file.set_len(len)?;
+            }
+            allocated?;
             start += piece;
         }
         Ok(())
