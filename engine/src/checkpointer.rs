@@ -483,6 +483,11 @@ impl Checkpointer {
         }
     }
 
+    /// Returns whether a recent checkpoint has failed because the disk was full.
+    pub(crate) fn was_cut_short(&self) -> bool {
+        self.cut_short > 0
+    }
+
     /// Makes the newest slot durable now. Otherwise the next checkpoint does it.
     pub(crate) fn confirm(&mut self, shared: &DbShared) -> Result<()> {
         if self.confirmed == self.newest().seq {

@@ -23,7 +23,7 @@ use crate::shrink::{ShrinkStep, ShrinkUrgency};
 use crate::space::HoleRule;
 use crate::tree::{self, TreeStats};
 
-/// On a full disk, free extents of this many pages or more are given back.
+/// On a full disk, free extents of this many pages or more are given back, as long as checkpoints find room.
 const HOLE_PAGES_MIN: u64 = 16;
 
 /// The result of a check of the whole file.
@@ -165,7 +165,9 @@ impl Db {
         checkpointer.read_space_map(shared)?;
         let cut = checkpointer.cut(shared.options())? * PAGE_BYTES as u64;
         let before = checkpointer.space.stats().holes;
-        let rule = HoleRule { pages: HOLE_PAGES_MIN, after_ms: 0 };
+        // A large value needs pages in a row. Only the file system can turn scattered free pages into those.
+        let pages = if checkpointer.was_cut_short() { 1 } else { HOLE_PAGES_MIN };
+        let rule = HoleRule { pages, after_ms: 0 };
         let punched =
             |checkpointer: &Checkpointer| (checkpointer.space.stats().holes - before) * PAGE_BYTES as u64;
         // The first search only notes the extents that are large enough, and the second one returns them.

@@ -243,6 +243,37 @@ fn a_disk_that_another_program_filled_takes_many_starts_and_then_gives_deleted_s
     });
 }
 
+#[test]
+#[ignore = "needs root, to mount a file system"]
+fn large_values_that_were_admitted_for_scattered_free_pages_find_room_on_the_disk() {
+    /// Such a value leaves a gap that is too short for a hole, unless a checkpoint needs it.
+    const GAP_BYTES: usize = 50_000;
+    let (Some(volume), Some(log_volume)) = (Volume::make(48), Volume::make(MIB)) else { return };
+    run(async {
+        let wal_dir = format!("--wal-dir={}/wal", log_volume.path().display());
+        let daemon = Daemon::start_in(volume.dir(), &[&wal_dir]);
+        let mut kv = daemon.kv().await;
+        let mut slots = 0;
+        while put(&mut kv, key(1, slots), value(slots, GAP_BYTES)).await.expect("taken or refused") {
+            slots += 1;
+        }
+        let mut revision = 0;
+        for slot in (0..slots).step_by(2) {
+            revision = delete(&mut kv, 1, slot, slot + 1).await.expect("deletions go on");
+        }
+        compact(&mut kv, revision).await.expect("compactions go on");
+        // These take two thirds of the room that the deletions have made.
+        write(&kv, 2, slots as usize / 6).await;
+        let large = fill(&daemon, &volume, 3).await;
+
+        delete(&mut kv, 1, 0, slots).await.expect("deletions go on");
+        delete(&mut kv, 2, 0, slots).await.expect("deletions go on");
+        let revision = delete(&mut kv, 3, 0, large as u64).await.expect("deletions go on");
+        compact(&mut kv, revision).await.expect("compactions go on");
+        write(&kv, 4, 100).await;
+    });
+}
+
 /// Returns the disk space that the store and its reserve file hold.
 fn store_room_bytes(volume: &Volume) -> u64 {
     let member = volume.path().join("data/member");
