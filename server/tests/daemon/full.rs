@@ -264,13 +264,17 @@ fn large_values_that_were_admitted_for_scattered_free_pages_find_room_on_the_dis
         compact(&mut kv, revision).await.expect("compactions go on");
         // These take two thirds of the room that the deletions have made.
         write(&kv, 2, slots as usize / 6).await;
-        let large = fill(&daemon, &volume, 3).await;
+        fill(&daemon, &volume, 3).await;
+        // The gaps are holes now, which the next process must not count as room.
+        let daemon = Daemon::start_in(daemon.stop(), &[&wal_dir]);
+        fill(&daemon, &volume, 4).await;
 
-        delete(&mut kv, 1, 0, slots).await.expect("deletions go on");
-        delete(&mut kv, 2, 0, slots).await.expect("deletions go on");
-        let revision = delete(&mut kv, 3, 0, large as u64).await.expect("deletions go on");
+        let mut kv = daemon.kv().await;
+        for writer in 1..=4 {
+            revision = delete(&mut kv, writer, 0, slots).await.expect("deletions go on");
+        }
         compact(&mut kv, revision).await.expect("compactions go on");
-        write(&kv, 4, 100).await;
+        write(&kv, 5, 100).await;
     });
 }
 

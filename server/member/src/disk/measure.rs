@@ -8,7 +8,7 @@
 use super::{
     files::MemberDisk,
     reserve::StoreReserve,
-    space::{COPIES, FileSpace, RESERVE_PART, ShortageLog, SpaceNeeds, signed},
+    space::{COPIES, FileSpace, RESERVE_PART, ShortageLog, SpaceNeeds, signed, unallocated_bytes},
 };
 use crate::types::DiskShortage;
 use cairn_core::RpcError;
@@ -85,7 +85,8 @@ impl MemberDisk {
         let log = self.wal.stats();
         let store = self.db.stats();
         let on_its_way = self.admission.bytes() * COPIES;
-        let tree_has = store.free_bytes.saturating_sub(store.hole_bytes) + space.reserves.store_bytes();
+        let hole_bytes = store.hole_bytes + space.old_hole_bytes.load(Ordering::Relaxed);
+        let tree_has = store.free_bytes.saturating_sub(hole_bytes) + space.reserves.store_bytes();
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
         let free =
             |dir: &Path| self.options.boot.options.vfs.room(dir).ok().flatten().map(|found| found.free_bytes);
@@ -108,6 +109,18 @@ impl MemberDisk {
             segment_has: log.segment_room_bytes,
             reserve_bytes: space.reserve_bytes,
         }
+    }
+
+    /// Lowers the count of old holes by those that the engine has filled, cut off or punched again. The count never
+    /// rises, because a file system that compresses reports its savings like holes.
+    pub fn recount_old_holes(&self) {
+        let old = &self.space.old_hole_bytes;
+        if old.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        let store = self.db.stats();
+        let hole_bytes_max = unallocated_bytes(&self.dir).unwrap_or(u64::MAX).min(store.free_bytes);
+        old.fetch_min(hole_bytes_max.saturating_sub(store.hole_bytes), Ordering::Relaxed);
     }
 
     /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that

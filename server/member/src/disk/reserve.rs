@@ -48,7 +48,7 @@ const TRIES_MAX: u32 = 4;
 const SHRINK_AFTER: Duration = Duration::from_secs(30);
 /// The unit of a file's length, and the unit in which the system counts its blocks.
 const PAGE_BYTES: u64 = 4096;
-const STAT_BLOCK_BYTES: u64 = 512;
+pub(super) const STAT_BLOCK_BYTES: u64 = 512;
 /// btrfs frees an extent only as a whole. There a file grows by extents of this size, and gives up whole ones.
 const BTRFS_EXTENT_BYTES: u64 = 64 << 10;
 

@@ -9,8 +9,12 @@
 //!           3. writes continue without an operator once there is room.
 //! Never     frees anything: the checkpointer does, by the numbers from here.
 
-use super::{datadir::DataDir, reserve::ReserveFiles};
+use super::{
+    datadir::DataDir,
+    reserve::{ReserveFiles, STAT_BLOCK_BYTES},
+};
 use crate::types::DiskShortage;
+use cairn_core::repair::store_file;
 use cairn_engine::{Options, io::Vfs, wal::WalOptions};
 use parking_lot::Mutex;
 use std::{
@@ -58,6 +62,13 @@ pub(crate) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mut WalOption
     options.growth.step_bytes_max = options.growth.step_bytes_max.min(RESERVE_PART * reserve_bytes);
 }
 
+/// Returns the part of the store's length that has no space on the disk, if the file system tells.
+pub(super) fn unallocated_bytes(dir: &DataDir) -> Option<u64> {
+    let found = metadata(store_file(&dir.member)).ok()?;
+    // Some network file systems report no blocks at all.
+    (found.blocks() > 0).then(|| found.len().saturating_sub(found.blocks() * STAT_BLOCK_BYTES))
+}
+
 /// The room of a member.
 #[derive(Debug)]
 pub(crate) struct SpaceTracker {
@@ -81,6 +92,8 @@ pub(crate) struct SpaceTracker {
     pub(super) fold_bytes: AtomicU64,
     /// Bytes that the deletion of all keys would write.
     pub(super) deletion_bytes: AtomicU64,
+    /// Bytes of the store's free pages that earlier processes made holes, and that the engine has not met since.
+    pub(super) old_hole_bytes: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) short: watch::Sender<Option<DiskShortage>>,
     pub(super) logged: Mutex<Option<ShortageLog>>,
@@ -113,6 +126,7 @@ impl SpaceTracker {
             spare_refused: AtomicBool::new(false),
             fold_bytes: AtomicU64::new(0),
             deletion_bytes: AtomicU64::new(0),
+            old_hole_bytes: AtomicU64::new(unallocated_bytes(dir).unwrap_or(0)),
             refused: AtomicU64::new(0),
             short: watch::Sender::new(None),
             logged: Mutex::new(None),

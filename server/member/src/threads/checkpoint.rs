@@ -46,6 +46,7 @@ pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Res
     // Asked first, so that the measurements below include the whole replay if it has ended.
     let keeps_room = awaits_first_checkpoint(shared);
     space.set_deletion_bytes(shared.reads.reader.deletion_bytes()?);
+    shared.disk.recount_old_holes();
     let mut needs = shared.disk.measure_space(0);
     let tight = needs.is_tight() || space.is_short();
     if tight {
@@ -58,6 +59,7 @@ pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Res
         let needs_its_pages = keeps_room || needs.tree.lacks_bytes > 0;
         if !needs_its_pages || space.waits() {
             shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
+            shared.disk.recount_old_holes();
         }
         needs = shared.disk.needs();
     }
