@@ -21,7 +21,7 @@ use cairn_tests::scale::seed;
 use cairn_tests::volume::{FileSystem, Volume};
 use futures_util::future::join_all;
 use rustix::process::Signal;
-use std::{cell::Cell, collections::BTreeMap, mem::take, os::unix::fs::MetadataExt as _};
+use std::{cell::Cell, collections::BTreeMap, io::Write as _, mem::take, os::unix::fs::MetadataExt as _};
 use tonic::{Code, Status, transport::Channel};
 
 const MIB: u32 = 64;
@@ -275,6 +275,29 @@ fn large_values_that_were_admitted_for_scattered_free_pages_find_room_on_the_dis
         }
         compact(&mut kv, revision).await.expect("compactions go on");
         write(&kv, 5, 100).await;
+    });
+}
+
+#[test]
+#[ignore = "needs root, to mount a file system"]
+fn a_start_on_a_full_disk_uses_the_free_end_of_the_store() {
+    /// More than a member needs for writes on this file system.
+    const TAIL_BYTES: u64 = 24 << 20;
+    let Some(volume) = Volume::make(MIB) else { return };
+    run(async {
+        let daemon = Daemon::start_in(volume.dir(), &[]);
+        // A store without earlier checkpoints would count its whole length.
+        for _ in 0..4 {
+            write(&daemon.kv().await, 1, 1).await;
+            daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("there is room");
+        }
+        let dir = daemon.stop();
+        // A kill between a growth of the store and its checkpoint leaves such an end.
+        let store = std::fs::File::options().append(true).open(dir.path().join("data/member/engine.db"));
+        store.expect("the member has made it").write_all(&vec![0; TAIL_BYTES as usize]).expect("it fits");
+        volume.fill();
+        let daemon = Daemon::start_in(dir, &[]);
+        write(&daemon.kv().await, 2, 20).await;
     });
 }
 

@@ -119,8 +119,18 @@ impl MemberDisk {
             return;
         }
         let store = self.db.stats();
-        let hole_bytes_max = unallocated_bytes(&self.dir).unwrap_or(u64::MAX).min(store.free_bytes);
+        // After a start that found a damaged slot, the holes are among the pending pages.
+        let unused_bytes = store.free_bytes + store.pending_bytes;
+        let hole_bytes_max = unallocated_bytes(&self.dir).unwrap_or(u64::MAX).min(unused_bytes);
         old.fetch_min(hole_bytes_max.saturating_sub(store.hole_bytes), Ordering::Relaxed);
+    }
+
+    /// Returns whether the store ends in room that is not among its free pages, and that is long enough for a cut. A
+    /// start leaves out all pages behind the last one in use.
+    pub fn has_uncounted_tail(&self) -> bool {
+        let store = self.db.stats();
+        let counted_bytes = store.used_bytes + store.free_bytes + store.pending_bytes;
+        store.file_bytes > counted_bytes + self.options.boot.options.growth.first_bytes
     }
 
     /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that
