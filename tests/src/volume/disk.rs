@@ -187,8 +187,14 @@ impl LoopMount {
     fn shut_down(&self) {
         let shutdown = self.control("shutdown");
         // Only the effect counts. XFS shuts itself down once its disk is gone, and `xfs_io` then fails.
-        let is_writable = File::create(self.mount_point.join("probe")).is_ok();
-        assert!(!is_writable, "this kernel does not shut down {}: {shutdown:?}", self.file_system);
+        let probe = || File::create(self.mount_point.join("probe"));
+        // Some kernels have no shutdown for btrfs. It stops by itself once a commit finds that its disk is gone.
+        if self.file_system == FileSystem::Btrfs
+            && let Ok(file) = probe()
+        {
+            rustix::fs::syncfs(file).ok();
+        }
+        assert!(probe().is_err(), "this kernel does not shut down {}: {shutdown:?}", self.file_system);
     }
 
     /// Returns true if the uppermost mount at the mount point is a loop device over the image.
