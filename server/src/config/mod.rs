@@ -42,6 +42,7 @@ use addresses::MemberAddresses;
 use cairn_core::repair;
 use cairn_member::internal::MemberOptions;
 use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
+use cairn_takeover::DataDirs;
 use discovery::DiscoveryMethod;
 use flags::FlagSupport;
 use raw::{ConfigWarning, RawConfig};
@@ -236,9 +237,9 @@ impl DaemonOptions {
     /// not the flags (BO-1).
     pub fn has_member(&self) -> bool {
         let dir = self.data_dir.join("member");
-        let is_of_etcd = dir.join("snap/db").exists() && !dir.join("CAIRN").exists();
+        let dirs = DataDirs { data: self.data_dir.clone(), wal: None, options: self.boot.options.clone() };
         // A crash between the two renames of a conversion has left no `member`.
-        let is_of_etcd = is_of_etcd
+        let is_of_etcd = dirs.is_of_etcd()
             || ["member.converting", "member.etcd"].iter().all(|name| self.data_dir.join(name).exists());
         repair::store_file(&dir).exists() || repair::quarantine_file(&dir).exists() || is_of_etcd
     }

@@ -36,7 +36,7 @@ use crate::{
     process::exit::{DaemonExit, ExitStatus},
     process::systemd,
     security::pki::PkiDir,
-    takeover::{Stage, Takeover, check_token_keys, data_dirs, kept_dirs},
+    takeover::{Stage, Takeover, check_token_keys, data_dirs, kept_paths, resolve_dirs},
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
@@ -86,6 +86,7 @@ pub(super) async fn start(
     let budget_bytes = memory::budget_bytes(options.flags.memory_budget_bytes).map_err(refused)?;
     options.member.boot.options.overlay_bytes_max = memory::overlay_bytes_max(budget_bytes);
     options.member.request_memory_bytes_max = request_memory_bytes_max(options.flags.memory_budget_bytes);
+    resolve_dirs(&mut options.member)?;
     log_configuration(&options, budget_bytes);
     if options.flags.console && options.rest_prefix.as_ref().is_some_and(|path| path.starts_with("/console/"))
     {
@@ -101,8 +102,10 @@ pub(super) async fn start(
     options.member.callbacks = callbacks;
     let audit = audit_log::open(&options.flags, options.owns_process).map_err(refused)?;
     convert_if_restored(&options)?;
-    if !(options.flags.take_over_etcd && data_dirs(&options).is_of_etcd()) {
+    if !data_dirs(&options).is_of_etcd() {
         restrict_permissions(&options)?;
+    } else if !options.flags.take_over_etcd {
+        return Err(StartError::MadeByEtcd(options.data_dir.clone()).into());
     }
     warn_of_leftover(&options);
     let pki = options.flags.pki_dir.clone().map(PkiDir);
@@ -377,7 +380,7 @@ async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Re
 fn convert_if_restored(options: &DaemonOptions) -> Result<(), StartAbort> {
     let dirs = data_dirs(options);
     dirs.recover()?;
-    let begins = || info!("kept-as" = kept_dirs(&dirs), "converting a data directory that etcdutl restored");
+    let begins = || info!("kept-as" = kept_paths(&dirs), "converting a data directory that etcdutl restored");
     Ok(cairn_takeover::convert_if_restored(&dirs, seed(), begins)?)
 }
 

@@ -15,6 +15,7 @@ use crate::{
     process::exit::ExitStatus,
     takeover::{
         rehearsal::{Check, Rehearsal, RehearsalReport},
+        resolve_dirs,
         undo::Undo,
     },
     telemetry::metrics::Metrics,
@@ -102,7 +103,8 @@ fn execute(command: TakeoverCommand) -> CommandResult {
             return Ok(ExitStatus::Usage);
         }
     };
-    let (options, _) = DaemonOptions::new(&raw)?;
+    let (mut options, _) = DaemonOptions::new(&raw)?;
+    resolve_dirs(&mut options.member)?;
     check_flags(&options)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match command {

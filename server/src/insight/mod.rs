@@ -48,7 +48,7 @@ pub(crate) struct Insight {
     /// Why the audit log that the cluster asks for is not open.
     audit_error: Mutex<String>,
     /// The directories of an etcd whose data differed from those that the takeover chose.
-    diverged_dirs: Mutex<Vec<PathBuf>>,
+    diverged_paths: Mutex<Vec<PathBuf>>,
     history: history::SampleHistory,
     metrics: Arc<Metrics>,
     /// The kinds of connections that have a certificate.
@@ -69,7 +69,7 @@ impl Insight {
             serves_clients: AtomicBool::new(false),
             audit: audit.map_or_else(OnceLock::new, OnceLock::from),
             audit_error: Mutex::default(),
-            diverged_dirs: Mutex::default(),
+            diverged_paths: Mutex::default(),
             history: Default::default(),
             metrics,
             certified: CertificateRole::ALL.into_iter().filter(|role| role.is_used_by(options)).collect(),
@@ -90,8 +90,8 @@ impl Insight {
         *self.audit_error.lock() = printable(error.unwrap_or_default());
     }
 
-    pub fn note_diverged_dirs(&self, dirs: Vec<PathBuf>) {
-        *self.diverged_dirs.lock() = dirs;
+    pub fn note_diverged_paths(&self, dirs: Vec<PathBuf>) {
+        *self.diverged_paths.lock() = dirs;
     }
 
     pub fn note_ready(&self) {
@@ -121,10 +121,10 @@ impl Insight {
     /// Returns `None` if the runtime ends.
     async fn own_facts(&self, member: &Member) -> Option<MemberFacts> {
         let own = member.clone();
-        let diverged_dirs = self.diverged_dirs.lock().clone();
+        let diverged_paths = self.diverged_paths.lock().clone();
         let read_from_disk = move || {
             let mut facts = own.own_facts();
-            let kept = diverged_dirs.iter().filter(|dir| dir.exists());
+            let kept = diverged_paths.iter().filter(|dir| dir.exists());
             facts.diverged_etcd_dirs =
                 kept.map(|dir| printable(dir.as_os_str().as_encoded_bytes())).collect();
             facts

@@ -49,8 +49,8 @@ use cairn_takeover::{
     agreement::{LogSummary, Origin},
     check_space,
     internal::{
-        Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space,
-        remove_working_files,
+        Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space, outer_wal_dir,
+        remove_working_files, resolve_data_dir,
     },
 };
 use compare::Verdict;
@@ -106,6 +106,15 @@ async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     result.await.expect("the work of a takeover does not panic")
 }
 
+/// Points the options at the volume, if `member/snap` is one. All later steps then see an ordinary `--wal-dir`.
+pub(crate) fn resolve_dirs(options: &mut MemberOptions) -> Result<()> {
+    options.data_dir = resolve_data_dir(&options.data_dir)?;
+    if options.wal_dir.is_none() {
+        options.wal_dir = outer_wal_dir(&options.data_dir.join("member"));
+    }
+    Ok(())
+}
+
 pub(crate) fn data_dirs(options: &DaemonOptions) -> DataDirs {
     DataDirs {
         data: options.data_dir.clone(),
@@ -115,8 +124,8 @@ pub(crate) fn data_dirs(options: &DaemonOptions) -> DataDirs {
 }
 
 /// Lists where etcd's files are after the swap.
-pub(crate) fn kept_dirs(dirs: &DataDirs) -> String {
-    Vec::from_iter(Layout::of(dirs).kept_dirs().iter().map(|dir| dir.to_string_lossy())).join(",")
+pub(crate) fn kept_paths(dirs: &DataDirs) -> String {
+    Vec::from_iter(Layout::of(dirs).kept_paths().iter().map(|dir| dir.to_string_lossy())).join(",")
 }
 
 impl Takeover {
@@ -207,18 +216,18 @@ impl Takeover {
     fn log_completion(&self) {
         if self.attempt.lock().is_proven {
             info!(
-                "etcd-files" = kept_dirs(&self.dirs),
+                "etcd-files" = kept_paths(&self.dirs),
                 "takeover from etcd is complete: its files may be removed"
             );
         } else {
             let advice = "this member's store was not proven against them, and they may have writes that it lacks: keep them until you have checked the data";
-            warn!("etcd-files" = kept_dirs(&self.dirs), advice, "takeover from etcd is complete");
+            warn!("etcd-files" = kept_paths(&self.dirs), advice, "takeover from etcd is complete");
         }
     }
 
-    /// Returns the directories with this member's files of etcd, if those contradict the origin.
-    pub fn diverged_dirs(&self) -> Vec<PathBuf> {
-        if self.attempt.lock().has_diverged { Layout::of(&self.dirs).kept_dirs() } else { Vec::new() }
+    /// Returns the paths of this member's files of etcd, if those contradict the origin.
+    pub fn diverged_paths(&self) -> Vec<PathBuf> {
+        if self.attempt.lock().has_diverged { Layout::of(&self.dirs).kept_paths() } else { Vec::new() }
     }
 
     /// Records durably how this member's data compare with the origin. A peer's store will hide that.
@@ -335,7 +344,7 @@ impl Takeover {
         let member_id = self.member_id;
         in_thread(move || dirs.install(member_id, &origin, store, fastrand::u64(..))).await?;
         self.update(|record| record.is_installed = true).await?;
-        info!("kept-as" = kept_dirs(&self.dirs), "took the data directory over from etcd");
+        info!("kept-as" = kept_paths(&self.dirs), "took the data directory over from etcd");
         Ok(())
     }
 
@@ -357,7 +366,7 @@ impl Takeover {
 
 /// It would start as an ordinary member, without keys and without authentication.
 fn refuse_witness_without_seal(dirs: &DataDirs, options: &DaemonOptions) -> Result<()> {
-    let has_etcd_files = Layout::of(dirs).kept_dirs().iter().any(|dir| dir.exists());
+    let has_etcd_files = Layout::of(dirs).kept_paths().iter().any(|dir| dir.exists());
     if (has_etcd_files || options.force_new_cluster) && dirs.has_witness_store() {
         let cause = "this seal is missing, and the member does not have etcd's data yet: put the file back, or \
                      replace the member";

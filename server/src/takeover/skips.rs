@@ -16,7 +16,7 @@ use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file}
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::{
     Result, TakeoverError,
-    internal::{DatabasePosition, Layout},
+    internal::{DatabasePosition, Layout, etcd_database},
 };
 use prost::Message;
 use std::{
@@ -131,7 +131,7 @@ impl Takeover {
 
     /// Two restores of one snapshot can have the same revision, index and term, so only the file tells them apart.
     fn database_modified_ns(&self) -> i64 {
-        let file = self.dirs.data.join("member/snap/db").metadata();
+        let file = etcd_database(&self.dirs).metadata();
         file.map_or(0, |file| file.mtime().wrapping_mul(1_000_000_000).wrapping_add(file.mtime_nsec()))
     }
 

@@ -10,7 +10,8 @@ use crate::{
     DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
     agreement::Origin,
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
-    layout::{Layout, MARK, SharedLogDir},
+    layout::{Layout, Placement, SharedLogDir},
+    names::MARK,
     seal::Seal,
     store::{self, is_witness_store},
 };
@@ -57,8 +58,8 @@ impl DataDirs {
     /// As [`EtcdFiles::open`].
     pub fn open_etcd_files(&self) -> Result<EtcdFiles> {
         let layout = Layout::of(self);
-        let member =
-            if self.is_of_cairn() && !layout.is_in_place { self.etcd_member() } else { self.member() };
+        let was_renamed = self.is_of_cairn() && layout.placement == Placement::Renamed;
+        let member = if was_renamed { self.etcd_member() } else { self.original_member() };
         EtcdFiles::open(&member, &layout.etcd_log_dirs(&member))
     }
 
@@ -113,13 +114,15 @@ impl DataDirs {
         }
         let log_dir = layout.shared_log.map_or_else(|| staging.join("wal"), |log| log.dir);
         self.make_log(&log_dir, member_id, origin, salt)?;
-        if layout.is_in_place {
+        if layout.placement == Placement::InPlace {
             rename(&store_file(&staging), &store_file(&self.member()))?;
             remove_dir(&staging)?;
             return create_mark(&self.member());
         }
         create_mark(&staging)?;
-        rename(&self.member(), &self.etcd_member())?;
+        if layout.placement == Placement::Renamed {
+            rename(&self.member(), &self.etcd_member())?;
+        }
         rename(&staging, &self.member())
     }
 

@@ -61,10 +61,20 @@ pub enum TakeoverError {
     #[error("cannot write the new store: {0}")]
     Store(#[from] FatalError),
     #[error(
-        "{0} is a link or a mount point, so Cairn's store would leave that volume: link or mount all of \
-         `member` instead"
+        "{0} is a link or a mount point, so Cairn's store would leave that volume: link or mount the \
+         directory that contains it instead"
     )]
     SplitLayout(PathBuf),
+    #[error(
+        "{0} has etcd's WAL and other parts of its data: stop etcd, move the .wal files into a directory of their \
+         own, and pass that as --wal-dir"
+    )]
+    SharedWalDir(PathBuf),
+    #[error(
+        "both {0} and {1} have a member: move the files of the outdated one away. Only the second is on the volume, \
+         so keep the current member there"
+    )]
+    TwoMembers(PathBuf, PathBuf),
     /// The size of the store and the quota, in bytes.
     #[error(
         "the data take {0} bytes in Cairn, which is more than in etcd, and over 90 % of the quota of {1}: raise \

@@ -6,9 +6,11 @@
 
 use crate::{Result, TakeoverError};
 use cairn_engine::internal::parent_of;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use std::{
     fs::{self, File},
     io::ErrorKind,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -54,4 +56,14 @@ pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
 
 pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(TakeoverError::io(dir))
+}
+
+pub(crate) fn is_link_or_mount(path: &Path) -> bool {
+    let status = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    let is_mount_root =
+        status.is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
+    // Linux before 5.8 lacks that attribute. On overlayfs, only directories show the device of their mount.
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let has_own_device = path.is_dir() && device(path) != device(parent_of(path));
+    path.is_symlink() || is_mount_root || has_own_device
 }

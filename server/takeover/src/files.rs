@@ -178,7 +178,7 @@ impl EtcdFiles {
 /// # Errors
 /// If the files are damaged. A write of etcd during the reading can look like that.
 pub fn open_with_snapshot(dirs: &DataDirs, snapshot: &Path) -> Result<EtcdFiles> {
-    let member = dirs.member();
+    let member = dirs.original_member();
     EtcdFiles::read(&member.join("snap"), snapshot, &Layout::of(dirs).etcd_log_dirs(&member), None)
 }
 

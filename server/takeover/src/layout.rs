@@ -2,24 +2,25 @@
 //! Where the files of a takeover go, so that data and WAL stay on their volumes.
 //!
 //! Usually Cairn builds a new directory, and renames `member`. That would fail for a mount point, leave the volume
-//! behind a link, and carry a mounted WAL away. In those cases it works inside `member`.
+//! behind a link, and carry a mounted WAL away. In those cases it works inside `member`. If `member/snap` is a volume,
+//! that is the data directory (`snap_volume.rs`), and Cairn adds a `member` beside etcd's database.
 //!
 //! Owns      that choice, and the paths that follow from it.
 //! Holds     the choice never changes once a file has moved.
 //! Never     changes a file.
 
-use crate::{Result, TakeoverError};
-use cairn_engine::{Options, internal::parent_of};
-use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
+use crate::{
+    Result, TakeoverError,
+    file_ops::{is_link_or_mount, list_files},
+    names::{MARK, SEAL},
+    snap_volume::enclosing_data_dir,
+};
+use cairn_engine::Options;
+use rustix::fs::{Access, access};
 use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
-
-pub(crate) const SEAL: &str = "proxy";
-
-/// The empty file that makes `member` a directory of Cairn.
-pub(crate) const MARK: &str = "CAIRN";
 
 /// `--data-dir` and `--wal-dir`.
 #[derive(Clone, Debug)]
@@ -32,6 +33,16 @@ pub struct DataDirs {
 impl DataDirs {
     pub(crate) fn member(&self) -> PathBuf {
         self.data.join("member")
+    }
+
+    /// etcd's directory `member`, before the swap.
+    pub(crate) fn original_member(&self) -> PathBuf {
+        self.original_data().join("member")
+    }
+
+    /// etcd's own `--data-dir`.
+    pub(crate) fn original_data(&self) -> &Path {
+        enclosing_data_dir(&self.data).unwrap_or(&self.data)
     }
 
     /// etcd's directory `member`, after the swap.
@@ -51,7 +62,7 @@ impl DataDirs {
 
     /// Returns whether `member` is etcd's. etcd adds a database to Cairn's directory before it gives up there.
     pub fn is_of_etcd(&self) -> bool {
-        self.member().join("snap/db").exists() && !self.is_of_cairn()
+        etcd_database(self).exists() && !self.is_of_cairn()
     }
 
     pub fn is_of_cairn(&self) -> bool {
@@ -63,15 +74,27 @@ impl DataDirs {
     /// # Errors
     /// [`TakeoverError::InTheWay`].
     pub fn check_names_are_free(&self) -> Result<()> {
-        let log_names = Layout::of(self).shared_log.into_iter().flat_map(|log| [log.etcd, log.partial]);
-        let mut names = [self.etcd_member()].into_iter().chain(log_names);
+        let layout = Layout::of(self);
+        let log_names = layout.shared_log.into_iter().flat_map(|log| [log.etcd, log.partial]);
+        let new_member = (layout.placement == Placement::OnSnapVolume).then(|| self.member());
+        let mut names = [self.etcd_member()].into_iter().chain(new_member).chain(log_names);
         names.find(|name| name.exists()).map(TakeoverError::InTheWay).map_or(Ok(()), Err)
     }
 }
 
+/// Where Cairn's store goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Placement {
+    /// Into a new `member`. etcd's becomes `member.etcd`.
+    Renamed,
+    /// Into etcd's `member`, beside its `snap`.
+    InPlace,
+    /// Into a new `member` inside etcd's `snap`, beside its database.
+    OnSnapVolume,
+}
+
 pub struct Layout {
-    /// `member` keeps its name, and etcd's `snap` stays in it.
-    pub is_in_place: bool,
+    pub(crate) placement: Placement,
     /// The directory of the seal and of the unfinished stores. It is on the volume of the data.
     pub base: PathBuf,
     /// It is set if Cairn's WAL takes the very directory of etcd's.
@@ -85,23 +108,34 @@ pub(crate) struct SharedLogDir {
     pub partial: PathBuf,
 }
 
-impl Layout {
-    pub fn of(dirs: &DataDirs) -> Layout {
+impl Placement {
+    fn of(dirs: &DataDirs) -> Placement {
+        if enclosing_data_dir(&dirs.data).is_some() {
+            return Placement::OnSnapVolume;
+        }
         let member = dirs.member();
-        let default_log = member.join("wal");
         let pins_member = match &dirs.wal {
             Some(wal) => is_inside(wal, &member),
-            None => is_link_or_mount(&default_log),
+            None => is_link_or_mount(&member.join("wal")),
         };
-        let was_renamed = dirs.data.join("member.etcd").exists();
+        let was_renamed = dirs.etcd_member().exists();
         let is_in_place =
             member.join(SEAL).exists() || (!was_renamed && (pins_member || is_link_or_mount(&member)));
-        let shared_log = dirs.wal.clone().or(is_in_place.then_some(default_log)).map(|dir| SharedLogDir {
+        if is_in_place { Placement::InPlace } else { Placement::Renamed }
+    }
+}
+
+impl Layout {
+    pub fn of(dirs: &DataDirs) -> Layout {
+        let placement = Placement::of(dirs);
+        let default_log = (placement != Placement::Renamed).then(|| dirs.original_member().join("wal"));
+        let shared_log = dirs.wal.clone().or(default_log).map(|dir| SharedLogDir {
             etcd: dir.join("wal.etcd"),
             partial: dir.join("wal.etcd.partial"),
             dir,
         });
-        Layout { is_in_place, base: if is_in_place { member } else { dirs.data.clone() }, shared_log }
+        let base = if placement == Placement::InPlace { dirs.member() } else { dirs.data.clone() };
+        Layout { placement, base, shared_log }
     }
 
     /// Returns the file in which a standby keeps the last positions of the other members.
@@ -109,10 +143,15 @@ impl Layout {
         self.base.join("member.positions")
     }
 
-    /// Returns the directories that have etcd's files after the swap.
-    pub fn kept_dirs(&self) -> Vec<PathBuf> {
-        let data = self.base.join(if self.is_in_place { "snap" } else { "member.etcd" });
-        [data].into_iter().chain(self.shared_log.as_ref().map(|log| log.etcd.clone())).collect()
+    /// Returns what is left of etcd after the swap. The operator deletes these paths, so none leads to Cairn's files.
+    pub fn kept_paths(&self) -> Vec<PathBuf> {
+        let mut paths = match self.placement {
+            Placement::Renamed => vec![self.base.join("member.etcd")],
+            Placement::InPlace => vec![self.base.join("snap")],
+            Placement::OnSnapVolume => etcd_files_in(&self.base),
+        };
+        paths.extend(self.shared_log.as_ref().map(|log| log.etcd.clone()));
+        paths
     }
 
     /// Returns the directories that may have segments of etcd. `member` is the parent of its `snap`.
@@ -125,19 +164,44 @@ impl Layout {
     }
 }
 
+/// Returns the path of etcd's database, before the swap.
+pub fn etcd_database(dirs: &DataDirs) -> PathBuf {
+    dirs.original_member().join("snap/db")
+}
+
+/// Lists etcd's database and snapshot files. The volume may have other files too.
+fn etcd_files_in(snap: &Path) -> Vec<PathBuf> {
+    let is_of_etcd = |file: &PathBuf| {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        name == "db" || name.ends_with(".snap") || name.ends_with(".snap.db")
+    };
+    list_files(snap).unwrap_or_default().into_iter().filter(is_of_etcd).collect()
+}
+
 /// Refuses a directory of etcd in which the swap would fail, or would move the data to another volume.
 ///
 /// # Errors
-/// [`TakeoverError::SplitLayout`], [`TakeoverError::InTheWay`], or if this user may not change a directory.
+/// [`TakeoverError::SplitLayout`], [`TakeoverError::SharedWalDir`], [`TakeoverError::InTheWay`], or if this user may
+/// not change a directory.
 pub fn check_layout(dirs: &DataDirs) -> Result<()> {
     dirs.check_names_are_free()?;
-    let snap = dirs.member().join("snap");
-    if let Some(path) = [snap.clone(), snap.join("db")].into_iter().find(|path| is_link_or_mount(path)) {
-        return Err(TakeoverError::SplitLayout(path));
-    }
     let layout = Layout::of(dirs);
-    let mut changed = vec![dirs.data.clone(), layout.base];
-    changed.extend(layout.is_in_place.then_some(snap));
+    let member = dirs.original_member();
+    let snap = member.join("snap");
+    if layout.placement != Placement::OnSnapVolume && is_link_or_mount(&snap) {
+        return Err(TakeoverError::SplitLayout(snap));
+    }
+    if is_link_or_mount(&snap.join("db")) {
+        return Err(TakeoverError::SplitLayout(snap.join("db")));
+    }
+    // The swap moves every file of the WAL's directory, which would take the seal or the database along.
+    if let Some(log) = &layout.shared_log
+        && [dirs.original_data(), &member, &snap].iter().any(|dir| is_same_dir(dir, &log.dir))
+    {
+        return Err(TakeoverError::SharedWalDir(log.dir.clone()));
+    }
+    let mut changed = vec![dirs.original_data().to_owned(), layout.base];
+    changed.extend((layout.placement == Placement::InPlace).then_some(snap));
     changed.extend(layout.shared_log.map(|log| log.dir));
     for dir in changed {
         match access(&dir, Access::WRITE_OK) {
@@ -155,12 +219,7 @@ pub(crate) fn is_inside(path: &Path, dir: &Path) -> bool {
     path.ancestors().any(|step| step.canonicalize().is_ok_and(|step| step.starts_with(&dir)))
 }
 
-fn is_link_or_mount(path: &Path) -> bool {
-    let status = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
-    let is_mount_root =
-        status.is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
-    // Linux before 5.8 lacks that attribute. On overlayfs, only directories show the device of their mount.
-    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    let has_own_device = path.is_dir() && device(path) != device(parent_of(path));
-    path.is_symlink() || is_mount_root || has_own_device
+fn is_same_dir(left: &Path, right: &Path) -> bool {
+    let id_of = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    id_of(left).is_some_and(|id| Some(id) == id_of(right))
 }

@@ -17,10 +17,12 @@ pub mod internal;
 mod layout;
 #[cfg(test)]
 mod model;
+mod names;
 mod proof;
 mod restored;
 mod revision_bound;
 mod seal;
+mod snap_volume;
 mod store;
 mod undo;
 #[cfg(test)]

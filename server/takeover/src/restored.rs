@@ -36,8 +36,8 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     if !dirs.is_of_etcd() {
         return Ok(());
     }
-    let Some((source, tail)) = open_unused(&dirs.member(), &Layout::of(dirs).etcd_log_dirs(&dirs.member()))
-    else {
+    let member = dirs.original_member();
+    let Some((source, tail)) = open_unused(&member, &Layout::of(dirs).etcd_log_dirs(&member)) else {
         return Ok(());
     };
     let seal = Seal::read(dirs)?;
@@ -60,10 +60,10 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     begins();
     // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.
     let members = membership::founders(&tail.entries);
-    let members = members.map_err(|error| TakeoverError::damaged(&dirs.member(), error))?;
+    let members = members.map_err(|error| TakeoverError::damaged(&member, error))?;
     let member_id = tail.owner.member_id;
     if members.iter().all(|member| member.id != member_id) {
-        return Err(TakeoverError::damaged(&dirs.member(), "its log does not list its member"));
+        return Err(TakeoverError::damaged(&member, "its log does not list its member"));
     }
     let db = store::create(&dirs.copy(), member_id, &dirs.options)?;
     source.load(&db, &mut |db, _| store::fold_if_above(db, dirs.options.overlay_bytes))?;

@@ -2,8 +2,8 @@
 //! The seal: it keeps etcd out of a directory, and has this member's state of the agreement.
 //!
 //! It is a file named `proxy`. Every etcd from 3.4 on refuses a data directory that has this name beside `member`. If
-//! `member` is a volume of its own, the directory around it may not last. So the seal is inside `member` too, and a
-//! directory `snap/.touch` fails the test by which etcd begins: it cannot create a file of that name.
+//! `member` or its `snap` is a volume of its own, the directory around it may not last. So the seal is on that volume
+//! too, and a directory `snap/.touch` fails the test by which etcd begins: it cannot create a file of that name.
 //!
 //! Owns      the bytes of the seal, and the order in which its parts come and go.
 //! Holds     1. etcd is kept out before a promise is durable;
@@ -14,7 +14,8 @@ use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{Acceptor, Origin},
     file_ops::{remove_dir, remove_file, sync_dir},
-    layout::{Layout, SEAL},
+    layout::{Layout, Placement},
+    names::SEAL,
 };
 use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
 use prost::Message;
@@ -79,8 +80,8 @@ impl Seal {
     /// # Errors
     /// If the seal cannot be read.
     pub fn read(dirs: &DataDirs) -> Result<Option<Seal>> {
-        match read_file(&dirs.member().join(SEAL))? {
-            None => read_file(&dirs.data.join(SEAL)),
+        match read_file(&Layout::of(dirs).base.join(SEAL))? {
+            None => read_file(&dirs.original_data().join(SEAL)),
             inner => Ok(inner),
         }
     }
@@ -90,17 +91,18 @@ impl Seal {
     /// # Errors
     /// If the disk fails. The seal is then the old one or the new one.
     pub fn write(&self, dirs: &DataDirs) -> Result<()> {
-        self.write_file(&dirs.data.join(SEAL))?;
-        if !Layout::of(dirs).is_in_place {
+        let layout = Layout::of(dirs);
+        self.write_file(&dirs.original_data().join(SEAL))?;
+        if layout.placement == Placement::Renamed {
             return Ok(());
         }
-        let snap = dirs.member().join("snap");
+        let snap = dirs.original_member().join("snap");
         // The operator removes `snap` in the end.
         if snap.exists() {
             fs::create_dir_all(snap.join(GUARD)).map_err(TakeoverError::io(&snap))?;
             sync_dir(&snap)?;
         }
-        self.write_file(&dirs.member().join(SEAL))
+        self.write_file(&layout.base.join(SEAL))
     }
 
     fn write_file(&self, path: &Path) -> Result<()> {
@@ -116,11 +118,11 @@ impl Seal {
 
     /// Unseals a directory that has etcd's files in their places.
     pub(crate) fn remove(dirs: &DataDirs) -> Result<()> {
-        let snap = dirs.member().join("snap");
+        let snap = dirs.original_member().join("snap");
         remove_dir(&snap.join(GUARD))?;
         sync_dir(&snap)?;
-        remove_file(&dirs.member().join(SEAL))?;
-        remove_file(&dirs.data.join(SEAL))
+        remove_file(&Layout::of(dirs).base.join(SEAL))?;
+        remove_file(&dirs.original_data().join(SEAL))
     }
 }
 

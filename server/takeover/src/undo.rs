@@ -11,7 +11,8 @@ use crate::{
     DataDirs, Result, TakeoverError,
     dirs::remove_working_files,
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
-    layout::{Layout, MARK, SharedLogDir, is_inside},
+    layout::{Layout, Placement, SharedLogDir, is_inside},
+    names::MARK,
     seal::Seal,
 };
 use cairn_core::{internal::is_housekeeping, repair::store_file};
@@ -71,7 +72,8 @@ pub fn next_undo_step(
 /// [`TakeoverError::CannotUndo`], also if the files do not show that.
 pub fn check_undo(dirs: &DataDirs, seal: &Seal) -> Result<()> {
     let refusal = |cause: &str| Err(TakeoverError::CannotUndo(cause.to_owned()));
-    if !Layout::of(dirs).is_in_place && dirs.wal.as_ref().is_some_and(|wal| is_inside(wal, &dirs.member())) {
+    let is_renamed = Layout::of(dirs).placement == Placement::Renamed;
+    if is_renamed && dirs.wal.as_ref().is_some_and(|wal| is_inside(wal, &dirs.member())) {
         return refusal("0.3.0 has left etcd's WAL inside Cairn's directory `member`");
     }
     let checked = dirs.open_etcd_files().and_then(|_| match &seal.record.origin {
@@ -120,15 +122,17 @@ pub fn restore_etcd_files(dirs: &DataDirs) -> Result<()> {
     let layout = Layout::of(dirs);
     let member = dirs.member();
     let staging = dirs.staging();
-    if layout.is_in_place {
+    if layout.placement == Placement::InPlace {
         remove_file(&member.join(MARK))?;
         remove_file(&store_file(&member))?;
         SIDE_FILES.iter().try_for_each(|name| remove_file(&member.join(name)))?;
     } else if dirs.is_of_cairn() {
         remove_dir(&staging)?;
-        // After a crash between these two, `DataDirs::recover` takes the first one back.
         rename(&member, &staging)?;
-        rename(&dirs.etcd_member(), &member)?;
+        if layout.placement == Placement::Renamed {
+            // After a crash before this rename, `DataDirs::recover` takes the first one back.
+            rename(&dirs.etcd_member(), &member)?;
+        }
     }
     if let Some(log) = &layout.shared_log {
         restore_log(log)?;

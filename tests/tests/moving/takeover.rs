@@ -6,6 +6,7 @@ mod drawn;
 mod leftover;
 mod prerequisites;
 mod released;
+mod snap_volume;
 mod standby;
 mod undo;
 

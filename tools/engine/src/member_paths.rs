@@ -15,7 +15,7 @@ use cairn_engine::internal::LogSurvey;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::snapshot::BackupFiles;
 use cairn_mvcc::SCHEMA;
-use cairn_takeover::internal::is_witness_store;
+use cairn_takeover::internal::{is_witness_store, outer_wal_dir, resolve_data_dir};
 
 use crate::cli;
 use crate::outcome::{Failure, Outcome};
@@ -50,8 +50,8 @@ impl MemberPaths {
     /// Does the same, and also accepts a member that has set its damaged store aside, or has lost it.
     pub fn find_damaged(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
         MemberPaths::find(args).and_then(MemberPaths::with_keys).or_else(|missing| {
-            let mut candidates = [args.dir.clone(), args.dir.join("member")].into_iter();
-            let log_of = |store: &Path| args.wal_dir.clone().unwrap_or_else(|| store.join("wal"));
+            let mut candidates = store_dirs(&args.dir)?.into_iter();
+            let log_of = |store: &Path| args.wal_dir.clone().unwrap_or_else(|| default_log(store));
             // etcd's directories have segments too, but no mark.
             let has_only_log = |dir: &Path| {
                 dir.join(MARK).exists() && !dir.join(STORE_FILE).exists() && has_segments(&log_of(dir))
@@ -93,7 +93,7 @@ impl MemberPaths {
         if path.is_file() {
             return MemberPaths::in_backup(path).ok()?.kind();
         }
-        [path, &path.join("member")].into_iter().find_map(|dir| MemberPaths::in_dirs(dir, None).kind())
+        store_dirs(path).ok()?.iter().find_map(|dir| MemberPaths::in_dirs(dir, None).kind())
     }
 
     pub fn kind(&self) -> Option<StoreKind> {
@@ -181,11 +181,11 @@ impl MemberPaths {
                 dir.display()
             )));
         }
-        let candidates = [dir.to_path_buf(), dir.join("member")];
-        let Some(store) = candidates.into_iter().find(|dir| dir.join(STORE_FILE).is_file()) else {
-            return Err(Failure::Unable(missing(dir)));
+        let candidates = store_dirs(dir)?;
+        let Some(store) = candidates.iter().find(|dir| dir.join(STORE_FILE).is_file()) else {
+            return Err(Failure::Unable(missing(dir, &candidates)));
         };
-        let beside = Some(store.join("wal")).filter(|log| log.is_dir());
+        let beside = Some(default_log(store)).filter(|log| log.is_dir());
         let log = wal_dir.map(Path::to_path_buf).or(beside);
         // No command refuses such a copy, and a backup or a new store made from it no longer shows the loss.
         if let Some(lost) = log.as_ref().and_then(|log| LogSurvey::lost_end_of_copy(&StdVfs, log)) {
@@ -195,7 +195,7 @@ impl MemberPaths {
                 lost.last_index
             );
         }
-        Ok(MemberPaths::in_dirs(&store, log))
+        Ok(MemberPaths::in_dirs(store, log))
     }
 
     /// Finds the directory of the store, for a command that needs no log.
@@ -241,16 +241,25 @@ fn has_segments(dir: &Path) -> bool {
     entries.map(|entry| entry.path()).any(|path| path.extension().is_some_and(|end| end == "wal"))
 }
 
-fn missing(dir: &Path) -> String {
+/// Returns where the store may be, if `dir` is a data directory or its `member`.
+fn store_dirs(dir: &Path) -> Outcome<[PathBuf; 3]> {
+    let data_dir = resolve_data_dir(dir).map_err(|error| Failure::Unable(error.to_string()))?;
+    Ok([dir.to_path_buf(), data_dir.join("member"), dir.join("snap/member")])
+}
+
+fn default_log(store: &Path) -> PathBuf {
+    outer_wal_dir(store).unwrap_or_else(|| store.join("wal"))
+}
+
+fn missing(dir: &Path, candidates: &[PathBuf]) -> String {
     let dir_text = dir.display();
-    if dir.join("member/snap/db").exists() {
+    let has_mark = candidates.iter().any(|dir| dir.join(MARK).exists());
+    if dir.join("member/snap/db").exists() && !has_mark {
         return format!(
             "{dir_text} is etcd's: look at it with etcdutl, or move it with cairnctl migrate from-data-dir"
         );
     }
-    if let Some(aside) =
-        [quarantine_file(dir), quarantine_file(&dir.join("member"))].iter().find(|file| file.exists())
-    {
+    if let Some(aside) = candidates.iter().map(|dir| quarantine_file(dir)).find(|file| file.exists()) {
         return format!(
             "the member has set its damaged store aside as {}, and waits for that of a peer: if none is sound, run \
              cairnctl recover, or engine surgery salvage",

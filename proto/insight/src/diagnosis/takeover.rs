@@ -89,7 +89,7 @@ pub(super) fn diverged_files(member: &MemberFacts) -> Option<Finding> {
     let cause = format!("the etcd of {} had other data than the cluster took over.", member.name);
     let finding = Finding::new("etcd-diverged", Severity::Warning, cause);
     Some(member.diverged_etcd_dirs.iter().fold(finding, Finding::measured).then(
-        "Look in these directories for writes that the cluster lacks, as docs/replacing.md describes. Then move \
+        "Look in these files for writes that the cluster lacks, as docs/replacing.md describes. Then move \
          them away.",
     ))
 }

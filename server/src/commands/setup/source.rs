@@ -6,6 +6,7 @@
 
 use super::{error::SetupError, flags::SourceFlags};
 use crate::security::pki::PkiDir;
+use cairn_takeover::internal::resolve_data_dir;
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
@@ -111,7 +112,9 @@ impl Source {
 }
 
 fn is_of_etcd(dir: &Path) -> bool {
-    dir.join("member/snap/db").exists()
+    // A takeover may leave etcd's database where it was. The tool that reads the directory reports two members.
+    let is_of_cairn = resolve_data_dir(dir).is_ok_and(|dir| dir.join("member/CAIRN").exists());
+    dir.join("member/snap/db").exists() && !is_of_cairn
 }
 
 pub fn arguments(flags: &[(&str, &str)]) -> Vec<String> {

@@ -7,7 +7,6 @@
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::Path;
-use std::process::Command;
 use std::time::Instant;
 
 use cairn_proto::etcdserverpb::{self as pb, request_op::Request::RequestPut};
@@ -19,8 +18,6 @@ use cairn_tests::tools::{self, Etcd};
 use super::curl;
 use crate::moving::support::{etcdctl, must, protect, run};
 
-const PAGE: &str = include_str!("../../../../docs/replacing.md");
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {
     Plain,
@@ -30,11 +27,12 @@ pub enum Layout {
     Linked(&'static str),
 }
 
-pub const LAYOUTS: [Layout; 5] = [
+pub const LAYOUTS: [Layout; 6] = [
     Layout::Plain,
     Layout::WalDir,
     Layout::WalDirInMember,
     Layout::Linked("member"),
+    Layout::Linked("member/snap"),
     Layout::Linked("member/wal"),
 ];
 
@@ -63,21 +61,6 @@ pub async fn found_on(mut servers: Vec<Server>, layout: Layout) -> Vec<Server> {
         }
     }
     servers
-}
-
-/// Runs the manual's commands that turn a stopped member's linked `member/snap` into a linked `member`.
-pub fn link_whole_member(server: &Server) {
-    let data = server.data_dir().display().to_string();
-    let volume = server.data_dir().with_file_name("volume").display().to_string();
-    let mut sections = PAGE.split("\n### ");
-    let section = sections.find(|text| text.starts_with("If only `member/snap`")).expect("the page has it");
-    let blocks = Vec::from_iter(section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()));
-    assert_eq!(blocks.len(), 3, "steps 2 to 4 have a block each");
-    for block in blocks {
-        let script = block.replace("DATA", &data).replace("VOLUME", &volume);
-        let output = Command::new("sh").args(["-c", &script]).output().expect("sh runs");
-        assert!(output.status.success(), "{script}\n{}", String::from_utf8_lossy(&output.stderr));
-    }
 }
 
 /// Runs `cairn takeover` with the member's flags.

@@ -17,15 +17,10 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use super::cluster::{
-    LAYOUTS, Layout, diverge, found, found_on, link_whole_member, start_all, swap, swap_unless,
-    takeover_command,
-};
+use super::cluster::{LAYOUTS, Layout, diverge, found_on, start_all, swap, swap_unless, takeover_command};
 use crate::moving::support::{Content, etcdctl, etcds, fill, must, protect, until};
 
 const LANES: usize = 3;
-const SPLIT_LAYOUT: Layout = Layout::Linked("member/snap");
-const SPLIT_REMEDY: &str = "link or mount all of `member`";
 /// A member that lacks only the last revisions cannot be told from one that lags.
 const REFUSALS: [&str; 2] = ["have diverged", "lags or has skipped an entry"];
 /// How much of the quota etcd's database takes, in percent. `None` leaves the default quota.
@@ -72,21 +67,6 @@ fn a_drawn_cluster_is_taken_over_whole_or_refused_as_its_rehearsal_said() {
     println!("{taken_over} clusters were taken over, and {} refused", count - taken_over);
 }
 
-#[tokio::test]
-async fn a_cluster_with_only_its_database_on_a_volume_is_taken_over_after_the_steps_of_the_manual() {
-    let Some(etcd) = tools::etcd() else { return };
-    let program = &etcds(&etcd)[0];
-    let mut servers = found(program, 1, SPLIT_LAYOUT).await;
-    etcdctl(&servers[0], "put k v");
-    correct_split_layout(&mut servers, program, false).await;
-    let server = &mut servers[0];
-    swap(server).await.expect("a takeover");
-    assert_eq!(etcdctl(server, "get k"), "k\nv\n");
-    assert!(server.data_dir().with_file_name("volume").join("engine.db").is_file());
-    let wal = server.data_dir().join("member/wal").canonicalize().expect("it exists");
-    assert_eq!(wal, server.data_dir().canonicalize().expect("it exists").join("wal"));
-}
-
 /// Returns a program like `model` for each binary in `dir`. They are sorted, so that a seed always draws the same one.
 fn programs_in(dir: &Path, model: &Program) -> Vec<Program> {
     let entries = std::fs::read_dir(dir).expect("the fixture is a directory");
@@ -98,8 +78,7 @@ fn programs_in(dir: &Path, model: &Program) -> Vec<Program> {
 async fn play(seed: u64, programs: &[Program], certs: &Path) -> bool {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let (size, sickness) = SHAPES[seed as usize % SHAPES.len()];
-    let mut layout =
-        if rng.random_ratio(1, 20) { SPLIT_LAYOUT } else { *LAYOUTS.choose(&mut rng).expect("layouts") };
+    let layout = *LAYOUTS.choose(&mut rng).expect("layouts");
     let program = programs.choose(&mut rng).expect("releases");
     let has_auth = rng.random_ratio(1, 3);
     let has_tls = rng.random_ratio(1, 2);
@@ -129,11 +108,6 @@ async fn play(seed: u64, programs: &[Program], certs: &Path) -> bool {
         protect(&servers[0]);
     }
     servers.shuffle(&mut rng);
-    if layout == SPLIT_LAYOUT {
-        correct_split_layout(&mut servers, program, has_auth).await;
-        dead.iter().for_each(link_whole_member);
-        layout = Layout::Linked("member");
-    }
     let mut content = Content::of(&servers[0]);
     if let Some(percent) = fill_percent {
         let quota = largest_database(&servers) * 100 / percent;
@@ -181,23 +155,6 @@ async fn play(seed: u64, programs: &[Program], certs: &Path) -> bool {
     }
     etcdctl(&servers[0], "put still writable");
     true
-}
-
-/// The rehearsal and the swap refuse the layout, and the manual's steps correct it on one member after the other.
-async fn correct_split_layout(servers: &mut [Server], etcd: &Program, has_auth: bool) {
-    let content = Content::of(&servers[0]);
-    let (code, report) = rehearse(&servers[0], has_auth);
-    assert_eq!(code, 1, "{report}");
-    assert!(Vec::from_iter(report.split_whitespace()).join(" ").contains(SPLIT_REMEDY), "{report}");
-    let refusal = swap(&mut servers[0]).await.expect_err("the store would leave the volume");
-    assert!(refusal.contains("would leave that volume"), "{refusal}");
-    start_all(servers, &etcd.path).await;
-    for server in servers.iter_mut() {
-        server.stop().await;
-        link_whole_member(server);
-        server.restart().await;
-    }
-    content.is_served_by(&servers[0]);
 }
 
 /// etcd itself judges. In early releases, a transaction whose range fails takes effect on all members but one.

@@ -39,7 +39,7 @@ fn in_each_layout_the_seal_keeps_etcd_out_and_the_undo_restores_every_byte() {
         assert_eq!(etcdctl(server, "get k"), "k\nv\n");
         server.kill();
 
-        if layout == Layout::Linked("member") {
+        if matches!(layout, Layout::Linked("member" | "member/snap")) {
             // A new container has only the volume.
             fs::remove_file(server.data_dir().join("proxy")).expect("ours");
         }

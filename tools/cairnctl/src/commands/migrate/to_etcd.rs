@@ -42,6 +42,8 @@ use std::{
 
 /// The random bits in the id of a fence.
 const RUN_BITS: u32 = 20;
+/// Each of these files shows that a directory belongs to a member.
+const MEMBER_FILES: [&str; 4] = ["CAIRN", "member/CAIRN", "member/snap/db", "member/snap/member/CAIRN"];
 const DIR_MODE: u32 = 0o700;
 const NEXT_STEPS: &str = "Cairn takes no more writes. Stop all members, also one that still runs etcd.\n\
                           Put each directory in the place of that member's data directory, and start\n\
@@ -104,7 +106,7 @@ fn enclosing_member_dir(dir: &Path) -> Option<PathBuf> {
     let has_member_files = |dir: &&Path| {
         let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
         let has_segment = names.any(|name| name.to_str().and_then(sequence_of).is_some());
-        has_segment || ["member/CAIRN", "member/snap/db", "CAIRN"].iter().any(|name| dir.join(name).is_file())
+        has_segment || MEMBER_FILES.iter().any(|name| dir.join(name).is_file())
     };
     image::dir_of(dir).canonicalize().ok()?.ancestors().find(has_member_files).map(Path::to_owned)
 }

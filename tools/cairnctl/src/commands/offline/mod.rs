@@ -21,6 +21,7 @@ use crate::{
 };
 use cairn_core::Version;
 use cairn_engine_tool::tasks;
+use cairn_takeover::internal::resolve_data_dir;
 use std::{
     fs::{File, TryLockError},
     path::{Path, PathBuf},
@@ -76,8 +77,10 @@ impl StoppedMember {
     /// Takes a data directory or a database. Scripts name `member/snap/db`, which also stands for Cairn's store.
     async fn at(call: &Invocation, path: &Path) -> Outcome<StoppedMember> {
         let path = if path.is_dir() { path.join(DATABASE) } else { path.to_owned() };
-        let member_dir = if path.ends_with(DATABASE) { path.ancestors().nth(2) } else { None };
-        let store = member_dir.map(|dir| dir.join("engine.db"));
+        let data_dir = if path.ends_with(DATABASE) { path.ancestors().nth(3) } else { None };
+        let data_dir =
+            data_dir.map(resolve_data_dir).transpose().map_err(|error| Failure::error(error.to_string()))?;
+        let store = data_dir.map(|dir| dir.join("member/engine.db"));
         let is_in_member = store.is_some();
         let path = store.filter(|store| store.exists()).unwrap_or(path);
         if matches!(path.try_exists(), Ok(false)) {

@@ -1,0 +1,13 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The names in a data directory that tell whose it is.
+//!
+//! Owns      only those names.
+//! Never     changes one: releases have stored them.
+
+pub(crate) const SEAL: &str = "proxy";
+
+/// The empty file that makes `member` a directory of Cairn.
+pub(crate) const MARK: &str = "CAIRN";
+
+/// The directory of etcd's database.
+pub(crate) const SNAP_DIR: &str = "member/snap";

@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A data directory whose `member/snap` is a volume of its own, as a link or a mount point.
+//!
+//! A store in `member` would leave that volume, and the directories around it may not outlive a container. So the
+//! volume is the member's data directory, with a `member` inside, and the WAL stays where etcd had it.
+//!
+//! Owns      the way from the directory that the operator names to that volume, and back.
+//! Holds     the answer does not change during a takeover, or when the volume is copied into a plain directory.
+//! Never     changes a file.
+
+use crate::{
+    Result, TakeoverError,
+    file_ops::is_link_or_mount,
+    names::{MARK, SEAL, SNAP_DIR},
+};
+use std::path::{Path, PathBuf};
+
+/// Returns the directory that has, or will have, Cairn's `member`.
+///
+/// # Errors
+/// [`TakeoverError::TwoMembers`].
+pub fn resolve_data_dir(named: &Path) -> Result<PathBuf> {
+    let volume = named.join(SNAP_DIR);
+    let has = |dir: &Path, name: &str| dir.join("member").join(name).exists();
+    if has(named, MARK) && has(&volume, MARK) {
+        return Err(TakeoverError::TwoMembers(named.join("member"), volume.join("member")));
+    }
+    // The operator may have moved etcd's old files to another disk after a takeover in place.
+    let is_used_in_place = has(named, MARK) || has(named, SEAL);
+    let is_volume_used = has(&volume, MARK) || volume.join(SEAL).exists();
+    let is_volume = is_volume_used || (is_link_or_mount(&volume) && !is_used_in_place);
+    Ok(if is_volume { volume } else { named.to_owned() })
+}
+
+/// Returns etcd's data directory, if `data_dir` is the volume inside it.
+pub(crate) fn enclosing_data_dir(data_dir: &Path) -> Option<&Path> {
+    data_dir.ancestors().nth(2).filter(|_| data_dir.ends_with(SNAP_DIR))
+}
+
+/// Returns where the WAL of the store in `member` is without `--wal-dir`, unless that is `member/wal`. A restore on the
+/// volume puts its WAL there.
+pub fn outer_wal_dir(member: &Path) -> Option<PathBuf> {
+    let outer = enclosing_data_dir(member.parent().filter(|_| member.ends_with("member"))?)?;
+    (!member.join("wal").exists()).then(|| outer.join("member/wal"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{fs, os::unix::fs::symlink};
+    use tempfile::TempDir;
+
+    /// Makes a data directory with these empty files.
+    fn data_dir(is_snap_linked: bool, files: &[&str]) -> TempDir {
+        let data = tempfile::tempdir().expect("a directory");
+        if is_snap_linked {
+            fs::create_dir(data.path().join("member")).expect("ours");
+            fs::create_dir(data.path().join("volume")).expect("ours");
+            symlink("../volume", data.path().join(SNAP_DIR)).expect("ours");
+        }
+        for file in files.iter().map(|file| data.path().join(file)) {
+            fs::create_dir_all(file.parent().expect("it is inside")).expect("ours");
+            fs::write(file, "").expect("ours");
+        }
+        data
+    }
+
+    fn is_on_volume(is_snap_linked: bool, files: &[&str]) -> bool {
+        let data = data_dir(is_snap_linked, files);
+        resolve_data_dir(data.path()).expect("one member") == data.path().join(SNAP_DIR)
+    }
+
+    #[test]
+    fn a_linked_snap_is_the_data_directory_of_etcds_member_and_of_a_new_one() {
+        assert!(is_on_volume(true, &["member/snap/db"]));
+        assert!(is_on_volume(true, &[]));
+        assert!(!is_on_volume(false, &["member/snap/db"]));
+        assert!(!is_on_volume(false, &[]));
+    }
+
+    #[test]
+    fn a_copy_of_the_volume_stays_the_data_directory() {
+        assert!(is_on_volume(false, &["member/snap/db", "member/snap/proxy"]));
+        assert!(is_on_volume(false, &["member/snap/member/CAIRN"]));
+    }
+
+    #[test]
+    fn a_member_that_began_beside_the_volume_stays_there() {
+        assert!(!is_on_volume(true, &["member/CAIRN"]));
+        assert!(!is_on_volume(true, &["member/snap/db", "member/proxy"]));
+    }
+
+    #[test]
+    fn a_member_in_both_places_is_refused() {
+        let data = data_dir(true, &["member/CAIRN", "member/snap/member/CAIRN"]);
+        assert!(matches!(resolve_data_dir(data.path()), Err(TakeoverError::TwoMembers(..))));
+    }
+
+    #[test]
+    fn the_wal_stays_outside_the_volume_unless_a_restore_has_put_one_inside() {
+        let wal_of = |files: &[&str], member: &str| {
+            let data = data_dir(true, files);
+            let wal = outer_wal_dir(&data.path().join(member))?;
+            Some(wal.strip_prefix(data.path()).expect("it is inside").to_owned())
+        };
+        assert_eq!(wal_of(&[], "member/snap/member"), Some("member/wal".into()));
+        assert_eq!(wal_of(&["member/snap/member/wal/1.wal"], "member/snap/member"), None);
+        assert_eq!(wal_of(&[], "member"), None);
+    }
+}

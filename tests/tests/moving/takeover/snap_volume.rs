@@ -1,0 +1,137 @@
+// SPDX-License-Identifier: Apache-2.0
+//! If `member/snap` is a volume of its own, the store stays on it: after the takeover, a restore, and a new join.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use cairn_tests::server::{Program, Server};
+use cairn_tests::tools::{self, Etcd};
+
+use super::cluster::{Layout, found, swap, takeover_command};
+use super::refusal;
+use crate::moving::support::{cairnctl, etcdctl, etcds, into, must, run, until};
+
+const LAYOUT: Layout = Layout::Linked("member/snap");
+
+fn volume_of(server: &Server) -> PathBuf {
+    server.data_dir().with_file_name("volume")
+}
+
+/// Returns a lone member that has taken over `k=etcd`, and has then written `k=cairn`.
+async fn taken_over(etcd: &Etcd, has_wal_dir: bool) -> Server {
+    let mut server = found(&etcds(etcd)[0], 1, LAYOUT).await.remove(0);
+    etcdctl(&server, "put k etcd");
+    if has_wal_dir {
+        server.stop().await;
+        let wal = server.data_dir().with_file_name("wal");
+        fs::rename(server.data_dir().join("member/wal"), &wal).expect("ours");
+        server.give([format!("--wal-dir={}", wal.display())]);
+    }
+    swap(&mut server).await.expect("a takeover");
+    until("it is complete", async || server.log().contains("from etcd is complete")).await;
+    etcdctl(&server, "put k cairn");
+    server
+}
+
+/// Leaves nothing in the data directory but the link to the volume, as a new container does.
+fn recreate_data_dir(server: &Server) {
+    let data = server.data_dir();
+    if data.exists() {
+        fs::remove_dir_all(&data).expect("ours");
+    }
+    fs::create_dir_all(data.join("member")).expect("ours");
+    symlink(volume_of(server), data.join("member/snap")).expect("ours");
+}
+
+fn value(server: &Server) -> String {
+    etcdctl(server, "get k --print-value-only")
+}
+
+#[tokio::test]
+async fn a_new_container_has_every_write_after_the_operator_has_deleted_what_the_log_names() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut taken_over(&etcd, true).await;
+    let log = server.log();
+    let line = log.lines().find(|line| line.contains("from etcd is complete")).expect("it is logged");
+    let entry: serde_json::Value = serde_json::from_str(line).expect("JSON");
+    let named = entry["etcd-files"].as_str().expect("a list").replace(',', " ");
+    must("rm".as_ref(), &format!("-r {named}"));
+    assert!(!volume_of(server).join("db").exists(), "{named}");
+    server.kill();
+
+    recreate_data_dir(server);
+    server.become_another(&etcd.etcd);
+    server.begin();
+    assert!(!server.ended().await.success(), "the volume keeps etcd out");
+    server.become_another(&tools::cairn());
+    server.restart().await;
+    assert_eq!(value(server), "cairn\n");
+}
+
+#[tokio::test]
+async fn the_tools_find_the_store_and_its_wal_from_etcds_data_directory() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut taken_over(&etcd, false).await;
+    let hash = etcdctl(server, "endpoint hashkv");
+    server.kill();
+    let data = server.data_dir().display().to_string();
+    for dir in ["", "/member", "/member/snap", "/member/snap/member"] {
+        assert_eq!(must(&tools::engine(), &format!("get {data}{dir} k --raw")), "cairn", "{dir}");
+    }
+    let offline = cairnctl(&format!("hashkv {data}/member/snap/db"));
+    let number = offline.split(',').next().expect("a hash");
+    assert!(hash.contains(&format!(", {number}")), "{hash} and {offline}");
+}
+
+#[tokio::test]
+async fn a_restore_is_refused_beside_the_volume_and_starts_on_it() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut taken_over(&etcd, false).await;
+    let data = server.data_dir();
+    let [snapshot, restored] = ["saved.db", "restored"].map(|name| data.with_file_name(name));
+    etcdctl(server, &format!("snapshot save {}", snapshot.display()));
+    etcdctl(server, "put k later");
+    server.kill();
+    let target = format!("{} --data-dir={}", into(server), restored.display());
+    cairnctl(&format!("snapshot restore {} {target}", snapshot.display()));
+
+    fs::copy(restored.join("member/CAIRN"), data.join("member/CAIRN")).expect("ours");
+    server.begin();
+    assert_eq!(server.ended().await.code(), Some(5), "{}", server.log());
+    assert!(server.log().contains("have a member"), "{}", server.log());
+    assert!(run(&tools::engine(), &format!("dump {}", data.display())).1.contains("have a member"));
+    fs::remove_file(data.join("member/CAIRN")).expect("ours");
+
+    fs::remove_dir_all(volume_of(server).join("member")).expect("ours");
+    fs::rename(restored.join("member"), volume_of(server).join("member")).expect("ours");
+    server.restart().await;
+    assert_eq!(value(server), "cairn\n");
+}
+
+#[tokio::test]
+async fn an_empty_member_puts_its_store_on_the_volume() {
+    let mut server = Server::idle(Program::cairn());
+    fs::create_dir(volume_of(&server)).expect("ours");
+    recreate_data_dir(&server);
+    server.restart().await;
+    assert!(volume_of(&server).join("member/engine.db").is_file());
+    assert!(server.data_dir().join("member/wal").is_dir());
+}
+
+#[tokio::test]
+async fn a_wal_among_the_files_of_the_database_is_refused_before_the_seal() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut found(&etcds(&etcd)[0], 1, LAYOUT).await[0];
+    server.stop().await;
+    let volume = volume_of(server);
+    let wal = server.data_dir().join("member/wal");
+    must("find".as_ref(), &format!("{} -name *.wal -exec mv -t {} {{}} +", wal.display(), volume.display()));
+    server.give([format!("--wal-dir={}", volume.display())]);
+    server.restart().await;
+
+    let (code, text) = takeover_command(server, "rehearse");
+    assert!(code == 1 && text.contains("NO-GO  layout"), "{text}");
+    server.stop().await;
+    refusal(server, 5, "into a directory of their own").await;
+}
