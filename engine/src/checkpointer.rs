@@ -32,7 +32,7 @@ use crate::error::Result;
 use crate::failpoints::failpoint;
 use crate::fold::{CheckpointBuild, FoldAt, FoldContext, join};
 use crate::format::slot::{self, CommitSlot};
-use crate::io::{Budget, Progress};
+use crate::io::{Budget, FileSystemKind, Progress};
 use crate::marks::hit;
 use crate::mutants::planted;
 use crate::options::Options;
@@ -106,6 +106,8 @@ pub(crate) struct Checkpointer {
     empty_in_a_row: u32,
     /// The file system refused to punch a hole. The next attempt is at this time, in the owner's time.
     pub(crate) punch_from_ms: u64,
+    /// The file system frees only whole, aligned runs of this many pages. Any other hole would just cost its pages their room.
+    pub(crate) hole_unit_pages: u64,
     shrinker: Shrinker,
     compressor: Compressor,
     /// How far the published checkpoints have encoded the values again.
@@ -131,8 +133,10 @@ impl Checkpointer {
         written: VecDeque<WrittenSlot>,
         confirmed: u64,
     ) -> Self {
+        let hole_unit_bytes = FileSystemKind::of(file.path()).extent_bytes().unwrap_or(PAGE_BYTES as u64);
         Checkpointer {
             uuid,
+            hole_unit_pages: hole_unit_bytes / PAGE_BYTES as u64,
             file,
             space,
             unread,

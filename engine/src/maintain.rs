@@ -15,7 +15,7 @@ use crate::commit::CommitSeq;
 use crate::db::Db;
 use crate::error::{Corruption, Result};
 use crate::fold::{FoldAt, PendingPurge, PurgeRequest};
-use crate::io::{Budget, FileSystemKind, Progress};
+use crate::io::{Budget, Progress};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::schema::{TreeDef, TreeKind};
@@ -45,7 +45,7 @@ impl Checkpointer {
             return Ok(Progress::Done);
         }
         let pages = options.punch_bytes.div_ceil(PAGE_BYTES as u64).max(1);
-        let rule = HoleRule { pages, after_ms: options.punch_after_ms };
+        let rule = HoleRule { pages, after_ms: options.punch_after_ms, unit_pages: self.hole_unit_pages };
         self.punch_by(options, rule, now_ms, budget)
     }
 
@@ -165,11 +165,9 @@ impl Db {
         checkpointer.read_space_map(shared)?;
         let cut = checkpointer.cut(shared.options())? * PAGE_BYTES as u64;
         let before = checkpointer.space.stats().holes;
-        // A large value needs pages in a row. Only the file system can turn scattered free pages into those. On btrfs
-        // a short hole frees nothing, and its pages would then need new room.
-        let frees_single_pages = || FileSystemKind::of(checkpointer.file.path()) != FileSystemKind::Btrfs;
-        let pages = if checkpointer.was_cut_short() && frees_single_pages() { 1 } else { HOLE_PAGES_MIN };
-        let rule = HoleRule { pages, after_ms: 0 };
+        // A large value needs pages in a row. Only the file system can turn scattered free pages into those.
+        let pages = if checkpointer.was_cut_short() { 1 } else { HOLE_PAGES_MIN };
+        let rule = HoleRule { pages, after_ms: 0, unit_pages: checkpointer.hole_unit_pages };
         let punched =
             |checkpointer: &Checkpointer| (checkpointer.space.stats().holes - before) * PAGE_BYTES as u64;
         // The first search only notes the extents that are large enough, and the second one returns them.

@@ -22,6 +22,10 @@ const REWRITE_NAME: &str = "rewrite.tmp";
 /// A probe names this much of an empty file.
 const PROBE_BYTES: u64 = 4096;
 
+/// btrfs frees an extent only as a whole, and each allocation makes one. With extents of at most this size, a cut or a
+/// hole gives space back.
+pub(super) const BTRFS_EXTENT_BYTES: u64 = 1 << 20;
+
 /// A kind of file system, as far as the engine tells them apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -41,6 +45,11 @@ impl FileSystemKind {
     /// Returns the kind of the file system that has `path`, or `Other` if the system does not tell.
     pub fn of(path: &Path) -> FileSystemKind {
         FileSystemKind::from_statfs(rustix::fs::statfs(path))
+    }
+
+    /// Returns the largest extent that we allocate, if the file system frees an extent only as a whole.
+    pub(crate) fn extent_bytes(self) -> Option<u64> {
+        (self == FileSystemKind::Btrfs).then_some(BTRFS_EXTENT_BYTES)
     }
 
     pub(super) fn of_file(file: &File) -> FileSystemKind {

@@ -20,15 +20,11 @@ use rustix::io::Errno;
 
 use super::aligned::DIRECT_ALIGN;
 use super::fallback::{self, Fallback, unless_refused};
-use super::file_system::{FileSystemKind, disable_copy_on_write};
+use super::file_system::{BTRFS_EXTENT_BYTES, FileSystemKind, disable_copy_on_write};
 use super::{AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, direct, map, sys};
 
 /// Buffers given to one `pwritev`. The kernel's own limit is 1024.
 const WRITE_SLICES_MAX: usize = 512;
-
-/// btrfs frees an extent only as a whole, and each allocation makes one. With extents of at most this size, a cut or a
-/// hole gives space back.
-const BTRFS_EXTENT_BYTES: u64 = 1 << 20;
 
 /// The modes of new files and directories. A umask can only remove permissions.
 const FILE_MODE: u32 = 0o600;

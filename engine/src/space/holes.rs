@@ -17,6 +17,7 @@ const RESERVE_PAGES: u64 = 64;
 
 /// The largest hole in pages. A reader of the file may have to wait while the file system makes one.
 const HOLE_PAGES_MAX: u64 = 256;
+const _: () = assert!(REGION_PAGES.is_multiple_of(HOLE_PAGES_MAX), "units align in the file as in a region");
 
 /// If a hole took a part of an extent, the rest gets a hole too, provided that it has a quarter of the pages that the
 /// rule asks for.
@@ -29,6 +30,17 @@ pub(crate) struct HoleRule {
     pub(crate) pages: u64,
     /// The time for which the extent must have stayed free.
     pub(crate) after_ms: u64,
+    /// A hole begins and ends at a multiple of this many pages. It divides [`HOLE_PAGES_MAX`].
+    pub(crate) unit_pages: u64,
+}
+
+impl HoleRule {
+    /// Returns the whole units in a run of pages, if they are worth a hole.
+    fn hole_in(self, start: u64, n: u64) -> Option<(u64, u64)> {
+        let first = start.next_multiple_of(self.unit_pages);
+        let n = ((start + n) / self.unit_pages * self.unit_pages).checked_sub(first)?;
+        (n >= self.pages.div_ceil(PART)).then_some((first, n.min(HOLE_PAGES_MAX)))
+    }
 }
 
 /// The state of one region in the file system. Pages are counted from the start of the region.
@@ -100,12 +112,12 @@ impl RegionHoles {
         }
         let whole = large.without(&self.holes);
         let runs = whole.within(&self.quiet).runs(true, 0, REGION_PAGES);
-        let found = runs.into_iter().find(|(_, n)| *n >= rule.pages.div_ceil(PART));
+        let found = runs.into_iter().find_map(|(start, n)| rule.hole_in(start, n));
         if found.is_none() {
             self.quiet = whole;
             self.since_ms = Some(now_ms);
         }
-        found.map(|(start, n)| (start, n.min(HOLE_PAGES_MAX)))
+        found
     }
 }
 
@@ -113,7 +125,7 @@ impl RegionHoles {
 mod tests {
     use super::*;
 
-    const RULE: HoleRule = HoleRule { pages: 100, after_ms: 60 };
+    const RULE: HoleRule = HoleRule { pages: 100, after_ms: 60, unit_pages: 1 };
 
     #[test]
     fn what_stayed_free_for_long_enough_becomes_a_hole_once() {
@@ -151,6 +163,21 @@ mod tests {
         for now_ms in [200, 400] {
             assert_eq!(backing.next(&free, now_ms, RULE), None, "24 pages are no quarter of a hundred");
         }
+    }
+
+    #[test]
+    fn only_whole_units_are_punched() {
+        let rule = HoleRule { unit_pages: 256, ..RULE };
+        let (mut backing, mut free) = (RegionHoles::new(), FreeExtents::default());
+        free.add(10, 400);
+        free.add(500, 600);
+        assert_eq!(backing.next(&free, 0, rule), None);
+        let mut holes = Vec::new();
+        while let Some((start, n)) = backing.next(&free, 60, rule) {
+            backing.punch(start, n);
+            holes.push((start, n));
+        }
+        assert_eq!(holes, [(512, 256), (768, 256)]);
     }
 
     #[test]

@@ -280,6 +280,32 @@ fn large_values_that_were_admitted_for_scattered_free_pages_find_room_on_the_dis
 
 #[test]
 #[ignore = "needs root, to mount a file system"]
+fn a_full_btrfs_takes_new_values_in_the_gaps_of_deleted_ones() {
+    let Some(volume) = Volume::format(FileSystem::Btrfs, 256) else { return };
+    run(async {
+        let daemon = Daemon::start_in(volume.dir(), &[]);
+        let mut kv = daemon.kv().await;
+        let slots = fill(&daemon, &volume, 1).await;
+        volume.fill();
+        let mut revision = 0;
+        for slot in (0..slots as u64).step_by(2) {
+            revision = delete(&mut kv, 1, slot, slot + 1).await.expect("deletions go on");
+        }
+        compact(&mut kv, revision).await.expect("compactions go on");
+        until(|| async {
+            let status = daemon.maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
+            let status = status.into_inner();
+            (status.db_size_in_use * 10 < status.db_size * 6).then_some(())
+        })
+        .await;
+        // A hole in these gaps would free nothing, and its pages could no longer be overwritten.
+        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("it needs no room");
+        write(&kv, 2, slots / 3).await;
+    });
+}
+
+#[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_start_on_a_full_disk_uses_the_free_end_of_the_store() {
     /// More than a member needs for writes on this file system.
     const TAIL_BYTES: u64 = 24 << 20;
