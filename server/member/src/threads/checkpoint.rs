@@ -56,12 +56,13 @@ pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Res
         }
         // Pages that the store needs would only move to its reserve file, and another program could take them on the
         // way. A write that waits gets them anyway: holes also turn scattered pages into room for a large value.
-        let lacks_room = needs.tree.lacks_bytes > 0 && !shared.disk.has_uncounted_tail();
-        let needs_its_pages = keeps_room || lacks_room;
+        let needs_its_pages = keeps_room || needs.tree.lacks_bytes > 0;
         if !needs_its_pages || space.waits() {
             shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
-            shared.disk.recount_old_holes();
+        } else if !keeps_room && shared.disk.has_uncounted_tail() {
+            shared.disk.db.cut()?;
         }
+        shared.disk.recount_old_holes();
         needs = shared.disk.needs();
     }
     let surplus = if tight { SurplusPolicy::Free } else { surplus };
