@@ -8,7 +8,7 @@
 //!           3. nothing new begins if the member was meant to continue with its data (FN-1).
 //! Never     runs for a member that has its store: its log has its identity (BO-1).
 
-use crate::takeover::runs_etcd;
+use crate::takeover::{data_dirs, runs_etcd};
 use crate::{
     config::{DaemonOptions, same_url},
     member::{
@@ -21,6 +21,7 @@ use backon::{ConstantBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_core::Version;
 use cairn_proto::etcdserverpb::Member;
+use cairn_takeover::internal::find_seal;
 use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
@@ -49,6 +50,11 @@ pub enum BootstrapError {
          begin without the flag"
     )]
     NothingToForce(PathBuf),
+    #[error(
+        "{0} shows that a member was taken over from etcd here, but its store is missing: check that all volumes are \
+         mounted. To start an empty cluster instead, delete that file"
+    )]
+    SealWithoutStore(PathBuf),
     #[error(
         "{url} is a member of a cluster that runs, to which this member was added as {id}: start it with \
          --initial-cluster-state=existing"
@@ -119,6 +125,9 @@ pub async fn plan(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Bootst
         if let Some(added) = members.iter().find(|member| is_added(options, own, member)) {
             return Err(BootstrapError::AddedToCluster { url: url.clone(), id: MemberId(added.id) });
         }
+    }
+    if let Some(seal) = find_seal(&data_dirs(options)) {
+        return Err(BootstrapError::SealWithoutStore(seal));
     }
     Ok(founding_plan(options))
 }

@@ -36,7 +36,7 @@ use crate::{
     process::exit::{DaemonExit, ExitStatus},
     process::systemd,
     security::pki::PkiDir,
-    takeover::{Stage, Takeover, check_token_keys, data_dirs, kept_paths, resolve_dirs},
+    takeover::{Stage, Takeover, check_token_keys, data_dirs, kept_paths},
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
@@ -49,6 +49,7 @@ use cairn_engine::{
 use cairn_host::internal::request_memory_bytes_max;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
+use cairn_takeover::internal::resolve_dirs;
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -86,7 +87,7 @@ pub(super) async fn start(
     let budget_bytes = memory::budget_bytes(options.flags.memory_budget_bytes).map_err(refused)?;
     options.member.boot.options.overlay_bytes_max = memory::overlay_bytes_max(budget_bytes);
     options.member.request_memory_bytes_max = request_memory_bytes_max(options.flags.memory_budget_bytes);
-    resolve_dirs(&mut options.member)?;
+    resolve_dirs(&mut options.member.data_dir, &mut options.member.wal_dir)?;
     log_configuration(&options, budget_bytes);
     if options.flags.console && options.rest_prefix.as_ref().is_some_and(|path| path.starts_with("/console/"))
     {
@@ -103,6 +104,7 @@ pub(super) async fn start(
     let audit = audit_log::open(&options.flags, options.owns_process).map_err(refused)?;
     convert_if_restored(&options)?;
     if !data_dirs(&options).is_of_etcd() {
+        check_owner(&options)?;
         restrict_permissions(&options)?;
     } else if !options.flags.take_over_etcd {
         return Err(StartError::MadeByEtcd(options.data_dir.clone()).into());
@@ -384,9 +386,24 @@ fn convert_if_restored(options: &DaemonOptions) -> Result<(), StartAbort> {
     Ok(cairn_takeover::convert_if_restored(&dirs, seed(), begins)?)
 }
 
+/// Refuses an unfinished directory, and a WAL without a store. The directory has no database of etcd.
+fn check_owner(options: &DaemonOptions) -> Result<(), StartAbort> {
+    match offline::check_owner(&options.member) {
+        // The segments of both programs have the same kind of name.
+        Err(StartError::MadeByEtcd(dir)) => {
+            let text = format!(
+                "there is a WAL, but neither a store nor a database of etcd in {}: check that all volumes are mounted, \
+                 and that --data-dir and --wal-dir are right",
+                dir.display()
+            );
+            Err(StartAbort::Failed(ExitStatus::DataForeign, text))
+        }
+        checked => Ok(checked?),
+    }
+}
+
 /// Warns about directories that other users can read (DD-1), and closes the directory `member` to them (S06).
 fn restrict_permissions(options: &DaemonOptions) -> Result<(), StartAbort> {
-    offline::check_owner(&options.member)?;
     let wide = |dir: &Path| {
         fs::metadata(dir)
             .ok()

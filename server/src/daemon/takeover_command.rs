@@ -15,13 +15,15 @@ use crate::{
     process::exit::ExitStatus,
     takeover::{
         rehearsal::{Check, Rehearsal, RehearsalReport},
-        resolve_dirs,
         undo::Undo,
     },
     telemetry::metrics::Metrics,
 };
 use cairn_syntax::format_size;
-use cairn_takeover::{TakeoverError, internal::UndoState};
+use cairn_takeover::{
+    TakeoverError,
+    internal::{UndoState, resolve_dirs},
+};
 use clap::Parser;
 use std::{error::Error, io::Write as _, path::PathBuf, sync::Arc, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
@@ -104,7 +106,7 @@ fn execute(command: TakeoverCommand) -> CommandResult {
         }
     };
     let (mut options, _) = DaemonOptions::new(&raw)?;
-    resolve_dirs(&mut options.member)?;
+    resolve_dirs(&mut options.member.data_dir, &mut options.member.wal_dir)?;
     check_flags(&options)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match command {

@@ -49,8 +49,8 @@ use cairn_takeover::{
     agreement::{LogSummary, Origin},
     check_space,
     internal::{
-        Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space, outer_wal_dir,
-        remove_working_files, resolve_data_dir,
+        Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space,
+        remove_working_files,
     },
 };
 use compare::Verdict;
@@ -104,15 +104,6 @@ async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     let (done, result) = oneshot::channel();
     std::thread::spawn(move || done.send(work()).ok());
     result.await.expect("the work of a takeover does not panic")
-}
-
-/// Points the options at the volume, if `member/snap` is one. All later steps then see an ordinary `--wal-dir`.
-pub(crate) fn resolve_dirs(options: &mut MemberOptions) -> Result<()> {
-    options.data_dir = resolve_data_dir(&options.data_dir)?;
-    if options.wal_dir.is_none() {
-        options.wal_dir = outer_wal_dir(&options.data_dir.join("member"));
-    }
-    Ok(())
 }
 
 pub(crate) fn data_dirs(options: &DaemonOptions) -> DataDirs {

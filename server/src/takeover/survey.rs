@@ -16,6 +16,7 @@ use super::{
 use crate::member::{Member, MemberId, peers::members::fetch_members, printable};
 use cairn_core::etcd::Release;
 use cairn_proto::etcdserverpb as pb;
+use cairn_takeover::internal::Layout;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -348,7 +349,9 @@ impl Takeover {
             sleep(INTERVAL).await;
         }
         *self.files.lock() = None;
-        if !was_finished {
+        // An earlier process may have ended before it logged this, and the operator needs the paths.
+        let has_etcd_files = Layout::of(&self.dirs).kept_paths().iter().any(|path| path.exists());
+        if !was_finished || (has_etcd_files && member.cluster_id().0 == self.cluster_id) {
             self.log_completion();
         }
     }

@@ -75,6 +75,13 @@ pub enum TakeoverError {
          so keep the current member there"
     )]
     TwoMembers(PathBuf, PathBuf),
+    #[error("{0} is a link that leads nowhere: mount its volume")]
+    MissingVolume(PathBuf),
+    #[error(
+        "{0} is inside the volume of the store, but this member keeps its WAL in {1}: move the old files there aside, \
+         put these in their place, and remove the empty directory"
+    )]
+    WalOnVolume(PathBuf, PathBuf),
     /// The size of the store and the quota, in bytes.
     #[error(
         "the data take {0} bytes in Cairn, which is more than in etcd, and over 90 % of the quota of {1}: raise \

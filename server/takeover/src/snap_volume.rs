@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 /// Returns the directory that has, or will have, Cairn's `member`.
 ///
 /// # Errors
-/// [`TakeoverError::TwoMembers`].
+/// [`TakeoverError::TwoMembers`], or [`TakeoverError::MissingVolume`].
 pub fn resolve_data_dir(named: &Path) -> Result<PathBuf> {
     let volume = named.join(SNAP_DIR);
     let has = |dir: &Path, name: &str| dir.join("member").join(name).exists();
@@ -29,7 +29,28 @@ pub fn resolve_data_dir(named: &Path) -> Result<PathBuf> {
     let is_used_in_place = has(named, MARK) || has(named, SEAL);
     let is_volume_used = has(&volume, MARK) || volume.join(SEAL).exists();
     let is_volume = is_volume_used || (is_link_or_mount(&volume) && !is_used_in_place);
-    Ok(if is_volume { volume } else { named.to_owned() })
+    match is_volume {
+        true if matches!(volume.try_exists(), Ok(false)) => Err(TakeoverError::MissingVolume(volume)),
+        true => Ok(volume),
+        false => Ok(named.to_owned()),
+    }
+}
+
+/// Points a member's `--data-dir` and `--wal-dir` at the volume and at etcd's WAL directory, if there is such a volume.
+///
+/// # Errors
+/// As [`resolve_data_dir`], or [`TakeoverError::WalOnVolume`].
+pub fn resolve_dirs(data_dir: &mut PathBuf, wal_dir: &mut Option<PathBuf>) -> Result<()> {
+    let resolved = resolve_data_dir(data_dir)?;
+    if wal_dir.is_none() {
+        *wal_dir = outer_wal_dir(&resolved.join("member"));
+    }
+    // A WAL outside the volume is what keeps etcd, and Cairn without the volume, from starting empty.
+    if wal_dir.is_none() && resolved != *data_dir {
+        return Err(TakeoverError::WalOnVolume(resolved.join("member/wal"), data_dir.join("member/wal")));
+    }
+    *data_dir = resolved;
+    Ok(())
 }
 
 /// Returns etcd's data directory, if `data_dir` is the volume inside it.
@@ -37,8 +58,7 @@ pub(crate) fn enclosing_data_dir(data_dir: &Path) -> Option<&Path> {
     data_dir.ancestors().nth(2).filter(|_| data_dir.ends_with(SNAP_DIR))
 }
 
-/// Returns where the WAL of the store in `member` is without `--wal-dir`, unless that is `member/wal`. A restore on the
-/// volume puts its WAL there.
+/// Returns where the WAL of the store in `member` is without `--wal-dir`, unless that is `member/wal`.
 pub fn outer_wal_dir(member: &Path) -> Option<PathBuf> {
     let outer = enclosing_data_dir(member.parent().filter(|_| member.ends_with("member"))?)?;
     (!member.join("wal").exists()).then(|| outer.join("member/wal"))
@@ -97,14 +117,23 @@ mod tests {
     }
 
     #[test]
-    fn the_wal_stays_outside_the_volume_unless_a_restore_has_put_one_inside() {
-        let wal_of = |files: &[&str], member: &str| {
-            let data = data_dir(true, files);
-            let wal = outer_wal_dir(&data.path().join(member))?;
-            Some(wal.strip_prefix(data.path()).expect("it is inside").to_owned())
+    fn a_link_that_leads_nowhere_is_refused() {
+        let data = data_dir(true, &[]);
+        fs::remove_dir(data.path().join("volume")).expect("ours");
+        assert!(matches!(resolve_data_dir(data.path()), Err(TakeoverError::MissingVolume(_))));
+    }
+
+    #[test]
+    fn the_wal_stays_outside_the_volume() {
+        let wal_of = |is_snap_linked, files: &[&str]| {
+            let data = data_dir(is_snap_linked, files);
+            let mut wal = None;
+            resolve_dirs(&mut data.path().to_owned(), &mut wal)?;
+            Ok(wal.map(|wal| wal.strip_prefix(data.path()).expect("it is inside").to_owned()))
         };
-        assert_eq!(wal_of(&[], "member/snap/member"), Some("member/wal".into()));
-        assert_eq!(wal_of(&["member/snap/member/wal/1.wal"], "member/snap/member"), None);
-        assert_eq!(wal_of(&[], "member"), None);
+        assert_eq!(wal_of(true, &[]).expect("no obstacle"), Some("member/wal".into()));
+        assert_eq!(wal_of(false, &[]).expect("no obstacle"), None);
+        let restored = wal_of(true, &["member/snap/member/wal/1.wal"]);
+        assert!(matches!(restored, Err(TakeoverError::WalOnVolume(..))));
     }
 }

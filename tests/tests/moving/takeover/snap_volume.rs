@@ -44,6 +44,12 @@ fn recreate_data_dir(server: &Server) {
     symlink(volume_of(server), data.join("member/snap")).expect("ours");
 }
 
+async fn assert_start_fails(server: &mut Server, code: i32, words: &str) {
+    server.begin();
+    assert_eq!(server.ended().await.code(), Some(code), "{}", server.log());
+    assert!(server.log().contains(words), "{}", server.log());
+}
+
 fn value(server: &Server) -> String {
     etcdctl(server, "get k --print-value-only")
 }
@@ -85,7 +91,64 @@ async fn the_tools_find_the_store_and_its_wal_from_etcds_data_directory() {
 }
 
 #[tokio::test]
-async fn a_restore_is_refused_beside_the_volume_and_starts_on_it() {
+async fn the_tools_refuse_the_outdated_database_of_etcd() {
+    let Some(etcd) = tools::etcd() else { return };
+    for layout in [LAYOUT, Layout::Linked("member")] {
+        let server = &mut found(&etcds(&etcd)[0], 1, layout).await[0];
+        swap(server).await.expect("a takeover");
+        server.kill();
+        let data = server.data_dir().display().to_string();
+        for (line, words) in [
+            (format!("snapshot status {data}/member/snap/db"), "before the takeover"),
+            (
+                format!("snapshot restore {data}/member/snap/db --skip-hash-check --data-dir={data}.new"),
+                "before the takeover",
+            ),
+            (format!("migrate from-data-dir {data} --data-dir={data}.new"), "Cairn has taken"),
+        ] {
+            let (code, text) = run(&tools::cairnctl(), &line);
+            assert!(code != 0 && text.contains(words), "{layout:?}: {line}: {text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_member_whose_volumes_are_missing_does_not_start_empty() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut taken_over(&etcd, true).await;
+    server.kill();
+    let volume = volume_of(server);
+    let wal = server.data_dir().with_file_name("wal");
+
+    fs::rename(&volume, volume.with_extension("unmounted")).expect("ours");
+    assert_start_fails(server, 5, "leads nowhere").await;
+    fs::create_dir(&volume).expect("ours");
+    assert_start_fails(server, 5, "there is a WAL, but neither a store").await;
+    fs::rename(&wal, wal.with_extension("unmounted")).expect("ours");
+    assert_start_fails(server, 1, "its store is missing").await;
+
+    for dir in [volume, wal] {
+        fs::rename(dir.with_extension("unmounted"), dir).expect("nothing was written there");
+    }
+    server.restart().await;
+    assert_eq!(value(server), "cairn\n");
+}
+
+#[tokio::test]
+async fn each_start_names_the_files_of_etcd_that_are_left() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut taken_over(&etcd, false).await;
+    server.kill();
+    server.restart().await;
+    let is_named_again = async || {
+        let log = server.log();
+        log.rsplit("starting an etcd server").next().is_some_and(|last| last.contains("may be removed"))
+    };
+    until("the files are named again", is_named_again).await;
+}
+
+#[tokio::test]
+async fn a_restore_starts_only_with_its_store_on_the_volume_and_its_wal_outside() {
     let Some(etcd) = tools::etcd() else { return };
     let server = &mut taken_over(&etcd, false).await;
     let data = server.data_dir();
@@ -97,14 +160,16 @@ async fn a_restore_is_refused_beside_the_volume_and_starts_on_it() {
     cairnctl(&format!("snapshot restore {} {target}", snapshot.display()));
 
     fs::copy(restored.join("member/CAIRN"), data.join("member/CAIRN")).expect("ours");
-    server.begin();
-    assert_eq!(server.ended().await.code(), Some(5), "{}", server.log());
-    assert!(server.log().contains("have a member"), "{}", server.log());
+    assert_start_fails(server, 5, "have a member").await;
     assert!(run(&tools::engine(), &format!("dump {}", data.display())).1.contains("have a member"));
     fs::remove_file(data.join("member/CAIRN")).expect("ours");
 
     fs::remove_dir_all(volume_of(server).join("member")).expect("ours");
     fs::rename(restored.join("member"), volume_of(server).join("member")).expect("ours");
+    assert_start_fails(server, 5, "is inside the volume of the store").await;
+
+    fs::remove_dir_all(data.join("member/wal")).expect("ours");
+    fs::rename(volume_of(server).join("member/wal"), data.join("member/wal")).expect("ours");
     server.restart().await;
     assert_eq!(value(server), "cairn\n");
 }

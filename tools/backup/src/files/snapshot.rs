@@ -52,6 +52,11 @@ enum SnapshotProblem {
     Scratch { dir: PathBuf, error: io::Error },
     #[error("is not a snapshot of etcd, but {name}: {next_step}")]
     OtherFormat { name: &'static str, next_step: &'static str },
+    #[error(
+        "is etcd's database from before the takeover, and lacks Cairn's writes: use `cairnctl snapshot save`, or copy \
+         the file elsewhere to read it anyway"
+    )]
+    LeftByTakeover,
     #[error("is {packing} that holds no snapshot of etcd, but {name}: {UNPACK}")]
     OtherContent { packing: &'static str, name: &'static str },
     #[error("is a zip archive of {0} files: unpack it, and run the same command again with the snapshot")]
@@ -116,6 +121,14 @@ impl SnapshotFile {
     }
 }
 
+/// Scripts name `member/snap/db`, which a takeover leaves in its place if `member` or `snap` is a volume.
+fn is_left_by_takeover(path: &Path) -> bool {
+    let has_mark = |dir: Option<&Path>, name: &str| dir.is_some_and(|dir| dir.join(name).exists());
+    let is_below_member = path.ends_with("snap/db") && has_mark(path.ancestors().nth(2), "CAIRN");
+    let is_beside_member = path.ends_with("db") && has_mark(path.parent(), "member/CAIRN");
+    is_below_member || is_beside_member
+}
+
 fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
     if path.is_dir() {
         let next_step = if path.join("member/snap/db").exists() {
@@ -126,6 +139,9 @@ fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
         return Err(SnapshotProblem::OtherFormat { name: "a directory", next_step });
     }
     let file = File::open(path)?;
+    if is_left_by_takeover(path) {
+        return Err(SnapshotProblem::LeftByTakeover);
+    }
     let format = FileFormat::of_file(&file)?;
     let (name, next_step) = format.describe();
     let file = match format {
