@@ -56,7 +56,7 @@ pub enum TakeoverError {
     Misfit,
     #[error("{0}: {advice}", advice = replay_advice(.0))]
     Replay(#[from] ReplayError),
-    #[error("cannot convert etcd's database: {0}")]
+    #[error("cannot convert etcd's database: {0}{advice}", advice = load_advice(.0))]
     Load(#[from] LoadError),
     #[error("cannot write the new store: {0}")]
     Store(#[from] FatalError),
@@ -102,6 +102,16 @@ pub enum TakeoverError {
          restore all members from it with the etcdutl of their release"
     )]
     SharedPeerUrl(String),
+}
+
+fn load_advice(error: &LoadError) -> &'static str {
+    match error {
+        LoadError::Store(cairn_mvcc::LoadError::Refused { .. }) => {
+            ". etcd has lost a change from its history: write one key, run `etcdctl compaction --physical` at the \
+             newest revision, and rehearse again"
+        }
+        _ => "",
+    }
 }
 
 fn replay_advice(error: &ReplayError) -> &'static str {

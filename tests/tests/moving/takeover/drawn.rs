@@ -3,21 +3,26 @@
 //!
 //! Owns      the draw: release, size, layout, mTLS, authentication, data, quota, random requests, and a sick member.
 //! Holds     1. either Cairn serves with etcd's hash, or it refuses, etcd serves again, and the rehearsal had said no-go;
-//!           2. only a cluster that has diverged stays refused.
+//!           2. only a cluster that has diverged stays refused, and one whose history etcd has damaged until the remedy.
 //! Never     writes during a swap, only between two: `drills/takeover.rs` does that.
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::Command;
 
-use cairn_proto::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest};
+use cairn_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut};
+use cairn_proto::etcdserverpb::{DeleteRangeRequest, LeaseLeasesRequest, LeaseRevokeRequest};
 use cairn_tests::answers::RequestGenerator;
+use cairn_tests::request::{put, txn};
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use super::cluster::{LAYOUTS, Layout, diverge, found_on, start_all, swap, swap_unless, takeover_command};
+use super::cluster::{
+    LAYOUTS, Layout, diverge, found, found_on, start_all, swap, swap_unless, takeover_command,
+};
 use crate::moving::support::{Content, etcdctl, etcds, fill, must, protect, until};
 
 const LANES: usize = 3;
@@ -65,6 +70,28 @@ fn a_drawn_cluster_is_taken_over_whole_or_refused_as_its_rehearsal_said() {
     let results = scale::in_lanes(LANES, count, play);
     let taken_over = results.iter().filter(|is_taken_over| **is_taken_over).count();
     println!("{taken_over} clusters were taken over, and {} refused", count - taken_over);
+}
+
+#[tokio::test]
+#[ignore = "only `cargo xtask full` runs it"]
+async fn an_etcd_that_has_lost_a_change_is_refused_until_it_has_compacted_that_history() {
+    let Some((etcd, path)) = tools::etcd().zip(tools::etcd_3_7()) else { return };
+    let server = &mut found(&Program { path, ..Program::etcd(&etcd) }, 1, Layout::Plain).await[0];
+    etcdctl(server, "put k first");
+    // etcd accepts this overlap, because the range has no end. Its compaction then keeps only the tombstone.
+    let delete = DeleteRangeRequest { key: "a".into(), range_end: "\0".into(), ..Default::default() };
+    let request = txn([RequestDeleteRange(delete), RequestPut(put("k", "lost"))]);
+    server.client().await.kv.txn(request).await.expect("a write");
+    etcdctl(server, "compaction --physical 3");
+    etcdctl(server, "del k");
+
+    let (code, report) = rehearse(server, false);
+    assert_eq!((code, revision_after_lost_change(&report)), (1, Some(4)), "{report}");
+    assert_etcd_cannot_read(server, 3).await;
+    compact_all(server);
+    let content = Content::of(server);
+    swap(server).await.expect("a takeover");
+    content.is_served_by(server);
 }
 
 /// Returns a program like `model` for each binary in `dir`. They are sorted, so that a seed always draws the same one.
@@ -127,6 +154,13 @@ async fn play(seed: u64, programs: &[Program], certs: &Path) -> bool {
         content = Content::of(&servers[0]);
         (code, report) = rehearse(&servers[0], has_auth);
     }
+    if is_sound && let Some(revision) = revision_after_lost_change(&report) {
+        println!("{name}: etcd has lost a change before revision {revision}");
+        assert_etcd_cannot_read(&mut servers[0], revision - 1).await;
+        compact_all(&servers[0]);
+        content = Content::of(&servers[0]);
+        (code, report) = rehearse(&servers[0], has_auth);
+    }
     assert_eq!(code, i32::from(!is_sound), "{name}: {report}");
     assert_eq!(report.contains("NO-GO"), !is_sound, "{name}: {report}");
     if !is_sound {
@@ -155,6 +189,29 @@ async fn play(seed: u64, programs: &[Program], certs: &Path) -> bool {
     }
     etcdctl(&servers[0], "put still writable");
     true
+}
+
+fn revision_after_lost_change(report: &str) -> Option<i64> {
+    let report = Vec::from_iter(report.split_whitespace()).join(" ");
+    let (cause, _) = report.split_once("etcd has lost a change")?;
+    cause.rsplit_once("revision ")?.1.split_once('.')?.0.parse().ok()
+}
+
+/// etcd itself confirms the damage: it crashes when it looks for the lost change. This restarts it.
+async fn assert_etcd_cannot_read(server: &mut Server, revision: i64) {
+    let mut read = Command::new(tools::etcd().expect("the drill has it").etcdctl);
+    read.args(["--endpoints", &server.url(), "--user=root:secret", "--command-timeout=2s"]);
+    read.args(["get", "", "--prefix", &format!("--rev={revision}")]).output().expect("etcdctl runs");
+    assert!(server.log().contains("range failed to find revision pair"), "{}", server.log());
+    server.ended().await;
+    server.restart().await;
+}
+
+/// Follows the rehearsal's advice for a lost change.
+fn compact_all(server: &Server) {
+    let written = etcdctl(server, "put one key -w fields");
+    let revision = written.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).expect("a header");
+    etcdctl(server, &format!("compaction --physical {revision}"));
 }
 
 /// etcd itself judges. In early releases, a transaction whose range fails takes effect on all members but one.

@@ -157,6 +157,10 @@ impl ConvertedMember {
 
 pub(super) fn refused(file: &Path, error: LoadError) -> Failure {
     match error {
+        LoadError::Store(error @ cairn_mvcc::LoadError::Refused { .. }) => Failure::Unable(format!(
+            "{}: {error}: start etcd on these data, write one key, compact at the newest revision, and save a snapshot",
+            file.display()
+        )),
         LoadError::Store(error) => Failure::Unable(format!("{}: {error}", file.display())),
         LoadError::NoBucket(_) | LoadError::Newer { .. } => {
             Failure::Unable(format!("{}: {error}", file.display()))
