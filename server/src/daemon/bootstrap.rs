@@ -21,7 +21,7 @@ use backon::{ConstantBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_core::Version;
 use cairn_proto::etcdserverpb::Member;
-use cairn_takeover::internal::find_seal;
+use cairn_takeover::internal::find_trace;
 use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
@@ -52,9 +52,9 @@ pub enum BootstrapError {
     NothingToForce(PathBuf),
     #[error(
         "{0} shows that a member was taken over from etcd here, but its store is missing: check that all volumes are \
-         mounted. To start an empty cluster instead, delete that file"
+         mounted. To start an empty cluster instead, move that path away"
     )]
-    SealWithoutStore(PathBuf),
+    TakenOverWithoutStore(PathBuf),
     #[error(
         "{url} is a member of a cluster that runs, to which this member was added as {id}: start it with \
          --initial-cluster-state=existing"
@@ -126,8 +126,8 @@ pub async fn plan(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Bootst
             return Err(BootstrapError::AddedToCluster { url: url.clone(), id: MemberId(added.id) });
         }
     }
-    if let Some(seal) = find_seal(&data_dirs(options)) {
-        return Err(BootstrapError::SealWithoutStore(seal));
+    if let Some(trace) = find_trace(&data_dirs(options)) {
+        return Err(BootstrapError::TakenOverWithoutStore(trace));
     }
     Ok(founding_plan(options))
 }

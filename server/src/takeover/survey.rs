@@ -351,7 +351,8 @@ impl Takeover {
         *self.files.lock() = None;
         // An earlier process may have ended before it logged this, and the operator needs the paths.
         let has_etcd_files = Layout::of(&self.dirs).kept_paths().iter().any(|path| path.exists());
-        if !was_finished || (has_etcd_files && member.cluster_id().0 == self.cluster_id) {
+        let is_proven = self.attempt.lock().is_proven && member.cluster_id().0 == self.cluster_id;
+        if !was_finished || (has_etcd_files && is_proven) {
             self.log_completion();
         }
     }

@@ -39,8 +39,8 @@ pub enum TakeoverError {
     )]
     V2Keys,
     #[error(
-        "Cairn has run here, and these files of etcd lack what it has acknowledged: put Cairn's directory `member` \
-         back, or remove the member and add it again with an empty directory"
+        "Cairn has run here, and these files of etcd lack what it has acknowledged: mount any missing volume, put \
+         Cairn's directory `member` back, or remove the member and add it again with an empty directory"
     )]
     RolledBack,
     #[error(

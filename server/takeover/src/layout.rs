@@ -108,6 +108,12 @@ pub(crate) struct SharedLogDir {
     pub partial: PathBuf,
 }
 
+impl SharedLogDir {
+    fn new(dir: PathBuf) -> SharedLogDir {
+        SharedLogDir { etcd: dir.join("wal.etcd"), partial: dir.join("wal.etcd.partial"), dir }
+    }
+}
+
 impl Placement {
     fn of(dirs: &DataDirs) -> Placement {
         if enclosing_data_dir(&dirs.data).is_some() {
@@ -129,11 +135,7 @@ impl Layout {
     pub fn of(dirs: &DataDirs) -> Layout {
         let placement = Placement::of(dirs);
         let default_log = (placement != Placement::Renamed).then(|| dirs.original_member().join("wal"));
-        let shared_log = dirs.wal.clone().or(default_log).map(|dir| SharedLogDir {
-            etcd: dir.join("wal.etcd"),
-            partial: dir.join("wal.etcd.partial"),
-            dir,
-        });
+        let shared_log = dirs.wal.clone().or(default_log).map(SharedLogDir::new);
         let base = if placement == Placement::InPlace { dirs.member() } else { dirs.data.clone() };
         Layout { placement, base, shared_log }
     }
@@ -164,6 +166,16 @@ impl Layout {
     }
 }
 
+/// Returns a path that only a takeover makes. Any one volume may be all that is mounted, so each of them counts.
+pub fn find_trace(dirs: &DataDirs) -> Option<PathBuf> {
+    let layout = Layout::of(dirs);
+    let seals = [layout.base.join(SEAL), dirs.original_data().join(SEAL)];
+    let log_dir = dirs.wal.clone().unwrap_or_else(|| dirs.original_member().join("wal"));
+    let log = SharedLogDir::new(log_dir);
+    let seal = seals.into_iter().find(|path| path.is_file());
+    seal.or_else(|| [log.etcd, log.partial].into_iter().find(|path| path.exists()))
+}
+
 /// Returns the path of etcd's database, before the swap.
 pub fn etcd_database(dirs: &DataDirs) -> PathBuf {
     dirs.original_member().join("snap/db")
@@ -171,9 +183,11 @@ pub fn etcd_database(dirs: &DataDirs) -> PathBuf {
 
 /// Lists etcd's database and snapshot files. The volume may have other files too.
 fn etcd_files_in(snap: &Path) -> Vec<PathBuf> {
+    let is_number = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_of_etcd = |file: &PathBuf| {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        name == "db" || name.ends_with(".snap") || name.ends_with(".snap.db")
+        let numbers = name.strip_suffix(".snap").or_else(|| name.strip_suffix(".snap.db"));
+        name == "db" || numbers.is_some_and(|numbers| numbers.split('-').all(is_number))
     };
     list_files(snap).unwrap_or_default().into_iter().filter(is_of_etcd).collect()
 }

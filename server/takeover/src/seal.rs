@@ -19,11 +19,7 @@ use crate::{
 };
 use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
 use prost::Message;
-use std::{
-    fs,
-    io::ErrorKind,
-    path::{Path, PathBuf},
-};
+use std::{fs, io::ErrorKind, path::Path};
 
 /// The seal begins with one of these lines, for the person who finds it.
 const HEAD: &[u8] = b"Cairn takes this cluster over from etcd. This file keeps etcd out: do not remove it.\n";
@@ -128,12 +124,6 @@ impl Seal {
         remove_file(&Layout::of(dirs).base.join(SEAL))?;
         remove_file(&dirs.original_data().join(SEAL))
     }
-}
-
-/// Returns the path of the seal, if the directory has one.
-pub fn find_seal(dirs: &DataDirs) -> Option<PathBuf> {
-    let paths = [Layout::of(dirs).base.join(SEAL), dirs.original_data().join(SEAL)];
-    paths.into_iter().find(|path| path.is_file())
 }
 
 fn read_file(path: &Path) -> Result<Option<Seal>> {

@@ -125,7 +125,14 @@ async fn a_member_whose_volumes_are_missing_does_not_start_empty() {
     fs::create_dir(&volume).expect("ours");
     assert_start_fails(server, 5, "there is a WAL, but neither a store").await;
     fs::rename(&wal, wal.with_extension("unmounted")).expect("ours");
-    assert_start_fails(server, 1, "its store is missing").await;
+    assert_start_fails(server, 1, "proxy shows that a member was taken over").await;
+    // A kill has left only etcd's segments on the WAL's volume, and the container is new.
+    recreate_data_dir(server);
+    for name in ["wal.etcd", "wal.etcd.partial"] {
+        fs::create_dir_all(wal.join(name)).expect("ours");
+        assert_start_fails(server, 1, &format!("{name} shows that a member was taken over")).await;
+        fs::remove_dir(wal.join(name)).expect("ours");
+    }
 
     for dir in [volume, wal] {
         fs::rename(dir.with_extension("unmounted"), dir).expect("nothing was written there");
@@ -139,12 +146,15 @@ async fn each_start_names_the_files_of_etcd_that_are_left() {
     let Some(etcd) = tools::etcd() else { return };
     let server = &mut taken_over(&etcd, false).await;
     server.kill();
+    let names = ["0000000000000002-00000000000186a1.snap", "00000000000186a1.snap.db", "nightly.snap"];
+    names.iter().for_each(|name| fs::write(volume_of(server).join(name), "").expect("ours"));
     server.restart().await;
     let is_named_again = async || {
         let log = server.log();
         log.rsplit("starting an etcd server").next().is_some_and(|last| last.contains("may be removed"))
     };
     until("the files are named again", is_named_again).await;
+    assert_eq!(names.map(|name| server.log().contains(name)), [true, true, false]);
 }
 
 #[tokio::test]

@@ -123,10 +123,10 @@ impl SnapshotFile {
 
 /// Scripts name `member/snap/db`, which a takeover leaves in its place if `member` or `snap` is a volume.
 fn is_left_by_takeover(path: &Path) -> bool {
-    let has_mark = |dir: Option<&Path>, name: &str| dir.is_some_and(|dir| dir.join(name).exists());
-    let is_below_member = path.ends_with("snap/db") && has_mark(path.ancestors().nth(2), "CAIRN");
-    let is_beside_member = path.ends_with("db") && has_mark(path.parent(), "member/CAIRN");
-    is_below_member || is_beside_member
+    let has = |dir: Option<&Path>, name: &str| dir.is_some_and(|dir| dir.join(name).exists());
+    let is_below_member = path.ends_with("snap/db") && has(path.ancestors().nth(2), "CAIRN");
+    let is_on_sealed_volume = has(path.parent(), ".touch") && has(path.parent(), "member/CAIRN");
+    is_below_member || (path.ends_with("db") && is_on_sealed_volume)
 }
 
 fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
