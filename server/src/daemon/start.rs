@@ -49,7 +49,7 @@ use cairn_engine::{
 use cairn_host::internal::request_memory_bytes_max;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
-use cairn_takeover::internal::resolve_dirs;
+use cairn_takeover::internal::{is_beside_volume, resolve_dirs};
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -110,6 +110,7 @@ pub(super) async fn start(
         return Err(StartError::MadeByEtcd(options.data_dir.clone()).into());
     }
     warn_of_leftover(&options);
+    warn_of_unused_volume(&options);
     let pki = options.flags.pki_dir.clone().map(PkiDir);
     let renewal = pki.as_ref().map(|pki| renew(pki, &options)).transpose().map_err(refused)?;
     let (secure, dialer) = open_tls(&options).map_err(refused)?;
@@ -442,6 +443,16 @@ fn warn_of_leftover(options: &DaemonOptions) {
     if partial.exists() {
         let message = "an interrupted restore has left a directory; this member does not have its data";
         warn!(path = %partial.display(), "{message}");
+    }
+}
+
+/// Released builds put the store there, so it must keep opening.
+fn warn_of_unused_volume(options: &DaemonOptions) {
+    if is_beside_volume(&options.data_dir) {
+        let advice =
+            "keep the whole data directory on a lasting disk, or replace this member with an empty one";
+        let message = "member/snap is a volume, but this member's store is outside it";
+        warn!("data-dir" = %options.data_dir.display(), advice, "{message}");
     }
 }
 

@@ -24,7 +24,7 @@ use cairn_core::etcd::{Release, ReplayError};
 use cairn_insight::text::counted;
 use cairn_takeover::{
     DataDirs, EtcdFiles, TakeoverError,
-    internal::{EtcdFilesExt as _, HistoryCopyExt as _, check_layout, open_with_snapshot},
+    internal::{EtcdFilesExt as _, HistoryCopyExt as _, check_layout, open_with_snapshot, outer_wal_dir},
 };
 use serde::Serialize;
 use std::{
@@ -158,7 +158,7 @@ impl Rehearsal<'_> {
         let name = own.as_ref().map_or("this member".to_owned(), name_of);
         let success = format!("tables and WAL of {name} are readable, and the disk has room");
         self.record("files", described(checked, &success));
-        self.record("layout", described(check_layout(&dirs), "data and WAL stay on their volumes"));
+        self.record("layout", described(check_layout(&dirs), &describe_layout(&dirs)));
 
         if self.options.force_new_cluster && files.summary.members.len() > 1 {
             self.record(
@@ -224,6 +224,17 @@ fn trial_obstacle(error: TakeoverError) -> String {
             format!("{cause}: disarm any alarm, write one key, and rehearse again with a new snapshot")
         }
         error => error.to_string(),
+    }
+}
+
+fn describe_layout(dirs: &DataDirs) -> String {
+    let text = "data and WAL stay on their volumes";
+    // A lone etcd 3.7 starts without its WAL, so such a container may have gone unnoticed.
+    match outer_wal_dir(&dirs.data.join("member")).filter(|outer| dirs.wal.as_ref() == Some(outer)) {
+        Some(wal) => {
+            format!("{text}. CHECK that {} outlives a restart, because Cairn needs its WAL", wal.display())
+        }
+        None => text.to_owned(),
     }
 }
 

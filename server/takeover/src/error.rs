@@ -78,6 +78,11 @@ pub enum TakeoverError {
     #[error("{0} is a link that leads nowhere: mount its volume")]
     MissingVolume(PathBuf),
     #[error(
+        "the restored store in {0} is not on the volume member/snap: move it there as \"If member/snap is a volume\" \
+         in docs/replacing.md describes, or remove that link or mount"
+    )]
+    StoreBesideVolume(PathBuf),
+    #[error(
         "{0} is inside the volume of the store, but this member keeps its WAL in {1}: move the old files there aside, \
          put these in their place, and remove the empty directory"
     )]

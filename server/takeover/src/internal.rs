@@ -9,6 +9,6 @@ pub use crate::files::{EtcdFilesExt, open_with_snapshot};
 pub use crate::layout::{Layout, check_layout, etcd_database, find_trace};
 pub use crate::proof::{DatabasePosition, HashScope, ScopedHash};
 pub use crate::seal::{Attempt, Seal};
-pub use crate::snap_volume::{outer_wal_dir, resolve_data_dir, resolve_dirs};
+pub use crate::snap_volume::{is_beside_volume, outer_wal_dir, resolve_data_dir, resolve_dirs};
 pub use crate::store::{HistoryCopyExt, check_headroom, check_wal_space, is_witness_store};
 pub use crate::undo::{UndoState, UndoStep, UndoVote, check_undo, next_undo_step, restore_etcd_files};

@@ -39,9 +39,14 @@ pub fn resolve_data_dir(named: &Path) -> Result<PathBuf> {
 /// Points a member's `--data-dir` and `--wal-dir` at the volume and at etcd's WAL directory, if there is such a volume.
 ///
 /// # Errors
-/// As [`resolve_data_dir`], or [`TakeoverError::WalOnVolume`].
+/// As [`resolve_data_dir`], [`TakeoverError::StoreBesideVolume`], or [`TakeoverError::WalOnVolume`].
 pub fn resolve_dirs(data_dir: &mut PathBuf, wal_dir: &mut Option<PathBuf>) -> Result<()> {
     let resolved = resolve_data_dir(data_dir)?;
+    // A restore writes `peers`, which no release has, and the first start adds `reserve`.
+    let has = |name: &str| data_dir.join("member").join(name).exists();
+    if is_beside_volume(data_dir) && has("peers") && !has("reserve") {
+        return Err(TakeoverError::StoreBesideVolume(data_dir.join("member")));
+    }
     if wal_dir.is_none() {
         *wal_dir = outer_wal_dir(&resolved.join("member"));
     }
@@ -51,6 +56,13 @@ pub fn resolve_dirs(data_dir: &mut PathBuf, wal_dir: &mut Option<PathBuf>) -> Re
     }
     *data_dir = resolved;
     Ok(())
+}
+
+/// Returns whether the store is in `member` although `member/snap` is a volume, as 0.3.0 would put it.
+pub fn is_beside_volume(data_dir: &Path) -> bool {
+    let has = |name: &str| data_dir.join("member").join(name).exists();
+    // After a takeover in place, `snap` has only etcd's old files.
+    has(MARK) && !has(SEAL) && is_link_or_mount(&data_dir.join(SNAP_DIR))
 }
 
 /// Returns etcd's data directory, if `data_dir` is the volume inside it.
@@ -108,6 +120,17 @@ mod tests {
     fn a_member_that_began_beside_the_volume_stays_there() {
         assert!(!is_on_volume(true, &["member/CAIRN"]));
         assert!(!is_on_volume(true, &["member/snap/db", "member/proxy"]));
+    }
+
+    #[test]
+    fn a_store_beside_the_volume_is_refused_only_before_its_first_start_after_a_restore() {
+        let starts = |files: &[&str]| {
+            let data = data_dir(true, files);
+            resolve_dirs(&mut data.path().to_owned(), &mut None).is_ok()
+        };
+        assert!(!starts(&["member/CAIRN", "member/peers"]));
+        assert!(starts(&["member/CAIRN", "member/peers", "member/reserve"]));
+        assert!(starts(&["member/CAIRN"]), "a release has made it");
     }
 
     #[test]

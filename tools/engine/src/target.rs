@@ -26,6 +26,7 @@ use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::wal::{LogPart, WalOptions};
 use cairn_engine::{Db, InstallId};
 use cairn_mvcc::SCHEMA;
+use cairn_takeover::internal::resolve_data_dir;
 use tempfile::TempDir;
 
 use crate::interrupt::{self, OutputStage};
@@ -243,6 +244,13 @@ pub fn refuse_member(dir: &Path) -> Outcome<()> {
     }
     if !dir.join("member").exists() {
         return Ok(());
+    }
+    if resolve_data_dir(dir).is_ok_and(|resolved| resolved != dir) {
+        return Err(Failure::Unable(format!(
+            "the store of {} belongs on its volume member/snap: name a new directory, and then follow \"If member/snap \
+             is a volume\" in docs/replacing.md",
+            dir.display()
+        )));
     }
     *interrupt::stage() = OutputStage::OccupiedDir(dir.to_path_buf());
     Err(Failure::Unable(format!("{} has a member already: name a directory that has none", dir.display())))

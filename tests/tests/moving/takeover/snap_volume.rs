@@ -175,6 +175,16 @@ async fn a_restore_starts_only_with_its_store_on_the_volume_and_its_wal_outside(
     fs::remove_file(data.join("member/CAIRN")).expect("ours");
 
     fs::remove_dir_all(volume_of(server).join("member")).expect("ours");
+    fs::rename(&data, data.with_extension("old")).expect("ours");
+    fs::rename(&restored, &data).expect("ours");
+    symlink(volume_of(server), data.join("member/snap")).expect("ours");
+    assert_start_fails(server, 5, "is not on the volume").await;
+    fs::remove_file(data.join("member/snap")).expect("ours");
+    fs::rename(&data, &restored).expect("ours");
+    fs::rename(data.with_extension("old"), &data).expect("ours");
+    let (code, text) = run(&tools::cairnctl(), &format!("restore {} {}", snapshot.display(), into(server)));
+    assert!(code != 0 && text.contains("belongs on its volume"), "{text}");
+
     fs::rename(restored.join("member"), volume_of(server).join("member")).expect("ours");
     assert_start_fails(server, 5, "is inside the volume of the store").await;
 
