@@ -26,8 +26,10 @@ use super::cluster::{
 use crate::moving::support::{Content, etcdctl, etcds, fill, must, protect, until};
 
 const LANES: usize = 3;
-/// A member that lacks only the last revisions cannot be told from one that lags.
-const REFUSALS: [&str; 2] = ["have diverged", "lags or has skipped an entry"];
+/// A member that lacks only the last revisions cannot be told from one that lags. If it is the swapped one, its index
+/// shows the gap.
+const REFUSALS: [&str; 3] =
+    ["have diverged", "lags or has skipped an entry", "does not continue this member's log"];
 /// How much of the quota etcd's database takes, in percent. `None` leaves the default quota.
 const FILL_LEVELS: [Option<u64>; 3] = [None, Some(50), Some(85)];
 
