@@ -51,10 +51,10 @@ pub enum BootstrapError {
     )]
     NothingToForce(PathBuf),
     #[error(
-        "{0} shows that a member was taken over from etcd here, but its store is missing: check that all volumes are \
+        "{0} shows that a member has run here, but its store is missing: check that all volumes are \
          mounted. To start an empty cluster instead, move that path away"
     )]
-    TakenOverWithoutStore(PathBuf),
+    StoreMissing(PathBuf),
     #[error(
         "{url} is a member of a cluster that runs, to which this member was added as {id}: start it with \
          --initial-cluster-state=existing"
@@ -127,7 +127,7 @@ pub async fn plan(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Bootst
         }
     }
     if let Some(trace) = find_trace(&data_dirs(options)) {
-        return Err(BootstrapError::TakenOverWithoutStore(trace));
+        return Err(BootstrapError::StoreMissing(trace));
     }
     Ok(founding_plan(options))
 }

@@ -49,7 +49,7 @@ use cairn_engine::{
 use cairn_host::internal::request_memory_bytes_max;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
-use cairn_takeover::internal::{is_beside_volume, resolve_dirs};
+use cairn_takeover::internal::{is_beside_volume, note_snap_volume, resolve_dirs};
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -242,6 +242,9 @@ async fn start_member(
     }
     member.takeover_tag = api.takeover_tag();
     let member = open(api, member, dialer, observer).await?;
+    if let Err(error) = note_snap_volume(&data_dirs(options)) {
+        warn!(%error, "cannot record where the store is; a start without its volumes would not be refused");
+    }
     if let Some(audit) = api.insight.audit() {
         audit_log::record_lease_ends(audit.clone(), &member);
     }

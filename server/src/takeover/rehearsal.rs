@@ -229,7 +229,7 @@ fn trial_obstacle(error: TakeoverError) -> String {
 
 fn describe_layout(dirs: &DataDirs) -> String {
     let text = "data and WAL stay on their volumes";
-    // A lone etcd 3.7 starts without its WAL, so such a container may have gone unnoticed.
+    // Nothing here shows whether a container keeps that directory.
     match outer_wal_dir(&dirs.data.join("member")).filter(|outer| dirs.wal.as_ref() == Some(outer)) {
         Some(wal) => {
             format!("{text}. CHECK that {} outlives a restart, because Cairn needs its WAL", wal.display())

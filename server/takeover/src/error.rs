@@ -23,7 +23,9 @@ pub enum TakeoverError {
     Io { path: PathBuf, source: io::Error },
     #[error("etcd still runs on {0}: stop it first")]
     InUse(PathBuf),
-    #[error("{path}: {damage}: put etcd back, and let it replace this member")]
+    #[error(
+        "{path}: {damage}: mount any missing volume, or else put etcd back, and let it replace this member"
+    )]
     Damaged { path: PathBuf, damage: String },
     #[error("{0} is in the way: it is left from an earlier conversion, so move it elsewhere")]
     InTheWay(PathBuf),

@@ -4,7 +4,7 @@
 //! Owns      only re-exports.
 //! Never     appears in the signature of an offered item.
 
-pub use crate::dirs::remove_working_files;
+pub use crate::dirs::{note_snap_volume, remove_working_files};
 pub use crate::files::{EtcdFilesExt, open_with_snapshot};
 pub use crate::layout::{Layout, check_layout, etcd_database, find_trace};
 pub use crate::proof::{DatabasePosition, HashScope, ScopedHash};

@@ -12,7 +12,7 @@
 use crate::{
     Result, TakeoverError,
     file_ops::{is_link_or_mount, list_files},
-    names::{MARK, SEAL},
+    names::{MARK, SEAL, VOLUME_NOTE},
     snap_volume::enclosing_data_dir,
 };
 use cairn_engine::Options;
@@ -166,14 +166,15 @@ impl Layout {
     }
 }
 
-/// Returns a path that only a takeover makes. Any one volume may be all that is mounted, so each of them counts.
+/// Returns a path which shows that a member has had data here. Any one volume may be all that is mounted.
 pub fn find_trace(dirs: &DataDirs) -> Option<PathBuf> {
     let layout = Layout::of(dirs);
-    let seals = [layout.base.join(SEAL), dirs.original_data().join(SEAL)];
+    let outer = dirs.original_data();
+    let files = [layout.base.join(SEAL), outer.join(SEAL), outer.join(VOLUME_NOTE)];
     let log_dir = dirs.wal.clone().unwrap_or_else(|| dirs.original_member().join("wal"));
     let log = SharedLogDir::new(log_dir);
-    let seal = seals.into_iter().find(|path| path.is_file());
-    seal.or_else(|| [log.etcd, log.partial].into_iter().find(|path| path.exists()))
+    let file = files.into_iter().find(|path| path.is_file());
+    file.or_else(|| [log.etcd, log.partial].into_iter().find(|path| path.exists()))
 }
 
 /// Returns the path of etcd's database, before the swap.

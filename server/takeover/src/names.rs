@@ -11,3 +11,6 @@ pub(crate) const MARK: &str = "CAIRN";
 
 /// The directory of etcd's database.
 pub(crate) const SNAP_DIR: &str = "member/snap";
+
+/// An empty file outside a `member/snap` volume. It shows that a store is missing while the volume is not mounted.
+pub(crate) const VOLUME_NOTE: &str = "member/store-is-in-snap";

@@ -4,6 +4,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::process::Command;
 
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools::{self, Etcd};
@@ -109,6 +110,10 @@ async fn the_tools_refuse_the_outdated_database_of_etcd() {
             let (code, text) = run(&tools::cairnctl(), &line);
             assert!(code != 0 && text.contains(words), "{layout:?}: {line}: {text}");
         }
+        let mut status = Command::new(tools::cairnctl());
+        status.args(["snapshot", "status", "db"]).current_dir(server.data_dir().join("member/snap"));
+        let errors = status.output().expect("it runs").stderr;
+        assert!(String::from_utf8_lossy(&errors).contains("before the takeover"), "{layout:?}");
     }
 }
 
@@ -125,12 +130,12 @@ async fn a_member_whose_volumes_are_missing_does_not_start_empty() {
     fs::create_dir(&volume).expect("ours");
     assert_start_fails(server, 5, "there is a WAL, but neither a store").await;
     fs::rename(&wal, wal.with_extension("unmounted")).expect("ours");
-    assert_start_fails(server, 1, "proxy shows that a member was taken over").await;
+    assert_start_fails(server, 1, "proxy shows that a member has run").await;
     // A kill has left only etcd's segments on the WAL's volume, and the container is new.
     recreate_data_dir(server);
     for name in ["wal.etcd", "wal.etcd.partial"] {
         fs::create_dir_all(wal.join(name)).expect("ours");
-        assert_start_fails(server, 1, &format!("{name} shows that a member was taken over")).await;
+        assert_start_fails(server, 1, &format!("{name} shows that a member has run")).await;
         fs::remove_dir(wal.join(name)).expect("ours");
     }
 
@@ -195,13 +200,19 @@ async fn a_restore_starts_only_with_its_store_on_the_volume_and_its_wal_outside(
 }
 
 #[tokio::test]
-async fn an_empty_member_puts_its_store_on_the_volume() {
+async fn an_empty_member_puts_its_store_on_the_volume_and_does_not_start_without_it() {
     let mut server = Server::idle(Program::cairn());
     fs::create_dir(volume_of(&server)).expect("ours");
     recreate_data_dir(&server);
     server.restart().await;
     assert!(volume_of(&server).join("member/engine.db").is_file());
-    assert!(server.data_dir().join("member/wal").is_dir());
+    server.kill();
+
+    let volume = volume_of(&server);
+    fs::rename(&volume, volume.with_extension("unmounted")).expect("ours");
+    fs::create_dir(&volume).expect("ours");
+    fs::rename(server.data_dir().join("member/wal"), volume.with_file_name("wal")).expect("it is outside");
+    assert_start_fails(&mut server, 1, "its store is missing").await;
 }
 
 #[tokio::test]

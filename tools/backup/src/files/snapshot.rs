@@ -139,7 +139,7 @@ fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
         return Err(SnapshotProblem::OtherFormat { name: "a directory", next_step });
     }
     let file = File::open(path)?;
-    if is_left_by_takeover(path) {
+    if is_left_by_takeover(&std::path::absolute(path)?) {
         return Err(SnapshotProblem::LeftByTakeover);
     }
     let format = FileFormat::of_file(&file)?;
