@@ -171,6 +171,10 @@ async fn play(seed: u64, programs: &[Program], certs: &Path) -> bool {
         content.is_served_by(&servers[0]);
         return false;
     }
+    // No peer can tell a lone member its release, so the rehearsal prints the flag for it.
+    if let Some(release) = report.split_whitespace().find_map(|word| word.strip_prefix("--etcd-version=")) {
+        servers[0].set_env("ETCD_ETCD_VERSION", Some(release.trim_end_matches(',')));
+    }
     let running = servers.len();
     servers.extend(dead);
     for place in 0..size {
