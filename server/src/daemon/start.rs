@@ -49,7 +49,10 @@ use cairn_engine::{
 use cairn_host::internal::request_memory_bytes_max;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
-use cairn_takeover::internal::{is_beside_volume, note_snap_volume, resolve_dirs};
+use cairn_takeover::{
+    EtcdFiles, TakeoverError,
+    internal::{is_beside_volume, note_snap_volume, resolve_dirs},
+};
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -110,7 +113,7 @@ pub(super) async fn start(
         return Err(StartError::MadeByEtcd(options.data_dir.clone()).into());
     }
     warn_of_leftover(&options);
-    warn_of_unused_volume(&options);
+    check_unused_volume(&options)?;
     let pki = options.flags.pki_dir.clone().map(PkiDir);
     let renewal = pki.as_ref().map(|pki| renew(pki, &options)).transpose().map_err(refused)?;
     let (secure, dialer) = open_tls(&options).map_err(refused)?;
@@ -449,14 +452,21 @@ fn warn_of_leftover(options: &DaemonOptions) {
     }
 }
 
-/// Released builds put the store there, so it must keep opening.
-fn warn_of_unused_volume(options: &DaemonOptions) {
-    if is_beside_volume(&options.data_dir) {
-        let advice =
-            "keep the whole data directory on a lasting disk, or replace this member with an empty one";
-        let message = "member/snap is a volume, but this member's store is outside it";
-        warn!("data-dir" = %options.data_dir.display(), advice, "{message}");
+/// Warns about a store beside a `member/snap` volume. Released builds put it there, so it must keep opening.
+fn check_unused_volume(options: &DaemonOptions) -> Result<(), TakeoverError> {
+    if !is_beside_volume(&options.data_dir) {
+        return Ok(());
     }
+    let member = options.data_dir.join("member");
+    let wal = options.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+    // A start without the volumes has left that store, and the mounted WAL would look damaged to it.
+    if EtcdFiles::open(&member, &[wal]).is_ok() {
+        return Err(TakeoverError::StoreBesideEtcd(member));
+    }
+    let advice = "keep the whole data directory on a lasting disk, or replace this member with an empty one";
+    let message = "member/snap is a volume, but this member's store is outside it";
+    warn!("data-dir" = %options.data_dir.display(), advice, "{message}");
+    Ok(())
 }
 
 /// Defragments the store at start if that frees enough space (DD-8).

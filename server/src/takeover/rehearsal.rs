@@ -230,7 +230,8 @@ fn trial_obstacle(error: TakeoverError) -> String {
 fn describe_layout(dirs: &DataDirs) -> String {
     let text = "data and WAL stay on their volumes";
     // Nothing here shows whether a container keeps that directory.
-    match outer_wal_dir(&dirs.data.join("member")).filter(|outer| dirs.wal.as_ref() == Some(outer)) {
+    let is_on_snap_volume = outer_wal_dir(&dirs.data.join("member")).is_some();
+    match dirs.wal.as_ref().filter(|_| is_on_snap_volume) {
         Some(wal) => {
             format!("{text}. CHECK that {} outlives a restart, because Cairn needs its WAL", wal.display())
         }

@@ -80,6 +80,11 @@ pub enum TakeoverError {
     #[error("{0} is a link that leads nowhere: mount its volume")]
     MissingVolume(PathBuf),
     #[error(
+        "{0} has a store of Cairn, but the WAL and the volume snap have a whole member of etcd. If Cairn has \
+         started here without the volume, move the files directly in {0} away, and keep the directories"
+    )]
+    StoreBesideEtcd(PathBuf),
+    #[error(
         "the restored store in {0} is not on the volume member/snap: move it there as \"If member/snap is a volume\" \
          in docs/replacing.md describes, or remove that link or mount"
     )]

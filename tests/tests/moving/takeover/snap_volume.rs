@@ -147,6 +147,29 @@ async fn a_member_whose_volumes_are_missing_does_not_start_empty() {
 }
 
 #[tokio::test]
+async fn the_store_of_a_start_without_the_volumes_is_named_once_they_are_mounted() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut found(&etcds(&etcd)[0], 1, LAYOUT).await[0];
+    etcdctl(server, "put k etcd");
+    server.stop().await;
+    let member = server.data_dir().join("member");
+    let unmounted = server.data_dir().with_file_name("unmounted");
+    fs::rename(&member, &unmounted).expect("ours");
+    server.become_another(&tools::cairn());
+    server.restart().await;
+    server.kill();
+
+    fs::remove_dir_all(member.join("wal")).expect("ours");
+    for name in ["snap", "wal"] {
+        fs::rename(unmounted.join(name), member.join(name)).expect("ours");
+    }
+    assert_start_fails(server, 5, "move the files directly in").await;
+    must("find".as_ref(), &format!("{} -maxdepth 1 -type f -delete", member.display()));
+    swap(server).await.expect("a takeover");
+    assert_eq!(value(server), "etcd\n");
+}
+
+#[tokio::test]
 async fn each_start_names_the_files_of_etcd_that_are_left() {
     let Some(etcd) = tools::etcd() else { return };
     let server = &mut taken_over(&etcd, false).await;
