@@ -114,6 +114,13 @@ async fn the_tools_refuse_the_outdated_database_of_etcd() {
         status.args(["snapshot", "status", "db"]).current_dir(server.data_dir().join("member/snap"));
         let errors = status.output().expect("it runs").stderr;
         assert!(String::from_utf8_lossy(&errors).contains("before the takeover"), "{layout:?}");
+
+        let link = server.data_dir().with_file_name("latest.db");
+        symlink(server.data_dir().join("member/snap/db"), &link).expect("ours");
+        let store = if layout == LAYOUT { "member/snap/member" } else { "member" };
+        fs::remove_file(server.data_dir().join(store).join("CAIRN")).expect("ours");
+        let (code, text) = run(&tools::cairnctl(), &format!("snapshot status {}", link.display()));
+        assert!(code != 0 && text.contains("before the takeover"), "{layout:?}: {text}");
     }
 }
 

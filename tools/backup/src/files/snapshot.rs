@@ -125,8 +125,9 @@ impl SnapshotFile {
 fn is_left_by_takeover(path: &Path) -> bool {
     let has = |dir: Option<&Path>, name: &str| dir.is_some_and(|dir| dir.join(name).exists());
     let is_below_member = path.ends_with("snap/db") && has(path.ancestors().nth(2), "CAIRN");
-    let is_on_sealed_volume = has(path.parent(), ".touch") && has(path.parent(), "member/CAIRN");
-    is_below_member || (path.ends_with("db") && is_on_sealed_volume)
+    // This part of the seal stays when Cairn's store is lost or moved aside.
+    let is_sealed = path.ends_with("db") && has(path.parent(), ".touch");
+    is_below_member || is_sealed
 }
 
 fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
@@ -139,7 +140,9 @@ fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
         return Err(SnapshotProblem::OtherFormat { name: "a directory", next_step });
     }
     let file = File::open(path)?;
-    if is_left_by_takeover(&std::path::absolute(path)?) {
+    // A pipe has no canonical path.
+    let resolved = path.canonicalize().unwrap_or_default();
+    if is_left_by_takeover(&std::path::absolute(path)?) || is_left_by_takeover(&resolved) {
         return Err(SnapshotProblem::LeftByTakeover);
     }
     let format = FileFormat::of_file(&file)?;
