@@ -136,6 +136,17 @@ async fn a_member_whose_volumes_are_missing_does_not_start_empty() {
     assert_start_fails(server, 5, "leads nowhere").await;
     fs::create_dir(&volume).expect("ours");
     assert_start_fails(server, 5, "there is a WAL, but neither a store").await;
+    // Old files may lie under a mount point.
+    fs::copy(volume.with_extension("unmounted").join("db"), volume.join("db")).expect("ours");
+    let data = server.data_dir().display().to_string();
+    for (line, words) in [
+        (format!("migrate from-data-dir {data} --data-dir={data}.new"), "mount any missing volume"),
+        (format!("snapshot status {data}/member/snap/db"), "before the takeover"),
+    ] {
+        let (code, text) = run(&tools::cairnctl(), &line);
+        assert!(code != 0 && text.contains(words), "{line}: {text}");
+    }
+    fs::remove_file(volume.join("db")).expect("ours");
     fs::rename(&wal, wal.with_extension("unmounted")).expect("ours");
     assert_start_fails(server, 1, "proxy shows that a member has run").await;
     // A kill has left only etcd's segments on the WAL's volume, and the container is new.

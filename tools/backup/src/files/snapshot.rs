@@ -124,7 +124,8 @@ impl SnapshotFile {
 /// Scripts name `member/snap/db`, which a takeover leaves in its place if `member` or `snap` is a volume.
 fn is_left_by_takeover(path: &Path) -> bool {
     let has = |dir: Option<&Path>, name: &str| dir.is_some_and(|dir| dir.join(name).exists());
-    let is_below_member = path.ends_with("snap/db") && has(path.ancestors().nth(2), "CAIRN");
+    let member = path.ancestors().nth(2).filter(|_| path.ends_with("snap/db"));
+    let is_below_member = has(member, "CAIRN") || has(member, "store-is-in-snap");
     // This part of the seal stays when Cairn's store is lost or moved aside.
     let is_sealed = path.ends_with("db") && has(path.parent(), ".touch");
     is_below_member || is_sealed

@@ -214,6 +214,7 @@ impl EtcdMember {
 fn lock(dir: &Path) -> Outcome<File> {
     let database = &dir.join("member/snap/db");
     let is_taken_over = resolve_data_dir(dir).is_ok_and(|dir| dir.join("member").join(MARK).exists());
+    let volume_note = dir.join("member/store-is-in-snap");
     let dir = dir.display();
     if matches!(database.try_exists(), Ok(false)) {
         return Err(Failure::Unable(format!(
@@ -222,6 +223,13 @@ fn lock(dir: &Path) -> Outcome<File> {
     }
     if is_taken_over {
         return Err(Failure::Unable(format!("Cairn has taken {dir} over: use `cairnctl recover` for it")));
+    }
+    if volume_note.exists() {
+        return Err(Failure::Unable(format!(
+            "{} shows that Cairn has run here, so etcd's files may be outdated: mount any missing volume. If etcd has \
+             run here since, delete that file",
+            volume_note.display()
+        )));
     }
     let file = File::open(database).map_err(|e| Failure::io("open", database, &e))?;
     match file.try_lock_shared() {
