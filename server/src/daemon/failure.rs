@@ -53,7 +53,7 @@ fn fields(status: ExitStatus, text: &str) -> [(&'static str, Value); 2] {
 /// Returns the exit status for a failed start.
 pub(super) fn status_of_start(error: &StartError) -> ExitStatus {
     match error {
-        StartError::MadeByEtcd(_) => ExitStatus::DataForeign,
+        StartError::MadeByEtcd(_) | StartError::WalWithoutStore(_) => ExitStatus::DataForeign,
         StartError::InUse(_) => ExitStatus::DataInUse,
         StartError::Access { .. } => ExitStatus::DataUnreadable,
         StartError::Keys(_)

@@ -107,7 +107,7 @@ pub(super) async fn start(
     let audit = audit_log::open(&options.flags, options.owns_process).map_err(refused)?;
     convert_if_restored(&options)?;
     if !data_dirs(&options).is_of_etcd() {
-        check_owner(&options)?;
+        offline::check_owner(&options.member)?;
         restrict_permissions(&options)?;
     } else if !options.flags.take_over_etcd {
         return Err(StartError::MadeByEtcd(options.data_dir.clone()).into());
@@ -391,22 +391,6 @@ fn convert_if_restored(options: &DaemonOptions) -> Result<(), StartAbort> {
     dirs.recover()?;
     let begins = || info!("kept-as" = kept_paths(&dirs), "converting a data directory that etcdutl restored");
     Ok(cairn_takeover::convert_if_restored(&dirs, seed(), begins)?)
-}
-
-/// Refuses an unfinished directory, and a WAL without a store. The directory has no database of etcd.
-fn check_owner(options: &DaemonOptions) -> Result<(), StartAbort> {
-    match offline::check_owner(&options.member) {
-        // The segments of both programs have the same kind of name.
-        Err(StartError::MadeByEtcd(dir)) => {
-            let text = format!(
-                "there is a WAL, but neither a store nor a database of etcd in {}: check that all volumes are mounted, \
-                 and that --data-dir and --wal-dir are right",
-                dir.display()
-            );
-            Err(StartAbort::Failed(ExitStatus::DataForeign, text))
-        }
-        checked => Ok(checked?),
-    }
 }
 
 /// Warns about directories that other users can read (DD-1), and closes the directory `member` to them (S06).

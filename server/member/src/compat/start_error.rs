@@ -42,7 +42,7 @@ impl From<Internal> for StartError {
     /// A variant that this type lacks becomes the one to which a caller should react in the same way.
     fn from(error: Internal) -> StartError {
         match error {
-            Internal::MadeByEtcd(dir) => StartError::MadeByEtcd(dir),
+            Internal::MadeByEtcd(dir) | Internal::WalWithoutStore(dir) => StartError::MadeByEtcd(dir),
             Internal::InUse(dir) => StartError::InUse(dir),
             Internal::Access { dir, source } => StartError::Access { dir, source },
             Internal::Keys(error) => StartError::Keys(error),

@@ -151,7 +151,7 @@ fn refuse_etcd(vfs: &dyn Vfs, data_dir: &Path, member: &Path, wal: &Path) -> Res
     }
     for dir in [member.join("wal"), wal.to_path_buf()] {
         if exists(&dir)? && vfs.list(&dir).map_err(|e| access(&dir, e))?.iter().any(|f| is_etcd_wal(f)) {
-            return Err(StartError::MadeByEtcd(data_dir.to_path_buf()));
+            return Err(StartError::WalWithoutStore(data_dir.to_path_buf()));
         }
     }
     Ok(())
