@@ -85,7 +85,8 @@ impl EtcdFiles {
         if segments.is_empty() {
             let cause = io::Error::new(
                 ErrorKind::NotFound,
-                "it has no WAL of etcd: give etcd's own --wal-dir, or empty the directory if etcd never joined",
+                "it has no WAL of etcd: mount any missing volume, or give etcd's own --wal-dir. If etcd never \
+                 joined, empty the data directory",
             );
             return Err(TakeoverError::io(&log_dirs[0])(cause));
         }

@@ -22,7 +22,8 @@ pub enum BootError {
     #[error("member exists with identical ID {0}: two initial members have the same peer URLs")]
     IdTwice(MemberId),
     #[error(
-        "{} has a store and there is no log in {}: bring the log back, or restore from a backup",
+        "{} has a store and there is no log in {}: check that its volume is mounted and that --wal-dir is right, \
+         and otherwise bring the log back, or restore from a backup",
         dir.display(),
         wal_dir.display()
     )]
@@ -48,9 +49,9 @@ pub enum BootError {
     LogGap { damage: EngineError, applied: u64, first: u64 },
     /// Durable batches are lost, and nothing proves what they had.
     #[error(
-        "{0}; this member may have lost its vote too, so it cannot continue under its id: remove the member and \
-         add it again with an empty data directory; if it is the only member, restore it from a backup, or run \
-         `engine surgery salvage`"
+        "{0}; this member may have lost its vote too, so it cannot continue under its id: check that the right \
+         volume is mounted for the WAL, and otherwise remove the member and add it again with an empty data directory; \
+         if it is the only member, restore it from a backup, or run `engine surgery salvage`"
     )]
     LogDamaged(EngineError),
     #[error(

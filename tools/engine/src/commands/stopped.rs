@@ -46,9 +46,14 @@ pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
     let paths = MemberPaths::find(&cli::MemberArgs { dir: dir.to_owned(), wal_dir: None })?.with_keys()?;
     let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let db = store.in_memory()?;
-    // With a log in another directory, the hash ends at the checkpoint. The result names that revision.
     if paths.log.is_some() {
         replay(&db, log_behind(&paths, &store)?.entries, |_| Ok(()))?;
+    } else {
+        // The command has no --wal-dir, and released scripts rely on its exit code.
+        eprintln!(
+            "Warning: the WAL of {} is elsewhere, so the hash ends at the last checkpoint.",
+            dir.display()
+        );
     }
     hash(db, revision)
 }

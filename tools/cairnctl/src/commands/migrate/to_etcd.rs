@@ -47,7 +47,8 @@ const MEMBER_FILES: [&str; 4] = ["CAIRN", "member/CAIRN", "member/snap/db", "mem
 const DIR_MODE: u32 = 0o700;
 const NEXT_STEPS: &str = "Cairn takes no more writes. Stop all members, also one that still runs etcd.\n\
                           Put each directory in the place of that member's data directory, and start\n\
-                          etcd at the same addresses.\n\
+                          etcd at the same addresses. If parts of it are volumes, replace their contents,\n\
+                          as \"Roll back to etcd\" in docs/migrating.md describes.\n\
                           To stay with Cairn, delete the directories, and run `cairnctl alarm disarm`.";
 const OWN_AUTHORITY: &str = "Warning: etcd renews no certificate of `cairn init`, and accepts revoked ones.\n\
                              Give etcd and its clients certificates of another authority.";
