@@ -178,6 +178,10 @@ fn print_verdict(report: &RehearsalReport) {
     for (number, swap) in (1..).zip(&report.swaps) {
         print(&format!("{number:2}. "), &format!("{}: {}", swap.member, swap.effect));
     }
+    for reminder in &report.reminders {
+        print("", "");
+        print("Warning: ", reminder);
+    }
 }
 
 async fn undo(options: DaemonOptions, timeout: Duration) -> CommandResult {

@@ -69,6 +69,8 @@ pub(crate) struct RehearsalReport {
     pub checks: Vec<Check>,
     pub estimate: Option<Estimate>,
     pub swaps: Vec<PlannedSwap>,
+    /// What the rehearsal cannot check.
+    pub reminders: Vec<String>,
 }
 
 pub(crate) struct Rehearsal<'a> {
@@ -158,7 +160,8 @@ impl Rehearsal<'_> {
         let name = own.as_ref().map_or("this member".to_owned(), name_of);
         let success = format!("tables and WAL of {name} are readable, and the disk has room");
         self.record("files", described(checked, &success));
-        self.record("layout", described(check_layout(&dirs), &describe_layout(&dirs)));
+        self.record("layout", described(check_layout(&dirs), "data and WAL stay on their volumes"));
+        self.report.reminders.extend(wal_reminder(&dirs));
 
         if self.options.force_new_cluster && files.summary.members.len() > 1 {
             self.record(
@@ -227,16 +230,11 @@ fn trial_obstacle(error: TakeoverError) -> String {
     }
 }
 
-fn describe_layout(dirs: &DataDirs) -> String {
-    let text = "data and WAL stay on their volumes";
-    // Nothing here shows whether a container keeps that directory.
-    let is_on_snap_volume = outer_wal_dir(&dirs.data.join("member")).is_some();
-    match dirs.wal.as_ref().filter(|_| is_on_snap_volume) {
-        Some(wal) => {
-            format!("{text}. CHECK that {} outlives a restart, because Cairn needs its WAL", wal.display())
-        }
-        None => text.to_owned(),
-    }
+/// Returns what the operator must check, because nothing here shows whether a container keeps a directory.
+fn wal_reminder(dirs: &DataDirs) -> Option<String> {
+    let default_wal = outer_wal_dir(&dirs.data.join("member"))?;
+    let wal = dirs.wal.as_ref().unwrap_or(&default_wal);
+    Some(format!("Check that {} outlives a restart, because Cairn needs its WAL.", wal.display()))
 }
 
 fn described(result: cairn_takeover::Result<()>, success: &str) -> CheckResult {
