@@ -7,6 +7,7 @@
 pub use crate::dirs::{note_snap_volume, remove_working_files};
 pub use crate::files::{EtcdFilesExt, open_with_snapshot};
 pub use crate::layout::{Layout, check_layout, etcd_database, find_trace};
+pub use crate::outdated::{OutdatedDatabase, check_database_is_current};
 pub use crate::proof::{DatabasePosition, HashScope, ScopedHash};
 pub use crate::seal::{Attempt, Seal};
 pub use crate::snap_volume::{is_beside_volume, outer_wal_dir, resolve_data_dir, resolve_dirs};

@@ -18,6 +18,7 @@ mod layout;
 #[cfg(test)]
 mod model;
 mod names;
+mod outdated;
 mod proof;
 mod restored;
 mod revision_bound;

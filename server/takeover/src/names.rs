@@ -6,6 +6,9 @@
 
 pub(crate) const SEAL: &str = "proxy";
 
+/// A directory in `snap` that belongs to the seal. It fails the test by which etcd begins.
+pub(crate) const GUARD: &str = ".touch";
+
 /// The empty file that makes `member` a directory of Cairn.
 pub(crate) const MARK: &str = "CAIRN";
 

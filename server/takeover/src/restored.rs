@@ -83,10 +83,20 @@ fn is_of_earlier_cluster(seal: &Seal, tail: &LogTail) -> bool {
     record.is_installed || has_other_ids || seal.attempt.etcd_term > tail.hard_state.term
 }
 
+/// Returns whether a restore made the directory `member` and its `wal`, and no etcd has run there.
+pub(crate) fn is_unused_restore(member: &Path) -> bool {
+    read_unused_log(&[member.join("wal")]).is_some()
+}
+
 /// Opens and locks etcd's database, if a restore made it and no election has followed.
 fn open_unused(member: &Path, log_dirs: &[PathBuf]) -> Option<(EtcdDatabase<File>, LogTail)> {
     let file = File::open(member.join("snap/db")).ok()?;
     file.try_lock().ok()?;
+    let tail = read_unused_log(log_dirs)?;
+    Some((EtcdDatabase::open(file).ok()?, tail))
+}
+
+fn read_unused_log(log_dirs: &[PathBuf]) -> Option<LogTail> {
     // This spares a member that has run the reading of a whole segment.
     let [segment]: [PathBuf; 1] = list_segments(log_dirs).ok()?.try_into().ok()?;
     if !segment.ends_with(SEGMENT) {
@@ -99,5 +109,5 @@ fn open_unused(member: &Path, log_dirs: &[PathBuf]) -> Option<(EtcdDatabase<File
     // A restore writes term 1, and a snapshot that covers all its entries. An election would raise the term.
     let is_fresh =
         tail.hard_state.term == 1 && snapshot_index > 0 && tail.entries.len() as u64 == snapshot_index;
-    is_fresh.then_some((EtcdDatabase::open(file).ok()?, tail))
+    is_fresh.then_some(tail)
 }

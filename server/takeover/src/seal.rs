@@ -15,7 +15,7 @@ use crate::{
     agreement::{Acceptor, Origin},
     file_ops::{remove_dir, remove_file, sync_dir},
     layout::{Layout, Placement},
-    names::SEAL,
+    names::{GUARD, SEAL},
 };
 use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
 use prost::Message;
@@ -24,7 +24,6 @@ use std::{fs, io::ErrorKind, path::Path};
 /// The seal begins with one of these lines, for the person who finds it.
 const HEAD: &[u8] = b"Cairn takes this cluster over from etcd. This file keeps etcd out: do not remove it.\n";
 const ABORTED_HEAD: &[u8] = b"The takeover is aborted. Only `cairn takeover undo` may remove this file.\n";
-const GUARD: &str = ".touch";
 
 /// The content of the seal.
 #[derive(Clone, PartialEq, Message)]
@@ -80,8 +79,8 @@ impl Seal {
     /// # Errors
     /// If the seal cannot be read.
     pub fn read(dirs: &DataDirs) -> Result<Option<Seal>> {
-        match read_file(&Layout::of(dirs).base.join(SEAL))? {
-            None => read_file(&dirs.original_data().join(SEAL)),
+        match read_seal_file(&Layout::of(dirs).base.join(SEAL))? {
+            None => read_seal_file(&dirs.original_data().join(SEAL)),
             inner => Ok(inner),
         }
     }
@@ -105,7 +104,7 @@ impl Seal {
         self.write_file(&layout.base.join(SEAL))
     }
 
-    fn write_file(&self, path: &Path) -> Result<()> {
+    pub(crate) fn write_file(&self, path: &Path) -> Result<()> {
         let head = if self.is_aborted { ABORTED_HEAD } else { HEAD };
         let content = [head, &self.record.encode_to_vec(), &self.attempt.encode_to_vec()].concat();
         let options = ReplaceOptions {
@@ -126,7 +125,7 @@ impl Seal {
     }
 }
 
-fn read_file(path: &Path) -> Result<Option<Seal>> {
+pub(crate) fn read_seal_file(path: &Path) -> Result<Option<Seal>> {
     let bytes = match fs::read(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(None);

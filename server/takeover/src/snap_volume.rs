@@ -67,13 +67,19 @@ pub fn is_beside_volume(data_dir: &Path) -> bool {
 
 /// Returns etcd's data directory, if `data_dir` is the volume inside it.
 pub(crate) fn enclosing_data_dir(data_dir: &Path) -> Option<&Path> {
-    data_dir.ancestors().nth(2).filter(|_| data_dir.ends_with(SNAP_DIR))
+    if !data_dir.ends_with(SNAP_DIR) {
+        return None;
+    }
+    data_dir.ancestors().nth(2)
 }
 
 /// Returns where the WAL of the store in `member` is without `--wal-dir`, unless that is `member/wal`.
 pub fn outer_wal_dir(member: &Path) -> Option<PathBuf> {
-    let outer = enclosing_data_dir(member.parent().filter(|_| member.ends_with("member"))?)?;
-    (!member.join("wal").exists()).then(|| outer.join("member/wal"))
+    if !member.ends_with("member") || member.join("wal").exists() {
+        return None;
+    }
+    let outer = enclosing_data_dir(member.parent()?)?;
+    Some(outer.join("member/wal"))
 }
 
 #[cfg(test)]

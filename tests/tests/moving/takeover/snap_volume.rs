@@ -125,6 +125,55 @@ async fn the_tools_refuse_the_outdated_database_of_etcd() {
 }
 
 #[tokio::test]
+async fn the_tools_refuse_old_files_under_a_mount_point_but_not_those_of_a_later_restore() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut found(&etcds(&etcd)[0], 1, Layout::Linked("member")).await[0];
+    let data = server.data_dir();
+    let [snapshot, old, restored] = ["saved.db", "old", "restored"].map(|name| data.with_file_name(name));
+    etcdctl(server, &format!("snapshot save {}", snapshot.display()));
+    server.stop().await;
+    let member = data.join("member");
+    must("cp".as_ref(), &format!("-rL {} {}", member.display(), old.display()));
+    swap(server).await.expect("a takeover");
+    server.kill();
+
+    fs::remove_file(&member).expect("the volume is missing");
+    fs::rename(&old, &member).expect("ours");
+    let data = data.display();
+    let lines = [
+        format!("snapshot status {data}/member/snap/db"),
+        format!("snapshot restore {data}/member/snap/db --skip-hash-check --data-dir={data}.restored"),
+        format!("migrate from-data-dir {data} --data-dir={data}.converted"),
+        format!("hashkv {data}"),
+        format!("defrag --data-dir={data}"),
+    ];
+    for line in &lines {
+        let (code, text) = run(&tools::cairnctl(), line);
+        assert!(code != 0 && text.contains("mount any missing"), "{line}: {text}");
+    }
+
+    must(
+        &etcd.etcdutl,
+        &format!("snapshot restore {} --data-dir={}", snapshot.display(), restored.display()),
+    );
+    fs::remove_dir_all(&member).expect("ours");
+    fs::rename(restored.join("member"), &member).expect("ours");
+    for line in &lines {
+        cairnctl(line);
+    }
+}
+
+#[tokio::test]
+async fn the_rehearsal_ends_with_a_reminder_about_the_wal() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut found(&etcds(&etcd)[0], 1, LAYOUT).await[0];
+    let (code, text) = takeover_command(server, "rehearse");
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    let verdict = words.split_once("GO. ").unwrap_or_default().1;
+    assert!(code == 0 && verdict.contains("member/wal outlives a restart"), "{text}");
+}
+
+#[tokio::test]
 async fn a_member_whose_volumes_are_missing_does_not_start_empty() {
     let Some(etcd) = tools::etcd() else { return };
     let server = &mut taken_over(&etcd, true).await;

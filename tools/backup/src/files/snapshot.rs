@@ -13,6 +13,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use cairn_bbolt::{Database, ReadError};
+use cairn_takeover::internal::{OutdatedDatabase, check_database_is_current};
 use flate2::bufread::MultiGzDecoder;
 use sha2::{Digest as _, Sha256};
 use zip::{ZipArchive, result::ZipError};
@@ -52,11 +53,8 @@ enum SnapshotProblem {
     Scratch { dir: PathBuf, error: io::Error },
     #[error("is not a snapshot of etcd, but {name}: {next_step}")]
     OtherFormat { name: &'static str, next_step: &'static str },
-    #[error(
-        "is etcd's database from before the takeover, and lacks Cairn's writes: use `cairnctl snapshot save`, or copy \
-         the file elsewhere to read it anyway"
-    )]
-    LeftByTakeover,
+    #[error("{0}")]
+    Outdated(#[from] OutdatedDatabase),
     #[error("is {packing} that holds no snapshot of etcd, but {name}: {UNPACK}")]
     OtherContent { packing: &'static str, name: &'static str },
     #[error("is a zip archive of {0} files: unpack it, and run the same command again with the snapshot")]
@@ -121,16 +119,6 @@ impl SnapshotFile {
     }
 }
 
-/// Scripts name `member/snap/db`, which a takeover leaves in its place if `member` or `snap` is a volume.
-fn is_left_by_takeover(path: &Path) -> bool {
-    let has = |dir: Option<&Path>, name: &str| dir.is_some_and(|dir| dir.join(name).exists());
-    let member = path.ancestors().nth(2).filter(|_| path.ends_with("snap/db"));
-    let is_below_member = has(member, "CAIRN") || has(member, "store-is-in-snap");
-    // This part of the seal stays when Cairn's store is lost or moved aside.
-    let is_sealed = path.ends_with("db") && has(path.parent(), ".touch");
-    is_below_member || is_sealed
-}
-
 fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
     if path.is_dir() {
         let next_step = if path.join("member/snap/db").exists() {
@@ -141,12 +129,11 @@ fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
         return Err(SnapshotProblem::OtherFormat { name: "a directory", next_step });
     }
     let file = File::open(path)?;
-    // A pipe has no canonical path.
-    let resolved = path.canonicalize().unwrap_or_default();
-    if is_left_by_takeover(&std::path::absolute(path)?) || is_left_by_takeover(&resolved) {
-        return Err(SnapshotProblem::LeftByTakeover);
-    }
     let format = FileFormat::of_file(&file)?;
+    // A saved snapshot may have any name and place. Only a member's own database can be left from a takeover.
+    if format == FileFormat::Bbolt && file.metadata()?.len() % SECTOR_BYTES != CHECKSUM_BYTES {
+        check_database_is_current(path)?;
+    }
     let (name, next_step) = format.describe();
     let file = match format {
         FileFormat::Bbolt => file,

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::etcd::Release;
 use cairn_core::etcd::log::{LogError, LogReader, LogTail};
-use cairn_takeover::internal::resolve_data_dir;
+use cairn_takeover::internal::check_database_is_current;
 use cairn_takeover::{TakeoverError, list_segments, members_at};
 use serde::Serialize;
 
@@ -26,7 +26,6 @@ use super::from_etcd::{ConvertedMember, EtcdLog, make, open, refused};
 use super::restore::ClusterPlan;
 use crate::bytes::grouped;
 use crate::cli;
-use crate::member_paths::MARK;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 use crate::progress::{Progress, ProgressUnit};
@@ -213,24 +212,14 @@ impl EtcdMember {
 /// Takes the lock that a running etcd holds (BF-18).
 fn lock(dir: &Path) -> Outcome<File> {
     let database = &dir.join("member/snap/db");
-    let is_taken_over = resolve_data_dir(dir).is_ok_and(|dir| dir.join("member").join(MARK).exists());
-    let volume_note = dir.join("member/store-is-in-snap");
     let dir = dir.display();
     if matches!(database.try_exists(), Ok(false)) {
         return Err(Failure::Unable(format!(
             "{dir} has no member/snap/db: name the --data-dir of an etcd member"
         )));
     }
-    if is_taken_over {
-        return Err(Failure::Unable(format!("Cairn has taken {dir} over: use `cairnctl recover` for it")));
-    }
-    if volume_note.exists() {
-        return Err(Failure::Unable(format!(
-            "{} shows that Cairn has run here, so etcd's files may be outdated: mount any missing volume. If etcd has \
-             run here since, delete that file",
-            volume_note.display()
-        )));
-    }
+    check_database_is_current(database)
+        .map_err(|outdated| Failure::Unable(format!("{} {outdated}", database.display())))?;
     let file = File::open(database).map_err(|e| Failure::io("open", database, &e))?;
     match file.try_lock_shared() {
         Ok(()) => Ok(file),

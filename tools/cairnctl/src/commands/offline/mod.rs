@@ -21,7 +21,7 @@ use crate::{
 };
 use cairn_core::Version;
 use cairn_engine_tool::tasks;
-use cairn_takeover::internal::resolve_data_dir;
+use cairn_takeover::internal::{check_database_is_current, resolve_data_dir};
 use std::{
     fs::{File, TryLockError},
     path::{Path, PathBuf},
@@ -86,6 +86,8 @@ impl StoppedMember {
         if matches!(path.try_exists(), Ok(false)) {
             return Err(Failure::error(format!("stat {}: no such file or directory", path.display())));
         }
+        check_database_is_current(&path)
+            .map_err(|outdated| Failure::error(format!("{} {outdated}", path.display())))?;
         // A copy of `engine.db` outside of a member's directory is a file like any other.
         let is_store = path.ends_with("engine.db") && (is_in_member || path.with_file_name("CAIRN").exists());
         let cairn = if is_store { path.parent().map(Path::to_owned) } else { None };
