@@ -19,7 +19,10 @@ use crate::{
 };
 use cairn_core::etcd::Release;
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member};
-use cairn_takeover::{DataDirs, FinishedStore, TakeoverError, internal::remove_working_files};
+use cairn_takeover::{
+    DataDirs, FinishedStore, TakeoverError,
+    internal::{check_database_is_current, etcd_database, remove_working_files},
+};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
     fs::{self, File},
@@ -59,8 +62,9 @@ impl StartAbort {
     /// Adds how an operator gets a serving cluster again.
     pub(super) fn with_way_out(self, dirs: &DataDirs) -> StartAbort {
         let StartAbort::Failed(status, text) = self else { return self };
+        let has_current_files = dirs.is_of_etcd() && check_database_is_current(&etcd_database(dirs)).is_ok();
         let way_out = match dirs.read_seal() {
-            Ok(None) if dirs.is_of_etcd() => ". Nothing is sealed here, so etcd can start on this directory",
+            Ok(None) if has_current_files => ". Nothing is sealed here, so etcd can start on this directory",
             Ok(Some(record)) if record.is_installed && dirs.is_of_etcd() => "",
             Ok(Some(_)) => {
                 ". This directory is sealed: fix that and start again, or go back with `cairn takeover undo`"

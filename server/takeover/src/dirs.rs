@@ -11,7 +11,7 @@ use crate::{
     agreement::Origin,
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, Placement, SharedLogDir},
-    names::{MARK, VOLUME_NOTE},
+    names::{MARK, MEMBER_NOTE, SNAP_NOTE, VOLUME_NOTES},
     seal::Seal,
     store::{self, is_witness_store},
 };
@@ -176,11 +176,23 @@ pub fn remove_working_files(dirs: &DataDirs) -> Result<()> {
 /// # Errors
 /// If the disk fails.
 pub fn note_snap_volume(dirs: &DataDirs) -> Result<()> {
-    let note = dirs.original_data().join(VOLUME_NOTE);
+    let note = dirs.original_data().join(SNAP_NOTE);
     if Layout::of(dirs).placement != Placement::OnSnapVolume || note.exists() {
         return Ok(());
     }
     create_empty(&note)
+}
+
+/// Records outside `member` that the store is there, if that may be a volume. It stands in for a seal.
+pub(crate) fn note_member_volume(dirs: &DataDirs) -> Result<()> {
+    if Layout::of(dirs).placement != Placement::InPlace {
+        return Ok(());
+    }
+    create_empty(&dirs.original_data().join(MEMBER_NOTE))
+}
+
+pub(crate) fn remove_volume_notes(dirs: &DataDirs) -> Result<()> {
+    VOLUME_NOTES.iter().try_for_each(|name| remove_file(&dirs.original_data().join(name)))
 }
 
 fn create_mark(dir: &Path) -> Result<()> {

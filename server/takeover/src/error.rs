@@ -27,7 +27,10 @@ pub enum TakeoverError {
         "{path}: {damage}: mount any missing volume, or else put etcd back, and let it replace this member"
     )]
     Damaged { path: PathBuf, damage: String },
-    #[error("{0} is in the way: it is left from an earlier conversion, so move it elsewhere")]
+    #[error(
+        "{0} is in the way: mount any missing volume. If none is missing, it is left from an earlier conversion, so \
+         move it elsewhere"
+    )]
     InTheWay(PathBuf),
     #[error(
         "converting etcd's data needs {} MiB in {dir}, and {} MiB are free: make room, or put etcd back",

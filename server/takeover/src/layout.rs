@@ -12,7 +12,7 @@
 use crate::{
     Result, TakeoverError,
     file_ops::{is_link_or_mount, list_files},
-    names::{MARK, SEAL, VOLUME_NOTE},
+    names::{MARK, SEAL, VOLUME_NOTES},
     snap_volume::enclosing_data_dir,
 };
 use cairn_engine::Options;
@@ -149,7 +149,8 @@ impl Layout {
     pub fn kept_paths(&self) -> Vec<PathBuf> {
         let mut paths = match self.placement {
             Placement::Renamed => vec![self.base.join("member.etcd")],
-            Placement::InPlace => vec![self.base.join("snap")],
+            // The directory itself may contain the WAL.
+            Placement::InPlace => etcd_files_in(&self.base.join("snap")),
             Placement::OnSnapVolume => etcd_files_in(&self.base),
         };
         paths.extend(self.shared_log.as_ref().map(|log| log.etcd.clone()));
@@ -169,12 +170,17 @@ impl Layout {
 /// Returns a path which shows that a member has had data here. Any one volume may be all that is mounted.
 pub fn find_trace(dirs: &DataDirs) -> Option<PathBuf> {
     let layout = Layout::of(dirs);
-    let outer = dirs.original_data();
-    let files = [layout.base.join(SEAL), outer.join(SEAL), outer.join(VOLUME_NOTE)];
+    let seals = [layout.base.join(SEAL), dirs.original_data().join(SEAL)];
     let log_dir = dirs.wal.clone().unwrap_or_else(|| dirs.original_member().join("wal"));
     let log = SharedLogDir::new(log_dir);
-    let file = files.into_iter().find(|path| path.is_file());
+    let file =
+        seals.into_iter().find(|path| path.is_file()).or_else(|| find_volume_note(dirs.original_data()));
     file.or_else(|| [log.etcd, log.partial].into_iter().find(|path| path.exists()))
+}
+
+/// Returns a file in etcd's data directory which says that Cairn's store is on a volume.
+pub(crate) fn find_volume_note(data_dir: &Path) -> Option<PathBuf> {
+    VOLUME_NOTES.iter().map(|name| data_dir.join(name)).find(|note| note.is_file())
 }
 
 /// Returns the path of etcd's database, before the swap.
@@ -199,6 +205,10 @@ fn etcd_files_in(snap: &Path) -> Vec<PathBuf> {
 /// [`TakeoverError::SplitLayout`], [`TakeoverError::SharedWalDir`], [`TakeoverError::InTheWay`], or if this user may
 /// not change a directory.
 pub fn check_layout(dirs: &DataDirs) -> Result<()> {
+    // These may be old files that lie under the mount point of a missing volume.
+    if let Some(note) = find_volume_note(dirs.original_data()) {
+        return Err(TakeoverError::InTheWay(note));
+    }
     dirs.check_names_are_free()?;
     let layout = Layout::of(dirs);
     let member = dirs.original_member();

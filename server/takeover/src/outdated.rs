@@ -9,7 +9,8 @@
 //! Never     changes a file, or objects to `member.etcd`, whose name says what it is.
 
 use crate::{
-    names::{GUARD, MARK, SEAL, VOLUME_NOTE},
+    layout::find_volume_note,
+    names::{GUARD, MARK, SEAL},
     restored::is_unused_restore,
     seal::read_seal_file,
 };
@@ -51,7 +52,7 @@ pub fn check_database_is_current(database: &Path) -> Result<(), OutdatedDatabase
 /// The paths at which a takeover in one layout leaves its signs. They need not exist.
 struct Signs {
     store_dir: PathBuf,
-    volume_note: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     seals: Vec<PathBuf>,
 }
 
@@ -73,17 +74,17 @@ impl Signs {
     /// A `snap` volume may have any name. Without the guard, a file named like the seal is the operator's own.
     fn on_volume(snap: &Path) -> Signs {
         let seal = snap.join(GUARD).exists().then(|| snap.join(SEAL));
-        Signs { store_dir: snap.join("member"), volume_note: None, seals: Vec::from_iter(seal) }
+        Signs { store_dir: snap.join("member"), data_dir: None, seals: Vec::from_iter(seal) }
     }
 
     /// A `member` volume may have any name too. Only below the name `member` does a data directory lie around it.
     fn in_member(member: &Path) -> Signs {
         let mut signs =
-            Signs { store_dir: member.to_owned(), volume_note: None, seals: vec![member.join(SEAL)] };
+            Signs { store_dir: member.to_owned(), data_dir: None, seals: vec![member.join(SEAL)] };
         if let Some(data_dir) = member.parent()
             && member.ends_with("member")
         {
-            signs.volume_note = Some(data_dir.join(VOLUME_NOTE));
+            signs.data_dir = Some(data_dir.to_owned());
             signs.seals.push(data_dir.join(SEAL));
         }
         signs
@@ -91,8 +92,8 @@ impl Signs {
 
     /// Returns a file which shows that Cairn has had a store here.
     fn find_trace(&self) -> Option<PathBuf> {
-        if self.volume_note.as_ref().is_some_and(|note| note.exists()) {
-            return self.volume_note.clone();
+        if let Some(note) = self.data_dir.as_deref().and_then(find_volume_note) {
+            return Some(note);
         }
         let seal = self.seals.iter().find(|seal| may_be_installed(seal))?;
         // The daemon also takes such files for newer than the seal.
@@ -121,6 +122,7 @@ mod tests {
     use super::*;
     use crate::{
         TakeoverRecord,
+        names::SNAP_NOTE,
         seal::{Attempt, Seal},
     };
     use std::{fs, os::unix::fs::symlink};
@@ -146,7 +148,7 @@ mod tests {
     #[test]
     fn a_store_in_member_or_on_the_volume_is_named_before_any_other_sign() {
         for store in ["member", "member/snap/member"] {
-            let dir = dir_with(&[DATABASE, &format!("{store}/CAIRN"), VOLUME_NOTE]);
+            let dir = dir_with(&[DATABASE, &format!("{store}/CAIRN"), SNAP_NOTE]);
             let refusal = OutdatedDatabase::StorePresent(dir.path().join(store));
             assert_eq!(check_database_is_current(&dir.path().join(DATABASE)), Err(refusal));
         }

@@ -9,9 +9,11 @@
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{LogSummary, Origin},
-    layout::{Layout, check_layout},
+    dirs::{note_member_volume, remove_volume_notes},
+    layout::{Layout, check_layout, find_volume_note},
     list_segments,
     seal::Seal,
+    snap_volume::outer_wal_dir,
     store,
 };
 use cairn_core::etcd::{
@@ -46,6 +48,8 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     {
         return Ok(());
     }
+    let has_had_store = seal.is_some() || find_volume_note(dirs.original_data()).is_some();
+    remove_volume_notes(dirs)?;
     // An interrupted conversion may have moved the segments already.
     let was_interrupted = dirs.copy().exists() || dirs.staging().exists();
     if seal.is_some() || !was_interrupted || dirs.etcd_member().exists() {
@@ -54,8 +58,12 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     if seal.is_some() {
         Seal::remove(dirs)?;
     }
-    if dirs.wal.is_some() {
+    // All members must choose alike, and only some may have a `snap` volume, which sets this directory without the flag.
+    if dirs.wal.is_some() && dirs.wal != outer_wal_dir(&dirs.member()) {
         return Ok(());
+    }
+    if has_had_store {
+        note_member_volume(dirs)?;
     }
     begins();
     // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.

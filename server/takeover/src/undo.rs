@@ -9,10 +9,10 @@
 
 use crate::{
     DataDirs, Result, TakeoverError,
-    dirs::remove_working_files,
+    dirs::{remove_volume_notes, remove_working_files},
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, Placement, SharedLogDir, is_inside},
-    names::{MARK, VOLUME_NOTE},
+    names::MARK,
     seal::Seal,
 };
 use cairn_core::{internal::is_housekeeping, repair::store_file};
@@ -139,7 +139,7 @@ pub fn restore_etcd_files(dirs: &DataDirs) -> Result<()> {
     }
     remove_dir(&staging)?;
     remove_working_files(dirs)?;
-    remove_file(&dirs.original_data().join(VOLUME_NOTE))?;
+    remove_volume_notes(dirs)?;
     dirs.open_etcd_files()?;
     Seal::remove(dirs)
 }

@@ -15,7 +15,9 @@ use cairn_engine::internal::LogSurvey;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::snapshot::BackupFiles;
 use cairn_mvcc::SCHEMA;
-use cairn_takeover::internal::{is_witness_store, outer_wal_dir, resolve_data_dir};
+use cairn_takeover::internal::{
+    check_database_is_current, is_witness_store, outer_wal_dir, resolve_data_dir,
+};
 
 use crate::cli;
 use crate::outcome::{Failure, Outcome};
@@ -187,6 +189,13 @@ impl MemberPaths {
         };
         let beside = Some(default_log(store)).filter(|log| log.is_dir());
         let log = wal_dir.map(Path::to_path_buf).or(beside);
+        // The commands would call it damage.
+        if let Some(log) = &log
+            && store.join(MARK).exists()
+            && std::fs::read_dir(log).is_ok_and(|mut entries| entries.next().is_none())
+        {
+            eprintln!("engine: warning: {} is empty: check that the WAL's volume is mounted", log.display());
+        }
         // No command refuses such a copy, and a backup or a new store made from it no longer shows the loss.
         if let Some(lost) = log.as_ref().and_then(|log| LogSurvey::lost_end_of_copy(&StdVfs, log)) {
             eprintln!(
@@ -221,8 +230,13 @@ impl MemberPaths {
 
     /// Returns the error for a command that needs the log and has none.
     pub fn without_log(&self) -> Failure {
-        let beside = self.store.join("wal");
+        let beside = self.default_log();
         Failure::Unable(format!("there is no log in {}: say where it is with --wal-dir", beside.display()))
+    }
+
+    /// Returns where the WAL is without `--wal-dir`.
+    pub fn default_log(&self) -> PathBuf {
+        default_log(&self.store)
     }
 
     /// Returns the file that holds the store.
@@ -254,7 +268,11 @@ fn default_log(store: &Path) -> PathBuf {
 fn missing(dir: &Path, candidates: &[PathBuf]) -> String {
     let dir_text = dir.display();
     let has_mark = candidates.iter().any(|dir| dir.join(MARK).exists());
-    if dir.join("member/snap/db").exists() && !has_mark {
+    let database = dir.join("member/snap/db");
+    if database.exists() && !has_mark {
+        if let Err(outdated) = check_database_is_current(&database) {
+            return format!("{} {outdated}", database.display());
+        }
         return format!(
             "{dir_text} is etcd's: look at it with etcdutl, or move it with cairnctl migrate from-data-dir"
         );

@@ -51,6 +51,16 @@ async fn assert_start_fails(server: &mut Server, code: i32, words: &str) {
     assert!(server.log().contains(words), "{}", server.log());
 }
 
+/// Deletes what the member calls removable.
+async fn remove_named_files(server: &Server) {
+    until("it is complete", async || server.log().contains("from etcd is complete")).await;
+    let log = server.log();
+    let line = log.lines().find(|line| line.contains("from etcd is complete")).expect("it is logged");
+    let entry: serde_json::Value = serde_json::from_str(line).expect("JSON");
+    let named = entry["etcd-files"].as_str().expect("a list").replace(',', " ");
+    must("rm".as_ref(), &format!("-r {named}"));
+}
+
 fn value(server: &Server) -> String {
     etcdctl(server, "get k --print-value-only")
 }
@@ -59,12 +69,8 @@ fn value(server: &Server) -> String {
 async fn a_new_container_has_every_write_after_the_operator_has_deleted_what_the_log_names() {
     let Some(etcd) = tools::etcd() else { return };
     let server = &mut taken_over(&etcd, true).await;
-    let log = server.log();
-    let line = log.lines().find(|line| line.contains("from etcd is complete")).expect("it is logged");
-    let entry: serde_json::Value = serde_json::from_str(line).expect("JSON");
-    let named = entry["etcd-files"].as_str().expect("a list").replace(',', " ");
-    must("rm".as_ref(), &format!("-r {named}"));
-    assert!(!volume_of(server).join("db").exists(), "{named}");
+    remove_named_files(server).await;
+    assert!(!volume_of(server).join("db").exists());
     server.kill();
 
     recreate_data_dir(server);
@@ -161,6 +167,75 @@ async fn the_tools_refuse_old_files_under_a_mount_point_but_not_those_of_a_later
     for line in &lines {
         cairnctl(line);
     }
+}
+
+#[tokio::test]
+async fn a_missing_volume_is_still_refused_after_a_restore_by_etcdutl() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut found(&etcds(&etcd)[0], 1, Layout::Linked("member")).await[0];
+    let data = server.data_dir();
+    let [snapshot, old, restored] = ["saved.db", "old", "restored"].map(|name| data.with_file_name(name));
+    etcdctl(server, &format!("snapshot save {}", snapshot.display()));
+    server.stop().await;
+    let member = data.join("member");
+    must("cp".as_ref(), &format!("-rL {} {}", member.display(), old.display()));
+    swap(server).await.expect("a takeover");
+    server.kill();
+    let target = format!("{} --data-dir={}", into(server), restored.display());
+    must(&etcd.etcdutl, &format!("snapshot restore {} {target}", snapshot.display()));
+    fs::remove_file(&member).expect("ours");
+    symlink(restored.join("member"), &member).expect("ours");
+    server.restart().await;
+    server.kill();
+
+    fs::remove_file(&member).expect("the volume is missing");
+    assert_start_fails(server, 1, "store-is-in-member shows that a member has run").await;
+    must("rm".as_ref(), &format!("-rf {}", member.display()));
+    fs::rename(&old, &member).expect("old files lie under the mount point");
+    assert_start_fails(server, 5, "store-is-in-member is in the way: mount").await;
+    assert!(!server.log().contains("etcd can start"), "{}", server.log());
+    assert!(run(&tools::engine(), &format!("dump {}", data.display())).1.contains("mount any missing"));
+}
+
+#[tokio::test]
+async fn a_restore_by_etcdutl_is_converted_alike_with_and_without_the_volume() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut found(&etcds(&etcd)[0], 1, Layout::Plain).await[0];
+    let data = server.data_dir();
+    let snapshot = data.with_file_name("saved.db");
+    etcdctl(server, "put k etcd");
+    etcdctl(server, &format!("snapshot save {}", snapshot.display()));
+    server.stop().await;
+    fs::remove_dir_all(&data).expect("ours");
+    let target = format!("{} --data-dir={}", into(server), data.display());
+    must(&etcd.etcdutl, &format!("snapshot restore {} {target}", snapshot.display()));
+    fs::rename(data.join("member/snap"), volume_of(server)).expect("ours");
+    symlink(volume_of(server), data.join("member/snap")).expect("ours");
+
+    server.become_another(&tools::cairn());
+    server.restart().await;
+    // A member that waited for an agreement would never hear of one from peers that have converted by themselves.
+    assert!(server.log().contains("converting a data directory that etcdutl restored"), "{}", server.log());
+    assert!(volume_of(server).join("member/engine.db").is_file());
+    server.kill();
+    server.restart().await;
+    assert_eq!(value(server), "etcd\n");
+}
+
+#[tokio::test]
+async fn a_wal_below_snap_is_not_among_the_files_that_may_be_removed() {
+    let Some(etcd) = tools::etcd() else { return };
+    let server = &mut found(&etcds(&etcd)[0], 1, Layout::Plain).await[0];
+    server.stop().await;
+    let member = server.data_dir().join("member");
+    fs::rename(member.join("wal"), member.join("snap/wal")).expect("ours");
+    symlink("snap/wal", member.join("wal")).expect("ours");
+    swap(server).await.expect("a takeover");
+    remove_named_files(server).await;
+    etcdctl(server, "put k cairn");
+    server.kill();
+    server.restart().await;
+    assert_eq!(value(server), "cairn\n");
 }
 
 #[tokio::test]

@@ -125,7 +125,7 @@ impl MemberContents {
             eprintln!(
                 "engine: there is no log in {}: the writes after the newest checkpoint are missing; say where the log is \
                  with --wal-dir",
-                paths.store.join("wal").display()
+                paths.default_log().display()
             );
         }
         MemberContents::new(paths, !args.without_log)
@@ -139,7 +139,7 @@ impl MemberContents {
             return Err(Failure::Unable(format!(
                 "there is no log in {}: bring it back, or pass --without-log to leave out the writes after the newest \
                  checkpoint",
-                paths.store.join("wal").display()
+                paths.default_log().display()
             )));
         }
         Ok(MemberContents::at(paths, args))
