@@ -29,7 +29,6 @@ use crate::security::tls::ListenerTls;
 use crate::takeover::{Takeover, undo::Undo};
 use crate::telemetry::metrics::Metrics;
 use cairn_core::internal::Health;
-use cairn_member::internal::member_health;
 use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
 use parking_lot::Mutex;
@@ -396,24 +395,29 @@ const LEADERLESS_CHECKS: u32 = 3;
 
 /// Checks once in each election timeout whether a leader is known, and counts the failures in a row (LIMIT-12).
 pub(crate) async fn watch_leader(api: Arc<ApiState>, has_leader: impl Fn() -> bool) {
-    report_failed_checks(&api, has_leader, &api.leaderless).await;
-}
-
-/// Does the same for a member whose disk hangs, or that gets no entries. It still knows its leader, but its watchers get no event.
-pub(crate) async fn watch_progress(api: Arc<ApiState>, member: Member) {
-    let follows = || {
-        let health = member_health(&member);
-        !health.is_left_behind() && health != Health::Partitioned
-    };
-    report_failed_checks(&api, follows, &api.stalled).await;
-}
-
-async fn report_failed_checks(api: &ApiState, check: impl Fn() -> bool, has_failed: &watch::Sender<bool>) {
-    let mut interval = tokio::time::interval(Duration::from_millis(api.options().election_ms));
+    let mut checks = tokio::time::interval(Duration::from_millis(api.options().election_ms));
     let mut failures = 0;
     loop {
-        interval.tick().await;
-        failures = if check() { 0 } else { failures + 1 };
-        send_if_changed(has_failed, failures >= LEADERLESS_CHECKS);
+        checks.tick().await;
+        failures = if has_leader() { 0 } else { failures + 1 };
+        send_if_changed(&api.leaderless, failures >= LEADERLESS_CHECKS);
+    }
+}
+
+/// Does the same for a member whose disk hangs, or that gets no entries. It still knows its leader, but its watchers get
+/// no event. The checks allow for an election, so an isolated member does not wait for them.
+pub(crate) async fn watch_progress(api: Arc<ApiState>, mut health: watch::Receiver<Health>) {
+    let mut checks = tokio::time::interval(Duration::from_millis(api.options().election_ms));
+    let mut failures = 0;
+    loop {
+        let is_check_due = tokio::select! {
+            _ = checks.tick() => true,
+            Ok(()) = health.changed() => false,
+        };
+        let current = *health.borrow();
+        if is_check_due {
+            failures = if current.is_left_behind() || current.is_partitioned() { failures + 1 } else { 0 };
+        }
+        send_if_changed(&api.stalled, failures >= LEADERLESS_CHECKS || current == Health::Isolated);
     }
 }

@@ -14,6 +14,7 @@ use crate::{
     process::systemd,
     telemetry::metrics,
 };
+use cairn_member::internal::subscribe_health;
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -72,7 +73,7 @@ pub(super) fn open_to_clients(daemon: &mut RunningDaemon, clients: Vec<Listener>
     listeners.start(clients);
     let observed = member.clone();
     tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
-    tasks.spawn(watch_progress(api.clone(), member.clone()));
+    tasks.spawn(watch_progress(api.clone(), subscribe_health(member)));
     tasks.spawn(watch_descriptors());
     tasks.spawn(watch_log(api.clone(), member.hung_write()));
     tasks.spawn(watch_disk_space(api.clone(), member.shortage()));

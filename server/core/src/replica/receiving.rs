@@ -41,6 +41,7 @@ impl<W, R> Replica<W, R> {
     }
 
     pub(super) fn on_message(&mut self, now_ms: u64, message: PeerMessage, effects: &mut Effects<W, R>) {
+        self.health.on_message();
         let raft = &self.node.raft;
         let known = LocalState {
             id: raft.id,

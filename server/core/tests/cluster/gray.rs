@@ -395,14 +395,30 @@ fn a_member_that_applies_nothing_campaigns_without_reading_its_backlog() {
 }
 
 #[test]
+fn a_minority_that_hears_each_other_is_not_isolated() {
+    let mut timed = TimedCluster::new(&[0; 5]);
+    timed.run(500);
+    let links = (1..=3).flat_map(|other| [(4, other), (5, other)]);
+    timed.cluster.cut = links.flat_map(|(from, to)| [(from, to), (to, from)]).collect();
+    timed.run(2_200);
+    for _ in 0..100 {
+        timed.run(100);
+        assert_eq!([4, 5].map(|id| timed.health(id)), [Health::Partitioned; 2]);
+    }
+}
+
+#[test]
 fn a_partitioned_member_knows_it_after_an_election_timeout() {
     for alone in [1, 2] {
         let mut timed = TimedCluster::new(&[0; 3]);
         timed.run(500);
         timed.cluster.cut = (1..=3).flat_map(|other| [(alone, other), (other, alone)]).collect();
-        for (ms, health) in
-            [(800, Health::Healthy), (400, Health::Disconnected), (1_000, Health::Partitioned)]
-        {
+        for (ms, health) in [
+            (800, Health::Healthy),
+            (400, Health::Disconnected),
+            (1_000, Health::Partitioned),
+            (500, Health::Isolated),
+        ] {
             timed.run(ms);
             assert_eq!(timed.health(alone), health, "member {alone}");
         }

@@ -7,12 +7,18 @@
 use super::Member;
 use cairn_core::{MemberId, RpcError, internal::Health};
 use std::sync::atomic::Ordering;
+use tokio::sync::watch;
 
 /// In election timeouts. By then, the writes of most clients have timed out.
 const COMMIT_STALL_MAX: u64 = 5;
 
 pub fn member_health(member: &Member) -> Health {
     member.shared().raft.health()
+}
+
+/// Returns a receiver of the current health and of each change.
+pub fn subscribe_health(member: &Member) -> watch::Receiver<Health> {
+    member.shared().raft.health.subscribe()
 }
 
 /// Returns whether this member leads, and has been unable to commit for several seconds.

@@ -14,7 +14,9 @@ mod parts;
 mod registry;
 
 pub use forwarding::Forwarder;
-pub use health::{depends_on_callbacks, has_stopped_committing, member_health, redirect_if_unhealthy};
+pub use health::{
+    depends_on_callbacks, has_stopped_committing, member_health, redirect_if_unhealthy, subscribe_health,
+};
 pub use registry::{current_settings, leader_id, note_other_cluster};
 
 use crate::types::ErasureError;

@@ -26,8 +26,8 @@ use tracing::{debug, info, warn};
 
 pub(super) fn may_request(shared: &SharedState, peer: &Peer) -> bool {
     let leader = shared.raft.leader.load(Relaxed);
-    let has_leader =
-        leader != 0 && !matches!(shared.raft.health(), Health::Disconnected | Health::Partitioned);
+    let health = shared.raft.health();
+    let has_leader = leader != 0 && health != Health::Disconnected && !health.is_partitioned();
     // A member that joins knows no voters yet.
     let is_voter =
         leader == peer.id.0 || shared.cluster.view().members.voters_and_learners().0.contains(&peer.id.0);

@@ -143,7 +143,7 @@ impl LeaseHandler {
     async fn wait_until_stuck(&self) {
         tokio::time::sleep(self.options.peer_timeouts().election() / 2).await;
         let is_stuck = |health: &Health| {
-            health.is_left_behind() || matches!(health, Health::ApplyStalled | Health::Partitioned)
+            health.is_left_behind() || health.is_partitioned() || *health == Health::ApplyStalled
         };
         // The sender lives as long as the member.
         drop(self.cluster.raft.health.subscribe().wait_for(is_stuck).await);
@@ -154,7 +154,7 @@ impl LeaseHandler {
         let mut health = self.cluster.raft.health.subscribe();
         loop {
             // The sender lives as long as the member.
-            drop(health.wait_for(|health| *health == Health::Partitioned).await);
+            drop(health.wait_for(|health| health.is_partitioned()).await);
             if let Err(error) = self.linearizer.wait_until_healthy().await {
                 return error;
             }

@@ -12,7 +12,7 @@ use super::{
     streams::{StreamEnd, bounded},
 };
 use crate::{
-    api::{ApiState, RemoteClient, watch_leader},
+    api::{ApiState, RemoteClient, watch_leader, watch_progress},
     config::{
         Config,
         raw::{Invocation, RawConfig},
@@ -21,6 +21,7 @@ use crate::{
     member::{Member, Observer, config::MemberConfig},
     telemetry::metrics::Metrics,
 };
+use cairn_core::internal::Health;
 use cairn_proto::errors;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -95,7 +96,7 @@ fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Resu
         retirement: None,
         error_at_stop: Some(errors::STOPPED),
         leaderless: requires_leader.then(|| api.leaderless()),
-        stalled: None,
+        stalled: requires_leader.then(|| api.stalled.subscribe()),
         is_forwarded: Box::new(|| false),
         error_without_leader: errors::NO_LEADER,
         deadline: None,
@@ -134,4 +135,23 @@ async fn an_open_stream_that_asked_for_a_leader_ends_after_three_checks_without_
     leads.store(true, Ordering::Relaxed);
     tokio::time::sleep(election).await;
     assert!(goes_on(&mut Box::pin(silent(&api, true))).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_isolated_member_ends_such_a_stream_without_waiting_for_the_checks() {
+    let api = api_state();
+    let moment = Duration::from_millis(api.config.election_ms) / 10;
+    let health = tokio::sync::watch::Sender::new(Health::Partitioned);
+    tokio::spawn(watch_progress(api.clone(), health.subscribe()));
+    let mut requiring = Box::pin(silent(&api, true));
+    assert!(tokio::time::timeout(moment, requiring.next()).await.is_err(), "an election may be under way");
+
+    health.send_replace(Health::Isolated);
+    let last = tokio::time::timeout(moment, requiring.next()).await.expect("it ends at once");
+    assert_eq!(last.expect("a last word").expect_err("an error").message(), "etcdserver: no leader");
+
+    health.send_replace(Health::Healthy);
+    tokio::time::sleep(moment).await;
+    let mut later = Box::pin(silent(&api, true));
+    assert!(tokio::time::timeout(moment, later.next()).await.is_err(), "new streams work again");
 }

@@ -9,10 +9,7 @@
 use super::{CallMetadata, GrpcCall, status::RpcStatus};
 use crate::member::Member;
 use bytes::Bytes;
-use cairn_core::{
-    internal::Health,
-    validate::{TXN_TOTAL_FACTOR, TxnPath, txn_path},
-};
+use cairn_core::validate::{TXN_TOTAL_FACTOR, TxnPath, txn_path};
 use cairn_member::internal::{Forwarder, member_health, redirect_if_unhealthy};
 use cairn_proto::{
     etcdserverpb::{RangeRequest, TxnRequest},
@@ -32,9 +29,7 @@ pub(super) fn is_misplaced(member: &Member, rpc: Rpc, metadata: &CallMetadata<'_
     let health = member_health(member);
     // A member that is left behind still renews leases, unless it lacks the login.
     let lacks_entries = health.is_left_behind() && (rpc == Rpc::Watch || !member.is_caller_known());
-    (health == Health::Partitioned || lacks_entries)
-        && metadata.is_go_client()
-        && !Forwarder(member).is_active()
+    (health.is_partitioned() || lacks_entries) && metadata.is_go_client() && !Forwarder(member).is_active()
 }
 
 impl GrpcCall {

@@ -34,6 +34,9 @@ const BLOCKED_UPLINK_MEMORY: u64 = 5;
 /// Only a leader can show whether its entries get through, and each trial stops all writes for a moment.
 const PROBATION_AFTER_LOST_ENTRIES: u64 = 300;
 
+/// In half election timeouts. Within two whole ones, each voter that has lost its leader requests a pre-vote.
+const ISOLATED_AFTER_HALVES: u64 = 5;
+
 /// A sound disk on an overloaded machine stalls for over a second now and then, whatever the timers are. A leader renews
 /// no lease meanwhile, and etcd's Go client waits 3 s for the renewal of a lease of 5 s.
 const STALL_MAX_MS: u64 = 2_000;
@@ -62,11 +65,13 @@ pub enum Health {
     Disconnected,
     /// That has lasted for longer than an ordinary election.
     Partitioned,
+    /// The same, and no message of any peer has arrived. So no election is under way that could end it.
+    Isolated,
 }
 
 impl Health {
     /// Each state, with its name in metrics and reports.
-    pub const NAMES: [(Health, &str); 9] = [
+    pub const NAMES: [(Health, &str); 10] = [
         (Health::Healthy, "healthy"),
         (Health::Recovering, "recovering"),
         (Health::ApplyStalled, "apply-stalled"),
@@ -76,6 +81,7 @@ impl Health {
         (Health::CatchingUp, "catching-up"),
         (Health::Disconnected, "disconnected"),
         (Health::Partitioned, "partitioned"),
+        (Health::Isolated, "isolated"),
     ];
 
     pub fn name(self) -> &'static str {
@@ -85,6 +91,11 @@ impl Health {
     /// Returns whether the member applies nothing although it hears a leader, and will not for a while.
     pub fn is_left_behind(self) -> bool {
         matches!(self, Health::DiskHung | Health::EntriesMissing | Health::CatchingUp)
+    }
+
+    /// Returns whether the member has been without a leader for longer than an ordinary election.
+    pub fn is_partitioned(self) -> bool {
+        matches!(self, Health::Partitioned | Health::Isolated)
     }
 
     /// Returns whether a client should try another member. A large entry stalls the apply of all members alike.
@@ -131,6 +142,8 @@ pub(super) struct HealthMonitor {
     host: HostStatus,
     /// The tick of the last contact with a leader, or with a quorum.
     contact_at: u64,
+    /// The tick of the last message from any peer.
+    message_at: u64,
     /// The leader that was heard last, and the tick since which it has been heard without a gap.
     heard_leader: u64,
     heard_since: u64,
@@ -178,7 +191,7 @@ impl HealthMonitor {
         let silent_ticks = self.now - self.contact_at;
         let ticks_behind = self.disk.ticks_behind(persisted);
         if silent_ticks > PARTITIONED_AFTER * self.election_ticks {
-            Health::Partitioned
+            if self.hears_nobody() { Health::Isolated } else { Health::Partitioned }
         } else if ticks_behind >= self.election_ticks || self.is_blocked_by_disk() {
             Health::DiskHung
         } else if silent_ticks > self.election_ticks {
@@ -196,6 +209,10 @@ impl HealthMonitor {
         } else {
             Health::Healthy
         }
+    }
+
+    fn hears_nobody(&self) -> bool {
+        2 * (self.now - self.message_at) > ISOLATED_AFTER_HALVES * self.election_ticks
     }
 
     /// A member that cannot sync a new term gets no entry, so no comparison of syncs shows its hung disk.
@@ -255,6 +272,14 @@ impl HealthMonitor {
 
     pub fn on_host_status(&mut self, status: HostStatus) {
         self.host = status;
+        if status.is_receiving || status.is_receiving_snapshot {
+            self.on_message();
+        }
+    }
+
+    #[inline]
+    pub fn on_message(&mut self) {
+        self.message_at = self.now;
     }
 
     /// `leader` is 0 if this member has just been elected.
