@@ -50,24 +50,22 @@ impl FailureCode {
     /// Returns the words of the help. etcdctl has no statuses 7 to 9.
     pub const fn meaning(self) -> &'static str {
         match self {
-            FailureCode::Error => "a refusal, no answer, an unknown command or flag, or any other failure",
-            FailureCode::BadConnection => {
-                "no endpoint, a failed login, a lease call that fails, or a locked file"
+            FailureCode::Error => "request rejected, no response, unknown command or flag, or other error",
+            FailureCode::BadConnection => "no endpoint, a failed login or lease request, or a locked file",
+            FailureCode::InvalidInput => {
+                "invalid input for txn or watch, or check found keys under its prefix"
             }
-            FailureCode::InvalidInput => "wrong input for txn or watch, or check finds keys under its prefix",
-            FailureCode::BadFeature => "an output format, order, filter or load that the command lacks",
-            FailureCode::Interrupted => {
-                "a snapshot broke off or was not written, or the server ended a watch"
-            }
+            FailureCode::BadFeature => "unsupported output format, sort order, filter or load",
+            FailureCode::Interrupted => "snapshot interrupted or not written, or the server canceled a watch",
             FailureCode::Io => "a file cannot be read or written",
             FailureCode::Different => {
-                "a comparison found differences, undo left keys, or a backup has a fault"
+                "a comparison found differences, undo skipped keys, or a backup is corrupt"
             }
-            FailureCode::Warning => "a warning: something needs an operator, or could not be checked",
-            FailureCode::Critical => "status or doctor found that clients get errors",
-            FailureCode::BadArguments => "arguments are missing, wrong or in conflict",
-            FailureCode::Sigint => "SIGINT ended the command",
-            FailureCode::Sigterm => "SIGTERM ended the command",
+            FailureCode::Warning => "warning: something needs attention, or could not be checked",
+            FailureCode::Critical => "critical: status or doctor found that clients get errors",
+            FailureCode::BadArguments => "arguments are missing, invalid or in conflict",
+            FailureCode::Sigint => "interrupted by SIGINT",
+            FailureCode::Sigterm => "terminated by SIGTERM",
         }
     }
 }

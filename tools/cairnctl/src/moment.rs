@@ -19,8 +19,7 @@ use cairn_insight::{TimeMark, TimesRequest, TimesResponse, message, times::revis
 use tonic::{Code, Response};
 
 pub const AT: FlagSpec =
-    text("at", "", "The revision of this time, such as \"10 min ago\", 14:30 or \"2026-01-31 14:30:05\"")
-        .own();
+    text("at", "", "Use the revision at this time: \"10 min ago\", 14:30 or \"2026-01-31 14:30:05\"").own();
 
 pub fn parse(text: &str) -> Outcome<Moment> {
     text.parse().map_err(|reason| Failure::arguments(format!("{} {reason}", quoted(text.as_bytes()))))

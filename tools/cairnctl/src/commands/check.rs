@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep_until};
 
 const fn flags(prefix: &'static str) -> [FlagSpec; 4] {
     [
-        text("load", "s", "Size of the load: s, m, l or xl"),
-        text("prefix", prefix, "Where the keys are written"),
+        text("load", "s", "Workload size: s, m, l or xl"),
+        text("prefix", prefix, "Prefix for the test keys"),
         switch("auto-compact", "Compact the whole history afterwards"),
         switch("auto-defrag", "Defragment each endpoint afterwards"),
     ]
@@ -38,14 +38,14 @@ pub const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "perf",
         arguments: "[options]",
-        about: "Writes at a fixed rate for a minute, and judges throughput and latency",
+        about: "Writes at a fixed rate for a minute, and checks throughput and latency",
         flags: &flags("/etcdctl-check-perf/"),
         run: CommandAction::Leaf(|call| Box::pin(perf(call))),
     },
     CommandSpec {
         name: "datascale",
         arguments: "[options]",
-        about: "Writes many keys, and prints how much memory the first endpoint takes for them",
+        about: "Writes many keys, and prints how much memory the first endpoint uses for them",
         flags: &flags("/etcdctl-check-datascale/"),
         run: CommandAction::Leaf(|call| Box::pin(data_scale(call))),
     },

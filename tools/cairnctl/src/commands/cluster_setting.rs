@@ -33,7 +33,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "set",
         arguments: "<name> <value> [<name> <value>]...",
-        about: "Changes settings for all members, also for those that join later",
+        about: "Changes settings for all members, including those that join later",
         flags: &[JSON],
         run: CommandAction::Leaf(|call| Box::pin(set(call))),
     },

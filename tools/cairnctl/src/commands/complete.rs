@@ -25,7 +25,7 @@ pub const HIDDEN: &str = "__complete";
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "completion",
     arguments: "bash|zsh|fish|powershell",
-    about: "Prints a script that completes commands, flags and live keys",
+    about: "Prints a shell completion script for commands, flags and keys",
     flags: &[],
     run: CommandAction::Leaf(|call| Box::pin(async move { script(&call) })),
 };

@@ -37,8 +37,8 @@ use tokio::net::{TcpListener, TcpStream};
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "console",
     arguments: "",
-    about: "Prints a private address at which a browser on this machine gets the console",
-    flags: &[number("port", "0", "The port on 127.0.0.1 (default: a free one)"), JSON],
+    about: "Serves the web console on localhost, and prints its private URL",
+    flags: &[number("port", "0", "Port to listen on at 127.0.0.1 (default: any free port)"), JSON],
     run: CommandAction::Leaf(|call| Box::pin(run(call))),
 };
 

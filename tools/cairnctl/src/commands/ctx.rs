@@ -18,8 +18,8 @@ pub const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "set",
         arguments: "<name> --endpoints {endpoints} [--cacert FILE] [--cert FILE --key FILE] [--user NAME]",
-        about: "Makes or replaces a context",
-        flags: &[switch("merge", "Keep the settings that this command does not name")],
+        about: "Creates or replaces a context",
+        flags: &[switch("merge", "Keep the context's existing settings unless they are given here")],
         run: CommandAction::Leaf(|call| {
             Box::pin(async move { change(&call, "saved", |all, name| set(&call, all, name)) })
         }),
@@ -27,7 +27,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "use",
         arguments: "<name>",
-        about: "Chooses the context of commands that name no endpoints",
+        about: "Sets the current context, used when no endpoints are given",
         flags: &[],
         run: CommandAction::Leaf(|call| Box::pin(async move { change(&call, "is current", choose) })),
     },

@@ -28,7 +28,7 @@ pub const HELP: CommandSpec = CommandSpec {
 pub const OPTIONS: CommandSpec = CommandSpec {
     name: "options",
     arguments: "",
-    about: "Lists the flags of all commands",
+    about: "Lists the global flags",
     flags: &[],
     run: CommandAction::Leaf(|_| Box::pin(async { print::write(options().as_bytes()) })),
 };
@@ -75,18 +75,18 @@ fn section(heading: &str, commands: &[&CommandSpec], width: usize) -> String {
 }
 
 fn exit_statuses() -> String {
-    let mut text = "Exit statuses:\n    0  success\n".to_owned();
+    let mut text = "Exit codes:\n    0  success\n".to_owned();
     for code in FailureCode::ALL {
         text += &format!("  {:3}  {}\n", code as u8, code.meaning());
     }
-    text + "If the program that lock runs fails, lock ends with that program's status.\n"
+    text + "If the command that lock runs fails, lock exits with that command's exit code.\n"
 }
 
 fn options() -> String {
     let variables = if ProgramName::called() == ProgramName::Etcdutl {
         ""
     } else {
-        ", each also as a variable ETCDCTL_NAME"
+        " (or environment variables ETCDCTL_NAME)"
     };
     format!("Global flags{variables}:\n{}", flags(global()))
 }
@@ -131,7 +131,7 @@ mod tests {
         assert!(first.ends_with(&exit_statuses()), "{first}");
         let lease = page_of(&["lease"]);
         assert!(lease.contains("\n\nCommands:\n  "), "{lease}");
-        assert!(!lease.contains("Exit statuses"), "{lease}");
+        assert!(!lease.contains("Exit codes"), "{lease}");
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub const COMMAND: CommandSpec = CommandSpec {
     name: "history",
     arguments: "<key>",
     about: "Shows each revision of a key since the last compaction, and what changed",
-    flags: &[RANGE[0], switch("times", "Show the times also in a pipe"), JSON, FULL],
+    flags: &[RANGE[0], switch("times", "Show timestamps even if the output is not a terminal"), JSON, FULL],
     run: CommandAction::Leaf(|call| Box::pin(history(call))),
 };
 

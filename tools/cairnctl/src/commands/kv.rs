@@ -34,7 +34,7 @@ pub const GET: &[FlagSpec] = &[
     revision_flag("max-create-rev", "Maximum create revision"),
     revision_flag("min-mod-rev", "Minimum modification revision"),
     revision_flag("max-mod-rev", "Maximum modification revision"),
-    switch("stream", "Fetch the answer in parts"),
+    switch("stream", "Stream the response in chunks"),
 ];
 
 pub const PUT: &[FlagSpec] = &[

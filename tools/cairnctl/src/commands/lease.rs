@@ -48,7 +48,7 @@ pub const COMMANDS: &[CommandSpec] = &[
         name: "keep-alive",
         arguments: "[options] <leaseID>",
         about: "Keeps leases alive (renew)",
-        flags: &[switch("once", "renew the lease once and end")],
+        flags: &[switch("once", "renew the lease once and exit")],
         run: CommandAction::Leaf(|call| Box::pin(keep_alive(call))),
     },
 ];

@@ -31,14 +31,14 @@ const SUBJECT: &str = "{prefix <prefix> | user <name>}";
 
 /// The flags for a count and for bytes.
 const PREFIX_FLAGS: [FlagSpec; 2] = [
-    number("keys", "0", "most keys under a prefix; 0 means any"),
-    number("bytes", "0", "most bytes of its keys and values; 0 means any").in_bytes(),
+    number("keys", "0", "prefix quota in keys; 0 means unlimited"),
+    number("bytes", "0", "prefix quota in bytes; 0 means unlimited").in_bytes(),
 ];
 const USER_FLAGS: [FlagSpec; 2] = [
-    number("requests-per-second", "0", "most requests of a user at each member"),
-    number("bytes-per-second", "0", "most bytes of its requests and responses").in_bytes(),
+    number("requests-per-second", "0", "user's request rate limit, per member"),
+    number("bytes-per-second", "0", "user's request and response bandwidth limit").in_bytes(),
 ];
-const MODE: FlagSpec = text("mode", "", "enforce (a new limit), or report: only count");
+const MODE: FlagSpec = text("mode", "", "enforce (default if new), or report (count only)");
 
 pub const COMMANDS: &[CommandSpec] = &[
     CommandSpec {

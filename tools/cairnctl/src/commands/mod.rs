@@ -95,52 +95,48 @@ impl Invocation {
 
 /// Flags of every command (GF-1).
 pub const GLOBAL: &[FlagSpec] = &[
-    FlagSpec::new("endpoints", FlagKind::List, "127.0.0.1:2379", "members to ask, with commas between them"),
+    FlagSpec::new("endpoints", FlagKind::List, "127.0.0.1:2379", "comma-separated gRPC endpoints"),
     text(
         "write-out",
         "simple",
-        "format of the output: fields, json, protobuf, simple, table; cairnctl also has yaml",
+        "output format: fields, json, protobuf, simple, table; cairnctl also has yaml",
     )
     .short('w'),
-    text("output", "", "the same as --write-out").short('o').own(),
-    text("context", "", "take endpoints, certificates and user from this context (see ctx)").own(),
+    text("output", "", "alias for --write-out").short('o').own(),
+    text("context", "", "use the endpoints, certificates and user of this context (see ctx)").own(),
     switch("hex", "print keys and values as hexadecimal bytes"),
-    FlagSpec::new("dial-timeout", FlagKind::Duration, "2s", "how long to wait for a connection"),
-    FlagSpec::new("command-timeout", FlagKind::Duration, "5s", "how long to wait for an answer"),
-    switch("insecure-skip-tls-verify", "take any certificate of a server (for tests)"),
+    FlagSpec::new("dial-timeout", FlagKind::Duration, "2s", "timeout for establishing a connection"),
+    FlagSpec::new("command-timeout", FlagKind::Duration, "5s", "timeout for a request"),
+    switch("insecure-skip-tls-verify", "skip server certificate verification (for testing only)"),
     FlagSpec::new(
         "insecure-transport",
         FlagKind::Switch,
         "true",
-        "speak TLS only where an endpoint or a certificate asks for it",
+        "use plaintext unless the endpoint or a TLS flag requires TLS",
     ),
-    text("cert", "", "certificate of this client"),
-    text("key", "", "key of this client's certificate"),
-    text("cacert", "", "authorities that a server's certificate may come from"),
-    text("user", "", "name[:password]; the password is asked for if it is missing"),
-    text("password", "", "password of --user"),
-    text("auth-jwt-token", "", "token to send instead of logging in"),
-    duration(
-        "keepalive-time",
-        "2s",
-        "silence after which a connection is pinged; less than 10s counts as 10s",
-    ),
-    duration("keepalive-timeout", "6s", "how long to wait for the answer to a ping"),
-    number("max-request-bytes", "0", "largest request to send; 0 means 2 MiB").in_bytes(),
-    number("max-recv-bytes", "0", "largest answer to accept; 0 means any").in_bytes(),
-    text("discovery-srv", "", "take the endpoints from the SRV records of this domain").short('d'),
-    text("discovery-srv-name", "", "suffix of the service in these records"),
+    text("cert", "", "TLS client certificate file"),
+    text("key", "", "TLS client key file"),
+    text("cacert", "", "CA bundle for verifying server certificates"),
+    text("user", "", "username[:password]; prompts for the password if it is omitted"),
+    text("password", "", "password for --user"),
+    text("auth-jwt-token", "", "JWT to authenticate with, instead of a user and password"),
+    duration("keepalive-time", "2s", "idle time before a keepalive ping; less than 10s counts as 10s"),
+    duration("keepalive-timeout", "6s", "timeout for the response to a keepalive ping"),
+    number("max-request-bytes", "0", "maximum request size; 0 means 2 MiB").in_bytes(),
+    number("max-recv-bytes", "0", "maximum response size; 0 means unlimited").in_bytes(),
+    text("discovery-srv", "", "discover the endpoints from the DNS SRV records of this domain").short('d'),
+    text("discovery-srv-name", "", "service name suffix for DNS SRV discovery"),
     FlagSpec::new(
         "insecure-discovery",
         FlagKind::Switch,
         "true",
-        "also take records of endpoints without TLS",
+        "accept SRV records of endpoints without TLS",
     ),
-    switch("debug", "print the global flags and each attempt to connect"),
+    switch("debug", "print the global flags and each connection attempt"),
 ];
 
 /// Flags of the program without a command.
-const ROOT_FLAGS: &[FlagSpec] = &[switch("version", "print the version of this program").own()];
+const ROOT_FLAGS: &[FlagSpec] = &[switch("version", "print the version of this binary").own()];
 
 /// The commands that etcd's tools lack, each after its group.
 const OWN: &[&str] = &[
@@ -183,8 +179,10 @@ const ETCDUTL: &[CommandSpec] = &[
 ];
 const ETCDUTL_GLOBAL: &[FlagSpec] = &[GLOBAL[1], offline::TIMEOUT];
 
-const RANGE: &[FlagSpec] =
-    &[switch("prefix", "all keys that begin with <key>"), switch("from-key", "all keys from <key> on")];
+const RANGE: &[FlagSpec] = &[
+    switch("prefix", "all keys that begin with <key>"),
+    switch("from-key", "all keys greater than or equal to <key>"),
+];
 
 const DOWNGRADE: &[CommandSpec] = &[
     CommandSpec {
@@ -306,29 +304,25 @@ const COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec::group("downgrade", "Downgrade related commands", DOWNGRADE),
     CommandSpec::group("snapshot", "Manages etcd node snapshots", snapshot::COMMANDS),
-    CommandSpec::group("migrate", "Moves the data of etcd to Cairn, and back", migrate::COMMANDS),
+    CommandSpec::group("migrate", "Migrates data from etcd to Cairn, and back", migrate::COMMANDS),
     backup::COMMAND,
     restore_point::COMMAND,
     recover::COMMAND,
     CommandSpec::group("auth", "Enable or disable authentication", auth::AUTH),
     CommandSpec::group("user", "User related commands", auth::USER),
     CommandSpec::group("role", "Role related commands", auth::ROLE),
-    CommandSpec::group("limit", "Limits the size of a prefix, or the rate of a user", limit::COMMANDS),
-    CommandSpec::group(
-        "setting",
-        "Shows and changes the settings that all members share",
-        cluster_setting::COMMANDS,
-    ),
+    CommandSpec::group("limit", "Manages prefix quotas and per-user rate limits", limit::COMMANDS),
+    CommandSpec::group("setting", "Shows and changes cluster-wide settings", cluster_setting::COMMANDS),
     CommandSpec::group(
         "certificate",
-        "Lists and revokes certificates, and changes their authority",
+        "Lists and revokes certificates, and rotates the CA",
         certificate::COMMANDS,
     ),
-    CommandSpec::group("ctx", "Keeps endpoints, certificates and user under a name", ctx::COMMANDS),
+    CommandSpec::group("ctx", "Manages contexts: named sets of endpoints, TLS flags and user", ctx::COMMANDS),
     complete::COMMAND,
     offline::HASH_KV,
     mirror::COMMAND,
-    CommandSpec::group("check", "Measures the speed or the memory of a cluster", check::COMMANDS),
+    CommandSpec::group("check", "Checks the performance or memory usage of a cluster", check::COMMANDS),
     VERSION,
     help::OPTIONS,
     help::HELP,
@@ -354,7 +348,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
 const VERSION: CommandSpec = CommandSpec {
     name: "version",
     arguments: "",
-    about: "Prints the version of this program",
+    about: "Prints the version of this binary",
     flags: &[],
     run: CommandAction::Leaf(|_| Box::pin(async { version() })),
 };

@@ -19,7 +19,7 @@ use crate::{
 use cairn_backup::moment::Moment;
 use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix, mvccpb::KeyValue};
 
-pub(super) const FULL: FlagSpec = switch("full", "Show everything also on a terminal");
+pub(super) const FULL: FlagSpec = switch("full", "Do not truncate the output on a terminal");
 
 pub const DIFF: CommandSpec = CommandSpec {
     name: "diff",

@@ -21,7 +21,7 @@ use std::{
 };
 
 const RESET_ROOT_PASSWORD: FlagSpec =
-    switch("reset-root-password", "Give root a new password, from a prompt or from a line of standard input");
+    switch("reset-root-password", "Set a new root password, read from a prompt or a line of standard input");
 
 /// Standard input is read up to this length. A valid password is far shorter.
 const LINE_BYTES_MAX: u64 = 1024;
@@ -32,7 +32,7 @@ pub const COMMAND: CommandSpec = CommandSpec {
     about: "Recovers from quorum loss: creates a new cluster from the most recent survivor",
     flags: &joined::<11>(
         &[
-            text("data-dir", "", "Make a member of a new cluster here (default: only compare)"),
+            text("data-dir", "", "Output data directory (default: only compare the survivors)"),
             FlagSpec::new(
                 "from-wal-dir",
                 FlagKind::List,
@@ -41,7 +41,11 @@ pub const COMMAND: CommandSpec = CommandSpec {
             ),
             JSON,
             RESET_ROOT_PASSWORD,
-            text(TOKEN.name, "", "Part of all ids of the new cluster (beside the newest log's position)"),
+            text(
+                TOKEN.name,
+                "",
+                "Initial cluster token; the new IDs derive from it and the Raft log position",
+            ),
         ],
         NEW_MEMBER,
     ),

@@ -19,7 +19,7 @@ use cairn_engine_tool::{cli, tasks};
 use std::{fs::File, num::NonZeroU64, path::PathBuf};
 
 pub(super) const NEW_MEMBER: &[FlagSpec] = &[
-    text("wal-dir", "", "Directory for the new log (default: in the data directory)"),
+    text("wal-dir", "", "Directory for the new WAL (default: in the data directory)"),
     text("name", "default", "Human-readable name for this member"),
     text("initial-cluster", "", "Members of the new cluster, NAME=URL,... (default: this member alone)"),
     text("initial-advertise-peer-urls", "http://localhost:2380", "This member's peer URLs"),
@@ -31,20 +31,26 @@ pub(super) const NEW_MEMBER: &[FlagSpec] = &[
 ];
 pub(super) const DATA_DIR: FlagSpec =
     text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
-pub(super) const TOKEN: FlagSpec =
-    text("initial-cluster-token", "etcd-cluster", "Part of all ids of the new cluster");
+pub(super) const TOKEN: FlagSpec = text(
+    "initial-cluster-token",
+    "etcd-cluster",
+    "Initial cluster token, from which the new IDs are derived",
+);
 const SKIP_HASH_CHECK: FlagSpec = switch(
     "skip-hash-check",
     "Ignore snapshot integrity hash value (required if copied from data directory)",
 );
-const MAP_SIZE: FlagSpec =
-    number("initial-memory-map-size", "0", "No effect here, and a warning: a store sizes its own mapping")
-        .in_bytes();
+const MAP_SIZE: FlagSpec = number(
+    "initial-memory-map-size",
+    "0",
+    "Ignored with a warning: Cairn sizes its memory map automatically",
+)
+.in_bytes();
 
 pub const SNAPSHOT: CommandSpec = CommandSpec {
     name: "restore",
     arguments: "<filename> --data-dir {output dir} [options]",
-    about: "Makes a data directory of Cairn from a snapshot of etcd or a backup of Cairn",
+    about: "Restores an etcd snapshot or a Cairn backup to a Cairn data directory",
     flags: &joined::<11>(&[DATA_DIR, SKIP_HASH_CHECK, JSON.own(), TOKEN, MAP_SIZE], NEW_MEMBER),
     run: CommandAction::Leaf(|call| Box::pin(async move { snapshot(&call) })),
 };
@@ -52,7 +58,7 @@ pub const SNAPSHOT: CommandSpec = CommandSpec {
 pub const FROM_DATA_DIR: CommandSpec = CommandSpec {
     name: "from-data-dir",
     arguments: "<etcd's data dir>... --data-dir {output dir} [options]",
-    about: "Makes a data directory of Cairn from the newest member of a stopped etcd",
+    about: "Creates a Cairn data directory from a stopped etcd's most up-to-date member",
     flags: &joined::<11>(
         &[
             DATA_DIR,
@@ -62,7 +68,11 @@ pub const FROM_DATA_DIR: CommandSpec = CommandSpec {
                 "",
                 "The --wal-dir of each etcd member in order, if they had one",
             ),
-            text("etcd-version", "", "The release of etcd, such as 3.5.21; needed if its rules matter"),
+            text(
+                "etcd-version",
+                "",
+                "Exact etcd version, such as 3.5.21; required if WAL replay depends on it",
+            ),
             JSON,
             TOKEN,
         ],

@@ -43,23 +43,23 @@ const MEMBER_FLAGS: &[FlagSpec] = &[
     restore::NEW_MEMBER[1],
     restore::NEW_MEMBER[2],
     restore::NEW_MEMBER[3],
-    text(restore::TOKEN.name, "", "Part of all ids (default: etcd-cluster; random for one member)"),
-    text("authority-dir", "", "Where to write a saved authority, unless one is there"),
+    text(restore::TOKEN.name, "", "Initial cluster token (default: etcd-cluster; random for one member)"),
+    text("authority-dir", "", "Directory to restore the backed-up CA to, unless it has a CA already"),
     number("bump-revision", "1000000000", "Revisions to skip and compact; 0 keeps revision and history"),
 ];
 
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "restore",
     arguments: "<file, directory or s3://BUCKET/PREFIX> [options]",
-    about: "Makes a member of a new cluster, or a snapshot, from any backup",
+    about: "Restores any backup as a member of a new cluster, or as a snapshot file",
     flags: &joined::<14>(
         &joined::<9>(
-            &[text("to", "", "The revision or time to restore (default: the newest)")],
+            &[text("to", "", "Point-in-time restore to this revision or time (default: the latest)")],
             MEMBER_FLAGS,
         ),
         &joined::<5>(
             &[
-                text("snapshot", "", "Write this snapshot of etcd's format instead of a member"),
+                text("snapshot", "", "Write an etcd snapshot to this file instead of a data directory"),
                 snapshot::STORAGE_VERSION[0],
                 JSON,
             ],

@@ -46,7 +46,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "convert",
         arguments: "<filename> <new filename> --storage-version {version}",
-        about: "Writes a copy of a snapshot that an older etcd starts on",
+        about: "Converts a snapshot to a new file that an older etcd can restore",
         flags: STORAGE_VERSION,
         run: CommandAction::Leaf(|call| Box::pin(convert(call))),
     },

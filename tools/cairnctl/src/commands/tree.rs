@@ -14,7 +14,7 @@ use crate::{
 use cairn_proto::etcdserverpb::RangeRequest;
 use std::collections::BTreeMap;
 
-pub const FLAG: FlagSpec = switch("tree", "Draw the keys that begin with <key> as a tree");
+pub const FLAG: FlagSpec = switch("tree", "Show the keys that begin with <key> as a tree");
 
 /// The most levels. The rest of a deeper key is one name.
 const DEPTH_MAX: usize = 64;

@@ -29,14 +29,15 @@ use source::READ_FLAGS;
 use std::path::Path;
 
 const SAVE_FLAGS: &[FlagSpec] = &[
-    switch("continuous", "Keep running, and save every change within seconds"),
-    number("keep", "0", "Keep at most this many backups; continuous: daily bases (default: all)"),
-    duration("keep-for", "0", "Remove backups older than this, such as 7d (default: none)"),
+    switch("continuous", "Keep running, and back up every change within seconds"),
+    number("keep", "0", "Backups to retain; continuous: daily base backups (default: all)"),
+    duration("keep-for", "0", "Retention period, such as 7d: delete older backups (default: none)"),
     text("listen-metrics", "", "With --every or --continuous: serve /metrics at this HOST:PORT"),
     text("metrics-file", "", "Write the metrics to this file after each attempt"),
 ];
-const SNAPSHOT_FLAGS: &[FlagSpec] = &[duration("every", "0", "Keep running, and save a snapshot this often")];
-const FORGET: FlagSpec = switch("forget", "Tell the cluster that its continuous backup has ended for good");
+const SNAPSHOT_FLAGS: &[FlagSpec] =
+    &[duration("every", "0", "Keep running, and save a snapshot at this interval")];
+const FORGET: FlagSpec = switch("forget", "Make the cluster stop expecting a continuous backup");
 const VERIFY_FLAGS: &[FlagSpec] = &joined::<5>(verify::FLAGS, READ_FLAGS);
 
 pub const COMMAND: CommandSpec = CommandSpec {
@@ -45,7 +46,7 @@ pub const COMMAND: CommandSpec = CommandSpec {
        cairnctl backup <directory or s3://BUCKET/PREFIX> --continuous [options]
        cairnctl backup list|verify <file, directory or s3://BUCKET/PREFIX> [options]
        cairnctl backup --forget",
-    about: "Saves checked snapshots to a directory, or every change to a directory or S3",
+    about: "Saves verified snapshots to a directory, or a continuous backup there or to S3",
     flags: &joined::<20>(
         &joined::<6>(SNAPSHOT_FLAGS, SAVE_FLAGS),
         &joined::<14>(&joined::<12>(continuous::FLAGS, VERIFY_FLAGS), &[FORGET, JSON]),

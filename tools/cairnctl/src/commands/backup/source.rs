@@ -22,8 +22,8 @@ use cairn_backup::{
 use std::path::{Path, PathBuf};
 
 pub const READ_FLAGS: &[FlagSpec] = &[
-    text("identity-file", "", "File with the secret age key of an encrypted backup"),
-    text("line", "", "Which line of history to read, if `backup list` shows several"),
+    text("identity-file", "", "age identity (private key) file for an encrypted backup"),
+    text("line", "", "The backup timeline to read, if `backup list` shows several"),
 ];
 
 /// Returns the file that an address stands for, or `None` if it stands for a continuous backup. In a folder that is

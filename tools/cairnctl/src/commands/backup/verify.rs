@@ -43,9 +43,9 @@ use std::{
 };
 
 pub const FLAGS: &[FlagSpec] = &[
-    text("to", "", "Verify: the revision or time to restore (default: the newest)"),
+    text("to", "", "Verify: the revision or time to restore (default: the latest)"),
     switch("offline", "Verify: do not compare with a cluster"),
-    text("work-dir", "", "Verify: where the restored store lies meanwhile (default: TMPDIR)"),
+    text("work-dir", "", "Verify: scratch directory for the test restore (default: TMPDIR)"),
 ];
 
 const FAULTS_SHOWN_MAX: usize = 10;

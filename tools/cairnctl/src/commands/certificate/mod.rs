@@ -42,10 +42,10 @@ pub const COMMANDS: &[CommandSpec] = &[
         // The released name `rotate` works as an abbreviation, so no other name may begin with it.
         name: "rotate-ca",
         arguments: "",
-        about: "Replaces the CA; names the clients that still use the old one",
+        about: "Rotates the CA, and lists the clients that still use the old one",
         flags: &[
-            switch("force", "Drop the old authority although clients may still use it"),
-            duration("wait-for", "2m", "How long the members may take; the same command continues"),
+            switch("force", "Drop the old CA even if clients may still use it"),
+            duration("wait-for", "2m", "Timeout for the members; run the same command again to resume"),
             JSON,
         ],
         run: CommandAction::Leaf(|call| Box::pin(rotate::run(call))),

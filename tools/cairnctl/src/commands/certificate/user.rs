@@ -29,9 +29,10 @@ use std::{
 use x509_parser::pem::Pem;
 
 pub const WITH_CERTIFICATE: FlagSpec =
-    switch("with-certificate", "Also write a key and a certificate; renew them for an existing user").own();
-pub const DIR: FlagSpec = text("certificate-dir", "", "Where to write them (default NAME.certs)").own();
-pub const TTL: FlagSpec = duration("certificate-ttl", "365d", "How long the certificate lasts").own();
+    switch("with-certificate", "Also issue a client certificate and key; renews for an existing user").own();
+pub const DIR: FlagSpec =
+    text("certificate-dir", "", "Output directory for the certificate and key (default NAME.certs)").own();
+pub const TTL: FlagSpec = duration("certificate-ttl", "365d", "Validity period of the certificate").own();
 
 pub fn is_wanted(values: &FlagValues) -> Outcome<bool> {
     let is_wanted = values.switch(WITH_CERTIFICATE.name);

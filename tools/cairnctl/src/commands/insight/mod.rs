@@ -37,8 +37,8 @@ pub const STATUS: CommandSpec = CommandSpec {
 pub const DOCTOR: CommandSpec = CommandSpec {
     name: "doctor",
     arguments: "",
-    about: "Names the causes of trouble, or tests a disk before an installation",
-    flags: &[JSON, text("data-dir", "", "Test the disk of this directory instead of asking a cluster")],
+    about: "Diagnoses cluster problems, or tests a disk before installation",
+    flags: &[JSON, text("data-dir", "", "Test the disk of this directory instead of diagnosing a cluster")],
     run: CommandAction::Leaf(|call| {
         if call.values.is_set("data-dir") {
             Box::pin(async move { disk_test::run(&call) })
@@ -51,11 +51,11 @@ pub const DOCTOR: CommandSpec = CommandSpec {
 pub const TOP: CommandSpec = CommandSpec {
     name: "top",
     arguments: "",
-    about: "Shows live who causes the load, by user, address, method and prefix",
+    about: "Shows the live request load by user, address, method and prefix",
     flags: &[
         JSON,
-        duration("interval", "2s", "Time between two updates"),
-        switch("once", "Print one screen and end, as in a pipe"),
+        duration("interval", "2s", "Refresh interval"),
+        switch("once", "Print one screen and exit, as when the output is piped"),
     ],
     run: CommandAction::Leaf(|call| Box::pin(top::run(call))),
 };
@@ -63,12 +63,12 @@ pub const TOP: CommandSpec = CommandSpec {
 pub const DU: CommandSpec = CommandSpec {
     name: "du",
     arguments: "[prefix]",
-    about: "Shows what fills the store: keys, live bytes and history, as a tree",
+    about: "Shows space usage by prefix, as a tree: keys, live bytes and history",
     flags: &[
         JSON,
-        number("depth", "2", "Levels below the prefix, from 1 to 4; a level ends at a slash"),
-        number("top", "8", "Largest entries of each level, from 1 to 200"),
-        switch("live-only", "Leave out the history, which the member has to read from its disk"),
+        number("depth", "2", "Slash-separated levels to show below the prefix, from 1 to 4"),
+        number("top", "8", "Show the N largest entries per level, from 1 to 200"),
+        switch("live-only", "Skip the history, which the member has to read from disk"),
     ],
     run: CommandAction::Leaf(|call| Box::pin(du::run(call))),
 };
@@ -81,9 +81,14 @@ pub const AUDIT: CommandSpec = CommandSpec {
         JSON,
         switch("deleted", "Show only deletions"),
         switch("prefix", "All keys that begin with <key>"),
-        number("limit", "20", "Newest lines to show, from 1 to 1000"),
-        text("since", "", "Count only the gaps after this time, such as \"2 hours ago\""),
-        FlagSpec::new("files", FlagKind::List, "", "Search these files instead of asking a cluster"),
+        number("limit", "20", "Show the N most recent records, from 1 to 1000"),
+        text("since", "", "Ignore audit log gaps before this time, such as \"2 hours ago\""),
+        FlagSpec::new(
+            "files",
+            FlagKind::List,
+            "",
+            "Search these audit log files instead of querying a cluster",
+        ),
     ],
     run: CommandAction::Leaf(|call| Box::pin(audit::run(call))),
 };

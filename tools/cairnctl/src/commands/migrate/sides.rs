@@ -19,8 +19,8 @@ use futures_util::future::select_ok;
 pub const FLAGS: &[FlagSpec] = &[
     FlagSpec::new("from", FlagKind::List, "", "Endpoints of the source"),
     FlagSpec::new("to", FlagKind::List, "", "Endpoints of the target (default: --endpoints)"),
-    text("from-user", "", "name[:password] of a user with the role root; also the default of --user"),
-    text("from-password", "", "Password of --from-user"),
+    text("from-user", "", "Source username[:password] with the root role; also the default for --user"),
+    text("from-password", "", "Password for --from-user"),
     text("from-cacert", "", "Like --cacert, for the source"),
     text("from-cert", "", "Like --cert, for the source"),
     text("from-key", "", "Like --key, for the source"),

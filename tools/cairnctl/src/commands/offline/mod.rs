@@ -28,9 +28,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const DATA_DIR: FlagSpec = text("data-dir", "", "Work on this directory of a stopped member");
+pub const DATA_DIR: FlagSpec =
+    text("data-dir", "", "Operate offline on this data directory of a stopped member");
 pub const TIMEOUT: FlagSpec =
-    duration("timeout", "10s", "How long to wait for a member to release its files; 0 means for ever");
+    duration("timeout", "10s", "How long to wait for a member's file lock; 0 waits indefinitely");
 
 pub const DEFRAG: CommandSpec = CommandSpec {
     name: "defrag",
@@ -43,19 +44,19 @@ pub const DEFRAG: CommandSpec = CommandSpec {
 pub const HASH_KV: CommandSpec = CommandSpec {
     name: "hashkv",
     arguments: "<snapshot, database or data dir>",
-    about: "Prints the hash of the history in a snapshot, or of a stopped member",
-    flags: &[number("rev", "0", "Last revision to hash (default: the newest)"), TIMEOUT],
+    about: "Prints the KV history hash of a snapshot or a stopped member",
+    flags: &[number("rev", "0", "Maximum revision to hash (default: the latest)"), TIMEOUT],
     run: CommandAction::Leaf(|call| Box::pin(hash_kv(call))),
 };
 
 pub const STORAGE: CommandSpec = CommandSpec {
     name: "storage",
     arguments: "--data-dir {dir} --target-version {X.Y}",
-    about: "Prepares the directory of a stopped etcd for another version of etcd",
+    about: "Migrates a stopped etcd's data directory to another etcd version",
     flags: &[
         DATA_DIR,
-        text("target-version", "", "3.5 or later"),
-        switch("force", "Set the version even if this program does not know it"),
+        text("target-version", "", "Target etcd version, 3.5 or later"),
+        switch("force", "Set the storage version even if it is unknown to this binary"),
         TIMEOUT,
     ],
     run: CommandAction::Leaf(|call| Box::pin(migrate(call))),

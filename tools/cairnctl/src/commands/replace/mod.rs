@@ -34,9 +34,14 @@ pub const COMMAND: CommandSpec = CommandSpec {
     about: "Adds a learner, promotes it once it has caught up, and removes the old member",
     flags: &[
         FlagSpec::new("peer-urls", FlagKind::List, "", "Peer URLs of the new member"),
-        FlagSpec::new("client-urls", FlagKind::List, "", "Its client URLs, for the flags that are printed"),
-        duration("wait-for", "30m", "Give up after this time; the same command continues later"),
-        switch("old-is-gone", "Go on although neither member is in the cluster"),
+        FlagSpec::new(
+            "client-urls",
+            FlagKind::List,
+            "",
+            "Client URLs of the new member, used in the printed flags",
+        ),
+        duration("wait-for", "30m", "Timeout; run the same command again to resume"),
+        switch("old-is-gone", "Proceed even if the old member has already been removed"),
         JSON,
     ],
     run: CommandAction::Leaf(|call| Box::pin(replace(call))),

@@ -24,22 +24,22 @@ use cairn_insight::text::counted;
 use plan::{UndoPlan, UndoStep};
 
 const FLAGS: &[FlagSpec] = &[
-    text("to", "", "The revision or time to go back to, such as \"10 min ago\""),
+    text("to", "", "The revision or time to revert to, such as \"10 min ago\""),
     RANGE[0],
     RANGE[1],
-    switch("only-deleted", "Bring back deleted keys, and leave all others as they are"),
+    switch("only-deleted", "Restore only deleted keys, and leave all others unchanged"),
     switch("dry-run", "Show what would change, and write nothing"),
-    switch("yes", "Do not ask").short('y'),
-    number("planned-at", "0", "Continue the plan that was made at this revision"),
+    switch("yes", "Do not ask for confirmation").short('y'),
+    number("planned-at", "0", "Resume an interrupted undo that was planned at this revision"),
     JSON,
     past::FULL,
-    text("from", "", "Take the old keys from this backup or snapshot"),
+    text("from", "", "Read the old keys from this backup or snapshot"),
 ];
 
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "undo",
     arguments: "<key> [range_end] --to <revision or time> [options]",
-    about: "Brings a key or a prefix back as it was, by new writes",
+    about: "Reverts a key or a prefix to an earlier revision or time, using new writes",
     flags: &joined::<12>(FLAGS, READ_FLAGS),
     run: CommandAction::Leaf(|call| Box::pin(undo(call))),
 };

@@ -31,13 +31,18 @@ use tokio::time::timeout;
 
 /// The flags that only a continuous backup has.
 pub const FLAGS: &[FlagSpec] = &[
-    duration("base-every", "6h", "Continuous: upload the whole store this often"),
-    number("base-rate", "67108864", "Continuous: bytes of a base to read in a second").in_bytes(),
-    duration("interval", "1s", "Continuous: upload the changes this often, at most 3s"),
-    number("buffer", "268435456", "Continuous: memory for changes while the target is away").in_bytes(),
-    FlagSpec::new("recipient", FlagKind::List, "", "Continuous: encrypt for these public age keys"),
-    switch("with-authority", "Continuous: also save the authority's key; needs --recipient"),
-    switch("unencrypted", "Continuous: go on in the clear with a backup that was encrypted"),
+    duration("base-every", "6h", "Continuous: interval between full base backups"),
+    number("base-rate", "67108864", "Continuous: base backup read rate, in bytes per second").in_bytes(),
+    duration("interval", "1s", "Continuous: interval between uploads of changes, at most 3s"),
+    number("buffer", "268435456", "Continuous: memory buffer for when the target is down").in_bytes(),
+    FlagSpec::new(
+        "recipient",
+        FlagKind::List,
+        "",
+        "Continuous: encrypt to these age recipients (public keys)",
+    ),
+    switch("with-authority", "Continuous: also back up the CA key; requires --recipient"),
+    switch("unencrypted", "Continuous: continue an encrypted backup without encryption"),
 ];
 
 /// With a longer interval, a member would not keep the next changes from a compaction.
