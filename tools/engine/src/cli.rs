@@ -23,7 +23,7 @@ pub struct ScrubArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
-    /// Read at most this many bytes a second, as 10000000 or with a suffix: 10M is ten MiB
+    /// Read rate limit in bytes per second, such as 10000000 or 10M (10 MiB)
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub rate: Option<u64>,
 }
@@ -36,7 +36,7 @@ pub struct ExportArgs {
     #[command(flatten)]
     pub replay: ReplayArgs,
 
-    /// The file to make; without it, or with `-`, standard output
+    /// The output file; standard output if omitted or `-`
     pub file: Option<PathBuf>,
 
     /// The revision to export the keys at
@@ -50,13 +50,13 @@ pub struct ExportArgs {
 
 #[derive(Args, Debug)]
 pub struct ImportArgs {
-    /// The export; `-` for standard input
+    /// The export file; `-` for standard input
     pub file: PathBuf,
 
-    /// The data directory to make; it may exist if it has no member
+    /// The data directory to create; it may exist if it has no member
     pub dir: PathBuf,
 
-    /// The value that the member will be started with; its id is made of this and the token
+    /// The peer URLs that the member will be started with; its ID derives from these and the token
     #[arg(
         long = "initial-advertise-peer-urls",
         value_name = "URLS",
@@ -64,25 +64,25 @@ pub struct ImportArgs {
     )]
     pub peer_urls: String,
 
-    /// The value that the member will be started with
+    /// The cluster token that the member will be started with
     #[arg(long = "initial-cluster-token", value_name = "TOKEN", default_value = "etcd-cluster")]
     pub cluster_token: String,
 }
 
 #[derive(Args, Debug)]
 pub struct BenchArgs {
-    /// A directory on the disk to measure; a scratch directory is made in it, and removed
+    /// A directory on the disk to benchmark; a temporary directory is created in it
     pub dir: PathBuf,
 
-    /// Keys to insert
+    /// Number of keys to insert
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: u64,
 
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, value_name = "N", default_value_t = 512, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
     pub value_bytes: u64,
 
-    /// Keys that become durable together
+    /// Keys per batch (one fsync each)
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub batch: u64,
 }
@@ -99,7 +99,7 @@ pub struct SurgeryArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
-    /// The data directory to make; it may exist if it has no member
+    /// The data directory to create; it may exist if it has no member
     pub to: PathBuf,
 
     /// Confirm that the reported loss is acceptable
@@ -113,7 +113,7 @@ pub struct MemberArgs {
     /// The data directory, or the directory that holds engine.db
     pub dir: PathBuf,
 
-    /// Where the log is, if it is not in the `wal` directory next to engine.db
+    /// The WAL directory, if it is not `wal` next to engine.db
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
 }
@@ -127,14 +127,14 @@ pub(crate) fn or_backup(arg: clap::Arg) -> clap::Arg {
     }
 }
 
-/// The log that a command applies on top of the newest checkpoint.
+/// The WAL that a command replays on top of the newest checkpoint.
 #[derive(Args, Debug)]
 pub struct ReplayArgs {
-    /// Where the log is, if it is not in the `wal` directory next to engine.db
+    /// The WAL directory, if it is not `wal` next to engine.db
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
 
-    /// Show the newest checkpoint alone, without the log that follows it
+    /// Show only the newest checkpoint, without replaying the WAL
     #[arg(long, conflicts_with = "wal_dir")]
     pub without_log: bool,
 }
@@ -144,31 +144,31 @@ pub struct BackupArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
-    /// The file to make
+    /// The backup file to create
     pub file: PathBuf,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
-    /// A backup of any kind: a file, a snapshot of etcd, a folder, or s3://BUCKET/PREFIX
+    /// A backup of any kind: a file, an etcd snapshot, a directory, or s3://BUCKET/PREFIX
     pub file: PathBuf,
 
-    /// The data directory to make; it may exist if it has no member
+    /// The data directory to create; it may exist if it has no member
     pub dir: PathBuf,
 
-    /// The directory for the new log; it must be empty [default: member/wal in the data directory]
+    /// The directory for the new WAL; it must be empty [default: member/wal in the data directory]
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
 
-    /// The member to make, by its name in --initial-cluster [default: default]
+    /// The name of the member to restore, as in --initial-cluster [default: default]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
 
-    /// All members of the new cluster, as NAME=URL,NAME=URL [default: only the member to make]
+    /// All members of the new cluster, as NAME=URL,NAME=URL [default: only this member]
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
 
-    /// Part of all ids, so that another cluster with the same URLs has other ids [default: etcd-cluster]
+    /// Cluster token, which gives clusters with the same URLs different IDs [default: etcd-cluster]
     #[arg(long, value_name = "TOKEN")]
     pub initial_cluster_token: Option<String>,
 
@@ -180,11 +180,11 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "N", requires = "mark_compacted")]
     pub bump_revision: Option<NonZeroU64>,
 
-    /// Compact up to the new revision, so that watchers from before the restore learn of it
+    /// Mark the new revision as compacted, so that existing watchers detect the restore
     #[arg(long, requires = "bump_revision")]
     pub mark_compacted: bool,
 
-    /// Take a copy of etcd's database, which has no checksum
+    /// Accept a database file copied from etcd's data directory, which has no integrity hash
     #[arg(long)]
     pub skip_hash_check: bool,
 }
@@ -194,7 +194,7 @@ pub struct CheckArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
-    /// Also compare the trees with each other, and check the two previous checkpoints
+    /// Also cross-check the trees, and check the two previous checkpoints
     #[arg(long)]
     pub deep: bool,
 }
@@ -230,7 +230,7 @@ pub struct DumpArgs {
     #[arg(long, value_name = "REVISION", requires = "changes")]
     pub since: Option<i64>,
 
-    /// Only keys that begin with this
+    /// Only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: String,
 
@@ -252,7 +252,7 @@ pub struct DumpArgs {
 /// How keys are grouped.
 #[derive(Args, Debug)]
 pub struct GroupingArgs {
-    /// The character that ends a level of a key
+    /// The separator between the levels of a key
     #[arg(long, value_name = "CHAR", default_value = "/")]
     pub delimiter: char,
 
@@ -304,7 +304,7 @@ pub struct StatsArgs {
     #[command(flatten)]
     pub replay: ReplayArgs,
 
-    /// Only keys that begin with this
+    /// Only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: String,
 
@@ -338,7 +338,7 @@ pub struct PageArgs {
     #[arg(value_name = "N")]
     pub number: u64,
 
-    /// Print the bytes of the page instead
+    /// Print a hex dump of the page instead
     #[arg(long, conflicts_with = "json")]
     pub hex: bool,
 }
@@ -348,11 +348,11 @@ pub struct MapArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
-    /// Write a picture to this file instead, `-` for standard output
+    /// Write an SVG image to this file instead, `-` for standard output
     #[arg(long, value_name = "FILE", conflicts_with = "json")]
     pub svg: Option<PathBuf>,
 
-    /// Cells in a line
+    /// Cells per row of the map
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(8..=512))]
     pub width: u16,
 }
@@ -362,15 +362,15 @@ pub struct WalDump {
     #[command(flatten)]
     pub place: MemberArgs,
 
-    /// Leave out entries with a smaller index, and all other records
+    /// List only Raft entries from this index on, and no other records
     #[arg(long, value_name = "INDEX")]
     pub from: Option<u64>,
 
-    /// Leave out entries with this index or a larger one, and all other records
+    /// List only Raft entries below this index, and no other records
     #[arg(long, value_name = "INDEX")]
     pub to: Option<u64>,
 
-    /// Print the whole data of entries
+    /// Print the full payload of each entry
     #[arg(long)]
     pub data: bool,
 }

@@ -16,20 +16,22 @@ use crate::cli::{
 };
 
 const EXIT_CODES: &str = "\
-Exit status:
-  0   the files are sound
-  1   damage was found; each is named with file, page and tree
+Exit codes:
+  0   the files are intact
+  1   corruption was found; each case is reported with its file, page and tree
   2   the files are missing, unreadable or in use
-  64  the command line is wrong";
+  64  the command line is invalid";
 
-/// Looks at the files of a Cairn member, copies and repairs them.
+/// Inspects, copies and repairs the files of a Cairn member.
 ///
-/// DIR is a data directory, its `member` directory, or the directory that holds `engine.db`. Commands
-/// that only look accept a backup too. The member may be running: these commands never block it,
-/// follow its newest checkpoint, and do not report its normal writes as damage.
-/// `dump`, `get`, `stats` and `export` show the newest checkpoint and the log that follows it. Together
-/// they hold everything that the member has acknowledged. These four also read the file of
-/// `snapshot save`, which they unpack in TMPDIR.
+/// DIR is a data directory, its `member` directory, or the directory that holds
+/// `engine.db`. Read-only commands also accept a backup. The member may be running:
+/// these commands never block it, follow its newest checkpoint, and do not report
+/// its normal writes as corruption.
+/// `dump`, `get`, `stats` and `export` show the newest checkpoint and the WAL
+/// entries after it. Together they hold every write that the member has
+/// acknowledged. These four also read a snapshot file from `snapshot save`, which
+/// they unpack in TMPDIR.
 #[derive(Parser, Debug)]
 #[command(name = "engine", version, after_help = EXIT_CODES, verbatim_doc_comment)]
 #[command(subcommand_required = true, arg_required_else_help = true, disable_help_subcommand = true)]
@@ -37,29 +39,30 @@ pub(crate) struct Cli {
     #[command(subcommand)]
     pub command: Command,
 
-    /// Print JSON; tools/engine/JSON.md says what each field is
+    /// Print JSON; tools/engine/JSON.md describes the fields
     #[arg(long, global = true)]
     pub json: bool,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Say what a store is: format, checkpoints, trees, space, log
+    /// Summarize a store: format, checkpoints, trees, space usage, WAL
     ///
-    /// Reads the head of the file, the space map and the log. To walk the trees, use `check`.
+    /// Reads the file header, the space map and the WAL. To walk the trees, use `check`.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Info(MemberArgs),
 
-    /// Check everything: every checksum, the trees, the space map, the log
+    /// Check for corruption: all checksums, the trees, space map and WAL
     ///
-    /// Walks all trees of the newest checkpoint. Checks the checksum of every page, and the order, births,
-    /// weights and counts in the trees. Compares the space map with the pages that the trees use, and the
-    /// log with the checkpoint. Reports all damage, not only the first, and marks as harmless what costs
-    /// no data.
+    /// Walks all trees of the newest checkpoint. Verifies the checksum of every page,
+    /// and the trees' key order and bookkeeping (births, weights and counts). Compares
+    /// the space map with the pages that the trees use, and the WAL with the
+    /// checkpoint. Reports all corruption, not only the first case, and marks it as
+    /// harmless if it causes no data loss.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Check(CheckArgs),
 
-    /// List keys or changes, or draw the keys as a tree
+    /// List keys or changes, or show the keys as a tree
     ///
     /// Lists the live keys, now or at an older revision with --at. The whole listing shows one revision,
     /// even while the member runs.
@@ -68,61 +71,62 @@ pub(crate) enum Command {
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Dump(DumpArgs),
 
-    /// Show one key: its newest value, an older one, or all stored ones
+    /// Show a key's latest value, an older one, or its stored history
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Get(GetArgs),
 
-    /// Show what uses the space: by tree, and by the prefixes of keys
+    /// Show space usage by tree and by key prefix
     ///
-    /// Walks all trees of the newest checkpoint. Reads every key and every stored change, also those that
-    /// are only in the log.
+    /// Walks all trees of the newest checkpoint. Reads every key and every stored change, including those
+    /// that are only in the WAL.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Stats(StatsArgs),
 
-    /// List every extent that the trees use, in the order of the file
+    /// List every extent (run of pages) that the trees use, in file order
     #[command(mut_args = or_backup)]
     Pages(PagesArgs),
 
-    /// Show one page: what it is for, what it holds, whether it is in use
+    /// Show one page: its type, its contents, and whether it is in use
     ///
     /// If N is any page of a node or blob, the whole extent is shown. A free page may still hold its old
     /// content.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Page(PageArgs),
 
-    /// Draw the file: live pages by tree, pages that will be free soon, free pages
+    /// Draw the file layout: live pages by tree, soon-free and free pages
     ///
-    /// Pages that will be free soon are used only by the two previous checkpoints.
+    /// Soon-free pages are those that only the two previous checkpoints use.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Map(MapArgs),
 
-    /// Show the log: its records, or whether it is whole
+    /// Dump or verify the write-ahead log (WAL)
     #[command(subcommand)]
     Wal(WalCommand),
 
-    /// Copy a member to a file: its newest checkpoint, and the log that follows it
+    /// Back up a member's newest checkpoint and subsequent WAL to a file
     ///
-    /// The member may run, and is not slowed or blocked. The backup holds everything that the member
-    /// acknowledged before the command began. Every page is checked on the way. If the member writes over
-    /// pages before they are read, the command needs space for a second copy beside FILE while it runs.
+    /// The member may be running, and is not slowed or blocked. The backup holds every
+    /// write that the member acknowledged before the command started. Every page is
+    /// verified as it is copied. If the member overwrites pages before they are read,
+    /// the command temporarily needs space for a second copy next to FILE.
     #[command(verbatim_doc_comment)]
     Backup(BackupArgs),
 
-    /// Make a data directory from a backup, or from a snapshot of etcd
+    /// Restore a backup or an etcd snapshot to a new data directory
     ///
     /// A member started on it has all keys, revisions, leases and users of the backup. Every page is
     /// checked before the directory is put in place.
     ///
     /// With any of --name, --initial-cluster, --initial-cluster-token and --initial-advertise-peer-urls
-    /// it is a member of a new cluster, as with `etcdutl snapshot restore`. Make each member from the same
+    /// it is a member of a new cluster, as with `etcdutl snapshot restore`. Restore each member from the same
     /// backup, with its own --name and the same --initial-cluster:
     ///
     ///   engine restore FILE m1.etcd --name m1 --initial-cluster m1=http://10.0.0.1:2380,m2=...
     ///
-    /// Without these flags, a backup of a single member gives that member again, with its id and its
-    /// cluster's id. A backup of one member of several gives a new cluster of one member.
+    /// Without these flags, a backup of a single-member cluster keeps its member ID and cluster ID. A backup
+    /// from a multi-member cluster becomes a new single-member cluster.
     ///
-    /// A snapshot of etcd 3.4 to 3.7 (`etcdctl snapshot save`) always gives a member of a new cluster, with
+    /// An etcd 3.4 to 3.7 snapshot (`etcdctl snapshot save`) always becomes a member of a new cluster, with
     /// etcd's keys, revisions, leases, users and roles.
     ///
     /// Changes made after the backup are lost, and new changes would reuse their revisions. For clients that
@@ -131,86 +135,93 @@ pub(crate) enum Command {
     #[command(verbatim_doc_comment)]
     Restore(RestoreArgs),
 
-    /// Read from the disk everything that the newest checkpoint needs
+    /// Verify the newest checkpoint on disk, bypassing the page cache
     ///
-    /// `check` may read from the system's cache. `scrub` reads the disk itself, as the member does in the
-    /// background with --scrub-rate. It reads a bad place three more times before it reports damage. It
-    /// keeps up with a member that writes, however long the pass takes.
+    /// `check` may read from the OS page cache. `scrub` reads the disk itself, as the
+    /// member does in the background with --scrub-rate. It retries a bad read three
+    /// times before it reports corruption. It keeps up with a member that is writing,
+    /// however long the pass takes.
     #[command(verbatim_doc_comment)]
     Scrub(ScrubArgs),
 
-    /// Copy a store into another directory, as small as possible
+    /// Write a defragmented copy of a store to another directory
     ///
-    /// The member must not run, and DIR stays as it is. A running member shrinks its file on its own,
-    /// without a pause, but keeps a quarter of it free. `defrag` also puts neighbouring keys together.
+    /// The member must be stopped. DIR is not modified. A running member shrinks its
+    /// file automatically, without a pause, but keeps a quarter of it free. `defrag`
+    /// makes it as small as possible, and stores adjacent keys together.
     #[command(verbatim_doc_comment)]
     Defrag(DefragArgs),
 
-    /// Write a store as lines of JSON, from which `import` makes another
+    /// Export a store as JSON Lines, which `import` can load
     ///
     /// Writes all keys, now or at an older revision with --at, each with its revisions, version and lease.
-    /// With --history it writes all stored changes since the last compaction. The member may run: all lines
-    /// show one revision. The first line has the present users, with the hashes of their passwords, and the
+    /// With --history it writes all stored changes since the last compaction. The member may be running:
+    /// all lines show one revision. The first line has the current users, their password hashes, and the
     /// roles. Members are not exported.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Export(ExportArgs),
 
-    /// Make a data directory from an export
+    /// Create a data directory from an export
     ///
-    /// A member started on it is a new cluster of one, with the revisions, versions, leases, users and roles
-    /// of the export. This works on files, not through a running server, because a server would assign new
-    /// revisions.
+    /// A member started on it forms a new single-member cluster, with the revisions,
+    /// versions, leases, users and roles of the export. This works on files, not
+    /// through a running server, because a server would assign new revisions.
     #[command(verbatim_doc_comment)]
     Import(ImportArgs),
 
-    /// Measure the engine on a disk: durable inserts, point reads, a scan
+    /// Benchmark the engine on a disk: durable inserts, point reads, a scan
     ///
-    /// The floor is what the disk itself can do: the same bytes in the same batches, appended, summed and
-    /// synced. Figures vary if other programs use the disk.
+    /// The "floor" is the raw disk baseline: the same bytes in the same batches,
+    /// checksummed, appended and fsynced. Results vary if other processes use the disk.
     #[command(verbatim_doc_comment)]
     Bench(BenchArgs),
 
-    /// Repair a copy of a damaged store, and say what is lost
+    /// Repair a copy of a corrupt store, and report any data loss
     ///
-    /// The member must not run. DIR stays as it is: the command makes a copy in TO, repairs and checks it,
-    /// and a member can start on it. If you have a backup or another member, use that instead.
+    /// The member must be stopped. DIR is not modified: the command creates a copy in
+    /// TO, and repairs and checks it so that a member can start on it. If you have a
+    /// backup or another member, use that instead.
     #[command(subcommand, verbatim_doc_comment)]
     Surgery(SurgeryCommand),
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SurgeryCommand {
-    /// Go back to the previous checkpoint
+    /// Roll back to the previous checkpoint
     ///
-    /// For damage in pages that the newest checkpoint wrote. The member applies the log again from the
-    /// previous checkpoint. Nothing is lost if the log begins there and reaches the newest checkpoint; the
-    /// command checks both. You can go back at most two checkpoints.
+    /// Use this if pages written by the newest checkpoint are corrupt. The member
+    /// replays the WAL from the previous checkpoint. Nothing is lost if the WAL begins
+    /// there and reaches the newest checkpoint; the command checks both. You can roll
+    /// back at most two checkpoints.
     #[command(verbatim_doc_comment)]
     PreviousSlot(SurgeryArgs),
 
     /// Rebuild the space map from a walk over all trees
     ///
-    /// For a map that disagrees with the trees. (If the map cannot be read, the next start rebuilds it.) All
-    /// trees must be whole. Nothing is lost.
+    /// Use this if the space map is inconsistent with the trees. (An unreadable map is
+    /// rebuilt at the next start.) All trees must be intact. Nothing is lost.
     #[command(verbatim_doc_comment)]
     RebuildSpaceMap(SurgeryArgs),
 
-    /// Cut the log where it cannot be read
+    /// Truncate the WAL where it becomes unreadable
     ///
-    /// For a log that a member refuses. Keeps the entries after the newest checkpoint up to the first missing
-    /// one. All later entries are lost, acknowledged or not. If the whole log is missing, the command begins
-    /// a new one at the checkpoint.
+    /// Use this if a member refuses to start on its WAL. Keeps the entries after the
+    /// newest checkpoint up to the first missing one. All later entries are lost,
+    /// acknowledged or not. If the whole WAL is missing, the command starts a new one
+    /// at the checkpoint.
     #[command(verbatim_doc_comment)]
     CutWal(SurgeryArgs),
 
-    /// Copy all that can be read into a new store, and list what is lost
+    /// Copy all readable data to a new store, and list what is lost
     ///
-    /// For damage to a store or its log. Keeps the newest readable value of each key, and no history. The
-    /// result is a cluster of one member, with new ids and a revision that is higher by a billion. If a lost
-    /// record may have restricted access, only a new administrator has any. The exit status is 1 if anything
-    /// but history is lost. If other members are left, run `cairnctl recover` on all of them first.
+    /// Use this if a store or its WAL is corrupt. Keeps the newest readable value of
+    /// each key, and no history. The result is a single-member cluster with new IDs and
+    /// a revision that is higher by a billion. If a lost record may have restricted
+    /// access, only a newly created administrator has any permissions. The exit code is
+    /// 1 if anything but history is lost. If other members survive, run
+    /// `cairnctl recover` on all of them first.
     ///
-    /// The result for an embedded Database is a Database again.
+    /// Salvaging an embedded Database produces a Database.
     #[command(verbatim_doc_comment)]
     Salvage(SalvageArgs),
 }
@@ -224,23 +235,23 @@ pub(crate) struct SalvageArgs {
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
 
-    /// Its peer URLs [default: those of the old one]
+    /// The peer URLs of the new member [default: those of the old one]
     #[arg(long, value_name = "URLS")]
     pub initial_advertise_peer_urls: Option<String>,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum WalCommand {
-    /// List the records of the log
+    /// List the records of the WAL
     ///
-    /// Lists every record of every batch, oldest first, also records that a later one replaced. If the log
-    /// is damaged, lists the records before the damage.
+    /// Lists every record of every batch, oldest first, including records that a later one replaced. If
+    /// the WAL is corrupt, lists the records before the corruption.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Dump(WalDumpArgs),
 
-    /// Check the log alone, and against the store it belongs to
+    /// Verify the WAL, and its consistency with the store
     ///
-    /// DIR may also be the directory of a log alone.
+    /// DIR may also be a WAL directory without a store.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Verify(MemberArgs),
 }
@@ -250,7 +261,7 @@ pub(crate) struct WalDumpArgs {
     #[command(flatten)]
     pub records: WalDump,
 
-    /// Decode the entries as requests; with =Put,DeleteRange list only such kinds
+    /// Decode the entries as requests; =Put,DeleteRange lists only those types
     #[arg(long, value_name = "KIND", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
     pub requests: Option<Vec<String>>,
 
@@ -264,10 +275,10 @@ pub(crate) struct DefragArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
-    /// The data directory to make; it may exist if it has no member
+    /// The data directory to create; it may exist if it has no member
     pub to: PathBuf,
 
-    /// 1 writes all values plain, for older builds; 2 compresses them [default: as DIR has it]
+    /// File format: 1 is uncompressed, for older builds; 2 compresses values [default: same as DIR]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=2))]
     pub format: Option<u32>,
 }

@@ -153,7 +153,7 @@ pub struct DefragArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
-    /// The data directory to make; it may exist if it has no member
+    /// The data directory to create; it may exist if it has no member
     pub to: PathBuf,
 }
 
