@@ -31,10 +31,10 @@ Examples:
   cairn-bench kubernetes --server cairn --nodes 5000
 
 Exit codes:
-  0   all went well
-  1   a request failed, or a goal has no figure
+  0   success
+  1   a request failed, or a goal could not be measured
   2   the measurement could not run
-  64  the command line is wrong";
+  64  the command line is invalid";
 
 /// A load generator for any etcd v3 server
 #[derive(Parser)]
@@ -48,9 +48,9 @@ pub enum BenchCommand {
     GetSerializable(SingleArgs),
     /// Transactions: put the key if it exists, else get it
     Txn(SingleArgs),
-    /// Pages: the pairs from a random key on
+    /// Paginated range reads, each starting at a random key
     Range {
-        /// Pairs in a response, at most
+        /// Maximum keys per response
         #[arg(long, value_name = "N", default_value = "500", value_parser = within(1..=1_000_000_i64))]
         limit: i64,
         #[command(flatten)]
@@ -58,27 +58,27 @@ pub enum BenchCommand {
     },
     /// Linearizable gets and puts, mixed
     Mixed {
-        /// Gets for each put
+        /// Gets per put
         #[arg(long, value_name = "N", default_value = "8", value_parser = within(1..=1_000_000_u64))]
         reads_per_write: u64,
         #[command(flatten)]
         args: SingleArgs,
     },
-    /// Two servers in turn: put, get, serializable get and txn
+    /// Compare two servers: put, get, serializable get and txn
     Compare(CompareArgs),
-    /// Two servers with many keys: memory, file, count, restart
+    /// Compare two large stores: memory, file size, count, restart
     Scale(ScaleArgs),
-    /// Puts with and without a large compaction beside them
+    /// Put latency with and without a large concurrent compaction
     Compaction(CompactionArgs),
-    /// What TLS and authentication cost each of two servers
+    /// Overhead of TLS and authentication on two servers
     Guards(GuardsArgs),
-    /// Three members: puts, and their gap when the leader is lost
+    /// Three members: put throughput and leader failover time
     Cluster(ClusterArgs),
-    /// A follower that missed much comes back under load
+    /// Catch-up of a lagging follower under load
     CatchUp(CatchUpArgs),
     /// All workloads, on one server or on two in turn
     Matrix(MatrixArgs),
-    /// The load of a Kubernetes cluster, at fixed rates
+    /// A simulated Kubernetes workload, at fixed request rates
     Kubernetes(KubernetesArgs),
 }
 
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn help_shows_the_defaults_of_its_command() {
         expect![[r#"
-            Two servers with many keys: memory, file, count, restart
+            Compare two large stores: memory, file size, count, restart
 
             Usage: cairn-bench scale [OPTIONS]
 
@@ -220,23 +220,23 @@ mod tests {
                   --right <CMD>      The server under test [default: cairn]
                   --idle <S>         Idle time before memory is read [default: 120]
                   --restarts <N>     Restarts after kill -9 [default: 3]
-                  --connections <N>  HTTP/2 connections, at most [default: 8]
-                  --keys <N>         Keys that requests choose from [default: 1000000]
-                  --key-bytes <N>    Length of a key [default: 64]
-                  --value-bytes <N>  Length of a value [default: 64]
-                  --seconds <S>      Length of a measured window [default: 5]
+                  --connections <N>  Maximum HTTP/2 connections [default: 8]
+                  --keys <N>         Number of distinct keys [default: 1000000]
+                  --key-bytes <N>    Key size in bytes [default: 64]
+                  --value-bytes <N>  Value size in bytes [default: 64]
+                  --seconds <S>      Duration of each measurement [default: 5]
                   --pinned           Run the server on one CPU and the client on another
                   --dir <DIR>        Where servers keep their data (default: $TMPDIR)
                   --json             Print one JSON object
               -h, --help             Print help
 
-            Each server starts in an empty directory. After the load and the idle time come
-            memory (RssAnon), the data file (member/snap/db or member/engine.db), a count of
-            all keys, and a page of 500. Then it gets kill -9 under 500 puts a second, and
-            its restart is timed up to the first linearizable get.
+            Each server starts in an empty directory. After loading and idling, the command
+            measures memory (RssAnon), the data file (member/snap/db or member/engine.db), a
+            count of all keys, and a page of 500 keys. Then it sends kill -9 at 500 puts per
+            second, and times the restart up to the first linearizable get.
 
-            Goals, as shares of the left server's: memory a quarter, restart a tenth, file
-            1.4 times, count a hundredth, page a tenth.
+            Goals, relative to the left server: memory 0.25, restart time 0.1, file size
+            1.4, count latency 0.01, page latency 0.1.
         "#]]
         .assert_eq(&parse("scale --help"));
     }

@@ -53,19 +53,19 @@ impl ServerPairArgs {
 /// The data of a load, its connections and its window.
 #[derive(Args)]
 pub struct LoadArgs {
-    /// HTTP/2 connections, at most
+    /// Maximum HTTP/2 connections
     #[arg(long, value_name = "N", default_value = "8", value_parser = within(1..=10_000_usize))]
     pub connections: usize,
-    /// Keys that requests choose from
+    /// Number of distinct keys
     #[arg(long, value_name = "N", default_value = "100000", value_parser = within(1..=1_u64 << 40))]
     pub keys: u64,
-    /// Length of a key
+    /// Key size in bytes
     #[arg(long, value_name = "N", default_value = "32", value_parser = within(KEY_BYTES_MIN..=KEY_BYTES_MAX))]
     pub key_bytes: usize,
-    /// Length of a value
+    /// Value size in bytes
     #[arg(long, value_name = "N", default_value = "256", value_parser = within(0..=64_usize << 20))]
     pub value_bytes: usize,
-    /// Length of a measured window
+    /// Duration of each measurement
     #[arg(long, value_name = "S", default_value = "10", value_parser = seconds_from(WINDOW_MIN))]
     pub seconds: Duration,
 }
@@ -82,7 +82,7 @@ impl LoadArgs {
 
 #[derive(Args)]
 pub struct WarmupArgs {
-    /// Load before each window
+    /// Warm-up before each measurement
     #[arg(long = "warmup", id = "warmup", value_name = "S", default_value = "1", value_parser = seconds_from(0.0))]
     pub length: Duration,
 }

@@ -23,16 +23,16 @@ const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 const NOTES: &str = "\
 Each node renews a lease object of 870 B every 10 s, and writes a status of 10
 to 55 KB every four minutes. Pods of 10 KB change in bursts, and events share
-leases. Three API servers list and watch all of these. Requests leave at fixed
-times, and a latency counts from the time at which its request was due.
+leases. Three API servers list and watch all of these. Requests are sent on a
+fixed schedule, and latency is measured from the scheduled time.
 
 Values compress about four to one. For real ones, give --samples the output of
 `etcdctl get /registry/ --prefix -w protobuf`. Their sizes stay as above.
 
---search begins at --nodes. Each of its windows takes --seconds (there: 5).
+--search starts at --nodes, and measures each step for --seconds (default: 5).
 
 It writes under /registry/, and compacts the whole store. SIGUSR1 ends the
-measured time early. The exit code is 1 if a request or a check fails.
+measurement early. The exit code is 1 if a request or a check fails.
 
 Examples:
   cairn-bench kubernetes --server cairn --nodes 5000
@@ -42,7 +42,7 @@ Examples:
 #[derive(Args)]
 #[command(after_help = NOTES)]
 pub struct KubernetesArgs {
-    /// Nodes of the cluster
+    /// Kubernetes nodes to simulate
     #[arg(long, value_name = "N", default_value = "5000", value_parser = within(1..=NODES_MAX))]
     pub nodes: u64,
     /// The server to start
@@ -54,10 +54,10 @@ pub struct KubernetesArgs {
     /// Use these running members instead: URL[,URL…]
     #[arg(long, value_name = "URLS", value_delimiter = ',', conflicts_with_all = ["server", "members", "dir", "pinned"])]
     pub endpoint: Vec<Endpoint>,
-    /// Their processes, for CPU, memory and disk
+    /// Their PIDs, for CPU, memory and disk usage
     #[arg(long, value_name = "PIDS", value_delimiter = ',', requires = "endpoint")]
     pub pid: Vec<u32>,
-    /// Measured time; 0 only fills (default: 60)
+    /// Duration; 0 only fills the store (default: 60)
     #[arg(long, value_name = "S", value_parser = seconds_from(0.0))]
     pub seconds: Option<Duration>,
     #[command(flatten)]
@@ -65,19 +65,19 @@ pub struct KubernetesArgs {
     /// First fill the store to N objects of 4 KB
     #[arg(long, value_name = "N", value_parser = within(1..=OBJECTS_MAX))]
     pub objects: Option<u64>,
-    /// Then rewrite so much of them, such as 15GiB
+    /// Then write this much history, such as 15GiB
     #[arg(long, value_name = "N", requires = "objects", value_parser = parse_size)]
     pub history_bytes: Option<u64>,
     /// Make values from the real objects in this file
     #[arg(long, value_name = "FILE", value_parser = Samples::read)]
     pub samples: Option<&'static Samples>,
-    /// Period of compactions; 0 for none
+    /// Compaction interval; 0 for none
     #[arg(long, value_name = "T", default_value = "5m", value_parser = parse_period_or_zero)]
     pub compact_every: Duration,
-    /// Period of the lines of progress
+    /// Progress report interval
     #[arg(long, value_name = "T", default_value = "10s", value_parser = parse_period)]
     pub interval: Duration,
-    /// Time for a request and its retries
+    /// Request timeout, including retries
     #[arg(long, value_name = "T", default_value = "10s", value_parser = parse_period)]
     pub timeout: Duration,
     /// Check each write against watchers and members
@@ -86,10 +86,10 @@ pub struct KubernetesArgs {
     /// Instead measure the cost of one compaction
     #[arg(long, conflicts_with_all = ["search", "verify", "compact_every", "interval", "timeout"])]
     pub compaction_cost: bool,
-    /// Instead find the most nodes for a p99 of 50 ms
+    /// Instead find the maximum nodes at a p99 of 50 ms
     #[arg(long, conflicts_with_all = ["verify", "compact_every", "interval"])]
     pub search: bool,
-    /// Where the search ends (default: 1000000)
+    /// Upper bound for --search (default: 1000000)
     #[arg(long, value_name = "N", requires = "search", value_parser = within(1..=NODES_MAX))]
     pub nodes_max: Option<u64>,
     #[command(flatten)]

@@ -17,9 +17,9 @@ use crate::server::ServerSpec;
 
 const NOTES: &str = "\
 Each group of workloads starts one server in an empty directory, and then the
-other. Figures are medians over rounds, ± the farthest round. The ratio is
+other. Results are medians over rounds, ± the largest deviation. The ratio is
 --server to --vs, and goals are for the ratio, unless they have a unit. A
-workload that fails is reported, and the run goes on.
+workload that fails is reported, and the run continues.
 
 The groups `floods` and `cluster-floods` run once unless --rounds is given.
 Their failures, elections and peak memory are those of the worst round.
@@ -44,28 +44,28 @@ pub struct MatrixArgs {
     /// Print the groups and workloads, and measure nothing
     #[arg(long)]
     pub list: bool,
-    /// One round of small sizes: too short to judge
+    /// One small round: too short for reliable results
     #[arg(long, conflicts_with = "full")]
     quick: bool,
-    /// Large sizes and windows of 10 s: hours
+    /// Large sizes and 10 s measurements: takes hours
     #[arg(long)]
     full: bool,
-    /// Measurements of each server, in turn (default: 5)
+    /// Rounds per server, alternating (default: 5)
     #[arg(long, value_name = "N", value_parser = within(ROUNDS))]
     rounds: Option<usize>,
-    /// Length of a measured window (default: 0.25)
+    /// Duration of each measurement (default: 0.25)
     #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
     seconds: Option<Duration>,
     /// Keys of the group `large` (default: 100000)
     #[arg(long, value_name = "N", value_parser = within(1000..=1_u64 << 32))]
     keys: Option<u64>,
-    /// Length of a window with floods (default: 10)
+    /// Duration of a flood (overload) test (default: 10)
     #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
     flood_seconds: Option<Duration>,
-    /// Size of the store under the floods (default: 256)
+    /// Store size in MiB for flood tests (default: 256)
     #[arg(long, value_name = "N", value_parser = within(1..=32_u64 << 10))]
     flood_mib: Option<u64>,
-    /// Length of a window of `kubernetes` (default: 10)
+    /// Duration of a `kubernetes` test (default: 10)
     #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
     kube_seconds: Option<Duration>,
     /// Objects in its large store (default: 1000000)
@@ -79,7 +79,7 @@ pub struct MatrixArgs {
     /// Print the table as Markdown
     #[arg(long, conflicts_with = "json")]
     pub markdown: bool,
-    /// Also write one page with plots
+    /// Also write an HTML report with plots
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
 }

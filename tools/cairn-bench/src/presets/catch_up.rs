@@ -33,7 +33,7 @@ missed enough. Measures puts to the other two, starts the follower again, and
 measures the same puts until it answers a linearizable read.
 
 Goal: the leader's anonymous memory (RssAnon) is at most 64 MiB above its
-highest before.";
+previous peak.";
 
 /// Size of the values that the follower misses. They are large, so that most of the time goes into bytes.
 const FILL_VALUE_BYTES: usize = 16 << 10;
@@ -57,7 +57,7 @@ pub struct CatchUpArgs {
     /// MiB that the follower misses
     #[arg(long, value_name = "N", default_value = "2048", value_parser = within(1..=1_u64 << 20))]
     mib: u64,
-    /// Puts at once, in all
+    /// Total concurrent puts
     #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
     in_flight: usize,
     #[command(flatten)]

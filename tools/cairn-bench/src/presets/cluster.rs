@@ -31,13 +31,13 @@ use crate::table::as_millis;
 
 const NOTES: &str = "\
 A round starts three members on loopback (election 1000 ms, heartbeat 100 ms)
-and measures puts. Then it takes the leader away under them: by kill -9, and by
-SIGSTOP, which leaves its connections open. A client that is refused, or waits
-for 200 to 600 ms, goes on to the next member. A gap is the longest time in
-which no client had a write acknowledged. CPU time is that of all members.
+and measures puts. Then it forces leader failovers under load: by kill -9, and
+by SIGSTOP, which leaves connections open. A client that gets an error, or waits
+for 200 to 600 ms, tries the next member. The failover time (`gap`) is the
+longest period without an acknowledged write. CPU time is that of all members.
 
 Goals: three times the throughput and a third of the p99 of the left server,
-and gaps no longer than its.";
+and a failover time no longer than that server's.";
 
 /// How long clients write before the leader is taken away.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -71,13 +71,13 @@ const STRIKES: [(&str, Signal, [Metric; 2]); 2] =
 pub struct ClusterArgs {
     #[command(flatten)]
     servers: ServerPairArgs,
-    /// Starts of each cluster, in turn
+    /// Rounds per cluster, alternating
     #[arg(long, value_name = "N", default_value = "3", value_parser = within(ROUNDS))]
     rounds: usize,
-    /// Kills and stops of the leader in a round
+    /// Leader kills and SIGSTOPs per round
     #[arg(long, value_name = "N", default_value = "2", value_parser = within(ROUNDS))]
     strikes: usize,
-    /// Time to look for a gap after each
+    /// Time to observe each failover
     #[arg(long, value_name = "S", default_value = "5", value_parser = seconds_from(WINDOW_MIN))]
     after: Duration,
     /// Clients, each with one put at a time

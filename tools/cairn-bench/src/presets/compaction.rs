@@ -29,9 +29,9 @@ use crate::{load, response};
 const NOTES: &str = "\
 The server starts in an empty directory. A round puts each key until enough
 revisions are superseded, and measures puts of random keys. Then it measures
-them beside a physical compaction at the current revision.
+them during a physical compaction at the current revision.
 
-Goals: p99 and the longest put are at most 1.5 times those without it.";
+Goals: compaction raises p99 and maximum put latency at most 1.5 times.";
 
 const SIDES: [&str; 2] = ["without", "with"];
 const ROWS: [MetricLayout; 5] = [
@@ -51,10 +51,10 @@ pub struct CompactionArgs {
     /// Revisions that a compaction drops
     #[arg(long, value_name = "N", default_value = "1000000", value_parser = within(1..=1_u64 << 40))]
     revisions: u64,
-    /// Pairs of windows, without and with
+    /// Rounds, each without and with it
     #[arg(long, value_name = "N", default_value = "3", value_parser = within(ROUNDS))]
     rounds: usize,
-    /// Puts at once, in all
+    /// Total concurrent puts
     #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
     in_flight: usize,
     #[command(flatten)]

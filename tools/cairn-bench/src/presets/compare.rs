@@ -20,9 +20,9 @@ use crate::table::{Goal, GoalBound, TextTable, format_or_dash};
 const NOTES: &str = "\
 A round starts one server in an empty directory, puts each key once, measures
 get, get-serializable, put and txn, and stops it. Then the other has its turn.
-Figures are medians over rounds, ± the farthest round. The ratio is right to
-left. Where client % is near 100, throughput is only a lower bound: judge by
-CPU time there.
+Results are medians over rounds, ± the largest deviation. The ratio is --right
+to --left. Where client % is near 100, throughput is only a lower bound: compare
+CPU time instead.
 
 Goals: put has at least twice the throughput and at most half the server CPU,
 and get at most 0.7 of the server CPU.";
@@ -39,10 +39,10 @@ const GOALS: [(Operation, &str, Metric, GoalBound); 3] = [
 pub struct CompareArgs {
     #[command(flatten)]
     servers: ServerPairArgs,
-    /// Starts of each server, in turn
+    /// Rounds per server, alternating
     #[arg(long, value_name = "N", default_value = "5", value_parser = within(ROUNDS))]
     rounds: usize,
-    /// Requests at once: N[,N…]
+    /// Concurrency levels: N[,N…]
     #[arg(long, value_name = "N", default_value = "64,1000", value_parser = within(IN_FLIGHT))]
     #[arg(value_delimiter = ',', action = ArgAction::Set)]
     in_flight: Vec<usize>,

@@ -24,10 +24,10 @@ use crate::table::{Goal, GoalBound, TextTable};
 const NOTES: &str = "\
 A round starts each server three times in an empty directory: plain, with all
 clients under TLS, and with authentication and a user who may read and write
-the keys' prefix. Each time it measures lists of all pairs, and then puts.
-Loss is against the same server's plain median: of requests a second, and of
-those that one CPU could answer. The client pays for TLS too: where it shares
-the CPUs or client % is near 100, judge by CPU time.
+the keys' prefix. Each time it measures lists of all keys, and then puts.
+Loss is relative to the same server's plain median, in requests per second and
+in requests per CPU second. The client pays for TLS too: where it shares the
+CPUs or client % is near 100, compare CPU time instead.
 
 Goals: the right server keeps at least 0.85 of both.";
 
@@ -38,13 +38,13 @@ const GUARDS: [&str; 3] = ["plain", "tls", "auth"];
 pub struct GuardsArgs {
     #[command(flatten)]
     servers: ServerPairArgs,
-    /// Starts with each guard, in turn
+    /// Rounds per security mode
     #[arg(long, value_name = "N", default_value = "5", value_parser = within(ROUNDS))]
     rounds: usize,
-    /// Requests at once, in all
+    /// Total concurrent requests
     #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
     in_flight: usize,
-    /// Pairs in a list
+    /// Keys per list request
     #[arg(long, value_name = "N", default_value = "500", value_parser = within(1..=1_000_000_u64))]
     pairs: u64,
     #[command(flatten)]

@@ -25,13 +25,13 @@ use crate::table::GoalBound::AtMost;
 use crate::table::as_millis;
 
 const NOTES: &str = "\
-Each server starts in an empty directory. After the load and the idle time come
-memory (RssAnon), the data file (member/snap/db or member/engine.db), a count of
-all keys, and a page of 500. Then it gets kill -9 under 500 puts a second, and
-its restart is timed up to the first linearizable get.
+Each server starts in an empty directory. After loading and idling, the command
+measures memory (RssAnon), the data file (member/snap/db or member/engine.db), a
+count of all keys, and a page of 500 keys. Then it sends kill -9 at 500 puts per
+second, and times the restart up to the first linearizable get.
 
-Goals, as shares of the left server's: memory a quarter, restart a tenth, file
-1.4 times, count a hundredth, page a tenth.";
+Goals, relative to the left server: memory 0.25, restart time 0.1, file size
+1.4, count latency 0.01, page latency 0.1.";
 
 /// Requests in flight while the keys are loaded.
 const LOAD_IN_FLIGHT: usize = 256;

@@ -19,10 +19,10 @@ use crate::table::{TextTable, as_millis, format_or_dash, format_short, format_wh
 use crate::{load, process};
 
 const NOTES: &str = "\
-Connections go to the endpoints in turn. A key is /bench/, zeros, and up to 24
-random hexadecimal digits. Server and client µs are CPU time for one request.
-With --rate a request is timed from when it was due, so a stall counts for all
-that it delayed.";
+Connections use the endpoints round-robin. A key is /bench/, zeros, and up to 24
+random hexadecimal digits. Server and client µs are CPU time per request.
+With --rate, latency is measured from each request's scheduled time, so a stall
+counts for every request that it delayed.";
 
 const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
@@ -36,20 +36,20 @@ pub struct SingleArgs {
     /// URL[,URL…]
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379", value_parser = parse_endpoints)]
     endpoint: Endpoints,
-    /// Requests at once, in all
+    /// Total concurrent requests
     #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
     in_flight: usize,
-    /// Requests a second (default: no limit)
+    /// Requests per second (default: no limit)
     #[arg(long, value_name = "N", value_parser = within(0.01..=1e7_f64))]
     rate: Option<f64>,
     #[command(flatten)]
     load: LoadArgs,
     #[command(flatten)]
     warmup: WarmupArgs,
-    /// Put each key once before
+    /// Preload: put each key once first
     #[arg(long = "load")]
     fill: bool,
-    /// The server's process (default: the one on the port)
+    /// Server PID (default: the process on the port)
     #[arg(long)]
     pid: Option<u32>,
     /// Print one JSON object
