@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes the manual pages and the shell completions of `engine`, next to the program: `target/PROFILE/engine-docs`.
+//! Makes the manual pages and the shell completions of `engine`, next to the binary: `target/PROFILE/engine-docs`.
 //!
 //! Owns      the list of files to make, and their place.
 //! Never     knows a command: it walks the commands that `command_line.rs` declares.

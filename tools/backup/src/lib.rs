@@ -3,8 +3,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`files`] | tells the kinds of backups apart, and opens those that are single files |
-//! | [`archive`] | the objects of a continuous backup, and the way from them to a point |
+//! | [`files`] | detects the kind of a backup, and opens those that are single files |
+//! | [`archive`] | the objects of a continuous backup, and point-in-time restore from them |
 //! | [`storage`] | the directory or the bucket that has those objects |
 //! | [`writer`] | follows a cluster, and keeps its backup whole |
 //! | [`load`] | fills a new store |
@@ -12,7 +12,7 @@
 //!
 //! Owns      the formats of backups, and each decision about which data a backup stands for.
 //! Holds     a reader gets the point that it asked for, from one history, or an error.
-//! Never     prints, dials a member, or chooses an exit status.
+//! Never     prints, dials a member, or chooses an exit code.
 
 pub mod archive;
 mod error;

@@ -5,7 +5,7 @@
 //! Holds     1. memory is bounded: a checkpoint follows each `FOLD_BYTES` of loaded data;
 //!           2. a loaded file has little free space, and the three checkpoints that a start could choose hold the
 //!              same state.
-//! Never     knows where the data comes from, or gives the store a name or a log.
+//! Never     knows where the data comes from, or gives the store a name or a WAL.
 
 use crate::error::{BackupError, Result};
 use cairn_core::{limits::Limit, mirror::UsersStep, rebuild, registry::Registry};

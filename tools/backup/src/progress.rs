@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells a program how far long work has come.
+//! Reports the progress of long operations to the calling program.
 //!
 //! Owns      the one function by which a program shows that.
 //! Never     draws anything itself.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The way from a command line to an exit code.
+//! Runs a command line, and returns its exit code.
 //!
 //! Owns      the exit codes, the runtime and the signals.
 //! Holds     the exit codes are stable, because scripts depend on them.
@@ -15,9 +15,9 @@ use crate::cli::{BenchCommand, describe_mistake};
 pub use crate::compat::COMMANDS;
 use crate::error::{BenchError, ErrorContext as _, Result};
 
-/// All requests were answered, and every goal has a figure (met or missed).
+/// All requests were answered, and every goal has a result (met or missed).
 pub const EXIT_OK: u8 = 0;
-/// A request failed, or the figure of a goal could not be measured.
+/// A request failed, or the result of a goal could not be measured.
 pub const EXIT_FAILED: u8 = 1;
 /// The measurement was not possible.
 pub const EXIT_COULD_NOT_RUN: u8 = 2;

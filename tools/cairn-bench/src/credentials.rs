@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The guards of a server under test: a certificate of its own, and users with rights.
+//! The security setup of a server under test: its TLS certificate, and users with RBAC permissions.
 //!
 //! Owns      the certificate, in files of its own directory, and the calls that make users and turn authentication
 //!           on.

@@ -51,7 +51,7 @@ pub struct LoadTarget {
     pub length: Duration,
     /// `None` for the usual number.
     pub connections: Option<usize>,
-    /// Steps a second. `None` begins the next step as soon as one has ended. Needs [`LoadMode::Supervised`].
+    /// Steps per second. `None` begins the next step as soon as one has ended. Needs [`LoadMode::Supervised`].
     pub rate: Option<f64>,
     pub mode: LoadMode,
 }

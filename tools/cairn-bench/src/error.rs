@@ -113,7 +113,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Returns the status of gRPC, if the server sent one.
+    /// Returns the gRPC status, if the server sent one.
     pub fn code(&self) -> Option<tonic::Code> {
         let CallError::Status { code, .. } = self else { return None };
         code.parse().ok().map(tonic::Code::from_i32)

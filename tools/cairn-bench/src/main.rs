@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The program `cairn-bench`. It passes its arguments to the library.
+//! The `cairn-bench` binary. It passes its arguments to the library.
 //!
 //! Owns      nothing.
 //! Never     reads a flag.

@@ -34,12 +34,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Number of bytes shown from the end of a server's log when it fails.
+/// Number of bytes shown from the end of a server's log output when it fails.
 const LOG_TAIL_BYTES: u64 = 2000;
 const DATA_DIR: &str = "data";
 const LOG_FILE: &str = "server.log";
 
-/// A server from the command line: a program with arguments. The launcher adds etcd's flags for ports and files.
+/// A server from the command line: a binary with arguments. The launcher adds etcd's flags for ports and files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerSpec {
     pub name: String,
@@ -310,13 +310,13 @@ impl Server {
         self.child.wait().map(drop).context(&self.name)
     }
 
-    /// Fails with the end of the log if the process has ended.
+    /// Fails with the end of the log output if the process has exited.
     pub fn check_running(&mut self) -> Result {
         let Some(status) = self.exit_status()? else { return Ok(()) };
         Err(BenchError::Exited { server: self.name.clone(), status, log: self.log_tail() })
     }
 
-    /// Sends a signal. Fails with the end of the log if the process has ended.
+    /// Sends a signal. Fails with the end of the log output if the process has exited.
     pub fn signal(&mut self, signal: Signal) -> Result {
         self.check_running()?;
         // The child is not reaped yet, so no other process has its id.

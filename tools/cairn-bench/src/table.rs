@@ -12,7 +12,7 @@ use cairn_cli::table::{self, Align, WidthUnit};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
-/// Stands after a figure that gets no ratio and no verdict.
+/// Follows a result that gets no ratio and no verdict.
 pub const UNRELIABLE_MARK: &str = "†";
 
 /// A table. Its first columns are words, aligned to the left; the others are numbers, aligned to the right.
@@ -79,7 +79,7 @@ pub fn format_or_dash(number: Option<f64>) -> String {
     number.map_or_else(|| "-".to_owned(), format_short)
 }
 
-/// Adds [`UNRELIABLE_MARK`] to a figure that needs it.
+/// Adds [`UNRELIABLE_MARK`] to a result that needs it.
 pub fn marked(figure: String, is_unreliable: bool) -> String {
     if is_unreliable { format!("{figure} {UNRELIABLE_MARK}") } else { figure }
 }
@@ -137,14 +137,14 @@ pub enum GoalBound {
     AtMost(f64),
 }
 
-/// A figure with a target. Printed as `name value target ok|miss`.
+/// A result with a target. Printed as `name value target ok|miss`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Goal {
     pub name: String,
     /// `None` if it could not be measured.
     pub value: Option<f64>,
     pub bound: GoalBound,
-    /// The value rests on a marked figure. So it is not shown, and the verdict is `unreliable`.
+    /// The value rests on a marked result. So it is not shown, and the verdict is `unreliable`.
     pub is_unreliable: bool,
 }
 
@@ -153,7 +153,7 @@ impl Goal {
         self.value.is_some_and(|value| value.is_finite() && value > 0.0)
     }
 
-    /// Returns whether the target is met. `None` without a reliable figure.
+    /// Returns whether the target is met. `None` without a reliable result.
     pub fn is_met(&self) -> Option<bool> {
         if self.is_unreliable || !self.is_measured() {
             return None;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Programs that a command runs: for each event of a watch, or while a lock is held.
+//! The child processes that a command runs: for each event of a watch, or while a lock is held.
 
 use rustix::process::Signal;
 use std::{
@@ -25,7 +25,7 @@ pub async fn run(
     tokio::task::spawn_blocking(move || child.status()).await.map_err(io::Error::other)?
 }
 
-/// Says how a program has ended, in Go's words.
+/// Describes how a child process exited, in Go's words.
 pub fn describe(status: ExitStatus) -> String {
     let Some(number) = status.signal() else {
         return format!("exit status {}", status.code().unwrap_or(-1));

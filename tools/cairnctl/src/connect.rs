@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The way to a cluster, as the global flags describe it.
+//! The connection to a cluster, as the global flags describe it.
 //!
 //! Owns      the settings of `cairn-client`, and how long a command waits for its first member.
 //! Holds     a password or a token is sent only to the endpoints that the user names, and to their cluster's members.
@@ -35,7 +35,7 @@ use tokio::time::timeout;
 
 /// The lowest key that can exist.
 pub const FIRST_KEY: &[u8] = &[0];
-/// How long a member may be silent while it reads its whole store, and how long a command outlives all members.
+/// The idle timeout while a member reads its whole store, and how long a command retries while all members are down.
 pub const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Servers close a connection that pings more often. etcd's client has the same floor.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ pub struct Connector {
 
 impl Connector {
     /// # Errors
-    /// If a file of certificates cannot be used.
+    /// If a certificate file cannot be used.
     pub fn new(values: &FlagValues) -> Outcome<Connector> {
         let endpoints = Endpoint::list(values.text("endpoints"));
         let limits = limits(values)?;

@@ -2,9 +2,9 @@
 //! Contexts: named sets of endpoints, certificates and user, in one file.
 //!
 //! Owns      the file, and when a context counts.
-//! Holds     1. flags come before a context, and a context that is chosen by name comes before variables;
-//!           2. the current context does not count at all once flags or variables name a cluster, so its user and
-//!              certificate reach only its own cluster;
+//! Holds     1. flags come before a context, and a context that is chosen by name comes before environment variables;
+//!           2. the current context does not count at all once flags or environment variables name a cluster, so its
+//!              user and certificate reach only its own cluster;
 //!           3. a context that `cairn init` or `cairn join` has made follows the members of its cluster.
 //! Never     stores a password or a token.
 
@@ -103,7 +103,8 @@ pub fn selected_context(values: &FlagValues) -> Outcome<Option<ContextValues>> {
     values.explicit("context").map(|name| ContextFile::load()?.get(&name).cloned()).transpose()
 }
 
-/// Returns the flags whose variables must not count beside `context`. `variable` gives the value of a flag's variable.
+/// Returns the flags whose environment variables must not count beside `context`. `variable` gives the value of a
+/// flag's environment variable.
 pub fn overruled(context: &ContextValues, variable: impl Fn(&str) -> Option<String>) -> Vec<&'static str> {
     let differs = |flag: &str| variable(flag).is_some_and(|value| context.get(flag) != Some(&value));
     let mut flags = vec!["endpoints", "discovery-srv", "discovery-srv-name", "insecure-discovery"];

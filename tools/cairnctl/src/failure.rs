@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How a command fails: its exit status and its line.
+//! How a command fails: its exit code and its line.
 //!
-//! Owns      the table of exit statuses, which `--help` prints. Those that etcdctl has are the same (CV-1).
+//! Owns      the table of exit codes, which `--help` prints. Those that etcdctl has are the same (CV-1).
 //!           It also owns the advice that follows a refusal or a failed connection.
 
 use crate::{log, program::stands_in};
@@ -14,7 +14,7 @@ use cairn_host::security::tls::load::TlsError;
 use cairn_proto::errors::{self, WireError};
 use std::{error::Error, fmt, io};
 
-/// The exit status of a command that fails. [`FailureCode::meaning`] describes each.
+/// The exit code of a command that fails. [`FailureCode::meaning`] describes each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureCode {
     Error = 1,
@@ -47,7 +47,7 @@ impl FailureCode {
         FailureCode::Sigterm,
     ];
 
-    /// Returns the words of the help. etcdctl has no statuses 7 to 9.
+    /// Returns the description for `--help`. etcdctl has no exit codes 7 to 9.
     pub const fn meaning(self) -> &'static str {
         match self {
             FailureCode::Error => "request rejected, no response, unknown command or flag, or other error",
@@ -186,7 +186,7 @@ impl From<Failure> for BackupError {
     }
 }
 
-/// A failure that has passed through the library keeps its exit status.
+/// A failure that has passed through the library keeps its exit code.
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Failure {
         let text = error.to_string();

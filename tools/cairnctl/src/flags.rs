@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The command line as etcd's tools read it: flags anywhere among the arguments, and their variables.
+//! The command line as etcd's tools read it: flags anywhere among the arguments, and their environment variables.
 //!
 //! Written by hand because scripts compare what is said of a wrong flag, and the parsers that are to be had say it in
 //! their own words (CV-2, GF-2).
@@ -64,7 +64,7 @@ impl FlagSpec {
         FlagSpec { own: true, ..self }
     }
 
-    /// Returns whether the program has this flag under its present name.
+    /// Returns whether the binary has this flag under its current name.
     pub fn is_offered(&self) -> bool {
         !(self.own && stands_in())
     }
@@ -139,7 +139,7 @@ impl FlagSpec {
     }
 }
 
-/// Returns the name of the variable that stands for a flag.
+/// Returns the name of the environment variable that stands for a flag.
 pub fn variable_name(prefix: &str, flag: &str) -> String {
     format!("{prefix}_{}", flag.to_uppercase().replace('-', "_"))
 }
@@ -278,7 +278,7 @@ impl FlagValues {
         Ok(())
     }
 
-    /// Sets flags from variables of the environment, `PREFIX_` and the name in capitals.
+    /// Sets flags from environment variables, `PREFIX_` and the name in capitals.
     ///
     /// # Errors
     /// If a flag is given both ways (GF-2).
@@ -327,7 +327,7 @@ impl FlagValues {
         self.explicit.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
-    /// The value of a flag that stood on the command line, and came from no variable or context.
+    /// The value of a flag that stood on the command line, and came from no environment variable or context.
     pub fn typed(&self, name: &str) -> Option<&str> {
         self.typed.get(name).map(String::as_str)
     }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Snapshots in etcd's format, as files: fetches, converts and reads them.
 //!
-//! Owns      the checksum of a file that is written, and the figures of `snapshot status`.
+//! Owns      the checksum of a file that is written, and the stats of `snapshot status`.
 //! Holds     a snapshot has its name once it is whole and durable, and not before.
 //! Never     makes a data directory.
 
@@ -108,7 +108,7 @@ pub fn check_sum(path: &Path) -> Outcome {
     }
 }
 
-/// What `snapshot status` tells (EX-3).
+/// What `snapshot status` reports (EX-3).
 #[derive(Default)]
 pub struct SnapshotStatus {
     pub hash: u32,

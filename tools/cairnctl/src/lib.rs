@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairnctl`: the command line of Cairn, and of every other server that speaks etcd's API.
 //!
-//! Owns      the commands with the outputs, exit statuses and variables of `etcdctl` and `etcdutl`
+//! Owns      the commands with the outputs, exit codes and environment variables of `etcdctl` and `etcdutl`
 //!           (`tests/rules/cli.md`).
 //! Never     decides what a server may do.
 

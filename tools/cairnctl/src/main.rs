@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The program: see the library.
+//! The binary: see the library.
 
 use std::process::ExitCode;
 

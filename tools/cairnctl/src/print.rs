@@ -145,7 +145,7 @@ impl Printer {
     }
 }
 
-/// Writes to standard output. A reader that has gone ends the command without a word, as with other programs.
+/// Writes to standard output. A closed pipe ends the command silently, as with other programs.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -157,7 +157,7 @@ pub fn write(bytes: &[u8]) -> Outcome {
     }
 }
 
-/// Like [`write`], for a command that must not end with status 0 before its work is done.
+/// Like [`write`], for a command that must not end with exit code 0 before its work is done.
 ///
 /// # Errors
 /// Also if the reader has gone.

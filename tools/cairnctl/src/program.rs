@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The name under which this program was called.
+//! The name under which this binary was invoked.
 //!
 //! Owns      the choice between `cairnctl`, `etcdctl` and `etcdutl`.
-//! Holds     under one of etcd's names the program adds nothing: no command, flag, context, table or hint.
+//! Holds     under one of etcd's names the binary adds nothing: no command, flag, context, table or hint.
 //! Never     follows a link: the name of the link counts.
 
 use std::{path::Path, sync::LazyLock};
@@ -36,7 +36,7 @@ impl ProgramName {
     }
 }
 
-/// Returns whether the program stands in for one of etcd's.
+/// Returns whether the binary stands in for one of etcd's.
 pub fn stands_in() -> bool {
     ProgramName::called() != ProgramName::Cairnctl
 }

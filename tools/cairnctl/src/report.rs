@@ -3,7 +3,7 @@
 //!
 //! Owns      the status line on a terminal.
 //! Holds     events go to standard output. A status replaces itself on a terminal, and is printed seldom elsewhere.
-//! Never     prints the failure that ends a command, or lets a closed pipe end it with status 0.
+//! Never     prints the failure that ends a command, or lets a closed pipe end it with exit code 0.
 
 use crate::{
     failure::Outcome,

@@ -55,7 +55,7 @@ pub async fn compaction_between(
     Ok(Some(high))
 }
 
-/// Returns whether authentication is on, and its revision. etcd 3.4 does not tell.
+/// Returns whether authentication is on, and its revision. etcd 3.4 does not report this.
 pub async fn auth_state(client: &Client) -> Outcome<Option<(bool, u64)>> {
     let response = async {
         match client.auth().auth_status(pb::AuthStatusRequest {}).await {

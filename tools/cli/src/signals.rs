@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! SIGINT and SIGTERM: the two signals that ask a command to stop.
 //!
-//! Owns      their names and exit statuses, and the two ways to wait for them: in a task, and on a thread.
+//! Owns      their names and exit codes, and the two ways to wait for them: in a task, and on a thread.
 //! Holds     once a process catches them, they never again end it by themselves.
 //! Never     decides what a command undoes before it ends.
 
@@ -20,7 +20,7 @@ pub enum StopSignal {
 }
 
 impl StopSignal {
-    /// Returns the status with which shells report an end by this signal: 128 plus its number.
+    /// Returns the exit code with which shells report termination by this signal: 128 plus its number.
     pub const fn exit_status(self) -> u8 {
         match self {
             StopSignal::Interrupt => 130,

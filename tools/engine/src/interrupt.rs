@@ -4,7 +4,7 @@
 //! Owns      the stage that the command has reached, its temporary directories, and what SIGINT and SIGTERM do at each stage.
 //! Holds     1. the last line says what state the files are in, and which command continues;
 //!           2. the line is true, because a command holds the stage's lock while it names its result;
-//!           3. after a signal the exit status is 128 plus its number.
+//!           3. after a signal the exit code is 128 plus its number.
 //! Never     waits for the command: everything that it makes is safe against an end at any moment.
 
 use std::io::Write as _;

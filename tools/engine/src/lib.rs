@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The tool `engine` as a library: takes a command line, returns an exit status.
+//! The tool `engine` as a library: takes a command line, returns an exit code.
 //!
-//! Owns      the choice of the command, and the exit status for its outcome.
-//! Holds     1. the exit status is 0 for sound, 1 for damage found, 2 for "could not look", 64 for a wrong command
-//!              line, and never anything else unless a signal ends the command;
+//! Owns      the choice of the command, and the exit code for its outcome.
+//! Holds     1. the exit code is 0 for intact, 1 for corruption found, 2 for "could not read", 64 for an invalid
+//!              command line, and never anything else unless a signal ends the command;
 //!           2. results go to standard output, all else to standard error.
 //! Never     writes below a directory that it only looks at.
 
@@ -38,7 +38,7 @@ use command_line::{Cli, Command, SurgeryCommand, WalCommand};
 use outcome::{Failure, Outcome};
 use output::Output;
 
-/// Runs the command in `words`. The first word is the program's own name.
+/// Runs the command in `words`. The first word is the binary's own name.
 pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(words) {
         Ok(cli) => cli,

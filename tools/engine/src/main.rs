@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The program `engine`: passes its arguments to the library.
+//! The `engine` binary: passes its arguments to the library.
 //!
 //! Owns      nothing.
 //! Never     reads a flag.

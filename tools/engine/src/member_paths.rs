@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Where the files of a member or backup are.
 //!
-//! Owns      the way from the typed path to the directories of store and log, and to the `Vfs` that reads them.
+//! Owns      the resolution of the given path to the store and WAL directories, and to the `Vfs` that reads them.
 //! Never     changes a file.
 
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub struct MemberPaths {
     pub vfs: Arc<dyn Vfs>,
     /// The directory of `engine.db`.
     pub store: PathBuf,
-    /// The directory of the log, if it was found.
+    /// The directory of the WAL, if it was found.
     pub log: Option<PathBuf>,
     /// The backup, if the files are in one.
     pub backup: Option<PathBuf>,
@@ -39,8 +39,8 @@ pub struct MemberPaths {
 }
 
 pub const STORE_FILE: &str = "engine.db";
-/// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the log does,
-/// because log files have names like etcd's.
+/// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the WAL does,
+/// because WAL files have names like etcd's.
 pub const MARK: &str = "CAIRN";
 
 impl MemberPaths {
@@ -153,7 +153,7 @@ impl MemberPaths {
         }
     }
 
-    /// Does the same for a command that needs no log.
+    /// Does the same for a command that needs no WAL.
     pub fn find_readable_store(args: &cli::StoreDir) -> Outcome<MemberPaths> {
         MemberPaths::find_readable(&cli::MemberArgs { dir: args.dir.clone(), wal_dir: None })
     }
@@ -207,12 +207,12 @@ impl MemberPaths {
         Ok(MemberPaths::in_dirs(store, log))
     }
 
-    /// Finds the directory of the store, for a command that needs no log.
+    /// Finds the directory of the store, for a command that needs no WAL.
     pub fn find_store(args: &cli::StoreDir) -> Outcome<PathBuf> {
         Ok(MemberPaths::find_dir(&args.dir, None)?.store)
     }
 
-    /// Finds the log's directory, and the store that it belongs to. A log may also be alone, without a store.
+    /// Finds the WAL's directory, and the store that it belongs to. A WAL may also be alone, without a store.
     pub fn find_log(args: &cli::MemberArgs) -> Outcome<(PathBuf, Option<MemberPaths>)> {
         let alone = args.wal_dir.as_ref().unwrap_or(&args.dir);
         match MemberPaths::find_readable(args) {
@@ -228,7 +228,7 @@ impl MemberPaths {
         }
     }
 
-    /// Returns the error for a command that needs the log and has none.
+    /// Returns the error for a command that needs the WAL and has none.
     pub fn without_log(&self) -> Failure {
         let beside = self.default_log();
         Failure::Unable(format!("there is no log in {}: say where it is with --wal-dir", beside.display()))

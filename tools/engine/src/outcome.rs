@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The outcome of a command, and its exit status.
+//! The outcome of a command, and its exit code.
 //!
-//! Owns      the four statuses, and the kinds of failure.
+//! Owns      the four exit codes, and the kinds of failure.
 //! Holds     an unreadable file is never reported as damage, nor damage as an unreadable file.
 //! Never     prints a result.
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A new file: written as `NAME.tmp`, and renamed once it is complete.
 //!
-//! Owns      the temporary name, and the stage that the last line of an interrupted command tells.
+//! Owns      the temporary name, and the stage that the last line of an interrupted command reports.
 //! Holds     a leftover of a killed command is replaced, and no other file is.
 //! Never     knows what the file holds, except for how it begins.
 

@@ -57,7 +57,7 @@ impl Progress {
         }
     }
 
-    /// Begins a wait for work that tells no progress. It shows the time, as long as the caller ticks.
+    /// Begins a wait for work that reports no progress. It shows the time, as long as the caller ticks.
     pub fn waiting(what: &'static str) -> Progress {
         let progress = Progress::new(what, ProgressUnit::Bytes, 0);
         progress

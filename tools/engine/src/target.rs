@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A new data directory: built under a temporary name, and renamed once it is complete.
 //!
-//! Owns      `member.partial` in the given directory, which becomes `member` in the end; the mark in a separate log
-//!           directory; and the lock that tells a running command from a leftover.
+//! Owns      `member.partial` in the given directory, which becomes `member` in the end; the mark in a separate WAL
+//!           directory; and the lock that distinguishes a running command from a leftover.
 //! Holds     1. a directory that has a member is refused before anything is written;
 //!           2. `member` exists only if it is whole and durable;
 //!           3. an interrupted command leaves `member.partial`, so that no member starts empty there. The next
@@ -42,7 +42,7 @@ const DIR_MODE: u32 = 0o700;
 pub struct NewDataDir {
     dir: PathBuf,
     partial: PathBuf,
-    /// The directory of the log, if it is outside the data directory.
+    /// The directory of the WAL, if it is outside the data directory.
     log: Option<PathBuf>,
     made_dir: bool,
     /// Who gets the new files, if that is not this process.
@@ -106,7 +106,7 @@ impl NewDataDir {
         StdVfs.create_dir(&self.dir)
     }
 
-    /// Puts the log into `dir` if there is one. It must be missing, empty, or left by an interrupted command that
+    /// Puts the WAL into `dir` if there is one. It must be missing, empty, or left by an interrupted command that
     /// made the same data directory.
     pub fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<NewDataDir> {
         let Some(dir) = dir.filter(|dir| *dir != self.dir.join("member/wal")) else { return Ok(self) };
@@ -133,12 +133,12 @@ impl NewDataDir {
         &self.partial
     }
 
-    /// The directory for the new log.
+    /// The directory for the new WAL.
     pub fn log(&self) -> PathBuf {
         self.log.clone().unwrap_or_else(|| self.partial.join("wal"))
     }
 
-    /// Makes the new log from `part`.
+    /// Makes the new WAL from `part`.
     pub fn make_log(&self, part: &LogPart, install: InstallId) -> Outcome<()> {
         let wal = part.make_log(&self.log(), wal_options(part.member_id)?, install)?;
         // An embedded store may lie unopened for long, and has no peer that would show a lost end.
@@ -193,7 +193,7 @@ impl NewDataDir {
         self.made_dirs.iter().try_for_each(|dir| owner.take_dir(dir))
     }
 
-    /// Removes what this command made. The log goes first, so that a mark is the last thing to go.
+    /// Removes what this command made. The WAL goes first, so that a mark is the last thing to go.
     fn abandon(&self) -> io::Result<()> {
         self.log.iter().try_for_each(|log| clear(log, UNFINISHED_LOG))?;
         if self.resumed {
@@ -219,7 +219,7 @@ impl Drop for NewDataDir {
     }
 }
 
-/// Returns true if `dir` is the data directory or the log directory of an interrupted or running command.
+/// Returns true if `dir` is the data directory or the WAL directory of an interrupted or running command.
 pub fn is_unfinished(dir: &Path) -> bool {
     let is_unfinished_log = dir.join(UNFINISHED_LOG).exists();
     let is_unfinished_data = dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists();
@@ -303,12 +303,12 @@ pub fn store_options() -> cairn_engine::Options {
     options
 }
 
-/// Returns a random install id for a new store and its log.
+/// Returns a random install id for a new store and its WAL.
 pub fn install() -> Outcome<InstallId> {
     random().map(InstallId)
 }
 
-/// Returns the options of a member's new log.
+/// Returns the options of a member's new WAL.
 pub fn wal_options(member_id: u64) -> Outcome<WalOptions> {
     let mut options = WalOptions::new(Arc::new(StdVfs), member_id, random()?);
     options.parity = true;
@@ -325,7 +325,7 @@ pub fn private_dir(prefix: &str, parent: &Path) -> Outcome<TempDir> {
     Ok(made)
 }
 
-/// Changes a new store in one transaction, outside its log.
+/// Changes a new store in one transaction, outside its WAL.
 pub fn edit_store<T>(dir: &Path, edit: impl FnOnce(&mut cairn_mvcc::Batch<'_>) -> Outcome<T>) -> Outcome<T> {
     let (db, _) = Db::open(dir, SCHEMA, cairn_engine::Options::default())?;
     let meta = db.view().meta().clone();

@@ -4,7 +4,7 @@
 //! Owns      the entry points for other programs, and their error.
 //! Holds     a task that takes `json` prints its result like a command of `engine`. A task that prints, or makes a
 //!           directory, ends the process on SIGINT and SIGTERM with a last line that says what state the files are in.
-//! Never     prints a failure, or chooses an exit status.
+//! Never     prints a failure, or chooses an exit code.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -95,7 +95,7 @@ pub fn convert_etcd_dirs(
     run_printing(json, |output| etcd_dir::run(members, release, args, output))
 }
 
-/// Returns true if a task was interrupted while it made `dir`, a data directory or a log directory. The same task
+/// Returns true if a task was interrupted while it made `dir`, a data directory or a WAL directory. The same task
 /// may then run again.
 pub fn is_unfinished(dir: &Path) -> bool {
     target::is_unfinished(dir)
@@ -143,7 +143,7 @@ pub fn begin_new_member(args: &RestoreArgs) -> Result<(), TaskError> {
     checked.and_then(|_| target::refuse_member(&args.dir)).map_err(task_error)
 }
 
-/// Says in which state a failure has left the directory of [`begin_new_member`], and how to go on.
+/// Says in which state a failure has left the directory of [`begin_new_member`], and how to proceed.
 pub fn state_of_new_member() -> String {
     interrupt::line_after_failure()
 }

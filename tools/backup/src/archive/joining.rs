@@ -2,7 +2,7 @@
 //! Which segments become one object, so that the number of objects follows the data and not the seconds.
 //!
 //! Owns      the groups, and which segments a joined object has made needless.
-//! Holds     1. a group is an unbroken run of one writer, in which the clock has made no step. So its name tells
+//! Holds     1. a group is an unbroken run of one writer, in which the clock has not stepped. So its name gives
 //!              retention and the search for a time all that the names of its segments did;
 //!           2. two writers that see the same segments find the same groups.
 //! Never     reads or removes an object.
@@ -71,7 +71,7 @@ pub fn needless_segments(line: &LineCatalog) -> Vec<(SegmentId, Vec<SegmentId>)>
     joined.map(covered).filter(|(_, segments)| !segments.is_empty()).collect()
 }
 
-/// Returns the groups of at most `count` segments that can grow no more. The line has no needless segments.
+/// Returns the groups of at most `count` segments that cannot grow any further. The timeline has no redundant segments.
 pub fn groups(line: &LineCatalog, count: usize) -> Vec<Group> {
     let mut groups = Vec::new();
     let mut runs: BTreeMap<u32, Run> = BTreeMap::new();

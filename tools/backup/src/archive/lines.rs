@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells the lines of a target apart, and chooses one.
+//! Distinguishes the backup timelines of a target, and chooses one.
 //!
-//! Owns      that choice, and the name of a line's cluster.
+//! Owns      that choice, and the name of a timeline's cluster.
 //! Holds     a revision or a time never decides between clusters that ran side by side.
 //! Never     reads the content of an object, so it needs no key.
 
@@ -16,7 +16,7 @@ use crate::{error::Result, moment::Moment, storage::BackupStorage};
 
 type Line = (LineId, LineCatalog);
 
-/// Returns the name that the cluster had at the newest base, if it had one and that object is sound.
+/// Returns the name that the cluster had at the newest base, if it had one and that object is intact.
 ///
 /// # Errors
 /// If the target fails.
@@ -32,7 +32,7 @@ pub async fn cluster_name(
     Ok((!name.is_empty()).then(|| cairn_syntax::escape_bytes(name.as_bytes())))
 }
 
-/// Keeps the lines that the options may mean.
+/// Keeps the timelines that the options match.
 pub(super) fn narrow(lines: &mut Vec<Line>, options: &ReadOptions, goal: Option<Moment>) {
     lines.retain(|(line, _)| options.line.is_none_or(|wanted| *line == wanted));
     let is_own = |line: LineId| options.cluster.is_some_and(|cluster| cluster.may_own(line));
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
     use crate::layout::catalog::tests::line;
 
-    /// Each line has one base and one segment. A revision is also its second.
+    /// Each timeline has one base and one segment. A revision is also its second.
     fn chosen(periods: &[(i64, i64)], revision: i64) -> Vec<u64> {
         let line_of = |((from, to), cluster_id): (&(i64, i64), u64)| {
             (LineId { cluster_id, number: 1 }, line(&[*from], &[(*from, *to)]))

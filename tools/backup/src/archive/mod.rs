@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A continuous backup as it lies in a directory or a bucket. `docs/file-format.md` has the layout.
 //!
-//! A *line* is one history of one cluster. It has *bases*, each a whole store in numbered parts, and *segments*, each
-//! the changes between two positions. A base and an unbroken run of segments give a *point*.
+//! A *timeline* (`Line` in the code) is one history of one cluster. It has *bases*, each a whole store in numbered
+//! parts, and *segments*, each the changes between two positions. A base and an unbroken run of segments give a
+//! *point*.
 //!
 //! Owns      the choice of the objects to read, join and remove. Their format comes from `layout`.
 //! Never     talks to a cluster.

@@ -33,7 +33,7 @@ pub fn is_same_access(one: &AccessRules, other: &AccessRules) -> bool {
     one.users == other.users && one.registry == other.registry && has_same_limits
 }
 
-/// The files of a cluster's authority, in PEM.
+/// The files of a cluster's CA, in PEM.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct SavedAuthority {
@@ -53,7 +53,7 @@ impl SavedAuthority {
 #[derive(Clone)]
 pub(crate) struct TimeLimit {
     pub time_ms: i64,
-    /// The entries of the log between two steps back of the clock. Only their times can be compared with this one.
+    /// The Raft log entries between two backward clock steps. Only their times can be compared with this one.
     pub indexes: RangeInclusive<u64>,
 }
 
@@ -83,7 +83,7 @@ pub struct RestorePoint {
     /// Leases, users, roles or limits have changed around the point, and the backup does not know on which side.
     pub is_in_doubt: bool,
     pub access: AccessRules,
-    /// The last one on the route. A later object of the line may have a newer one.
+    /// The last one on the route. A later object of the timeline may have a newer one.
     pub(crate) authority: Option<SavedAuthority>,
     leases: BTreeMap<i64, i64>,
     /// The TTL of each lease that was granted since the base, also after the point.
@@ -206,7 +206,8 @@ impl RestorePoint {
         is_before
     }
 
-    /// Returns whether only its time could tell the side of a step, and the clock has gone back just before it.
+    /// Returns whether only its time could show which side of a step it is on, and the clock has gone back just before
+    /// it.
     fn follows_a_step_back(&self, step: &StateUpdate) -> bool {
         let is_compared = self.until.as_ref().is_some_and(|until| until.indexes.contains(&step.index));
         is_compared && step.revision == self.revision && step.time_ms < self.state.time_ms - CLOCK_SKEW_MS_MAX

@@ -40,9 +40,9 @@ use std::{
 const OBJECTS_AT_ONCE: usize = 16;
 /// The reader gives up after this many objects with a fault.
 pub(super) const FAULTS_MAX: usize = 16;
-/// It lists the line again at most this often, because an object has gone.
+/// How many times the reader may list the timeline again because an object has disappeared.
 const LISTINGS_MAX: usize = 8;
-/// It looks at this many of the newest objects for one that is sound.
+/// How many of the newest objects the reader tries in search of an intact one.
 const NEWEST_TRIED_MAX: usize = 8;
 
 /// Which point a reader wants.
@@ -50,11 +50,11 @@ const NEWEST_TRIED_MAX: usize = 8;
 #[non_exhaustive]
 pub struct ReadOptions {
     pub decoder: ObjectDecoder,
-    /// Without it, the one line that has the point is read.
+    /// Without it, the one timeline that has the point is read.
     pub line: Option<LineId>,
     /// `None` means the newest point.
     pub goal: Option<Moment>,
-    /// The lines of this cluster come first.
+    /// The timelines of this cluster come first.
     pub cluster: Option<ClusterHistory>,
     /// The time from which "ago" counts. By default it is that of this machine.
     pub now_ms: Option<i64>,
@@ -78,11 +78,11 @@ impl<E: Into<BackupError>> From<E> for ReadError {
 /// What a route must have.
 #[derive(Clone, Copy)]
 pub(super) enum Target {
-    /// The newest position of the line when it was first listed.
+    /// The newest position of the timeline when it was first listed.
     Newest(Position),
     Revision(i64),
     Time(TimeBracket),
-    /// The names of the line do not pass this second.
+    /// The times in the timeline's object names do not cross this second.
     TimeOutside(i64),
 }
 
@@ -124,24 +124,24 @@ pub struct BackupReader {
     /// It becomes a revision if the marks put a time before the route that the names have led to.
     pub(super) target: Target,
     bracket: Option<TimeBracket>,
-    /// The highest revision in any line of the target.
+    /// The highest revision in any timeline of the target.
     pub(super) highest_revision: i64,
-    /// The other lines that have the goal.
+    /// The other timelines that have the goal.
     pub(super) other_lines: Vec<LineId>,
-    /// Another line ends later than this one.
+    /// Another timeline ends later than this one.
     pub(super) has_later_line: bool,
     /// The id in the objects that were read, if they have one.
     history_id: OnceCell<u64>,
-    /// The id in the newest objects of the line, or 0.
+    /// The id in the newest objects of the timeline, or 0.
     newest_history_id: u64,
     pub(super) faults: Vec<(ObjectId, ObjectFault)>,
 }
 
 impl BackupReader {
-    /// Lists a backup, and chooses the line.
+    /// Lists a backup, and chooses the timeline.
     ///
     /// # Errors
-    /// If no line or several fit, or if a step of a clock makes the time doubtful.
+    /// If no timeline or several fit, or if a clock step makes the time ambiguous.
     pub async fn open(storage: BackupStorage, options: ReadOptions) -> Result<BackupReader> {
         let now_ms = options.now_ms.unwrap_or_else(|| jiff::Timestamp::now().as_millisecond());
         let goal = options.goal.map(|goal| goal.counted_from(now_ms));
@@ -193,7 +193,7 @@ impl BackupReader {
         Ok(reader)
     }
 
-    /// Reads what only the end of the line knows: the id of its history, and the steps of the clock.
+    /// Reads what only the end of the timeline knows: the id of its history, and the clock steps.
     async fn read_newest_headers(&mut self) -> Result<Vec<ClockStep>> {
         let segments = self.objects.segments.keys().rev().map(|segment| ObjectId::Segment(*segment));
         let ends = self.objects.whole_bases().rev().map(|(base, parts)| ObjectId::End(base, parts));
@@ -219,18 +219,18 @@ impl BackupReader {
         Ok(None)
     }
 
-    /// Returns false if the line, or an object that was read, is from another history than the cluster's.
+    /// Returns false if the timeline, or an object that was read, is from another history than the cluster's.
     pub fn may_be_of(&self, cluster: ClusterHistory) -> bool {
         let ids = [self.newest_history_id, self.history_id.get().copied().unwrap_or_default()];
         cluster.may_own(self.line) && ids.into_iter().all(|id| cluster.may_have_written(id))
     }
 
-    /// Returns the goal. A time ago has become a second.
+    /// Returns the goal. A relative time has been resolved to an absolute second.
     pub fn goal(&self) -> Option<Moment> {
         self.goal
     }
 
-    /// After a success, returns a line for each object with a fault.
+    /// After a success, returns a warning for each faulty object.
     pub fn warnings(&self) -> Vec<String> {
         self.faults().iter().map(|fault| format!("Warning: {fault}. Other objects took its place.")).collect()
     }
@@ -477,7 +477,7 @@ impl BackupReader {
         stream::iter(ids).map(read).buffered(OBJECTS_AT_ONCE)
     }
 
-    /// Reads objects in order, and goes on after one with a fault.
+    /// Reads objects in order, and continues after one with a fault.
     pub(super) fn read_each(
         &self,
         ids: Vec<ObjectId>,

@@ -5,7 +5,7 @@
 //! Holds     1. a store is whole only if its changes follow from each other, and its live keys have the size that the
 //!              cluster has reported;
 //!           2. by default a restored cluster begins above every revision that the target knows.
-//! Never     gives the store a name or a log.
+//! Never     gives the store a name or a WAL.
 
 use super::{
     name::LineId,
@@ -52,7 +52,7 @@ pub struct RebuiltPoint {
     pub is_in_doubt: bool,
     /// Two stores have the same digest only if they have the same state.
     pub digest: String,
-    /// The newest one of the line, whatever the point.
+    /// The newest one of the timeline, whatever the point.
     pub authority: Option<SavedAuthority>,
     may_lack_revocations: bool,
 }

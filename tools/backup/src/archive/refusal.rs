@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Says why a point cannot be read, and which one can.
 //!
-//! Owns      the words of that refusal, and the search for the nearest whole point.
+//! Owns      the text of that error, and the search for the nearest whole point.
 //! Holds     a point is offered only after all its objects were read.
 //! Never     restores that point in place of the one that was asked for.
 
@@ -110,7 +110,7 @@ impl BackupReader {
         holes
     }
 
-    /// Returns the newest point before the target whose objects are all sound, or else the oldest one after it.
+    /// Returns the newest point before the target whose objects are all intact, or else the oldest one after it.
     async fn nearest_whole_point(&mut self) -> Result<Option<Position>> {
         while self.faults.len() < FAULTS_MAX {
             let oldest = || {

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Which objects of a line may go.
+//! Which objects of a timeline retention may delete.
 //!
 //! A clock can be wrong by any amount, so no age is the difference of two of its readings. A running backup writes a
 //! segment at least once in a minute, and an age is the sum of these small steps.
 //!
 //! Owns      the meaning of `--keep-for` and `--keep` for a continuous backup.
 //! Holds     1. every point of the last `--keep-for` stays, and so does the newest segment;
-//!           2. a line whose keys have shrunk to a fraction keeps every point around that loss;
+//!           2. a timeline whose keys have shrunk to a fraction keeps every point around that loss;
 //!           3. a jump of a clock, and a time in which no backup ran, age nothing.
-//! Never     reads a clock, or looks at another line.
+//! Never     reads a clock, or looks at another timeline.
 
 use super::{
     catalog::LineCatalog,
@@ -28,7 +28,7 @@ pub(crate) const STEP_MS_MAX: i64 = 90_000;
 const SHRINK_FACTOR: u64 = 4;
 const HELD_BYTES_MIN: u64 = 64 << 10;
 
-/// The size of the live keys of each base that tells it.
+/// The size of the live keys of each base that records it.
 pub type LiveBytes = BTreeMap<BaseId, u64>;
 
 #[derive(Clone, Copy)]

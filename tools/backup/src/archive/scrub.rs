@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads the objects of a line that its newest point does not need.
+//! Reads the objects of a timeline that its newest point does not need.
 //!
-//! Owns      the check that every kept point still has sound objects.
+//! Owns      the check that every kept point still has intact objects.
 //! Holds     an object that a running backup has joined or removed meanwhile is no fault.
 //! Never     builds a store, or writes to the target.
 
@@ -18,7 +18,7 @@ use crate::{
 use futures_util::StreamExt as _;
 use std::{collections::BTreeSet, pin::pin};
 
-/// What the other objects of a line are like.
+/// The result of verifying the other objects of a timeline.
 pub struct ScrubReport {
     /// A sentence for each object with a fault.
     pub faults: Vec<String>,

@@ -31,7 +31,7 @@ pub const CLOCK_SKEW_MS_MAX: i64 = 5_000;
 /// A clock that is set ahead looks like a long pause of the backup. It has not shown the times in between.
 const PAUSE_MS_MAX: i64 = 3_600_000;
 
-/// The two neighbouring positions of a line between which the clock has passed a second.
+/// The two neighbouring positions of a timeline between which the clock has passed a second.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeBracket {
     pub second: i64,
@@ -62,7 +62,7 @@ pub fn time_brackets(line: &LineCatalog, second: i64) -> Vec<TimeBracket> {
     brackets
 }
 
-/// Returns the one place where the clock has shown `second`, or `None` if the line does not reach that time.
+/// Returns the one place where the clock has shown `second`, or `None` if the timeline does not reach that time.
 pub fn find_bracket(line: &LineCatalog, second: i64) -> Result<Option<TimeBracket>> {
     let mut brackets = time_brackets(line, second);
     if brackets.iter().any(|bracket| bracket.was_seen(line)) {
@@ -260,7 +260,7 @@ mod tests {
     };
     use cairn_insight::{ChangeBatch, message};
 
-    /// Returns a line whose segments have one revision each, from 2 on, and these seconds in their names.
+    /// Returns a timeline whose segments have one revision each, from 2 on, and these seconds in their names.
     fn line_with_seconds(seconds: impl IntoIterator<Item = i64>) -> LineCatalog {
         let mut line = line(&[1], &[]);
         for (second, revision) in seconds.into_iter().zip(2..) {

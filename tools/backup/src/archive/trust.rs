@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The CA and the certificate records that a restore takes, whatever its point.
 //!
-//! Owns      the search for the newest ones in a line, and how they are merged into the registry of an earlier point.
-//! Holds     1. a restore brings back no dropped CA and no revoked key that the readable objects of its line know of;
-//!           2. it reads back from the end of the line, and no further than the newest sound base.
+//! Owns      the search for the newest ones in a timeline, and how they are merged into the registry of an earlier
+//!           point.
+//! Holds     1. a restore brings back no dropped CA and no revoked key that the readable objects of its timeline know
+//!              of;
+//!           2. it reads back from the end of the timeline, and no further than the newest intact base.
 //! Never     changes a user or a setting of the point.
 
 use super::{

@@ -2,7 +2,7 @@
 //! Reads the keys of one revision from a snapshot, or from a file of `engine backup`.
 //!
 //! Owns      the way into each of the two formats.
-//! Holds     memory follows the keys that are asked for, and the log of a backup.
+//! Holds     memory use is proportional to the requested keys and the WAL of a backup.
 //! Never     makes a store on the disk.
 
 use super::{FileFormat, SnapshotFile};
@@ -59,7 +59,7 @@ pub fn read_pairs(
     Ok((revision, pairs))
 }
 
-/// Passes on all changes in order. Returns the revisions that they tell whole.
+/// Passes on all changes in order. Returns the revisions that they cover completely.
 fn changes_of_snapshot(
     file: &Path,
     each: impl FnMut(StoredChange<'_>) -> Result,

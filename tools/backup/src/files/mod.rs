@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells the kinds of backups apart, and opens those that are single files.
+//! Detects the kind of a backup, and opens those that are single files.
 //!
 //! Owns      which backup an address stands for.
 //! Holds     a folder that has a continuous backup stands for that, whatever files lie beside it.

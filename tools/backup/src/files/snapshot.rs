@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Opens the file that an operator gives as a snapshot of etcd.
 //!
-//! Owns      the unpacking of gzip and zip, the check of the checksum, and the words for a file of another kind.
+//! Owns      the unpacking of gzip and zip, the check of the checksum, and the error for a file of another kind.
 //! Holds     1. an unpacked snapshot is a file without a name, so not even a kill leaves it behind;
 //!           2. memory does not grow with the snapshot;
-//!           3. a sound file is never called damaged, and a cut one is never called a copy without a checksum.
+//!           3. an intact file is never reported as corrupt, nor a truncated one as a copy without a checksum.
 //! Never     changes the given file.
 
 use std::fs::File;
@@ -200,7 +200,7 @@ fn unpack(
     Ok(file)
 }
 
-/// Tells an error of the system from one of a decoder.
+/// Distinguishes an OS error from a decoding error.
 fn unreadable(packing: &'static str, error: io::Error) -> SnapshotProblem {
     if error.raw_os_error().is_some() {
         SnapshotProblem::Read(error)

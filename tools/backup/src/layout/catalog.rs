@@ -22,7 +22,7 @@ pub struct Catalog {
     pub foreign: Vec<String>,
 }
 
-/// The objects of a line.
+/// The objects of a timeline.
 #[derive(Clone, Default)]
 pub struct LineCatalog {
     pub bases: BTreeMap<BaseId, BaseObjects>,
@@ -103,7 +103,7 @@ impl LineCatalog {
         }
     }
 
-    /// Returns the line without these objects.
+    /// Returns the timeline without these objects.
     pub fn without(&self, ids: impl IntoIterator<Item = ObjectId>) -> LineCatalog {
         let mut rest = self.clone();
         for id in ids {

@@ -8,7 +8,8 @@
 use crate::moment::local_time;
 use std::{fmt, str::FromStr};
 
-/// A moment of a cluster. Keys change with the revision. Leases, users and roles change with the index of the log.
+/// A point in a cluster's history. Keys change with the revision. Leases, users and roles change with the Raft log
+/// index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Position {
     pub revision: i64,
@@ -27,8 +28,8 @@ impl Position {
     }
 }
 
-/// One history of one cluster. Its number comes from the id of the history. If the cluster had none when the line
-/// began, it is the next free one from 1 on.
+/// A backup timeline: one history of one cluster. Its number comes from the id of the history. If the cluster had none
+/// when the timeline began, it is the next free one from 1 on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LineId {
     pub cluster_id: u64,
@@ -95,7 +96,7 @@ impl SegmentId {
 const NAMED_LINE: u32 = 1 << 31;
 
 impl LineId {
-    /// Returns the line that a history with an id begins. So two clusters with one id never choose the same.
+    /// Returns the timeline that a history with an id begins. So two clusters with one id never choose the same.
     pub fn of_history(cluster_id: u64, history_id: u64) -> LineId {
         LineId { cluster_id, number: history_id as u32 | NAMED_LINE }
     }
@@ -105,7 +106,7 @@ impl LineId {
     }
 }
 
-/// A running cluster, as far as it tells which lines may be its own.
+/// The identity of a running cluster, which decides which timelines may be its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterHistory {
     pub cluster_id: u64,
@@ -114,7 +115,7 @@ pub struct ClusterHistory {
 }
 
 impl ClusterHistory {
-    /// Returns false if the name of the line shows that it has another history.
+    /// Returns false if the name of the timeline shows that it has another history.
     pub fn may_own(self, line: LineId) -> bool {
         let has_other_name =
             |id| line.is_named() && (id == 0 || line != LineId::of_history(self.cluster_id, id));

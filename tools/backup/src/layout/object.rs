@@ -25,7 +25,7 @@ const FORMAT: u32 = 1;
 /// The payload of a joined object is its segments, each whole and after its length.
 const JOINED_FORMAT: u32 = 2;
 const CHECKSUM_BYTES: usize = 32;
-/// The length of a classic public key. A post-quantum one is cut to it.
+/// The length of a classic public key. A post-quantum one is truncated to it.
 const RECIPIENT_CHARS_MAX: usize = 62;
 /// The fastest level. A base competes with the members for the processor if they share a machine.
 const ZSTD_LEVEL: i32 = 1;
@@ -72,12 +72,12 @@ pub struct ObjectHeader {
     /// The end of a base has all steps of the leader's clock. A segment has those that its base lacks.
     #[prost(message, repeated, tag = "9")]
     pub clock_steps: Vec<ClockStep>,
-    /// In the end of a base: the setting `cluster-name`, by which an operator tells lines apart without a key.
+    /// In the end of a base: the setting `cluster-name`, by which an operator identifies a timeline without a key.
     #[prost(string, tag = "10")]
     pub(crate) cluster_name: String,
 }
 
-/// What the writer of an object tells in its header.
+/// What the writer of an object records in its header.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct ObjectLabel {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A moment of a cluster as a person names it: a revision, a date, or a time ago.
 //!
-//! Owns      the forms of such a text, how times are printed, and the words for a time that names no revision.
+//! Owns      the forms of such a text, how times are printed, and the error for a time that names no revision.
 //! Holds     a time without an offset is in the zone of this machine, and every printed time names its zone.
 //! Never     guesses the revision of a time that the cluster has not recorded, or that its clock has shown twice.
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The objects of a backup in a bucket of S3, through `object_store`.
 //!
-//! Owns      the retries of a request, and the words for its failure.
+//! Owns      the retries of a request, and its error message.
 //! Holds     1. a throttled or broken request is repeated for at most [`RETRY_TIME_MAX`];
 //!           2. a request ends after silence, and not because its link is slow;
 //!           3. a put may replace its object. Only its own writer has that name, and it sends the same bytes again.
@@ -30,12 +30,12 @@ const RETRIES_MAX: usize = 30;
 const PAGE_RETRIES_MAX: usize = 3;
 /// The longest pause between two attempts. After an outage, the backup is this late at most.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// How long a bucket may be silent.
+/// The idle timeout of a request to a bucket.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// `object_store` does not show how far an upload has come, so it gets the time for this rate. The kernel ends one
 /// that stalls, because the HTTP client sets `TCP_USER_TIMEOUT`.
 const UPLOAD_BYTES_PER_S_MIN: u64 = 16 << 10;
-/// The name of each line begins with one of these.
+/// The name of each timeline begins with one of these.
 const HEX_DIGITS: &str = "0123456789abcdef";
 
 pub struct Bucket {
@@ -107,7 +107,7 @@ impl Bucket {
     }
 
     /// Passes on the pages of a folder. `object_store` refuses a whole page for one name such as `a//b`. At the top
-    /// the lines are then listed without the other names, and some pages come twice. Returns that name.
+    /// the timelines are then listed without the other names, and some pages come twice. Returns that name.
     async fn list_pages(
         &self,
         folder: &str,

@@ -5,7 +5,7 @@
 //! Holds     1. only the owner can read a file or a folder that this makes;
 //!           2. a file gets its name when it is whole and durable;
 //!           3. a listing beside a writer shows no hole that the writer has not left.
-//! Never     enters a folder that belongs to no line.
+//! Never     enters a folder that belongs to no timeline.
 
 use super::{Backend, ListRange};
 use crate::layout::{

@@ -26,7 +26,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream}
 use std::{collections::BTreeSet, io, sync::Arc};
 
 const DELETIONS_AT_ONCE: usize = 8;
-/// Each listing in search of a line's end reaches back this many times as far as the one before.
+/// Each listing in search of a timeline's end reaches back this many times as far as the one before.
 const SEARCH_FACTOR: i64 = 4;
 
 /// Returns whether an argument names its target with a scheme.
@@ -118,13 +118,14 @@ impl BackupStorage {
         Ok(catalog.lines.remove(&line).unwrap_or_default())
     }
 
-    /// Returns the lines, without a look at their objects.
+    /// Returns the timelines, without reading their objects.
     pub async fn lines(&self) -> Result<BTreeSet<LineId>> {
         let names = self.backend.top_names().await.map_err(|reason| self.failed("list", &reason))?;
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Lists the newest segments of a line, which probably ends near `revision`. The work does not grow with its age.
+    /// Lists the newest segments of a timeline, which probably ends near `revision`. The work does not grow with its
+    /// age.
     pub async fn list_end(&self, line: LineId, revision: i64) -> Result<LineCatalog> {
         let folder = format!("{line}/changes/");
         let mut distance: i64 = 1;

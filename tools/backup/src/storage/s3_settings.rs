@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The settings for S3, from the variables and files that the tools of AWS read.
+//! The S3 settings, from the environment variables and files that the AWS tools read.
 //!
-//! Owns      their order of precedence: a variable, the file of credentials, the file of settings.
+//! Owns      their order of precedence: an environment variable, the credentials file, the config file.
 //! Holds     1. a value that would fail in a request is refused with its name before the first one;
 //!           2. a setting that chooses the server or the identity is honoured as the AWS CLI does, or refused;
 //!           3. no message has the value of a secret.
-//! Never     runs a program for credentials, or assumes the role of a profile.
+//! Never     runs a `credential_process`, or assumes the role of a profile.
 
 use super::s3_trust;
 use crate::error::{BackupError, Result};
@@ -18,7 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// By the names of their variables.
+/// Settings, keyed by environment variable name.
 type Settings = BTreeMap<String, String>;
 type Profile = HashMap<String, Option<String>>;
 
@@ -161,7 +161,7 @@ fn with_flat_keys(text: &str) -> String {
     flat
 }
 
-/// Adds what the variables leave open.
+/// Adds the settings that no environment variable sets.
 fn add_profile(settings: &mut Settings, profile: &Profile) -> Result {
     let value = |key: &str| profile.get(key).cloned().flatten().filter(|value| !value.is_empty());
     let of_s3 = |key: &str| value(key).or_else(|| value(&format!("s3.{key}")));

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The authorities that the client of S3 trusts.
+//! The CAs that the S3 client trusts.
 //!
 //! Owns      `AWS_CA_BUNDLE`, and the HTTP client for a server whose own certificate is the trusted one.
 //! Holds     such a server is verified like a member, by `cairn_tls`. The verifier of `object_store` would refuse it.

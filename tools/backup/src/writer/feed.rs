@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Asks the cluster for its changes.
 //!
-//! Owns      the pace of the requests, and how long a member may be silent.
+//! Owns      the pace of the requests, and their idle timeout.
 //! Holds     1. the feed passes on whole revisions, each once and in order;
-//!           2. it goes on only while the cluster has the same history as the last revision that it passed on;
+//!           2. it continues only while the cluster has the same history as the last revision that it passed on;
 //!           3. once the buffer is full, it stops asking. The cluster then keeps nothing for it.
 //! Never     touches the target.
 
@@ -117,7 +117,7 @@ impl FeedCursor {
         Ok(())
     }
 
-    /// Returns the pages since the last call, or none if they tell nothing and no segment `is_due`.
+    /// Returns the pages since the last call, or none if they have nothing new and no segment `is_due`.
     fn take_batches(&mut self, is_due: bool) -> Vec<ChangeBatch> {
         let batches = mem::take(&mut self.batches);
         let has_unsaved = mem::take(&mut self.has_unsaved);

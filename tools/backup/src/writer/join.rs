@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Joins the segments of a line into larger objects.
+//! Joins the segments of a timeline into larger objects.
 //!
 //! Owns      the order of the steps, and how much one survey joins.
 //! Holds     1. a segment goes only after its joined object was read back, and a survey later. So a reader that has
-//!              just listed the line still finds it;
+//!              just listed the timeline still finds it;
 //!           2. a target that removes nothing gets no more joined objects.
 //! Never     needs the key of an encrypted backup.
 

@@ -2,7 +2,7 @@
 //! Follows a cluster, and uploads its changes and now and then a base.
 //!
 //! Three parts run side by side. `feed` asks the cluster for changes, `upload` writes them as segments, and `survey`
-//! has bases written, joins segments and thins the line. They work on one *chain*, which lasts until the cluster's
+//! has bases written, joins segments and thins the timeline. They work on one *chain*, which lasts until the cluster's
 //! history breaks.
 //!
 //! Owns      the options, the sequence of chains, and the stop.
@@ -48,7 +48,7 @@ pub type BaseStream = LocalBoxStream<'static, Result<BaseResponse>>;
 pub trait Cluster {
     fn members(&self) -> usize;
 
-    /// Asks one member, which may be silent for `timeout`. After a failure the next call asks another one.
+    /// Asks one member, with `timeout` as the idle timeout. After a failure the next call asks another one.
     fn changes(
         &self,
         request: ChangesRequest,
@@ -62,13 +62,13 @@ pub trait Cluster {
 #[non_exhaustive]
 pub struct WriterOptions {
     pub encoder: ObjectEncoder,
-    /// An encrypted line may go on in the clear.
+    /// An encrypted timeline may continue unencrypted.
     pub may_drop_encryption: bool,
     /// A random number, which keeps the objects of two runs apart.
     pub writer: u32,
     /// The time between two requests for changes.
     pub interval: Duration,
-    /// The longest time that a member may be silent.
+    /// The maximum idle timeout of a request to a member.
     pub request_timeout: Duration,
     pub base_every: Duration,
     pub base_bytes_per_second: u64,
@@ -108,7 +108,7 @@ pub struct BackupWriter {
     buffer: Semaphore,
     /// The id of the chain's history, or 0 while it has none.
     history_id: Cell<u64>,
-    /// The steps of the leader's clock, as the cluster has told them last.
+    /// The steps of the leader's clock, as the cluster last reported them.
     clock_steps: RefCell<Vec<ClockStep>>,
     /// Those that the chain's base has, so that no segment needs them.
     clock_steps_of_base: RefCell<Vec<ClockStep>>,

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Finds the line that the cluster continues, or begins a new one.
+//! Finds the timeline that the cluster continues, or begins a new one.
 //!
 //! Owns      the decision whether the cluster has the history of a saved segment.
-//! Holds     1. a line goes on only with the same id of the history, the same last write, and a log that has not gone
-//!              back;
-//!           2. an encrypted line does not go on in the clear, unless the operator says so;
-//!           3. the work does not grow with the age of a line.
+//! Holds     1. a timeline continues only with the same id of the history, the same last write, and a Raft log that has
+//!              not gone back;
+//!           2. an encrypted timeline does not continue unencrypted, unless the operator says so;
+//!           3. the work does not grow with the age of a timeline.
 //! Never     writes to the target.
 
 use super::{
@@ -25,7 +25,7 @@ use cairn_insight::{ChangesRequest, ChangesResponse, RevisionFingerprint, messag
 use std::collections::BTreeSet;
 use tokio::time::sleep;
 
-/// If so many of the newest segments are damaged, nothing shows whose history a line has.
+/// If so many of the newest segments are damaged, nothing shows whose history a timeline has.
 const SEGMENTS_TRIED_MAX: usize = 8;
 
 /// Where a chain begins.
@@ -99,10 +99,10 @@ impl BackupWriter {
         }
     }
 
-    /// Finds the line that the cluster continues, or begins a new one.
+    /// Finds the timeline that the cluster continues, or begins a new one.
     ///
     /// # Errors
-    /// If the cluster or the target fails, or an encrypted line would go on in the clear.
+    /// If the cluster or the target fails, or an encrypted timeline would continue unencrypted.
     pub async fn find_start(&self) -> Result<ChainStart> {
         let lines = self.storage.lines().await?;
         let now = self.request_changes(ChangesRequest::default()).await?;
@@ -142,7 +142,7 @@ impl BackupWriter {
         Ok(None)
     }
 
-    /// Returns `None` if the line, which ends at `at` with this header, has another history.
+    /// Returns `None` if the timeline, which ends at `at` with this header, has another history.
     async fn continue_line(
         &self,
         line: LineId,
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use cairn_insight::{ChangeBatch, StateUpdate};
 
-    /// Compares a line that ends at index 50 with a cluster that has the same last write.
+    /// Compares a timeline that ends at index 50 with a cluster that has the same last write.
     fn continuity(saved_id: u64, history_id: Option<u64>, index: u64) -> Continuity {
         let fingerprint = Some(message!(RevisionFingerprint { second: Some(1), checksum: Some(2) }));
         let at = Position { revision: 9, index: 50, time_ms: 0 };

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Looks after the objects of a line: finds the base from which the chain can be restored, and removes what retention
+//! Maintains the objects of a timeline: finds the base from which the chain can be restored, and removes what retention
 //! gives up.
 //!
 //! Owns      when a base is due, and which objects are read back.
@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The line is listed this often, so that an object that was lost leads to a new base.
+/// The timeline is listed this often, so that an object that was lost leads to a new base.
 const SURVEY_EVERY: Duration = Duration::from_secs(600);
 /// Each survey reads back objects that are chosen by chance, until it has read this many or this much.
 const READ_BACK_OBJECTS: usize = 16;
@@ -118,7 +118,7 @@ impl<'b> LineKeeper<'b> {
         now.time_ms.abs_diff(base.at.time_ms) >= every.as_millis() as u64
     }
 
-    /// Lists the line, makes a base if one is due, thins the line, and joins segments.
+    /// Lists the timeline, makes a base if one is due, thins the timeline, and joins segments.
     async fn survey(&mut self) -> Result<ChainBase> {
         // This comes before the listing, so that the listing has each segment that `chain` counts as saved.
         let chain = self.backup.status.chain();
@@ -181,7 +181,7 @@ impl<'b> LineKeeper<'b> {
         Ok(Some(ChainBase { id: route.base, bytes_left }))
     }
 
-    /// Returns a run of the command on the route whose objects are for other keys, or do not tell their keys.
+    /// Returns a run of the command on the route whose objects are for other keys, or do not record their keys.
     async fn find_other_keys(&mut self, route: &Route) -> Result<Option<u32>> {
         for id in route.objects() {
             if !self.has_same_keys.contains_key(&id.writer()) {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One history of a cluster: its log, with the whole state after each entry.
+//! One history of a cluster: its Raft log, with the whole state after each entry.
 //!
 //! Owns      the record that every answer is compared with, and the ways in which a history forks.
 //! Holds     the marks of its times come from the daemon's own `Timeline`.
@@ -120,12 +120,12 @@ impl History {
         }
     }
 
-    /// Returns what `--force-new-cluster` and `recover` make: the same log, without the id.
+    /// Returns what `--force-new-cluster` and `recover` make: the same Raft log, without the id.
     pub fn fork(&self, family: usize) -> History {
         History { id: 0, family, ..self.copy_up_to(self.log.len() - 1) }
     }
 
-    /// Returns what `snapshot restore` makes: the same revisions, with a new log and without times.
+    /// Returns what `snapshot restore` makes: the same revisions, with a new Raft log and without times.
     pub fn through_snapshot(&self, family: usize) -> History {
         let Entry { revision, state, .. } = self.last().clone();
         History {
@@ -156,7 +156,7 @@ impl History {
         format!("{:?}{}", self.clock.steps, String::from_iter(self.log.iter().map(entry)))
     }
 
-    /// Returns the pairs at a revision, also if it is older than the log.
+    /// Returns the pairs at a revision, also if it is older than the Raft log.
     pub fn pairs_at(&self, revision: i64) -> Pairs {
         let mut pairs = Pairs::new();
         for MirrorChange { kv, delete, .. } in

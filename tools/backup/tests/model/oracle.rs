@@ -21,9 +21,10 @@ const NOTED_STEP_MS_MAX: i64 = 3_590_000;
 pub struct Question {
     pub goal: Option<Moment>,
     pub true_ms: i64,
-    /// The last entry that the line had by then. It is 0 if the line has lost objects, which may have told of a step.
+    /// The last entry that the timeline had by then. It is 0 if the timeline has lost objects, which may have recorded
+    /// a step.
     pub saved_index: u64,
-    /// The revisions after which the line had no changes.
+    /// The revisions after which the timeline had no changes.
     pub last_revisions: Vec<i64>,
 }
 
@@ -31,7 +32,7 @@ pub struct Question {
 pub struct Answer {
     pub revision: i64,
     pub pairs: Pairs,
-    /// The leases and the access rules, unless only keys were asked for, or the reader has told of a doubt.
+    /// The leases and the access rules, unless only keys were asked for, or the reader has reported a doubt.
     pub state: Option<(BTreeMap<i64, i64>, AccessRules)>,
 }
 
@@ -90,7 +91,7 @@ fn revision_before(history: &History, true_ms: i64) -> Option<i64> {
     current_in(history, &(true_ms..=true_ms)).next().map(|entry| entry.revision)
 }
 
-/// Returns the true time up to which the line surely has the history.
+/// Returns the true time up to which the timeline surely has the history.
 fn saved_ms(history: &History, question: &Question) -> i64 {
     history.log.iter().rfind(|entry| entry.index <= question.saved_index).map_or(0, |entry| entry.true_ms)
 }

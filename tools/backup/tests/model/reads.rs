@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What an operator asks of the target: restores and `undo`, and what must succeed.
 //!
-//! Owns      the choice of each question, and the way from a reader to an answer.
+//! Owns      the choice of each question, and how a reader answers it.
 //! Holds     1. a healthy backup restores with the key that it runs with;
-//!           2. a line that has lost nothing has every point of its window;
+//!           2. a timeline that has lost nothing has every point of its window;
 //!           3. a restored cluster begins above every revision that the target knows.
 //! Never     decides whether an answer is right: `oracle` does.
 
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// Restores from the line of a history. The inner error is a refusal.
+    /// Restores from the timeline of a history. The inner error is a refusal.
     async fn restore(
         &self,
         point: &SavedPoint,
@@ -165,7 +165,7 @@ impl World {
         Ok(restored)
     }
 
-    /// Reads keys as `undo --from` does at a cluster, while backups go on.
+    /// Reads keys as `undo --from` does at a cluster, while backups continue.
     pub async fn undo(&mut self, history: SharedHistory) -> Result<(), String> {
         let goal =
             if self.rng.u8(..4) == 0 { Moment::Ago(self.rng.i64(1..400)) } else { self.draw_goal(&history) };

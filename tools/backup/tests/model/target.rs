@@ -31,7 +31,7 @@ pub struct Objects {
     /// One request in this many fails.
     pub failure_period: u32,
     pub damaged_lines: BTreeSet<LineId>,
-    /// The lines with damage that no listing shows.
+    /// The timelines with damage that no listing shows.
     pub altered_lines: BTreeSet<LineId>,
 }
 
@@ -106,12 +106,12 @@ impl Objects {
         })
     }
 
-    /// Returns the end of the newest segment of a line.
+    /// Returns the end of the newest segment of a timeline.
     pub fn end_of(&self, line: LineId) -> Position {
         self.segments(line).map(|segment| segment.to).max().unwrap_or_default()
     }
 
-    /// Returns the revisions of a line whose next one no segment has. In a damaged line, that may be any.
+    /// Returns the revisions of a timeline whose next one no segment has. In a damaged timeline, that may be any.
     pub fn last_revisions(&self, line: LineId) -> Vec<i64> {
         let ranges =
             Vec::from_iter(self.segments(line).map(|segment| segment.from.revision..segment.to.revision));

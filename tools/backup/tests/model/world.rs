@@ -34,7 +34,7 @@ const EVENTS: usize = 150;
 const SITES_MAX: usize = 3;
 const BACKUPS_MAX: usize = 3;
 pub const KEEP_FOR: Duration = Duration::from_secs(600);
-/// A backup lists its line within this time, and then saves a base if it must.
+/// A backup lists its timeline within this time, and then saves a base if it must.
 const SURVEY_TIME: Duration = Duration::from_secs(700);
 const DAY_MS: i64 = 86_400_000;
 const CLOCK_STEPS_MS: [i64; 7] = [3_000, 20_000, 60_000, 600_000, 7_200_000, 30 * DAY_MS, 20_000 * DAY_MS];
@@ -94,17 +94,17 @@ pub struct SavedPoint {
     pub true_ms: i64,
 }
 
-/// What the backups have told.
+/// What the backups have reported.
 #[derive(Default)]
 pub struct Notes {
     counts: Counts,
     pub points: Vec<SavedPoint>,
-    /// Each line with a history that a backup has saved into it.
+    /// Each timeline with a history that a backup has saved into it.
     chains: Vec<(LineId, SharedHistory)>,
 }
 
 impl Notes {
-    /// Returns the histories in the line of a point that no id tells from its own.
+    /// Returns the histories in the timeline of a point that no id distinguishes from its own.
     pub fn same_family_in(&self, point: &SavedPoint) -> Vec<SharedHistory> {
         let family = point.history.borrow().family;
         let chains = self
@@ -301,7 +301,7 @@ impl World {
         self.sites.push(Rc::new(RefCell::new(Site { members, rng: self.rng.fork() })));
     }
 
-    /// Gives the first `members` of a site another history. Its backups go on.
+    /// Gives the first `members` of a site another history. Its backups continue.
     fn replace_history(&mut self, site: usize, members: usize, history: History) {
         let history = Rc::new(RefCell::new(history));
         for member in &mut self.sites[site].borrow_mut().members[..members] {

@@ -166,7 +166,7 @@ impl KubeRequest {
     }
 }
 
-/// The resources of a cluster, and the requests that it sends in a second.
+/// The resources of a cluster, and the requests that it sends per second.
 #[derive(Clone)]
 pub struct LoadModel {
     pub resources: Vec<KubeResource>,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The result of the command `kubernetes`, as JSON and as text.
 //!
-//! Owns      the names of its figures, and the judgement that the generator was the limit.
+//! Owns      the names of its results, and the check whether the load generator was the bottleneck.
 //! Holds     the tables fit in 80 columns.
 //! Never     measures.
 

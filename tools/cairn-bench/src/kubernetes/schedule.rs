@@ -21,7 +21,7 @@ use crate::error::{BenchError, ErrorContext as _, Result};
 
 /// A kubelet waits this long for the update of its lease.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shortest pause. Above 5,000 requests a second, those of one tick leave together.
+/// The shortest pause. Above 5,000 requests per second, those of one tick leave together.
 const TICK_MIN: Duration = Duration::from_micros(200);
 
 /// How one request ended.

@@ -86,7 +86,7 @@ pub struct ResourceWatcher {
 }
 
 impl ResourceWatcher {
-    /// Watches until an error that no retry mends, and notes it as a fault.
+    /// Watches until an error that no retry fixes, and records it as a fault.
     pub async fn run(&self) {
         let error = loop {
             let (caller, connection) = match self.client.caller("/etcdserverpb.Watch/Watch").await {

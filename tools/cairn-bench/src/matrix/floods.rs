@@ -3,7 +3,7 @@
 //!
 //! Owns      the groups `floods` and `cluster-floods`, their store, and the threads of their clients.
 //! Holds     1. the steady client and each flood have a thread and a connection of their own;
-//!           2. the floods go on until the last steady request has ended;
+//!           2. the floods continue until the last steady request has ended;
 //!           3. the workloads of a group share one store, so those that write least come first;
 //!           4. a workload begins only when each member has applied the writes of the one before.
 //! Never     knows a goal.

@@ -107,7 +107,7 @@ impl GroupRun<'_> {
         self.results.rounds.entry(name).or_default().push(metrics);
     }
 
-    /// Notes an error as a failure, so that the group can go on.
+    /// Notes an error as a failure, so that the group can continue.
     pub fn note_failure<T>(&mut self, name: &str, result: Result<T>) -> Option<T> {
         result.inspect_err(|error| self.results.fail(name, error)).ok()
     }

@@ -147,7 +147,7 @@ fn load_target<'a>(run: &GroupRun<'_>, members: impl IntoIterator<Item = &'a Ser
     LoadTarget { warmup: length / 10, ..LoadTarget::new(members, length) }
 }
 
-/// Sends a cluster's load for as long as some work takes. Notes what went wrong, which does not void the figures.
+/// Sends a cluster's load for as long as some work takes. Notes what went wrong, which does not void the results.
 async fn load_during(
     run: &mut GroupRun<'_>,
     name: &str,

@@ -80,7 +80,7 @@ impl ReportRow<'_> {
         if self.metric.more_is_better() { value >= bound } else { value <= bound }
     }
 
-    /// Returns `None` without a goal, or without the metrics to judge it.
+    /// Returns `None` without a goal, or without the metrics to evaluate it.
     fn met(&self) -> Option<bool> {
         match self.goal {
             MetricGoal::NoGoal => None,

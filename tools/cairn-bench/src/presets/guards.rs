@@ -63,7 +63,8 @@ struct GuardsCase {
 }
 
 impl GuardsCase {
-    /// Returns the share that remains with a guard: of the requests a second, and of those that one CPU can serve.
+    /// Returns the share that remains with TLS or authentication: of the requests per second, and of those that one CPU
+    /// can serve.
     fn shares(&self, guard: usize) -> [(&'static str, Option<f64>); 2] {
         let plain = &self.rounds[0];
         let guarded = &self.rounds[guard];

@@ -85,7 +85,7 @@ impl PresetRun<'_> {
         self.others_busy = [self.others_busy, share].into_iter().flatten().reduce(f64::max);
     }
 
-    /// Marks the figures that [`PresetRun::other_work_warning`] says not to trust. Call it after the last window.
+    /// Marks the results that [`PresetRun::other_work_warning`] says not to trust. Call it after the last window.
     fn mark_disturbed<'r>(&self, all_rounds: impl IntoIterator<Item = &'r mut MetricRounds>) {
         let is_disturbed = self.other_work_warning().is_some();
         for rounds in all_rounds {

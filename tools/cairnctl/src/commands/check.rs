@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `check perf` and `check datascale`: puts a fixed load on a cluster, and judges it.
+//! `check perf` and `check datascale`: puts a fixed load on a cluster, and evaluates the result.
 //!
 //! Owns      the four sizes of the load, and the limits for a pass.
 //! Holds     the keys are deleted at the end, also after a signal.

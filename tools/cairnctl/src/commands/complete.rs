@@ -109,7 +109,7 @@ async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
     }
 }
 
-/// Returns the keys that begin so, each cut after its next slash. It jumps over the keys below such a slash.
+/// Returns the keys with this prefix, each cut after its next slash. It jumps over the keys below such a slash.
 async fn keys(mut values: FlagValues, begun: &str) -> Outcome<Vec<String>> {
     timeout(KEYS_TIMEOUT, settings::complete(&mut values, "")).await.map_err(|_| Failure::deadline())??;
     if values.explicit("user").is_some_and(|user| !user.contains(':')) && !values.is_set("password") {

@@ -127,7 +127,7 @@ async fn health(call: Invocation) -> Outcome {
     Err(Failure::new(FailureCode::Error, "unhealthy cluster"))
 }
 
-/// A linearizable read, and no alarm. A refusal for missing rights shows that the member answers.
+/// A linearizable read, and no alarm. "Permission denied" still shows that the member responds.
 async fn commit(connector: &Connector, endpoint: &Endpoint) -> Outcome {
     let client = connector.connect_to(endpoint).await?;
     let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };

@@ -112,7 +112,7 @@ async fn request_erasure(client: &Client) -> Result<Response<Option<EraseRespons
     }
 }
 
-/// Returns once the member no longer answers, so that a frozen one does not hold up the others.
+/// Returns once the member no longer answers, so that an unresponsive one does not hold up the others.
 async fn until_silent(client: &Client) -> Failure {
     loop {
         if let Err(failure) = client.soon(client.maintenance().status(pb::StatusRequest {})).await {

@@ -2,7 +2,7 @@
 //! `--help`, `help` and `options`.
 //!
 //! Owns      the layout of the pages.
-//! Holds     a page shows only what the program has under its present name.
+//! Holds     a page shows only what the binary has under its present name.
 //! Never     names a command itself: it reads the tables.
 
 use super::{CommandAction, CommandMatch, CommandSpec, SECTIONS, global};

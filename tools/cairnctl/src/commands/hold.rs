@@ -25,7 +25,7 @@ pub const LOCK: &[FlagSpec] = &[number("ttl", "10", "timeout for session").in_se
 pub const ELECT: &[FlagSpec] = &[switch("listen", "observation mode").short('l')];
 /// The time to live of a candidate's session, and of a lock's if `--ttl` is not positive.
 const DEFAULT_TTL_S: i64 = 60;
-/// The status of `lock` when a signal has ended its command.
+/// The exit code of `lock` when a signal has killed its command.
 const KILLED_STATUS: i32 = 255;
 
 /// Catches signals from now on. The result waits until somebody wants the command to end.

@@ -25,7 +25,7 @@ use prost::Message;
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status};
 
-/// How long a member may be silent about the usage of users.
+/// The timeout for a member to report the usage of its users.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(1500);
 const SUBJECT: &str = "{prefix <prefix> | user <name>}";
 

@@ -313,7 +313,7 @@ fn short_row(member: &pb::Member) -> Vec<String> {
 /// The client URLs of all members.
 ///
 /// # Errors
-/// If no endpoint tells them.
+/// If no endpoint returns them.
 pub async fn all_endpoints(connector: &Connector) -> Outcome<Vec<String>> {
     let failed = |error: Failure| {
         Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {error}"))

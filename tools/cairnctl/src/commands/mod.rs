@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The commands and their flags, as etcdctl has them.
 //!
-//! Owns      the table of commands, and the way from a line of arguments to one of them.
+//! Owns      the table of commands, and the dispatch of a command line to one of them.
 //! Holds     a command is found by its whole name or by a beginning that no other has (CV-2).
 
 mod auth;
@@ -135,7 +135,7 @@ pub const GLOBAL: &[FlagSpec] = &[
     switch("debug", "print the global flags and each connection attempt"),
 ];
 
-/// Flags of the program without a command.
+/// Flags of the binary without a command.
 const ROOT_FLAGS: &[FlagSpec] = &[switch("version", "print the version of this binary").own()];
 
 /// The commands that etcd's tools lack, each after its group.
@@ -353,7 +353,7 @@ const VERSION: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|_| Box::pin(async { version() })),
 };
 
-/// The release of etcd whose tools this program stands in for.
+/// The release of etcd whose tools this binary stands in for.
 const ETCD_VERSION: &str = "3.7.1";
 
 fn version() -> Outcome {
@@ -367,7 +367,7 @@ fn global() -> &'static [FlagSpec] {
 
 /// How far the words of a line lead into the table of commands.
 struct CommandMatch {
-    /// The names of the program, the group and the command.
+    /// The names of the binary, the group and the command.
     path: Vec<&'static str>,
     command: Option<&'static CommandSpec>,
     /// The words without these names.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `diff`, and how it, `history` and `undo` show the change of a key.
 //!
-//! Owns      the words for a change.
+//! Owns      the display of a change.
 //! Holds     a pipe gets every change whole, as it is read.
 //! Never     needs more than etcd's API, except for a time.
 

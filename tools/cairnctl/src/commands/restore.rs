@@ -133,7 +133,7 @@ fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     Ok(tasks::restore_data_dir(&new, json)?)
 }
 
-/// Restores with the refusals and the log of `etcdutl` (UT-3).
+/// Restores with the errors and the log output of `etcdutl` (UT-3).
 fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
     let is_new = !tasks::is_unfinished(&new.dir);
     let is_empty = new.dir.read_dir().is_ok_and(|mut entries| entries.next().is_none());

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The flags that are not on the command line: those from variables, DNS and a context.
+//! The flags that are not on the command line: those from environment variables, DNS and a context.
 //!
 //! Owns      the order in which these count, and the output of `--debug`.
-//! Holds     1. a variable sets only a global flag, `--cluster` or a login, so none can widen a `del`;
-//!           2. no variable of `cairnctl` leads to another cluster than a flag names.
+//! Holds     1. an environment variable sets only a global flag, `--cluster` or a login, so none can widen a `del`;
+//!           2. no environment variable of `cairnctl` leads to another cluster than a flag names.
 //! Never     prints a password or a token.
 
 use super::{GLOBAL, endpoint};
@@ -18,7 +18,7 @@ use crate::{
 };
 
 const PREFIX: &str = "ETCDCTL";
-/// The variables of `cairnctl` that keep a second cluster's password out of the process list.
+/// The environment variables of `cairnctl` that keep a second cluster's password out of the process list.
 const OTHER_LOGINS: [&str; 4] =
     ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD", "ETCDCTL_DEST_USER", "ETCDCTL_DEST_PASSWORD"];
 
@@ -49,18 +49,18 @@ pub async fn complete(values: &mut FlagValues, command: &str) -> Outcome {
     Ok(())
 }
 
-/// Returns the name of a flag's variable.
+/// Returns the name of a flag's environment variable.
 pub fn variable_name(flag: &str) -> String {
     flags::variable_name(PREFIX, flag)
 }
 
-/// Returns the value of a flag's variable, unless it is empty.
+/// Returns the value of a flag's environment variable, unless it is empty.
 pub fn variable(flag: &str) -> Option<String> {
     let wanted = variable_name(flag);
     raw::variables().find(|(name, value)| *name == wanted && !value.is_empty()).map(|(_, value)| value)
 }
 
-/// Returns the variables that are set, and that `--context` overrules.
+/// Returns the environment variables that are set, and that `--context` overrules.
 ///
 /// # Errors
 /// If two clusters are named, and neither comes first.

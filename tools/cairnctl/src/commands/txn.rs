@@ -74,7 +74,7 @@ fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
     Ok(pb::TxnRequest { compare, success: requests(success)?, failure: requests(failure)? })
 }
 
-/// A file that was cut short must not run as a shorter transaction.
+/// A truncated file must not run as a shorter transaction.
 fn early_end(title: &str) -> Failure {
     if stands_in() {
         return invalid("EOF".into());

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::{error::Elapsed, sleep, timeout};
 use tonic::{Code, Response, Status};
 
-/// A member that reads its whole store is expected to read at least this many bytes a second.
+/// A member that reads its whole store is expected to read at least this many bytes per second.
 const STORE_BYTES_A_SECOND_MIN: u64 = 8 << 20;
 
 /// The bounds of each call.
@@ -158,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Like [`Client::soon`], for a call whose time grows with the store. If the member tells the size of its store
+    /// Like [`Client::soon`], for a call whose time grows with the store. If the member reports its store size
     /// meanwhile, the call gets the time to read that too.
     pub async fn after_whole_store<T>(
         &self,

@@ -17,7 +17,7 @@ pub fn step_timeout(values: &FlagValues) -> Option<Duration> {
 }
 
 /// # Errors
-/// If a file of certificates cannot be used.
+/// If a certificate file cannot be used.
 pub fn from_flags(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
     let server_name =
         if values.switch("insecure-discovery") { None } else { values.explicit("discovery-srv") };

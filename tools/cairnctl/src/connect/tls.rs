@@ -30,10 +30,10 @@ use std::{
 use zeroize::Zeroizing;
 
 const FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
-/// The system's authorities lie in many files, so they are loaded again after this time.
+/// The system's CAs are spread over many files, so they are reloaded only after this time.
 const SYSTEM_TRUST_AGE_MAX: Duration = Duration::from_secs(60);
 const NOT_THE_KEY: &str = "is not the key of";
-/// How long a command waits for the lock of its key's directory. The holder may be frozen, or another program.
+/// How long a command waits for the lock of its key's directory. The holder may be unresponsive, or another program.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(5);
 

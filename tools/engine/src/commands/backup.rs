@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `engine backup`: copies a store and its log to a file.
+//! `engine backup`: copies a store and its WAL to a file.
 //!
-//! Owns      the pairing of a checkpoint with the log after it, and the report on a backup.
-//! Holds     1. a backup has everything that was durable when it began, because it reads the log after it chose the
+//! Owns      the pairing of a checkpoint with the WAL after it, and the report on a backup.
+//! Holds     1. a backup has everything that was durable when it began, because it reads the WAL after it chose the
 //!              checkpoint and before it reads any page;
 //!           2. if the member writes over a page before it is copied, the backup is made from a private copy, which
 //!              catches up with the member. Without space for that, it begins again a few times.
@@ -45,7 +45,7 @@ pub struct BackupReport {
     checkpoint: CheckpointReport,
     /// The pages of the checkpoint.
     pages: u64,
-    /// How many log entries the backup has after its checkpoint.
+    /// How many WAL entries the backup has after its checkpoint.
     entries: u64,
     last_index: u64,
 }
@@ -83,7 +83,7 @@ pub fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
     }
 }
 
-/// A backup is a copy of pages, so it fails also at damage that costs no data. The error then says how to go on.
+/// A backup is a copy of pages, so it fails also on corruption that loses no data. The error then says how to proceed.
 fn explain(error: Error, paths: &MemberPaths) -> Failure {
     if error.is_corrupt() && check::examine(paths, false).is_ok_and(|report| report.is_harmless()) {
         return Failure::Damage(format!(
@@ -94,7 +94,7 @@ fn explain(error: Error, paths: &MemberPaths) -> Failure {
     error.into()
 }
 
-/// Opens the newest checkpoint, and reads the log after it.
+/// Opens the newest checkpoint, and reads the WAL after it.
 pub(super) fn read_newest(paths: &MemberPaths) -> Result<(Store, LogPart), Error> {
     let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let part = log_behind(paths, &store)?;

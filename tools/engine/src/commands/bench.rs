@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine bench`: measures the engine on a disk, and compares it with the disk itself.
 //!
-//! Owns      a scratch member, the phases of the measurement, and their figures.
+//! Owns      a scratch member, the phases of the measurement, and their stats.
 //! Holds     1. the floor writes the same bytes in the same batches: it sums, appends and syncs them, and does
 //!              nothing else;
-//!           2. an insert counts once its batch is durable in the log and visible in the store, which is when a
+//!           2. an insert counts once its batch is durable in the WAL and visible in the store, which is when a
 //!              member would answer; checkpoints run on another thread, as in a member;
 //!           3. the scratch directory is removed when the command ends.
 //! Never     runs in an existing directory.
@@ -31,7 +31,7 @@ use crate::progress::{Progress, ProgressUnit};
 /// The scratch directory.
 const SCRATCH: &str = "engine-bench";
 
-/// The floor's file grows in steps of this many bytes, as a log segment's does.
+/// The floor's file grows in steps of this many bytes, as a WAL segment's does.
 const FLOOR_BYTES_MIN: u64 = 1 << 20;
 
 const MEMBER_ID: u64 = 1;
@@ -48,7 +48,7 @@ struct BenchReport {
     used_bytes: u64,
 }
 
-/// The figures of one phase.
+/// The stats of one phase.
 #[derive(Serialize)]
 struct PhaseStats {
     name: &'static str,

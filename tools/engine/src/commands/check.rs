@@ -3,7 +3,7 @@
 //!
 //! Owns      the order of the checks, and their report.
 //! Holds     1. nothing is printed before a pass is over, because a pass that the member overtakes begins again;
-//!           2. a store is only called sound if every requested check was made.
+//!           2. a store is only reported as intact if every requested check was made.
 //! Never     repairs.
 
 use cairn_engine::inspect::{Findings, Store, with_store};
@@ -40,16 +40,16 @@ pub struct CheckReport {
     content: Option<ContentReport>,
     /// With `--deep`: the older checkpoints that a start could still choose.
     older: Vec<OlderCheckpoint>,
-    /// The first of the findings, this many, are harmless only if the log makes up for a skipped checkpoint.
+    /// The first of the findings, this many, are harmless only if the WAL makes up for a skipped checkpoint.
     #[serde(skip)]
     damages_needing_log: usize,
-    /// `sound`, `damaged`, or `none` if the store has no log.
+    /// `sound`, `damaged`, or `none` if the store has no WAL.
     log_state: &'static str,
     pub log: Option<LogReport>,
     /// The first 1000 findings; `damages` counts all.
     pub damage: Vec<DamageReport>,
     pub damages: u64,
-    /// How many of them are in the log.
+    /// How many of them are in the WAL.
     #[serde(skip)]
     log_damages: u64,
     pub verdict: &'static str,
@@ -118,7 +118,7 @@ pub fn refuse_unknown_trees(dir: &std::path::Path) -> Outcome<()> {
     }
 }
 
-/// Finds everything that is wrong with a store and its log.
+/// Finds everything that is wrong with a store and its WAL.
 pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
     let mut report = examine_store(paths, deep)?;
     report.file = paths.store_file().display().to_string();

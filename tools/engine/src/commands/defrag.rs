@@ -3,7 +3,7 @@
 //!
 //! Owns      the load of all trees in key order, which fills the leaves and puts neighbours together.
 //! Holds     1. the source is only read, and no member runs on it;
-//!           2. the new store has the same entries, revisions and applied index, and its log has the entries after
+//!           2. the new store has the same entries, revisions and applied index, and its WAL has the entries after
 //!              it.
 //! Never     leaves anything out, not even compacted entries that still wait to be purged.
 

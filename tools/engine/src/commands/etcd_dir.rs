@@ -4,9 +4,9 @@
 //! Owns      the places of etcd's files, the choice of a member and of its database (DD-7), and the statement of what
 //!           may be missing.
 //! Holds     1. etcd does not run on the directories, and cannot start there meanwhile;
-//!           2. every entry of the log counts. etcd does not sync its commit index, and a follower learns it late, so
+//!           2. every entry of the WAL counts. etcd does not sync its commit index, and a follower learns it late, so
 //!              the cluster may have answered any of them;
-//!           3. the newest log is the one that Raft would elect: the highest last term, then the highest index;
+//!           3. the newest Raft log is the one that Raft would elect: the highest last term, then the highest index;
 //!           4. it says that nothing is missing only if every quorum contains a member that it has read.
 //! Never     writes to etcd's directories.
 
@@ -230,7 +230,7 @@ fn lock(dir: &Path) -> Outcome<File> {
     }
 }
 
-/// Reads the log. Returns the index of the database, and the reader with the entries after it.
+/// Reads the WAL. Returns the index of the database, and the reader with the entries after it.
 fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
     let index = open(database)?.consistent_index().map_err(|error| refused(database, error))?;
     let mut reader = LogReader::after(index);
@@ -248,7 +248,7 @@ fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
     Ok((index, reader))
 }
 
-/// Lists the segments of a log in order.
+/// Lists the segments of a WAL in order.
 fn segments(log: &Path) -> Outcome<Vec<PathBuf>> {
     let segments = list_segments(&[log.to_path_buf()]).map_err(unreadable)?;
     if segments.is_empty() {

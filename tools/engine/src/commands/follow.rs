@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads a member's newest checkpoint with its log applied, and moves to a newer checkpoint when the member overtakes
+//! Reads a member's newest checkpoint with its WAL applied, and moves to a newer checkpoint when the member overtakes
 //! this one.
 //!
 //! A checkpoint is overtaken when the member writes over its pages while they are read.
 //!
-//! Owns      the pairing of a checkpoint with the log after it, the loop, and the ways in which a step ends.
-//! Holds     1. the log is read after the checkpoint is chosen, so the command sees everything that the member
+//! Owns      the pairing of a checkpoint with the WAL after it, the loop, and the ways in which a step ends.
+//! Holds     1. the WAL is read after the checkpoint is chosen, so the command sees everything that the member
 //!              acknowledged before it began;
 //!           2. if a step is overtaken, it runs again over a newer checkpoint, and continues where it was;
 //!           3. if a command cannot continue, because a compaction has taken its revision, it begins again on a
@@ -103,7 +103,7 @@ pub struct MemberContents {
     pub paths: MemberPaths,
     with_log: bool,
     opened: Option<OpenStore>,
-    /// The last log entry that was applied.
+    /// The last WAL entry that was applied.
     last: Option<EntryId>,
     /// The member has overtaken a step.
     overtaken: bool,
@@ -115,7 +115,7 @@ struct OpenStore {
 }
 
 impl MemberContents {
-    /// Finds the store and the log that the command line names. Warns on standard error if there is no log.
+    /// Finds the store and the WAL that the command line names. Warns on standard error if there is no WAL.
     pub fn find(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
         Ok(MemberContents::at(find_paths(store, args)?, args))
     }
@@ -131,7 +131,7 @@ impl MemberContents {
         MemberContents::new(paths, !args.without_log)
     }
 
-    /// Does the same for a command whose result replaces the store. It refuses a `Database` without its log.
+    /// Does the same for a command whose result replaces the store. It refuses a `Database` without its WAL.
     /// For a member, released scripts rely on the warning.
     pub fn find_whole(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
         let paths = find_paths(store, args)?;
@@ -150,7 +150,7 @@ impl MemberContents {
         MemberContents { paths, with_log, opened: None, last: None, overtaken: false }
     }
 
-    /// Returns true if the log after the newest checkpoint is left out.
+    /// Returns true if the WAL after the newest checkpoint is left out.
     pub fn is_checkpoint_alone(&self) -> bool {
         !self.with_log
     }
@@ -273,7 +273,7 @@ impl MemberContents {
         Ok(OpenStore { store, stored })
     }
 
-    /// Applies the whole log after the checkpoint `store` to it, in memory.
+    /// Applies the whole WAL after the checkpoint `store` to it, in memory.
     fn with_log_on(&mut self, store: &Store) -> Result<InspectedStore, StepError> {
         let part = log_behind(&self.paths, store)?;
         self.check_history(&part)?;
@@ -292,8 +292,8 @@ impl MemberContents {
         Ok(InspectedStore::new(db.view())?)
     }
 
-    /// A new leader may have cut uncommitted entries from the log. If the command has already printed them, it cannot
-    /// take them back, so it fails.
+    /// A new leader may have truncated uncommitted entries from the WAL. If the command has already printed them, it
+    /// cannot take them back, so it fails.
     fn check_history(&self, part: &LogPart) -> Result<(), StepError> {
         let Some(EntryId { index: LogIndex(index), term: Term(term) }) =
             self.last.filter(|last| last.index.0 >= part.base.index)
@@ -312,7 +312,7 @@ impl MemberContents {
     }
 }
 
-/// Returns the log after the checkpoint `store`. Choose the checkpoint before you call this, or entries may be
+/// Returns the WAL after the checkpoint `store`. Choose the checkpoint before you call this, or entries may be
 /// missing.
 pub fn log_behind(paths: &MemberPaths, store: &Store) -> Result<LogPart, Error> {
     let dir = paths.log.as_ref().expect("the caller made sure that there is a log");
@@ -324,7 +324,7 @@ pub fn log_behind(paths: &MemberPaths, store: &Store) -> Result<LogPart, Error> 
     LogPart::behind(&view, LogBase { index: meta.applied_index, term: meta.applied_term, install })
 }
 
-/// Adds a hint: if the log cannot be applied, the checkpoint can still be read alone.
+/// Adds a hint: if the WAL cannot be applied, the checkpoint can still be read alone.
 fn with_hint(reason: &dyn Display) -> String {
     format!("{reason}; --without-log shows the newest checkpoint alone")
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A member of a new cluster from a point of a continuous backup, for `engine restore` and for `cairnctl restore`.
 //!
-//! Owns      the way from the reader to the data directory, and the report of `engine restore`.
+//! Owns      the restore from the backup reader into the data directory, and the report of `engine restore`.
 //! Holds     members that are made from the same point with the same flags begin with the same state. Members from
 //!           different points refuse each other.
 //! Never     changes the backup.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine restore` of a snapshot of etcd: a member of a new cluster with etcd's data.
 //!
-//! Owns      the way from etcd's database and log to a data directory.
+//! Owns      the conversion of etcd's database and WAL to a data directory.
 //! Holds     1. revisions, leases, users and roles are those of the snapshot, and so is the hash of all revisions;
 //!           2. a snapshot that does not fit its checksum makes nothing.
 //! Never     changes the snapshot.
@@ -37,7 +37,7 @@ struct SnapshotReport {
     made: ConvertedMember,
 }
 
-/// What a new member took from etcd's database and log.
+/// What a new member took from etcd's database and WAL.
 #[derive(Serialize)]
 pub(super) struct ConvertedMember {
     changes: u64,
@@ -46,13 +46,13 @@ pub(super) struct ConvertedMember {
     roles: u64,
     #[serde(skip)]
     pub(super) replayed: ReplaySummary,
-    /// How many requests of the log passed only the checks of the release that wrote it.
+    /// How many requests of the WAL passed only the checks of the release that wrote it.
     #[serde(skip)]
     pub(super) accepted_by_release: u64,
     new_cluster: NewCluster,
 }
 
-/// The entries of etcd's log after its database.
+/// The entries of etcd's WAL after its database.
 pub(super) struct EtcdLog<'a> {
     pub(super) entries: &'a [EtcdEntry],
     /// The release that wrote them, if the operator has named it.
@@ -87,7 +87,7 @@ pub(super) fn open(file: &Path) -> Outcome<EtcdDatabase<File>> {
         .map_err(|error| refused(file, error))
 }
 
-/// Makes the data directory from etcd's database in `file`, and the entries of etcd's log after it.
+/// Makes the data directory from etcd's database in `file`, and the entries of etcd's WAL after it.
 pub(super) fn make(
     file: &Path,
     source: &EtcdDatabase<File>,
@@ -115,7 +115,7 @@ pub(super) fn make(
     Ok(ConvertedMember { changes, leases, users, roles, replayed, accepted_by_release, new_cluster })
 }
 
-/// Applies the log. Also returns how many requests passed only the checks of its release.
+/// Applies the WAL. Also returns how many requests passed only the checks of its release.
 fn replay(db: &Db, log: &EtcdLog<'_>) -> Outcome<(ReplaySummary, u64)> {
     let mut replay = LogReplayer::new(db, log.release)?;
     let mut progress =

@@ -42,8 +42,8 @@ const TXN_BYTES: usize = 4 << 20;
 /// A transaction has at most this many leases.
 const TXN_LEASES: usize = 10_000;
 
-/// A lease names the log entry that granted it. No entry granted an imported lease, so it names the first one, which
-/// grants none.
+/// A lease names the Raft log entry that granted it. No entry granted an imported lease, so it names the first one,
+/// which grants none.
 const GRANTED_INDEX: u64 = 1;
 
 #[derive(Serialize)]

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine info`: what a store is, without walking its trees.
 //!
-//! Owns      the figures from the head of the file, the space map and the log.
+//! Owns      the stats from the file header, the space map and the WAL.
 //! Never     reads a tree below its root.
 
 use std::cell::Cell;
@@ -56,7 +56,7 @@ struct CheckpointInfo {
     live_bytes: i64,
 }
 
-/// The revisions of all acknowledged data: the checkpoint with the log applied.
+/// The revisions of all acknowledged data: the checkpoint with the WAL applied.
 #[derive(Serialize, Clone, Copy)]
 struct RevisionInfo {
     revision: i64,
@@ -121,7 +121,7 @@ pub fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
     Ok(Soundness::from_damages(damages))
 }
 
-/// Returns the revisions after the whole log is applied.
+/// Returns the revisions after the whole WAL is applied.
 fn with_log(paths: MemberPaths) -> Outcome<RevisionInfo> {
     if let Some(kind @ StoreKind::Revisions) = paths.kind() {
         let totals = kind.totals(RevisionContents::read(&paths)?.view)?;

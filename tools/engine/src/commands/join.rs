@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Joins the directories of members that are damaged in different places, for `cairnctl recover`.
 //!
-//! Owns      the choice of one checkpoint, its repair from the others, and each member's log after it.
+//! Owns      the choice of one checkpoint, its repair from the others, and each member's WAL after it.
 //! Holds     1. the result lacks no live key and no entry. Whatever has no copy is named instead;
 //!           2. files of clusters with different ids are never mixed.
 //! Never     changes those directories, or accepts a loss: `surgery salvage` does that.
@@ -29,12 +29,12 @@ use crate::outcome::{Failure, Outcome};
 use crate::progress::{Progress, ProgressUnit};
 use crate::target;
 
-/// A sound checkpoint, and what each member's log has after it.
+/// An intact checkpoint, and what each member's WAL has after it.
 pub struct JoinedMembers {
     pub store_file: PathBuf,
     /// The directory of that store, if it had to be rebuilt. It has no history then.
     pub rebuilt: Option<TempDir>,
-    /// In the order of the members. An error says what that log lacks.
+    /// In the order of the members. An error says what that WAL lacks.
     pub logs: Vec<Outcome<LogPart>>,
 }
 
@@ -92,7 +92,7 @@ pub fn join(members: &[MemberPaths], scratch: &Path) -> Outcome<JoinedMembers> {
     })
 }
 
-/// Names the newest entry that a log lacks, and the earlier ones that no log has either.
+/// Names the newest entry that a WAL lacks, and the earlier ones that no WAL has either.
 fn unjoinable(error: JoinError, pool: &EntryPool, base: LogBase) -> Failure {
     let JoinError::Missing { index, .. } = error else { return Failure::Damage(error.to_string()) };
     let describe = |run: RangeInclusive<u64>| match run.into_inner() {
@@ -103,7 +103,7 @@ fn unjoinable(error: JoinError, pool: &EntryPool, base: LogBase) -> Failure {
     Failure::Damage(format!("{error}{earlier}"))
 }
 
-/// Returns the first of `bases` that is sound, or else the first that all `stores` together can rebuild.
+/// Returns the first of `bases` that is intact, or else the first that all `stores` together can rebuild.
 fn choose_store(
     bases: &[&Store],
     stores: &[&Store],
@@ -151,7 +151,7 @@ pub fn records_of(tree: SmallTree) -> &'static str {
     }
 }
 
-/// Indexes and terms repeat between clusters, so only the install id shows that a log continues a store.
+/// Indexes and terms repeat between clusters, so only the install id shows that a WAL continues a store.
 pub fn refuse_foreign_log(store: &Store, log: &LogSurvey, dir: &Path) -> Outcome<()> {
     if log.end.base.install == base_of(store).install {
         return Ok(());
@@ -163,7 +163,7 @@ pub fn refuse_foreign_log(store: &Store, log: &LogSurvey, dir: &Path) -> Outcome
     )))
 }
 
-/// Checks a log whose own store cannot be opened.
+/// Checks a WAL whose own store cannot be opened.
 fn refuse_unknown_member(stores: &[&Store], log: &LogSurvey, dir: &Path) -> Outcome<()> {
     let members_of =
         |store: &&Store| InspectedStore::new(store.view()).ok()?.small_scan(SmallTree::Member).ok();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The summary of a log, for several commands.
+//! The summary of a WAL, for several commands.
 //!
-//! Owns      the check of a log against its store, and the log's figures.
+//! Owns      the check of a WAL against its store, and the WAL's stats.
 //! Never     reads a record.
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use crate::bytes::{grouped, size};
 use crate::member_paths::MemberPaths;
 use crate::output::FactList;
 
-/// The figures of a log.
+/// The stats of a WAL.
 #[derive(Serialize, Debug)]
 pub struct LogReport {
     pub dir: String,
@@ -39,9 +39,9 @@ pub struct LogReport {
     pub term: u64,
     pub vote: String,
     pub commit: u64,
-    /// Entries that the newest checkpoint does not hold yet; `None` for a log alone.
+    /// Entries that the newest checkpoint does not hold yet; `None` for a WAL alone.
     pub not_in_checkpoint: Option<u64>,
-    /// True if the log belongs to an earlier store in this directory. Its entries then do not count.
+    /// True if the WAL belongs to an earlier store in this directory. Its entries then do not count.
     pub void: bool,
     pub tail: &'static str,
     /// Where the last batch is torn.
@@ -55,13 +55,13 @@ pub struct TornAt {
     pub offset: u64,
 }
 
-/// Reads the log, and checks it against the store's newest checkpoint, which it reads again on every attempt.
+/// Reads the WAL, and checks it against the store's newest checkpoint, which it reads again on every attempt.
 pub fn inspect(log: &Path, paths: Option<&MemberPaths>) -> Result<LogReport, Error> {
     let (opened, applied) = inspect_log(log, paths)?;
     Ok(report(log, &opened, applied))
 }
 
-/// Does the same, and lists all damage. There is no report if a member would refuse the log.
+/// Does the same, and lists all damage. There is no report if a member would refuse the WAL.
 pub fn check(
     log: &Path,
     paths: Option<&MemberPaths>,
@@ -82,7 +82,7 @@ pub fn check(
     Ok((Some(report(log, &opened, applied)), found.iter().map(harmless).collect()))
 }
 
-/// Returns the whole log, and the applied index that it was checked against.
+/// Returns the whole WAL, and the applied index that it was checked against.
 pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspector, Option<u64>), Error> {
     let vfs = paths.map_or_else(vfs, |paths| Arc::clone(&paths.vfs));
     let mut applied = None;
@@ -97,7 +97,7 @@ pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspec
     Ok((opened, applied))
 }
 
-/// Returns what the newest checkpoint proves about the log.
+/// Returns what the newest checkpoint proves about the WAL.
 pub fn evidence(paths: &MemberPaths) -> Result<Evidence, Error> {
     let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let meta = &store.slot().meta;

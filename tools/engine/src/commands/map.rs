@@ -2,7 +2,7 @@
 //! `engine map`: draws the file.
 //!
 //! Owns      the state of each page in the newest checkpoint and the two before it.
-//! Holds     every page has exactly one state, so the figures add up to the file.
+//! Holds     every page has exactly one state, so the page counts add up to the file.
 //! Never     draws: `picture` does.
 
 use std::fs;

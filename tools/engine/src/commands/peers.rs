@@ -2,8 +2,8 @@
 //! Whether a directory is that of one of several members.
 //!
 //! Owns      that question for files that may be damaged, and the refusal of a copy that lacks writes.
-//! Holds     in doubt there are several: a member that the log removes still counts.
-//! Never     applies the log.
+//! Holds     if in doubt, the cluster has several members: one that a WAL entry removes still counts.
+//! Never     applies the WAL.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -43,7 +43,7 @@ pub(super) fn refuse_incomplete_copy(paths: &MemberPaths) -> Outcome<()> {
     ))
 }
 
-/// Returns true if the `stored` members, and the changes in the log after `store`, name more than one.
+/// Returns true if the `stored` members, and the changes in the WAL after `store`, name more than one.
 pub(super) fn has_other_members(stored: &[u64], log: &Path, store: &Store) -> Outcome<bool> {
     let applied = store.slot().meta.applied_index;
     let mut pool = EntryPool::after(applied);

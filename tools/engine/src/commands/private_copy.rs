@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A private copy of a running member's checkpoint and log, for a command that the member has overtaken.
+//! A private copy of a running member's checkpoint and WAL, for a command that the member has overtaken.
 //!
 //! Owns      the temporary file, the check that it fits, and the rounds of the copy.
 //! Holds     1. the copy has everything that the member acknowledged before it began;

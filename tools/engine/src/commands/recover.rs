@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairnctl recover`: compares the members that outlived their quorum, and makes a new cluster from the newest.
 //!
-//! Owns      the order of logs, and the statement of what may be lost.
-//! Holds     1. the newest log is the one that Raft would elect: the highest last term, then the highest index;
+//! Owns      the ranking of the Raft logs, and the statement of what may be lost.
+//! Holds     1. the newest Raft log is the one that Raft would elect: the highest last term, then the highest index;
 //!           2. it says that nothing is lost only if every quorum contains a member that it has read;
 //!           3. the new cluster has another id, so a lost member that returns cannot join it;
 //!           4. members that begin with different states get different cluster ids, and so refuse each other;
@@ -55,7 +55,7 @@ const COLUMNS: &[Column] = &[
     left("STATE"),
 ];
 
-/// A member as its files show it, with its whole log applied.
+/// A member as its files show it, with its whole WAL applied.
 #[derive(Serialize)]
 struct Survivor {
     dir: String,
@@ -66,10 +66,10 @@ struct Survivor {
     term: u64,
     index: u64,
     revision: i64,
-    /// The index that its log had reached, if it has lost its end. It then counts as a missing voter.
+    /// The index that its WAL had reached, if it has lost its tail. It then counts as a missing voter.
     #[serde(skip_serializing_if = "Option::is_none")]
     lost_to_index: Option<u64>,
-    /// The ids of the voters at the commit index, and at the end of the log.
+    /// The ids of the voters at the commit index, and at the end of the WAL.
     #[serde(skip)]
     voters: [Vec<u64>; 2],
     #[serde(skip)]
@@ -97,7 +97,7 @@ struct RecoveryReport {
     /// The damaged directories whose losses the others make up for. They are among the survivors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     repaired: Vec<DamagedDir>,
-    /// No store was sound, so the new cluster has only the newest value of each key.
+    /// No store was intact, so the new cluster has only the newest value of each key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     history_lost: bool,
     /// Keeps the store that was rebuilt.

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `engine wal dump --requests`: the entries of a log as the requests that they are.
+//! `engine wal dump --requests`: the entries of a WAL as the requests that they are.
 //!
 //! Owns      the rows of a request, and the filters by kind and key.
 //! Holds     a transaction has a row for each of its compares and operations, in both branches.
-//! Never     prints a password or its hash, or says whether a request succeeded: the log does not have that.
+//! Never     prints a password or its hash, or says whether a request succeeded: the WAL does not have that.
 
 use std::collections::BTreeSet;
 
@@ -49,7 +49,7 @@ pub struct RequestRow {
     term: u64,
     user: String,
     request: &'static str,
-    /// In a transaction, the way to this part: `if`, `then`, `else then` and so on.
+    /// In a transaction, the path to this part: `if`, `then`, `else then` and so on.
     branch: String,
     key: Bytes,
     range_end: Bytes,

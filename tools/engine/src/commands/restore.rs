@@ -40,7 +40,7 @@ use crate::progress::{Progress, ProgressUnit};
 use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
 
-/// The kind of a log entry that holds a request.
+/// The kind of a Raft log entry that holds a request.
 pub(super) const REQUEST: u8 = 0;
 
 /// The index stores the distance between two revisions of a key in 62 bits. This leaves room for later writes.
@@ -285,8 +285,8 @@ fn from_backup(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     done(&RestoreReport { backup, bump_revision: args.bump_revision, new_cluster }, &args.dir, output)
 }
 
-/// Returns a new cluster, unless the cluster has one member at the end of the log. That member stays who it is, but
-/// its log gets an entry that ends the history.
+/// Returns a new cluster, unless the cluster has one member at the end of the WAL. That member stays who it is, but
+/// its WAL gets an entry that ends the history.
 fn keep_or_found(store: &Store, part: &mut LogPart, args: &cli::RestoreArgs) -> Outcome<Option<ClusterPlan>> {
     let state = replay(&store.in_memory()?, part.entries.clone(), |_| Ok(()))?;
     // One member of several may have voted and acknowledged entries since the backup, so it cannot return.
@@ -323,7 +323,7 @@ pub(super) fn found_on_loaded(
     Ok(new_cluster)
 }
 
-/// Turns the store in `target`, with its whole log applied, into a member of a new cluster.
+/// Turns the store in `target`, with its whole WAL applied, into a member of a new cluster.
 pub(super) fn found(
     target: &NewDataDir,
     part: LogPart,
@@ -347,7 +347,7 @@ pub(super) fn found(
     })
 }
 
-/// Applies the whole log to the store in `target`, and makes a log that begins there. Returns the store's revision and
+/// Applies the whole WAL to the store in `target`, and makes a WAL that begins there. Returns the store's revision and
 /// its compact revision.
 pub(super) fn apply_log(
     target: &NewDataDir,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine dump` and `engine get` for a `RevisionStore`, whose values have revisions and no keys.
 //!
-//! Owns      their output, and the replay of that store's log in memory.
+//! Owns      their output, and the replay of that store's WAL in memory.
 //! Never     continues at a newer checkpoint: if a running program overtakes the read, the command fails.
 
 use cairn_engine::inspect::Store;

@@ -5,7 +5,7 @@
 //! Holds     1. each part is read from the checkpoint that is newest at that moment, so a pass of any length keeps up
 //!              with a member that writes;
 //!           2. if the member writes over a part meanwhile, it is read again, and counted once.
-//! Never     reads free pages or the log: `check` and `wal verify` read the log.
+//! Never     reads free pages or the WAL: `check` and `wal verify` read the WAL.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

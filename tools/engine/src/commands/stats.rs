@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine stats`: what uses the space.
 //!
-//! Owns      the figures of each tree, and the sums of each prefix.
+//! Owns      the stats of each tree, and the sums of each prefix.
 //! Holds     memory is bounded: after `PREFIXES_MAX` prefixes, all others share one sum.
 //! Never     reports other damage than a walk finds.
 

@@ -2,7 +2,7 @@
 //! Hashes and shrinks the store of a stopped member.
 //!
 //! Owns      the store in which a hash is computed.
-//! Holds     a hash is the one that the member would report after applying its log.
+//! Holds     a hash is the one that the member would report after applying its WAL.
 //! Never     checks that the member is stopped: the caller holds its lock.
 
 use std::path::Path;

@@ -43,12 +43,12 @@ struct SurgeryReport {
     /// The damaged checkpoint that the copy no longer has.
     #[serde(skip_serializing_if = "Option::is_none")]
     left: Option<CheckpointReport>,
-    /// Pages in use by the old map, if its slot confirmed that map. `used_pages` is the figure of the new map.
+    /// Pages in use by the old map, if its slot confirmed that map. `used_pages` is the count in the new map.
     #[serde(skip_serializing_if = "Option::is_none")]
     used_pages_before: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     used_pages: Option<u64>,
-    /// How many entries the log still has after the checkpoint.
+    /// How many entries the WAL still has after the checkpoint.
     kept_entries: u64,
     /// The lost entries, as far as known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +56,7 @@ struct SurgeryReport {
     /// The loss in words.
     what_is_lost: String,
     has_log: bool,
-    /// The damage for which the log was cut.
+    /// The corruption that the WAL was truncated for.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     repaired: Vec<DamageReport>,
     /// Damage that the repaired copy still has.
@@ -65,7 +65,7 @@ struct SurgeryReport {
     verdict: &'static str,
 }
 
-/// Entries of the log from one index on.
+/// Entries of the WAL from one index on.
 #[derive(Serialize, Clone, Copy)]
 pub(super) struct LostEntries {
     pub from_index: u64,
@@ -74,7 +74,7 @@ pub(super) struct LostEntries {
 }
 
 impl LostEntries {
-    /// Returns the loss of all entries after `part`. The log is known to have reached `last_known`.
+    /// Returns the loss of all entries after `part`. The WAL is known to have reached `last_known`.
     pub fn after(part: &LogPart, last_known: u64) -> LostEntries {
         let from_index = part.last_index() + 1;
         LostEntries { from_index, to_index: (last_known >= from_index).then_some(last_known) }
@@ -306,7 +306,7 @@ pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     case.finish("cut-wal", SurgeryResult { lost, repaired, ..SurgeryResult::default() }, output)
 }
 
-/// No snapshot voids the log of an embedded store. One with another install id is another store's, and proves nothing.
+/// No snapshot voids the WAL of an embedded store. One with another install id is another store's, and proves nothing.
 fn salvage_own(dir: &Path, base: LogBase) -> Outcome<Option<Salvage>> {
     let (salvage, install) = salvage_with_install(&*vfs(), dir, base)?;
     let is_embedded = EmbeddedKind::of_log_owner(salvage.part.member_id).is_some();

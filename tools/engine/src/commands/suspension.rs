@@ -15,7 +15,7 @@ use crate::bytes::escaped;
 use crate::outcome::Outcome;
 use crate::output::FactList;
 
-/// More changes of users and roles than any lost end of a log has.
+/// More changes of users and roles than any lost WAL tail can hold.
 const AUTH_REVISION_BUMP: u64 = 1_000_000_000;
 
 /// A user, and the roles that it no longer has.

@@ -58,7 +58,7 @@ struct PermissionJson {
     range_end_base64: Option<String>,
 }
 
-/// The figures that `export` and `import` report.
+/// The stats that `export` and `import` report.
 #[derive(Serialize, Clone, Copy, Default, Debug)]
 pub struct AuthSummary {
     users: u64,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `backup` and `restore`: the whole store comes back with its log, or nothing is made.
+//! `backup` and `restore`: the whole store comes back with its WAL, or nothing is made.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,7 +20,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Returns the entries of a log, without their places in it.
+/// Returns the entries of a WAL, without their places in it.
 fn entries(dir: &Path, store: &str) -> Vec<(u64, u64, String)> {
     let records = json(&engine(dir, &["wal", "dump", "--json", "--data", store]).with(0));
     let entries = records.iter().filter(|record| record["record"] == "entry");

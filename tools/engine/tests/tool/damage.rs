@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Damage: the exit status is 1, and the place is named.
+//! Damage: the exit code is 1, and the place is named.
 
 use std::fs;
 use std::path::Path;

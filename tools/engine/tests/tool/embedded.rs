@@ -39,7 +39,7 @@ const COMMANDS: [&str; 22] = [
 /// These must open as what they were made from, with all its writes.
 const COPIES: [&str; 4] = ["restored", "smaller", "earlier", "mapped"];
 
-/// Leaves some writes in the tree file and some only in the log, as a crash does.
+/// Leaves some writes in the tree file and some only in the WAL, as a crash does.
 fn make_database(dir: &Path) {
     let running = dir.with_file_name("running");
     let db = Database::open(&running).expect("it opens");

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `info` and `check` of a sound store, as text and as JSON.
+//! `info` and `check` of an intact store, as text and as JSON.
 
 use cairn_proto::membershippb::Member;
 use cairn_takeover::DataDirs;

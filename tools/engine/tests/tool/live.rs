@@ -27,7 +27,7 @@ fn small_steps() -> Options {
     options
 }
 
-/// Puts keys, makes checkpoints and releases the log without a pause, except at the barrier.
+/// Puts keys, makes checkpoints and releases the WAL without a pause, except at the barrier.
 fn write(
     mut world: World,
     stop: &AtomicBool,
@@ -64,7 +64,7 @@ fn is_of_one_revision(out: &str) {
     assert!(!modified.is_empty() && modified.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{modified:?}");
 }
 
-/// Checks that a backup made during writes is sound, and that its log continues where its checkpoint ends.
+/// Checks that a backup made during writes is intact, and that its WAL continues where its checkpoint ends.
 fn comes_back_whole(backup: &str) {
     let copy = format!("{backup}-copy");
     engine(Path::new("."), &["restore", backup, &copy]).with(0);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The log: `wal dump` and `wal verify`.
+//! The WAL: `wal dump` and `wal verify`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tests of the program `engine` over stores made with the public API.
+//! Tests of the `engine` binary over stores made with the public API.
 
 mod backup;
 mod bench;

@@ -12,7 +12,7 @@ use crate::world::{REFUSED_BESIDE_A_MEMBER, World, engine, flip, json, leaves, m
 const PAGE: u64 = 4096;
 const YES: &str = "--i-accept-data-loss";
 
-/// Lines whose numbers depend on where pages lie. Those on slots and cuts depend on the log entries alone.
+/// Lines whose numbers depend on where pages lie. Those on slots and cuts depend on the WAL entries alone.
 const LAYOUT: &[&str] = &["pages in use"];
 
 fn store(dir: &Path) -> PathBuf {
@@ -35,7 +35,7 @@ fn operate(dir: &Path, operation: &str, to: &str, code: i32) -> String {
     out
 }
 
-/// Returns what a member started on `dir` would begin with: the newest checkpoint, and the log.
+/// Returns what a member started on `dir` would begin with: the newest checkpoint, and the WAL.
 fn listing(dir: &Path, store: &str) -> (String, Vec<Value>) {
     let keys = engine(dir, &["dump", "--changes", "--values", "--without-log", store]).with(0);
     let log = json(&engine(dir, &["wal", "dump", "--json", "--data", store]).with(0));

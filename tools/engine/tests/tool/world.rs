@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes a member's files as a member does, and runs the program on them.
+//! Makes a member's files as a member does, and runs the binary on them.
 //!
-//! Owns      a temporary directory with a store in `store/member` and its log.
+//! Owns      a temporary directory with a store in `store/member` and its WAL.
 //! Holds     1. the same calls make the same store, because ids and salts are fixed;
-//!           2. each entry of the log is the request that the store has applied.
+//!           2. each entry of the WAL is the request that the store has applied.
 //! Never     runs a server.
 
 use std::collections::BTreeMap;
@@ -34,11 +34,11 @@ pub const MEMBER_ID: u64 = 0x8e9e_05c5_2164_694d;
 pub const REFUSED_BESIDE_A_MEMBER: &str = "engine: a member runs on store/member: stop it first\n\
     engine: nothing was made: remove the cause, and run the same command again\n";
 
-/// Kinds of log entries.
+/// Kinds of WAL entries.
 const REQUEST: u8 = 0;
 const MEMBERS: u8 = 2;
 
-/// A batch of the log has at most this many entries.
+/// A batch of the WAL has at most this many entries.
 const SYNC_EVERY: u64 = 25;
 
 pub struct World {
@@ -77,7 +77,7 @@ impl World {
         World { temp, db, store, wal, applied: 0 }
     }
 
-    /// Puts one key, as one log entry.
+    /// Puts one key, as one WAL entry.
     pub fn put(&mut self, key: &str, value: &[u8], lease: i64) {
         let request = PutRequest {
             key: key.to_owned().into(),
@@ -161,7 +161,7 @@ impl World {
         self.db.checkpoint().expect("makes a checkpoint");
     }
 
-    /// Makes a small store with a bit of everything. Two entries of its log are not in its newest checkpoint.
+    /// Makes a small store with a bit of everything. Two entries of its WAL are not in its newest checkpoint.
     pub fn sample() -> World {
         let mut world = World::new();
         for n in 0..1000 {
@@ -198,7 +198,7 @@ impl World {
     }
 }
 
-/// The result of a run of the program.
+/// The result of a run of the binary.
 pub struct Ran {
     /// The arguments.
     pub asked: String,
@@ -223,7 +223,7 @@ pub fn engine(dir: &Path, args: &[&str]) -> Ran {
 }
 
 impl Ran {
-    /// Checks the exit status, and returns the output.
+    /// Checks the exit code, and returns the output.
     pub fn with(self, code: i32) -> String {
         assert_eq!(self.code, code, "engine {}\nstdout:\n{}\nstderr:\n{}", self.asked, self.out, self.err);
         self.out

@@ -30,7 +30,7 @@ impl BackupContent {
     /// Reads every change, user and role of a snapshot.
     ///
     /// # Errors
-    /// If the file is no sound snapshot.
+    /// If the file is not an intact snapshot.
     pub fn read(file: &File) -> Outcome<BackupContent> {
         let source = EtcdDatabase::open(file)?;
         source.users()?;

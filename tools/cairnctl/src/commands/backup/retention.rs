@@ -86,7 +86,7 @@ impl RetentionPolicy {
         too_old || too_many
     }
 
-    /// Compares a backup with the next sound one among the `newer` ones, or else with the newest.
+    /// Compares a backup with the next intact one among the `newer` ones, or else with the newest.
     async fn sudden_loss(
         &mut self,
         backup_dir: &BackupDir,

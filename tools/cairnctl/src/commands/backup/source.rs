@@ -36,7 +36,7 @@ pub fn file_of(address: &str) -> Outcome<Option<PathBuf>> {
     Ok(source.file().map(Path::to_owned))
 }
 
-/// Lists a continuous backup. The lines of the client's cluster come first, and "ago" counts from its clock.
+/// Lists a continuous backup. The timelines of the client's cluster come first, and "ago" counts from its clock.
 pub async fn open_reader(
     address: &str,
     values: &FlagValues,

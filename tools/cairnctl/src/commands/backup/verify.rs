@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `backup verify`: restores a point or a snapshot into a temporary store, and compares that with the cluster.
 //!
-//! Owns      the comparison, and its exit status.
-//! Holds     status 0 means that every object of the point is sound and, unless `--offline` is given, that the store
-//!           has the cluster's `HashKV`. It also has the cluster's users, roles, limits and leases, unless those have
-//!           changed since the point. Without `--to`, the objects of all earlier points are sound too.
+//! Owns      the comparison, and its exit code.
+//! Holds     exit code 0 means that every object of the point is intact and, unless `--offline` is given, that the
+//!           store has the cluster's `HashKV`. It also has the cluster's users, roles, limits and leases, unless those
+//!           have changed since the point. Without `--to`, the objects of all earlier points are intact too.
 //! Never     leaves its store behind, unless it is killed.
 
 use super::source::{file_of, open_reader, refuse_flags, warn_of_faults};
@@ -164,7 +164,7 @@ fn warn_of_earlier_points(scrub: &ScrubReport) {
     }
 }
 
-/// Prints the result, and fails with the exit status that belongs to it.
+/// Prints the result, and fails with the exit code that belongs to it.
 fn report_result(
     report: &EventReporter,
     verification: Verification,

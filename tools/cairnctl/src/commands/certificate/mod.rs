@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `certificate`: the certificates that the authority of `cairn init` has signed.
+//! `certificate`: the certificates that the CA of `cairn init` has signed.
 //!
 //! Owns      the flags of these commands, the list, and the revocation.
 //! Holds     a revocation names exactly one key.

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `certificate rotate-ca`: takes the cluster to a new authority.
+//! `certificate rotate-ca`: rotates the cluster's CA.
 //!
-//! Owns      the order of the steps, and which clients keep the old authority from being dropped.
+//! Owns      the order of the steps, and which clients keep the old CA from being dropped.
 //! Holds     1. all progress is in the cluster, so the same command continues on any machine;
 //!           2. without `--force`, no client that the cluster knows of loses its access;
-//!           3. after status 0, no member has the old authority in its files, and no machine that has left during the
+//!           3. after exit code 0, no member has the old CA in its files, and no machine that has left during the
 //!              rotation has the key of the new one.
 //! Never     moves a key: the members do.
 
@@ -144,7 +144,7 @@ impl Rotation {
         }
     }
 
-    /// Each member changes its files a moment after the cluster. Until then, its `ca.pem` has the old authority, and
+    /// Each member changes its files a moment after the cluster. Until then, its `ca.pem` has the old CA, and
     /// `cairn token` makes tokens that the member withdraws at once.
     async fn wait_until_dropped(&self, old_id: &str, timeout: Duration) -> Outcome {
         let began = Instant::now();
@@ -171,7 +171,7 @@ impl Rotation {
         }
     }
 
-    /// Fails with status 8 while clients need the old authority.
+    /// Fails with exit code 8 while clients need the old CA.
     async fn check_clients(&self, authority: &AuthorityFacts, is_forced: bool) -> Outcome {
         let mut clients = self.old_clients(authority).await?;
         let began = Instant::now();
@@ -264,7 +264,7 @@ fn is_of_user(key: &CertifiedKey) -> bool {
     key.machine.is_empty() && key.revocation.is_empty() && !has_ended(key)
 }
 
-/// Returns the clients whose open connections have a certificate of this authority.
+/// Returns the clients whose open connections have a certificate from this CA.
 fn connected_with(authority_id: &str, facts: &ClusterFacts, keys: &[CertifiedKey]) -> Vec<OldClient> {
     let certificates = facts.members.iter().flat_map(|member| &member.client_certificates);
     let mut clients = Vec::new();

@@ -107,7 +107,7 @@ fn authority_ids(pem: &str) -> Vec<String> {
     blocks.filter_map(|block| Some(authority_id(block.parse_x509().ok()?.subject().as_raw()))).collect()
 }
 
-/// Returns whether the certificates of `pem` are of no authority that this cluster has, or has had.
+/// Returns whether the certificates of `pem` come from no CA that this cluster has, or has had.
 async fn is_of_other_cluster(call: &Invocation, client: &Client, pem: &str) -> Outcome<bool> {
     let mut own = authority_ids(&read(Path::new(call.values.text("cacert")))?.unwrap_or_default());
     if let Some(authority) = client.facts().await?.authority {
@@ -124,7 +124,7 @@ async fn sign(call: &Invocation, client: &Client, user: &str, key: &KeyPair) -> 
         .await
 }
 
-/// Returns the client URLs of all voters. Endpoints that are not those of members, such as a balancer, stay.
+/// Returns the client URLs of all voters. Endpoints that are not those of members, such as a load balancer, stay.
 async fn endpoints_for_clients(client: &Client) -> String {
     let endpoints = Vec::from_iter(client.channel.endpoints().iter().map(ToString::to_string));
     let list = client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable: true })).await;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairnctl doctor --data-dir`: measures whether a disk will do for a member.
 //!
-//! Owns      the measurement, which writes as the log does, and its limits.
+//! Owns      the measurement, which writes as the WAL does, and its limits.
 //! Holds     it leaves nothing behind, even if it is killed: its file has no name.
 //! Never     touches a file of a member, or makes the directory.
 

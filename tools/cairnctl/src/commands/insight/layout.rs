@@ -29,7 +29,7 @@ pub fn fitted(text: &str, columns: usize) -> String {
     start.into_iter().chain(['…']).chain(end.into_iter().rev()).collect()
 }
 
-/// Cuts the start off a prefix that is wider than `columns`: its last levels tell it from the others.
+/// Cuts the start off a prefix that is wider than `columns`: its last levels distinguish it from the others.
 pub fn fitted_prefix(prefix: &str, columns: usize) -> String {
     if prefix.width() <= columns {
         return prefix.to_owned();

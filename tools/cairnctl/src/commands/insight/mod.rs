@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The commands that tell how a cluster is doing: `status`, `doctor`, `top`, `du` and `audit`.
+//! The commands that report on a cluster's health: `status`, `doctor`, `top`, `du` and `audit`.
 //!
-//! Owns      their flags, their JSON, and the exit status of a diagnosis.
+//! Owns      their flags, their JSON, and the exit code of a diagnosis.
 //! Holds     none of them changes the cluster.
-//! Never     judges a fact: `cairn-insight` does, for the console too.
+//! Never     evaluates the diagnostic data: `cairn-insight` does, for the console too.
 
 mod audit;
 mod disk_test;

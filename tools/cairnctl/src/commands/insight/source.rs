@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Gets the facts about a cluster from whichever member still tells them.
+//! Gets a cluster's diagnostic data from whichever member still responds.
 //!
 //! Owns      the choice of the endpoint, and the three ways to ask: Cairn's own service, etcd's API, and `/metrics`.
-//! Holds     1. a member that is down or frozen delays the answer only if no other one knows a leader;
+//! Holds     1. a member that is down or unresponsive delays the answer only if no other one knows a leader;
 //!           2. a cluster that cannot answer gives a diagnosis, and only a refusal gives an error.
 //! Never     needs a quorum, except for a login with a password.
 
@@ -24,7 +24,7 @@ use serde::Serialize;
 use std::{cell::OnceCell, time::Duration};
 use tonic::Code;
 
-/// How long a member may be silent about its status, and about its metrics.
+/// The timeout for a member's status, and for its metrics.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(1500);
 const ETCD_NOTE: &str =
     "This is what etcd's API tells. A current Cairn also tells disks, load, certificates and events.";
@@ -117,7 +117,7 @@ impl FactsSource {
     }
 
     // finding: no-answer | Critical | No member responds.
-    /// A login with a password needs a quorum. Without one, only the metrics still tell that.
+    /// A login with a password needs a quorum. Without one, only the metrics can show that it is lost.
     async fn explain_silence(&self, failures: &[(&Endpoint, Failure)]) -> Finding {
         let lacks_leader = async |(endpoint, _): &(&Endpoint, Failure)| {
             let mut connector = self.connector.with_idle_timeout(MEMBER_TIMEOUT);

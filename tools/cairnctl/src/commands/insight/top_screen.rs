@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One screen of `cairnctl top`.
 //!
-//! Owns      its views, and where each figure stands.
+//! Owns      its views, and where each value is shown.
 //! Holds     it fits 80 by 24, uses a larger terminal, and says everything without colour too.
 //! Never     asks the cluster.
 

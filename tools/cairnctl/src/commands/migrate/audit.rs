@@ -83,8 +83,8 @@ pub async fn check_source(context: &MigrationContext<'_>, source: &Client, openi
     Ok(())
 }
 
-/// Returns whether authentication is on at the source, and its revision. etcd 3.4 tells that only in a snapshot, which
-/// is not worth fetching if it has no users or roles.
+/// Returns whether authentication is on at the source, and its revision. etcd 3.4 exposes that only in a snapshot,
+/// which is not worth fetching if it has no users or roles.
 async fn auth_state(context: &MigrationContext<'_>, source: &Client) -> Outcome<Option<(bool, u64)>> {
     match source::auth_state(source).await? {
         None if source::has_users_or_roles(source).await? => {

@@ -2,8 +2,8 @@
 //! The fence: an alarm CORRUPT at the source, under which it refuses every change of keys and leases.
 //!
 //! Owns      the member id that marks an alarm as a fence, and what this run has asked of the source.
-//! Holds     1. an alarm is an entry of the source's log, so each member applies it before any later write;
-//!           2. a fence counts only if a probe is refused. etcd 3.4 and 3.5 go on listing the alarm, but stop
+//! Holds     1. an alarm is an entry of the source's Raft log, so each member applies it before any later write;
+//!           2. a fence counts only if a probe is refused. etcd 3.4 and 3.5 keep listing the alarm, but stop
 //!              enforcing it, when NOSPACE is raised or ended;
 //!           3. only the fence of this migration is lifted: no real alarm, and no fence for another target.
 //! Never     stops changes of users and roles: etcd takes them under any alarm.
@@ -24,7 +24,7 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// How long a further member may be silent. It must not hold up the cut-over.
+/// The timeout for each further member. It must not hold up the cut-over.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the member id of the fence for the target cluster with this id.
@@ -40,7 +40,7 @@ pub fn is_fence_id(member_id: u64) -> bool {
 pub struct Fence {
     /// The member ids of the alarms that this run has raised, or has tried to.
     raised: BTreeSet<u64>,
-    /// A request that raises the alarm. It outlives an interrupt, so that the request to lift it cannot overtake it.
+    /// A request that raises the alarm. It survives an interrupt, so that the request to lift it cannot overtake it.
     request: Option<JoinHandle<Outcome>>,
     /// Whether such a request got no answer. The source may still execute it.
     pub unanswered: bool,

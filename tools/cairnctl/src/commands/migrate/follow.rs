@@ -5,7 +5,7 @@
 //! Holds     1. the users arrive before the keys, so the target never shows protected data without a login;
 //!           2. the watch begins before the snapshot, so one snapshot is enough however fast the source compacts;
 //!           3. the target has the lease `FIRST_COPY_LEASE` until it has all keys and leases for the first time.
-//! Never     outlives a failure: `live` makes a new one, which continues from the target's status.
+//! Never     survives a failure: `live` creates a new one, which continues from the target's status.
 
 use super::{
     copy::{self, SourceSnapshot},
@@ -27,7 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Above this lag a snapshot is faster than a watch: etcd sends at most 10,000 past revisions a second.
+/// Above this lag a snapshot is faster than a watch: etcd sends at most 10,000 past revisions per second.
 const WATCHED_LAG_MAX: i64 = 50_000;
 /// How often leases, users and the compact revision are compared.
 const REST_EVERY: Duration = Duration::from_secs(1);
@@ -247,7 +247,7 @@ impl<'a> SourceFollower<'a> {
         Ok(same_revision && same_auth && same_leases)
     }
 
-    /// Copies what has no revision: users, leases and the compact revision. etcd 3.4 does not tell whether its users
+    /// Copies what has no revision: users, leases and the compact revision. etcd 3.4 does not report whether its users
     /// changed, so they are copied again only the `last` time.
     async fn copy_rest(&mut self, last: bool) -> Outcome {
         let mirror_status = self.target.mirror_status;

@@ -69,7 +69,7 @@ async fn is_from_init(target: &Connector) -> bool {
     facts.await.is_ok_and(|facts| facts.is_from_init())
 }
 
-/// Returns the first member that answers a linearizable read. It asks all at once, so a frozen one costs no time.
+/// Returns the first member that answers a linearizable read. It asks all at once, so a hung one costs no time.
 pub async fn any_member(side: &Connector) -> Outcome<(Client, ResponseHeader)> {
     let query = async |client: Outcome<Client>| {
         let client = client?;

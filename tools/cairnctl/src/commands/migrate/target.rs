@@ -3,7 +3,7 @@
 //!
 //! Owns      the calls of `cairnpb.Mirror/Step`, and the last status that the cluster reported.
 //! Holds     a command that only follows cannot keep a cut-over from its steps.
-//! Never     repeats a step that the cluster may have taken: the migration reads the status, and continues from there.
+//! Never     retries a step that the cluster may have taken: the migration reads the status, and continues from there.
 
 use super::sides::at_target;
 use crate::{
@@ -29,7 +29,7 @@ pub struct TargetCluster {
     pub mirror_status: MirrorStatus,
     /// The shortest time that a step has taken.
     pub latency: Option<Duration>,
-    /// This command goes on from wherever another one has brought the cluster.
+    /// This command continues from wherever another one has brought the cluster.
     pub is_cutting_over: bool,
 }
 

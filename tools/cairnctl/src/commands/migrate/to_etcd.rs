@@ -112,7 +112,8 @@ fn enclosing_member_dir(dir: &Path) -> Option<PathBuf> {
     image::dir_of(dir).canonicalize().ok()?.ancestors().find(has_member_files).map(Path::to_owned)
 }
 
-/// The fences of this command share their high bits, which tells them from that of a migration to another cluster.
+/// The fences of this command share their high bits, which distinguishes them from that of a migration to another
+/// cluster.
 fn is_own_kind_of_fence(id: u64, cluster_id: u64) -> bool {
     id >> RUN_BITS == fence::fence_id(cluster_id) >> RUN_BITS
 }

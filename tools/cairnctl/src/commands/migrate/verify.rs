@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `migrate verify`: compares two clusters.
 //!
-//! Owns      the order of the comparisons, and the words for a difference.
+//! Owns      the order of the comparisons, and the message for a difference.
 //! Holds     1. keys are read only if the hashes do not show that they are equal;
 //!           2. the output names whatever was not compared.
 //! Never     writes, or prints a value: it may be a secret.

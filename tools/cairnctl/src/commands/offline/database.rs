@@ -3,7 +3,7 @@
 //!
 //! Owns      the record of the storage version (UT-6). The versions 3.5 to 3.7 differ in nothing else.
 //! Holds     the new file has the owner and mode of the old one, and replaces it only once it is durable.
-//! Never     changes another record, or the log.
+//! Never     changes another record, or the WAL.
 
 use crate::{
     failure::{Failure, Outcome},

@@ -123,7 +123,7 @@ fn require(call: &Invocation, flags: &[&str]) -> Outcome {
     }
 }
 
-/// Reports a step: in the log as `etcdutl`, and as a result otherwise.
+/// Reports a step: in the log output as `etcdutl`, and as a result otherwise.
 fn log_event(call: &Invocation, level: &str, message: &str, fields: &[(&str, &str)]) -> Outcome {
     if stands_in() {
         log::line(level, message, fields);

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 /// A record lasts for at least a week.
 const TTL_S_MIN: i64 = 7 * 24 * 3600;
-/// How many different TTLs tell the old members apart.
+/// How many different TTLs distinguish the old members.
 const TTL_COUNT: i64 = 1 << 20;
 
 /// Says which member a new one replaces.

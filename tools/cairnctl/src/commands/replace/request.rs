@@ -22,7 +22,7 @@ pub struct ReplaceRequest {
     old_is_gone: bool,
 }
 
-/// Why the command does not go on.
+/// Why the command does not continue.
 pub struct ReplaceError {
     pub reason: String,
     /// What the operator does next. It names a command.

@@ -2,7 +2,7 @@
 //! Asks the cluster who its members are, and which of them answer.
 //!
 //! Owns      the connections of `member replace`.
-//! Holds     an endpoint that is frozen or refuses does not keep the next one from being asked.
+//! Holds     an endpoint that is unresponsive or refuses does not keep the next one from being asked.
 //! Never     changes the cluster.
 
 use super::plan::MemberProbe;

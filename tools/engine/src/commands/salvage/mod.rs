@@ -2,7 +2,7 @@
 //! `engine surgery salvage`: makes a new cluster from all that can be read of a damaged member, or a new `Database`
 //! from a damaged one.
 //!
-//! Owns      the choice of the checkpoint, the use of the log after it, and what replaces lost records.
+//! Owns      the choice of the checkpoint, the use of the WAL after it, and what replaces lost records.
 //! Holds     1. the result has other ids and a bumped revision, so no member or client takes it for the old cluster;
 //!           2. the exit code is 0 only if nothing but history is lost;
 //!           3. the result is verified, and has the report beside it, before it gets its name.
@@ -43,7 +43,7 @@ use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
 use crate::target::{self, NewDataDir, edit_store};
 
-/// More revisions than any lost end of a log has.
+/// More revisions than any lost WAL tail can hold.
 const BUMP: u64 = 1_000_000_000;
 /// The TTL of a lease whose own record is lost. Its holder has this long to renew it.
 const LOST_LEASE_TTL_S: i64 = 3_600;
@@ -142,7 +142,7 @@ fn checkpoints(paths: &MemberPaths) -> Outcome<Vec<Store>> {
     Ok(all)
 }
 
-/// Returns the newest checkpoint, unless it has a loss that an older one and the log together avoid.
+/// Returns the newest checkpoint, unless it has a loss that an older one and the WAL together avoid.
 fn choose_checkpoint<'s>(all: &'s [Store], log_dir: &Path) -> Outcome<(&'s Store, SalvagePlan<'s>)> {
     let plan_of =
         |at: usize| SalvagePlan::new(&all[at], &Vec::from_iter(all[..at].iter().chain(&all[at + 1..])));
@@ -159,7 +159,7 @@ fn choose_checkpoint<'s>(all: &'s [Store], log_dir: &Path) -> Outcome<(&'s Store
     Ok((&all[0], newest))
 }
 
-/// What a log still has after a checkpoint.
+/// What a WAL still has after a checkpoint.
 struct ReadableLog {
     /// The entries up to the first one that is lost.
     part: LogPart,

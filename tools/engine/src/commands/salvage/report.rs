@@ -77,7 +77,7 @@ impl AffectedKey {
 }
 
 impl SalvageReport {
-    /// Returns the report of a store alone, without a log.
+    /// Returns the report of a store alone, without a WAL.
     pub fn new(
         args: &cli::SurgeryArgs,
         base: &Store,

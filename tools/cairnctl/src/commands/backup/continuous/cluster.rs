@@ -3,7 +3,7 @@
 //!
 //! Owns      the connection to the member that sends the changes.
 //! Holds     1. after a failure, the next request goes first to another member;
-//!           2. with `--with-authority`, each copy of the users has the authority beside it.
+//!           2. with `--with-authority`, each copy of the users has the CA beside it.
 //! Never     repeats a request.
 
 use crate::{
@@ -108,7 +108,7 @@ impl RemoteCluster {
     }
 }
 
-/// A rotation changes the cluster's records after the files, so each new authority reaches the backup.
+/// A rotation changes the cluster's records after the files, so each new CA reaches the backup.
 fn add_authority(dir: Option<&PkiDir>, batch: Option<&mut ChangeBatch>) -> Outcome {
     let Some(dir) = dir else { return Ok(()) };
     let Some(batch) = batch else { return Ok(()) };

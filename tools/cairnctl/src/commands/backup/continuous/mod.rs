@@ -2,7 +2,7 @@
 //! `backup --continuous`: runs the writer of `cairn_backup` until a signal comes.
 //!
 //! Owns      the flags, and the stop.
-//! Holds     after a signal, the last line says how far the backup has come.
+//! Holds     after a signal, the last line reports the backup's progress.
 //! Never     decides what is saved or removed.
 
 mod cluster;
@@ -82,7 +82,7 @@ pub async fn run(call: &Invocation, address: &str) -> Outcome {
     Err(failure.and_line(format!("{summary}: run the same command again to go on")))
 }
 
-/// Returns the directory of the authority, if the backup is to save that.
+/// Returns the CA directory, if the backup includes the CA.
 fn authority_dir(values: &FlagValues) -> Outcome<Option<PkiDir>> {
     const ADVICE: &str =
         "--with-authority reads the files beside --cacert: run it as root on the machine of a member";

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How a continuous backup tells its progress: as lines and as metrics.
+//! How a continuous backup reports its progress: as lines and as metrics.
 //!
 //! Owns      the words and the JSON of each event, and the names of the metrics.
-//! Holds     a file of metrics that cannot be written ends the command only at its start.
+//! Holds     a metrics file that cannot be written ends the command only at its start.
 //! Never     decides what to do about a trouble.
 
 use super::super::metrics::{self, MetricsSource};
@@ -33,7 +33,7 @@ pub fn summary(progress: &BackupProgress) -> String {
 }
 
 impl BackupOutput {
-    /// Keeps the line on a terminal and the file of metrics fresh. Ends only if the line cannot be written, or the file
+    /// Keeps the line on a terminal and the metrics file fresh. Ends only if the line cannot be written, or the file
     /// at the first attempt. Later the changes matter more, and the old time in the file raises the alert.
     pub async fn show(
         &self,

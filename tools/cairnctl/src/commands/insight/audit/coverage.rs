@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which time an answer of `cairnctl audit` covers, and why it may be incomplete.
 //!
-//! Owns      the time that all logs have in common, and the words for each doubt.
+//! Owns      the time that all audit logs have in common, and the message for each doubt.
 //! Holds     there is no doubt only if every member that the logs name has a log without a gap for that time.
 //! Never     finds a gap within one log: `cairn-insight` does.
 
@@ -16,7 +16,8 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 const CLOCK_OFFSET_MS_MAX: i64 = 60_000;
 
 pub(super) struct SearchCoverage {
-    /// The time that all searched logs cover, apart from their gaps. `None` if there is none, or if no log tells.
+    /// The time that all searched audit logs cover, apart from their gaps. `None` if there is none, or if it is
+    /// unknown.
     pub time_ms: Option<RangeInclusive<i64>>,
     /// Why the answer may be incomplete.
     pub doubts: Vec<String>,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairnctl audit`: who has changed or deleted a key, and when.
 //!
-//! Owns      the words for a line of the audit log, and the merge of the members' logs.
+//! Owns      the display of an audit record, and the merge of the members' logs.
 //! Holds     it says that there is no line only if no log has a gap, and then names the time.
 //! Never     decides which lines match: `cairn-insight` does, for members and files alike.
 
@@ -135,7 +135,7 @@ fn search_files(paths: &[String], query: &AuditQuery) -> Outcome<AuditResult> {
     Ok(result)
 }
 
-/// Returns the lines of all logs, the oldest first.
+/// Returns the lines of all audit logs, the oldest first.
 fn merged_lines(logs: &[AuditResult]) -> Vec<FoundLine<'_>> {
     let mut found = Vec::new();
     for log in logs {
