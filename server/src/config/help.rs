@@ -19,15 +19,16 @@ pub fn help() -> String {
          Usage: cairn [flags]\n       \
          cairn init                      create a secure cluster, see cairn init --help\n       \
          cairn join ADDRESS --token T    add this machine to a cluster\n       \
-         cairn token                     print the join command for one more machine\n       \
-         cairn dev [--members 3]         a cluster to try things on\n       \
+         cairn token                     print the join command for another machine\n       \
+         cairn dev [--members 3]         run a temporary local cluster for testing\n       \
          cairn takeover COMMAND          rehearse or undo a takeover from etcd, see cairn takeover --help\n       \
          cairn cert COMMAND              init, issue, renew or revoke certificates, see cairn cert --help\n       \
-         cairn gateway start             one TCP address for a cluster, see cairn gateway --help\n       \
-         cairn grpc-proxy start          a proxy that shares watches, see cairn grpc-proxy --help\n\n\
-         By default it keeps its data in ./default.etcd and listens on localhost:2379 for clients. Flags are those\n\
-         of etcd: -name value, --name=value, booleans as --flag or --flag=false, the last one wins. Each can\n\
-         also be given as an environment variable, ETCD_ and its name in capitals: ETCD_DATA_DIR.\n",
+         cairn gateway start             run a TCP proxy for a cluster, see cairn gateway --help\n       \
+         cairn grpc-proxy start          run a gRPC proxy for a cluster, see cairn grpc-proxy --help\n\n\
+         By default, Cairn keeps its data in ./default.etcd and listens for clients on localhost:2379.\n\
+         It takes etcd's flags, as -name value or --name=value, and booleans as --flag or --flag=false.\n\
+         If a flag is repeated, the last value wins. Each flag can also be set by an environment variable:\n\
+         ETCD_ followed by its name in upper case, such as ETCD_DATA_DIR.\n",
     );
     for group in FlagGroup::ALL {
         out.push_str(&format!("\n{}\n", group.title()));
@@ -40,13 +41,11 @@ pub fn help() -> String {
             describe(&mut out, flag);
         }
     }
-    out.push_str("\nExit status\n");
+    out.push_str("\nExit codes\n");
     for status in ExitStatus::ALL {
         out.push_str(&format!("  {}  {}\n", status as u8, status.meaning()));
     }
-    out.push_str(
-        "  A stop by a signal ends with that signal, as the shell's 143 (SIGTERM) or 130 (SIGINT).\n",
-    );
+    out.push_str("  After a shutdown by signal, the shell reports 143 (SIGTERM) or 130 (SIGINT).\n");
     out
 }
 

@@ -42,11 +42,11 @@ type CommandResult = Result<ExitStatus, Box<dyn Error>>;
 #[derive(Parser)]
 #[command(bin_name = "cairn takeover", next_line_help = true)]
 enum TakeoverCommand {
-    /// Check a running member of etcd, and convert a copy of its data
+    /// Check a running etcd member, and convert a copy of its data
     #[command(after_help = "It only reads etcd's files. The copy takes up to three times the size of the\n\
                             database in $TMPDIR. The exit code is 0 for go, and 1 for no-go.")]
     Rehearse {
-        /// A new snapshot of this member, if etcd gives one only after a login
+        /// A fresh snapshot of this member, if etcd requires authentication
         #[arg(long, value_name = "FILE")]
         snapshot: Option<PathBuf>,
         /// Print JSON
@@ -55,7 +55,7 @@ enum TakeoverCommand {
         #[command(flatten)]
         member: MemberFlags,
     },
-    /// Give the directory back to etcd, if Cairn has taken no write
+    /// Roll the data directory back to etcd, if Cairn accepted no write
     #[command(after_help = "Stop Cairn on all members. Then run this at the same time on each member\n\
                             that does not run etcd. The exit code is 0 once etcd can start here.")]
     Undo {
@@ -69,7 +69,7 @@ enum TakeoverCommand {
 
 #[derive(clap::Args)]
 struct MemberFlags {
-    /// The member's own flags, after the options. ETCD_* variables count too
+    /// The member's etcd flags, after the options; ETCD_* is also read
     #[arg(value_name = "ETCD_FLAGS", trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
 }

@@ -184,7 +184,7 @@ fn mistakes_end_with_their_status_and_one_line() {
     assert!(out.lines().any(|line| line == "etcd Version: 3.7.1"));
     let (code, out, _) = run_to_end(&["-h"], dir.path());
     assert_eq!(code, Some(0));
-    assert!(out.contains("--listen-client-urls") && out.contains("Exit status"));
+    assert!(out.contains("--listen-client-urls") && out.contains("Exit codes"));
     let (code, out, err) = run_to_end(&["--frob"], dir.path());
     assert_eq!((code, out.as_str()), (Some(2), ""));
     assert!(err.starts_with("flag provided but not defined: -frob\nUsage: cairn [flags]"), "{err}");

@@ -48,23 +48,23 @@ impl ExitStatus {
 
     pub const fn meaning(self) -> &'static str {
         match self {
-            ExitStatus::Done => "--help, --version, or a clean end",
-            ExitStatus::Refused => "a configuration that cannot be served; the text names the flag",
-            ExitStatus::Usage => "a flag that does not exist or cannot be read",
+            ExitStatus::Done => "--help, --version, or a clean shutdown",
+            ExitStatus::Refused => "invalid configuration; the error message names the flag",
+            ExitStatus::Usage => "unknown flag, or a value that cannot be parsed",
             ExitStatus::DataInUse => "the data directory is in use by another process",
-            ExitStatus::DataUnreadable => "the data directory cannot be made, read or written",
+            ExitStatus::DataUnreadable => "the data directory cannot be created, read or written",
             ExitStatus::DataForeign => {
-                "the data directory was made by etcd, or by a newer Cairn, or its cluster was replaced"
+                "the data directory was created by etcd or by a newer Cairn, or its cluster was replaced"
             }
             ExitStatus::DataDamaged => {
-                "a file in the data directory is damaged, or its data differ from the peers' data; the text says which"
+                "a file in the data directory is corrupt, or the data differs from the peers'; see the error"
             }
-            ExitStatus::DiskFull => "no space is left for the data directory",
-            ExitStatus::Listen => "an address to listen on cannot be bound",
-            ExitStatus::Descriptors => "the limit of open files is too low",
-            ExitStatus::Failed => "the member stopped after a failure, such as a write that the disk refused",
+            ExitStatus::DiskFull => "the disk of the data directory is full",
+            ExitStatus::Listen => "a listen address cannot be bound",
+            ExitStatus::Descriptors => "the open file limit (ulimit -n) is too low",
+            ExitStatus::Failed => "the member stopped after a fatal error, such as a failed disk write",
             ExitStatus::PageGone => {
-                "a page of the store that was there is gone: the disk failed, or the file was cut from outside"
+                "a store page is unreadable (SIGBUS): the disk failed, or another process truncated the file"
             }
         }
     }

@@ -93,14 +93,14 @@ pub const FILE_ONLY: &[(&str, &str)] = &[
 
 flag_table! {
     flag("name", Member, Text, DEFAULT_NAME, "name", AsEtcd,
-        "label of this member; must equal its entry in initial-cluster"),
+        "name of this member; must match its entry in initial-cluster"),
     flag("data-dir", Member, Text, "", "data-dir", AsEtcd,
         "directory holding snapshots, database and, unless wal-dir is set, the WAL"),
     flag("wal-dir", Member, Text, "", "wal-dir", AsEtcd,
         "separate directory for the write-ahead log (WAL)"),
     flag("snapshot-count", Member, Uint, "10000", "snapshot-count", NoEffect("state is checkpointed by bytes and age, and there are no snapshot files"),
         "applied entries between two on-disk raft snapshots (100000 up to 3.5)"),
-    flag("snapshot-catchup-entries", Member, Uint, "5000", "snapshot-catchup-entries", Maps("the log keeps this many applied entries on disk, and more while a snapshot is being sent; from 5000 on, a leader also keeps up to a sixteenth of the size of the store for a follower that lags; the only member of a cluster keeps none once its log is above 64 MiB"),
+    flag("snapshot-catchup-entries", Member, Uint, "5000", "snapshot-catchup-entries", Maps("the WAL keeps this many applied entries on disk, and more while a snapshot is being sent; at 5000 or more, a leader also keeps up to 1/16 of the store size for a lagging follower; a single-member cluster keeps none once its WAL exceeds 64 MiB"),
         "raft entries kept in memory after log compaction so that a slow follower can catch up without a snapshot")
         => catch_up_entries: u64,
     flag("heartbeat-interval", Member, Uint, "100", "heartbeat-interval", AsEtcd,
@@ -117,16 +117,16 @@ flag_table! {
     flag("max-snapshots", Member, Uint, "5", "max-snapshots", NoEffect("there are no snapshot files; --max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
         "snapshot files kept by purging; 0 = all"),
     flag("v2-deprecation", Member, List, "", "v2-deprecation", NoEffect("there is no store of version 2, though write-only-drop-data lets a takeover give up etcd's; --v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input."),
-        "stage of the removal of the store of version 2")
+        "deprecation stage of the v2 store")
         => v2_deprecation: String,
     flag("memory-mlock", Member, Bool, "false", "memory-mlock", AsEtcd,
         "lock process memory (the mapped database above all) into RAM")
         => memory_lock: bool,
     flag("quota-backend-bytes", Member, Int, "0", "quota-backend-bytes", AsEtcd,
-        "database size that triggers NOSPACE; negative switches the quota off")
+        "database size that raises the NOSPACE alarm; a negative value disables the quota")
         => quota_bytes: i64,
     flag("quota-auto-disarm", Member, Bool, "true", "quota-auto-disarm", Own,
-        "disarm the NOSPACE alarm once the store is below 90 % of its quota; with false, only alarm disarm does, as in etcd")
+        "disarm the NOSPACE alarm once the store is below 90 % of its quota; false requires a manual alarm disarm, as in etcd")
         => quota_auto_disarm: bool,
     flag("backend-batch-interval", Member, Duration, "0s", "backend-batch-interval", NoEffect("writes reach the WAL at once, and the tree file by checkpoints"),
         "longest time before buffered database writes are committed"),
@@ -135,30 +135,30 @@ flag_table! {
     flag("backend-bbolt-freelist-type", Member, Text, "", "backend-bbolt-freelist-type", NoEffect("the storage engine is not bbolt"),
         "array or map; any other text acts as map"),
     flag("max-txn-ops", Member, Uint, "128", "max-txn-ops", AsEtcd,
-        "largest length of each list of a transaction"),
+        "maximum number of operations in each list of a transaction (compare, success, failure)"),
     flag("max-request-bytes", Member, Uint, "1572864", "max-request-bytes", AsEtcd,
-        "largest encoded proposal; the transport accepts 512 KiB more; above 10 MiB a warning"),
+        "maximum size of a request, as an encoded Raft proposal; gRPC accepts 512 KiB more; a value above 10 MiB logs a warning"),
     flag("feature-gates", Member, Gates, "", "feature-gates", AsEtcd,
-        "NAME=BOOL list, also AllAlpha and AllBeta; gates are the rows of kind gate"),
+        "etcd's feature gates, as a list of NAME=BOOL; AllAlpha and AllBeta set all gates of that stage"),
     flag("compress-values", Member, Bool, "true", "compress-values", Own,
-        "compress new values in the store, once all members know its format 2; compressed values stay readable without it"),
+        "compress new values in the store, once all members support store format 2; compressed values stay readable with false"),
     flag("gather-writes", Member, Bool, "true", "gather-writes", Own,
-        "under a steady load from independent writers, let a write wait up to 2ms to share a sync with the next ones; saves CPU time and writes to the disk")
+        "batch writes (group commit): under steady load from independent writers, a write waits up to 2ms to share an fsync with later ones; saves CPU time and disk writes")
         => gather_writes: bool,
     flag("take-over-etcd", Member, Bool, "true", "take-over-etcd", Own,
-        "convert a data directory of etcd, together with the other members as they are swapped; false refuses such a directory")
+        "convert an etcd data directory in place, as the members switch from etcd to Cairn one at a time; false refuses to start on such a directory")
         => take_over_etcd: bool,
     flag("etcd-version", Member, Text, "", "etcd-version", Own,
-        "release of the etcd that a takeover replaces, such as 3.5.21; needed only if no running etcd reports it and its WAL depends on it")
+        "version of the etcd that a takeover replaces, such as 3.5.21; needed only if no running etcd reports it and replaying its WAL depends on it")
         => etcd_version: String,
     flag("members-file", Member, Text, "", "members-file", Own,
-        "file that lists the members as name=peer-URL; the members follow it, and one with an empty directory replaces itself")
+        "file that lists the members as NAME=PEER_URL; the cluster adds and removes members to match it, and a member with an empty data directory rejoins under a new ID")
         => members_file: Option<PathBuf>,
     flag("memory-budget-bytes", Member, Uint, "0", "memory-budget-bytes", Own,
-        "memory for the requests, responses and watchers of all clients; at least 64MiB; 0 = a quarter of the memory limit, at most 1GiB")
+        "memory budget for the requests, responses and watchers of all clients; at least 64MiB; 0 = a quarter of the memory limit, at most 1GiB")
         => memory_budget_bytes: u64,
     flag("scrub-rate", Member, Uint, "10000000", "scrub-rate", Own,
-        "bytes per second at which the store is read from the disk and its checksums verified, in passes an hour apart; a damaged member repairs itself, or raises the CORRUPT alarm if the others have no quorum; 0 = off")
+        "read rate of the scrub, in bytes per second; the scrub verifies the store's checksums on disk, with an hour between passes; a corrupt member repairs itself, or raises the CORRUPT alarm if the others have no quorum; 0 = off")
         => scrub_bytes_s: u64,
     flag("bootstrap-defrag-threshold-megabytes", Member, Uint, "0", "bootstrap-defrag-threshold-megabytes", AsEtcd,
         "defragment at boot if that frees at least this many MB; 0 = never")
@@ -174,11 +174,11 @@ flag_table! {
     flag("max-concurrent-streams", Listeners, Uint32, "4294967295", "max-concurrent-streams", Maps("the default is 32768"),
         "HTTP/2 streams per client connection"),
     flag("grpc-keepalive-min-time", Listeners, Duration, "5s", "grpc-keepalive-min-time", AsEtcd,
-        "shortest ping period allowed to clients before the connection is cut"),
+        "minimum interval between a client's keepalive pings; a client that pings more often is disconnected"),
     flag("grpc-keepalive-interval", Listeners, Duration, "2h0m0s", "grpc-keepalive-interval", AsEtcd,
         "idle time before the server pings a client; 0 = never"),
     flag("grpc-keepalive-timeout", Listeners, Duration, "20s", "grpc-keepalive-timeout", AsEtcd,
-        "wait for the ping answer before closing; 0 disables server pings"),
+        "time to wait for the response to a ping before closing the connection; 0 disables server pings"),
     flag("socket-reuse-port", Listeners, Bool, "false", "socket-options.reuse-port", AsEtcd,
         "SO_REUSEPORT on listeners")
         => reuse_port: bool,
@@ -192,15 +192,15 @@ flag_table! {
     flag("raft-write-timeout", Listeners, Duration, "5s", "", NoEffect("connections of peers are watched by pings"),
         "write timeout on peer connections; raised to 5s if lower; command line and environment only"),
     flag("rest-prefix", Listeners, Text, "", "rest-prefix", Own,
-        "path under which GET, PUT and DELETE take plain keys and values, such as /kv; empty = off"),
-    flag("cors", Listeners, Urls, "*", "cors", Maps("pages of other origins may call the API only if the flag is given"),
+        "URL path of the REST API, such as /kv, where GET, PUT and DELETE take plain keys and values; empty = off"),
+    flag("cors", Listeners, Urls, "*", "cors", Maps("cross-origin requests to the API are allowed only if the flag is set explicitly"),
         "allowed origins as scheme://host:port, or *"),
     flag("host-whitelist", Listeners, List, "*", "host-whitelist", AsEtcd,
-        "Host names accepted on HTTP requests without TLS, or *"),
+        "values of the Host header accepted in HTTP requests without TLS, or *"),
     flag("initial-advertise-peer-urls", Clustering, Urls, DEFAULT_PEER_URL, "initial-advertise-peer-urls", AsEtcd,
-        "peer URLs announced to the other members"),
+        "peer URLs advertised to the other members"),
     flag("advertise-client-urls", Clustering, Urls, DEFAULT_CLIENT_URL, "advertise-client-urls", AsEtcd,
-        "client URLs announced in the member list; mandatory when listen-client-urls is given"),
+        "client URLs advertised in the member list; mandatory when listen-client-urls is given"),
     flag("initial-cluster", Clustering, Text, "default=http://localhost:2380", "initial-cluster", Part("https URLs of other members need --peer-trusted-ca-file or --peer-auto-tls; the system's CAs are not trusted"),
         "NAME=PEERURL list used for the first boot; default is derived from name and advertised peer URLs"),
     flag("initial-cluster-state", Clustering, Text, "new", "initial-cluster-state", AsEtcd,
@@ -219,11 +219,11 @@ flag_table! {
     flag("discovery-request-timeout", Clustering, Duration, "5s", "discovery-config.client.request-timeout", AsEtcd,
         "v3 discovery: per-request timeout"),
     flag("discovery-keepalive-time", Clustering, Duration, "2s", "discovery-config.client.keepalive-time", AsEtcd,
-        "v3 discovery: ping period"),
+        "v3 discovery: keepalive ping interval"),
     flag("discovery-keepalive-timeout", Clustering, Duration, "6s", "discovery-config.client.keepalive-timeout", AsEtcd,
-        "v3 discovery: ping answer timeout"),
+        "v3 discovery: keepalive ping timeout"),
     flag("discovery-insecure-transport", Clustering, Bool, "true", "discovery-config.client.secure.insecure-transport", AsEtcd,
-        "v3 discovery: plain connection"),
+        "v3 discovery: connect without TLS"),
     flag("discovery-insecure-skip-tls-verify", Clustering, Bool, "false", "discovery-config.client.secure.insecure-skip-tls-verify", AsEtcd,
         "v3 discovery: accept any server certificate (tests only)"),
     flag("discovery-cert", Clustering, Text, "", "discovery-config.client.secure.cert", AsEtcd,
@@ -239,25 +239,25 @@ flag_table! {
     flag("discovery-fallback", Clustering, Text, "exit", "", Refused("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""),
         "only exit is useful; proxy is accepted by the parser, then refused"),
     flag("discovery-srv", Clustering, Text, "", "discovery-srv", AsEtcd,
-        "DNS domain whose SRV records list the first members"),
+        "DNS domain whose SRV records list the initial members"),
     flag("discovery-srv-name", Clustering, Text, "", "discovery-srv-name", AsEtcd,
         "suffix for the SRV service names etcd-server-ssl and etcd-server"),
     flag("discovery-srv-server", Clustering, Text, "", "discovery-srv-server", Own,
-        "ADDRESS:PORT of the DNS server that is asked for the SRV records; the system's otherwise"),
+        "ADDRESS:PORT of the DNS server to query for the SRV records; default is the system's DNS servers"),
     flag("corrupt-check-time", Clustering, Duration, "0s", "corrupt-check-time", AsEtcd,
-        "period of the leader comparing KV hashes of all members; 0 = off"),
-    flag("compact-hash-check-time", Clustering, Duration, "1m0s", "compact-hash-check-time", Maps("members are compared after each compaction too, and in paced slices each period"),
-        "period of the compaction hash comparison (gate CompactHashCheck); must be positive"),
+        "interval of the corruption check, in which the leader compares the KV hashes of all members; 0 = off"),
+    flag("compact-hash-check-time", Clustering, Duration, "1m0s", "compact-hash-check-time", Maps("members' hashes are also compared after each compaction, and in rate-limited slices in each period"),
+        "interval of the compaction hash check (gate CompactHashCheck); must be positive"),
     flag("downgrade-check-time", Clustering, Duration, "5s", "downgrade-check-time", AsEtcd,
-        "period of the check that ends a finished downgrade; 0 = off"),
+        "interval of the check for a completed downgrade; 0 = off"),
     flag("leader-priority", Clustering, Int, "0", "leader-priority", Own,
-        "a leader transfers its leadership to a healthy voter with a higher number; may be negative")
+        "priority of this member for leadership; a leader transfers leadership to a healthy voter with a higher priority; may be negative")
         => leader_priority: i64,
     flag("learner-serves-clients", Clustering, Bool, "false", "learner-serves-clients", Own,
         "while this member is a learner, serve watches and linearizable reads, and forward writes")
         => serves_as_learner: bool,
     flag("max-learners", Clustering, Int, "1", "max-learners", AsEtcd,
-        "learners allowed in the cluster; must agree between members"),
+        "maximum number of learners in the cluster; must be the same on all members"),
     flag("auto-compaction-mode", History, Text, "periodic", "auto-compaction-mode", AsEtcd,
         "periodic (retention is a time) or revision (retention is a count)"),
     flag("auto-compaction-retention", History, Text, "0", "auto-compaction-retention", AsEtcd,
@@ -267,9 +267,9 @@ flag_table! {
     flag("compaction-sleep-interval", History, Duration, "0s", "compaction-sleep-interval", NoEffect("old revisions are dropped in slices while writes continue"),
         "pause between compaction batches"),
     flag("watch-progress-notify-interval", History, Duration, "0s", "watch-progress-notify-interval", AsEtcd,
-        "period of progress replies to watchers that asked; at least 100ms"),
+        "interval of progress notifications to watchers that request them; at least 100ms"),
     flag("watch-gather-revisions", History, Bool, "true", "watch-gather-revisions", Own,
-        "let a busy watch stream send several revisions in one response, with the newest in its header; false behaves as etcd does")
+        "let a busy watch stream batch several revisions into one response, whose header has the newest revision; false behaves as etcd does")
         => gather_revisions: bool,
     flag("cert-file", Security, Text, "", "client-transport-security.cert-file", AsEtcd,
         "server certificate of client listeners"),
@@ -282,20 +282,20 @@ flag_table! {
     flag("client-cert-auth", Security, Bool, "false", "client-transport-security.client-cert-auth", Maps("needs a trusted CA file; the system's CAs are not trusted"),
         "require and verify client certificates (mTLS); with auth on the CommonName acts as user name"),
     flag("client-crl-file", Security, Text, "", "ClientTLSInfo.CRLFile", AsEtcd,
-        "certificate revocation list (CRL) for client certificates; no key of its own in YAML, only the raw struct path works"),
+        "certificate revocation list (CRL) for client certificates; as in etcd, its config file key is the name of the Go struct field"),
     flag("client-cert-allowed-hostname", Security, List, "", "client-transport-security.allowed-hostname", AsEtcd,
         "SAN host names accepted in client certificates"),
     flag("client-cert-allowed-cn", Security, List, "", "client-transport-security.allowed-cn", Own,
-        "CommonNames accepted in client certificates; in etcd only a key of the config file"),
+        "CommonNames accepted in client certificates; etcd has this option only in the config file"),
     flag("client-skip-client-san-verification", Security, Bool, "false", "client-transport-security.skip-client-san-verification", Own,
-        "do not compare the SAN of client certificates with the remote address, which listen-metrics-urls do; in etcd only a key of the config file")
+        "do not compare the SAN of client certificates with the remote address, a check that applies on listen-metrics-urls; etcd has this option only in the config file")
         => client_skip_address: bool,
     flag("trusted-ca-file", Security, Text, "", "client-transport-security.trusted-ca-file", AsEtcd,
         "CA bundle for client certificates"),
     flag("auto-tls", Security, Bool, "false", "client-transport-security.auto-tls", AsEtcd,
-        "client listeners use a self-signed certificate made at start"),
+        "client listeners use a self-signed certificate generated at startup"),
     flag("pki-dir", Security, Text, "", "pki-dir", Own,
-        "the directory that cairn init or cairn join made; the member renews its certificates there, admits new members by token, and signs certificates of users")
+        "directory with the CA and the certificates that cairn init or cairn join created; the member renews its certificates there, admits new members by join token, and signs user certificates")
         => pki_dir: Option<PathBuf>,
     flag("peer-cert-file", Security, Text, "", "peer-transport-security.cert-file", AsEtcd,
         "certificate for peer traffic"),
@@ -316,26 +316,26 @@ flag_table! {
     flag("peer-allow-client-certs", Security, Bool, "false", "peer-transport-security.allow-client-certs", Own,
         "accept client-only certificates at the peer port, as etcd does; without it, a peer certificate must also allow server authentication, or match peer-cert-allowed-cn or peer-cert-allowed-hostname"),
     flag("peer-auto-tls", Security, Bool, "false", "peer-transport-security.auto-tls", AsEtcd,
-        "peer traffic uses a self-signed certificate made at start"),
+        "peer traffic uses a self-signed certificate generated at startup"),
     flag("peer-crl-file", Security, Text, "", "PeerTLSInfo.CRLFile", AsEtcd,
-        "certificate revocation list (CRL) for peer certificates; no key of its own in YAML, only the raw struct path works"),
+        "certificate revocation list (CRL) for peer certificates; as in etcd, its config file key is the name of the Go struct field"),
     flag("peer-skip-client-san-verification", Security, Bool, "false", "peer-transport-security.skip-client-san-verification", AsEtcd,
         "do not compare the SAN of peer client certificates with the remote address")
         => peer_skip_address: bool,
     flag("self-signed-cert-validity", Security, Uint, "1", "self-signed-cert-validity", AsEtcd,
         "years of validity for the self-signed certificates"),
-    flag("cipher-suites", Security, List, "", "cipher-suites", Maps("suites without forward secrecy or authenticated encryption are warned about and not offered"),
+    flag("cipher-suites", Security, List, "", "cipher-suites", Maps("suites without forward secrecy or authenticated encryption (AEAD) are ignored with a warning"),
         "TLS 1.2 suites by standard name (the two ChaCha20 suites also without _SHA256), in order of preference; not allowed with tls-min-version TLS1.3"),
     flag("tls-min-version", Security, Text, "TLS1.2", "tls-min-version", AsEtcd,
         "TLS1.2 or TLS1.3"),
     flag("tls-max-version", Security, Text, "", "tls-max-version", AsEtcd,
-        "TLS1.2, TLS1.3 or empty for no cap"),
+        "TLS1.2, TLS1.3 or empty for no maximum"),
     flag("auth-token", Security, Text, "simple", "auth-token", AsEtcd,
         "simple, or jwt with options pub-key, priv-key, sign-method, ttl"),
     flag("bcrypt-cost", Security, Uint, "10", "bcrypt-cost", AsEtcd,
         "bcrypt cost for new passwords, 4 to 31; out of range falls back to 10"),
     flag("auth-token-ttl", Security, Uint, "300", "auth-token-ttl", AsEtcd,
-        "seconds a simple token lives after its last use"),
+        "seconds after its last use until a simple token expires"),
     flag("auth-failure-rate", Security, Uint32, "10", "auth-failure-rate", Own,
         "rate limit for failed logins, per second and client address, after a burst of 50; further logins wait; 0 = no limit")
         => auth_failures_s: u32,
@@ -357,30 +357,30 @@ flag_table! {
         "rotate the single log file"),
     flag("log-rotation-config-json", Observing, Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "log-rotation-config-json", Maps("unknown keys are refused"),
         "rotation limits: size in MB, age in days, number of backups, local time, compression"),
-    flag("warning-apply-duration", Observing, Duration, "100ms", "warning-apply-duration", Maps("the time of a whole applied batch is compared"),
-        "log requests whose apply takes longer"),
+    flag("warning-apply-duration", Observing, Duration, "100ms", "warning-apply-duration", Maps("the threshold applies to a whole batch of entries, not to each request"),
+        "log a warning if applying a request takes longer than this"),
     flag("warning-unary-request-duration", Observing, Duration, "300ms", "warning-unary-request-duration", AsEtcd,
-        "log unary calls that take longer"),
+        "log a warning if a unary request takes longer than this"),
     flag("enable-console", Observing, Bool, "false", "enable-console", Own,
         "serve a read-only web console at /console on the client port")
         => console: bool,
     flag("console-masked-prefixes", Observing, List, "/registry/secrets/", "console-masked-prefixes", Own,
-        "prefixes whose values the console never shows")
+        "key prefixes whose values the console never shows")
         => console_masked_prefixes: Vec<String>,
     flag("audit-log", Observing, Text, "", "audit-log", Own,
-        "file for the audit log: who did what to which key, as lines of JSON; empty = off")
+        "file for the audit log: who did what to which key, as JSON lines; empty = off")
         => audit_log: Option<PathBuf>,
     flag("audit-log-level", Observing, Text, "writes", "audit-log-level", Own,
         "what the audit log records: none, deletes, writes or all")
         => audit_level: String,
     flag("audit-log-prefix-levels", Observing, List, "", "audit-log-prefix-levels", Own,
-        "PREFIX=LEVEL list; the longest prefix of a key overrules audit-log-level")
+        "audit levels by key prefix, as a list of PREFIX=LEVEL; the longest matching prefix overrides audit-log-level")
         => audit_prefix_levels: Vec<String>,
     flag("audit-log-max-bytes", Observing, Uint, "1000000000", "audit-log-max-bytes", Own,
         "total size of the audit log and its nine rotated files; 0 = never rotate")
         => audit_bytes_max: u64,
     flag("audit-log-blocking", Observing, Bool, "false", "audit-log-blocking", Own,
-        "let requests wait while the audit log cannot be written, instead of dropping lines")
+        "block requests while the audit log cannot be written, instead of dropping records")
         => audit_blocking: bool,
     flag("enable-distributed-tracing", Observing, Bool, "false", "enable-distributed-tracing", Maps("one span for each call, with its stages as attributes"),
         "export OpenTelemetry spans"),
@@ -391,15 +391,15 @@ flag_table! {
     flag("distributed-tracing-instance-id", Observing, Text, "", "distributed-tracing-instance-id", AsEtcd,
         "instance id put on spans; unique per member"),
     flag("distributed-tracing-sampling-rate", Observing, Int, "0", "distributed-tracing-sampling-rate", AsEtcd,
-        "sampled spans per million, on top of sampled parents"),
-    flag("force-new-cluster", Other, Bool, "false", "force-new-cluster", Maps("needs the data of a member, and keeps every entry of its WAL"),
+        "spans to sample per million, in addition to those whose parent span is sampled"),
+    flag("force-new-cluster", Other, Bool, "false", "force-new-cluster", Maps("needs an existing data directory, and keeps every entry of its WAL"),
         "restart as a one-member cluster keeping the data; disaster recovery only"),
-    flag("unsafe-no-fsync", Other, Bool, "false", "unsafe-no-fsync", Maps("the member warns at startup; a crash of the machine may also destroy its files"),
+    flag("unsafe-no-fsync", Other, Bool, "false", "unsafe-no-fsync", Maps("the member warns at startup; a power failure or an OS crash may also corrupt its files"),
         "skip fsync; loses data on a crash")
         => skips_syncs: bool,
-    flag("config-file", Other, Text, "", "", Maps("unknown keys are refused with the nearest name"),
+    flag("config-file", Other, Text, "", "", Maps("unknown keys are rejected, and the error suggests the closest known key"),
         "YAML or JSON file; when given, every other flag and environment variable is ignored. Durations in it are integer nanoseconds"),
-    flag("version", Other, Bool, "false", "", Maps("Cairn's own version stands above etcd's"),
+    flag("version", Other, Bool, "false", "", Maps("prints Cairn's own version before the etcd version"),
         "print versions and exit"),
     flag("cluster-active-size", Old, Bool, "", "", Ignored,
         "accepted for old scripts"),

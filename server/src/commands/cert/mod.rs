@@ -28,21 +28,26 @@ Usage: cairn cert init   [--dir=certs] [--name=NAME] [--days=3650]
        cairn cert renew  [--within=30] [--dir=certs] [--days=365]
        cairn cert revoke NAME... [--dir=certs]
 
-init    makes an authority: ca.pem, which everyone trusts, and ca.key, which stays where it is
-issue   makes NAME.pem and NAME.key. server and peer need the hosts that they are called by, names and
-        addresses without a port; the NAME of a client is that of its user (--client-cert-auth).
-        A certificate ends with its authority at the latest
-renew   renews every certificate that ends within the given days, with the same name and hosts;
-        members that run take it up by themselves
-revoke  adds the certificates of these names to the list ca.crl, with those that were renewed since. Start members with
-        --client-crl-file=certs/ca.crl and --peer-crl-file=certs/ca.crl: they read it again when it changes. A name
-        whose certificate is revoked can be issued again
---json  prints lines of JSON instead of a table
+init    creates a CA: ca.pem, to distribute to members and clients, and the
+        private key ca.key, which stays in the directory
+issue   creates NAME.pem and NAME.key. server and peer need --hosts: the host
+        names and IP addresses for the SANs, without ports. A client's NAME is
+        its user name (--client-cert-auth). A certificate expires no later
+        than its CA
+renew   renews every certificate that expires within the given number of days,
+        with the same name and SANs. Running members reload it automatically
+revoke  adds the certificates with these names to the CRL, ca.crl, including
+        those from before a renewal. Start members with
+        --client-crl-file=certs/ca.crl and --peer-crl-file=certs/ca.crl; they
+        reload the CRL when it changes. A revoked name can be issued again
+--json  prints JSON lines instead of a table
 
-Start a member with --cert-file=certs/NAME.pem --key-file=certs/NAME.key --trusted-ca-file=certs/ca.pem, and one of a
-cluster with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file too, of a certificate for peers. The peer port,
-where a caller may do everything, refuses certificates that are for clients alone. To limit it to your members, give all
-members peer certificates of one NAME, and --peer-cert-allowed-cn=NAME.
+Start a member with --cert-file=certs/NAME.pem --key-file=certs/NAME.key
+--trusted-ca-file=certs/ca.pem. In a cluster, also pass a peer certificate with
+--peer-cert-file, --peer-key-file and --peer-trusted-ca-file. The peer port
+grants full access, so it rejects client-only certificates. To restrict it to
+your members, issue all peer certificates with the same NAME, and set
+--peer-cert-allowed-cn=NAME.
 ";
 
 const OF_MEMBER: &str = "it belongs to a member of `cairn init`, which renews its own certificates, and admits only \

@@ -13,16 +13,15 @@ use clap::{
 };
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-const STATUSES: &str =
-    "Exit status: 1 for settings that cannot be served, 2 for a wrong flag, 8 if an address cannot be bound.";
+const STATUSES: &str = "Exit codes: 1 invalid configuration, 2 usage error, 8 cannot bind an address.";
 
 #[derive(Parser)]
 #[command(name = "cairn", bin_name = "cairn", no_binary_name = true, args_override_self = true)]
 pub enum ProxyCommand {
-    /// Joins each TCP connection to one member of a cluster, so that clients need only one address
+    /// Forwards each TCP connection to a member, so clients need only one address
     #[command(after_help = STATUSES, override_usage = "cairn gateway start [OPTIONS]")]
     Gateway(Box<GatewayFlags>),
-    /// Passes gRPC calls on to a cluster, and shares watches of the same range
+    /// Forwards gRPC calls to a cluster, and coalesces watches on the same range
     #[command(after_help = STATUSES, override_usage = "cairn grpc-proxy start [OPTIONS]")]
     GrpcProxy(Box<GrpcProxyFlags>),
 }
@@ -34,24 +33,24 @@ enum ProxyAction {
 
 #[derive(Args)]
 pub struct CommonFlags {
-    #[arg(value_name = "start", hide_possible_values = true, help = "Runs until a signal ends it")]
+    #[arg(value_name = "start", hide_possible_values = true, help = "Runs until stopped by a signal")]
     _action: ProxyAction,
-    /// Where clients connect
+    /// The listen address
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     pub listen_addr: String,
-    /// The client addresses of members, separated by commas
+    /// Comma-separated client endpoints of members
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// Takes the endpoints from the SRV records of this domain instead
+    /// Discovers the endpoints from this domain's DNS SRV records
     #[arg(long, value_name = "DOMAIN")]
     pub discovery_srv: Option<String>,
-    /// A suffix for the names of the SRV services
+    /// A suffix for the SRV service names
     #[arg(long, value_name = "SUFFIX", requires = "discovery_srv")]
     pub discovery_srv_name: Option<String>,
-    /// Asks this DNS server instead of the system's
+    /// Queries this DNS server instead of the system's
     #[arg(long, value_name = "IP:PORT", requires = "discovery_srv")]
     pub discovery_srv_server: Option<SocketAddr>,
-    /// Also uses endpoints from DNS that show no certificate for the domain
+    /// Skips the certificate check of endpoints discovered through DNS
     #[arg(long)]
     pub insecure_discovery: bool,
 }
@@ -60,10 +59,10 @@ pub struct CommonFlags {
 pub struct GatewayFlags {
     #[command(flatten)]
     pub common: CommonFlags,
-    /// Uses only endpoints that show a certificate of these authorities at the start
+    /// The CA bundle; endpoints that fail verification at startup are not used
     #[arg(long, value_name = "FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// For how long a failed endpoint is the last choice
+    /// How long a failed endpoint is tried last
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration)]
     pub retry_delay: Duration,
 }
@@ -72,25 +71,25 @@ pub struct GatewayFlags {
 pub struct GrpcProxyFlags {
     #[command(flatten)]
     pub common: CommonFlags,
-    /// How often to take the endpoints from the list of members; 0 is never
+    /// How often to sync endpoints from the member list; 0 = never
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
     pub endpoints_auto_sync_interval: Duration,
-    /// A prefix for all keys, which clients do not see
+    /// A prefix added to all keys, invisible to clients
     #[arg(long, value_name = "PREFIX")]
     pub namespace: Option<String>,
-    /// The proxy's address in the list of members; empty shows the real members [default: --listen-addr]
+    /// The proxy's address in the member list; empty shows the real members [default: --listen-addr]
     #[arg(long, value_name = "URL")]
     pub advertise_client_url: Option<String>,
     /// Registers the proxy under this prefix, and lists all proxies there as members
     #[arg(long, value_name = "PREFIX", requires = "resolver_ttl")]
     pub resolver_prefix: Option<String>,
-    /// For how long that entry outlives the proxy
+    /// The TTL of the proxy's registration under --resolver-prefix
     #[arg(long, value_name = "SECONDS", requires = "resolver_prefix", value_parser = clap::value_parser!(u32).range(1..))]
     pub resolver_ttl: Option<u32>,
-    /// Another address that serves only health and metrics
+    /// An additional listen address for health and metrics only
     #[arg(long, value_name = "URL")]
     pub metrics_addr: Option<String>,
-    /// Never answers a read from an older revision than an earlier read
+    /// Keeps serializable reads monotonic: the revision never goes back
     #[arg(long)]
     pub experimental_serializable_ordering: bool,
     /// Logs the method and the result of each call
@@ -99,94 +98,94 @@ pub struct GrpcProxyFlags {
     /// Logs at debug level
     #[arg(long)]
     pub debug: bool,
-    /// Refused: the proxy keeps no keys of its own
+    /// Not supported: the proxy does not cache keys
     #[arg(long, value_name = "PREFIX")]
     pub experimental_leasing_prefix: Option<String>,
-    /// Refused: there is no Go runtime to profile
+    /// Not supported: there is no Go runtime to profile
     #[arg(long)]
     pub enable_pprof: bool,
     #[command(flatten, next_help_heading = "Connections to members")]
     pub members: UpstreamFlags,
-    #[command(flatten, next_help_heading = "Connections of clients")]
+    #[command(flatten, next_help_heading = "Client connections")]
     pub clients: ListenerFlags,
 }
 
 #[derive(Args)]
 pub struct UpstreamFlags {
-    /// The authorities of the members' certificates
+    /// The CA bundle that verifies the members' certificates
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
-    /// The certificate to show to members; it must have no common name
+    /// The client certificate for members; it must have no common name (CN)
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// Its key
+    /// The private key of --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// Accepts any certificate of a member
+    /// Skips verification of the members' certificates
     #[arg(long)]
     pub insecure_skip_tls_verify: bool,
-    /// How often to ping a member; 0 is never
+    /// The keepalive ping interval; 0 = never
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
     pub dial_keepalive_time: Duration,
-    /// How long a member may take to answer a ping
+    /// The keepalive ping timeout
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     pub dial_keepalive_timeout: Duration,
-    /// Also pings while no call is under way
+    /// Sends keepalive pings even without active calls
     #[arg(long)]
     pub permit_without_stream: bool,
-    /// The largest request
+    /// The maximum request size
     #[arg(long, value_name = "BYTES", default_value = "1572864", value_parser = size)]
     pub max_send_bytes: std::num::NonZeroUsize,
-    /// The largest response
+    /// The maximum response size
     #[arg(long, value_name = "BYTES", default_value = "2147483647", value_parser = size)]
     pub max_recv_bytes: std::num::NonZeroUsize,
 }
 
 #[derive(Args)]
 pub struct ListenerFlags {
-    /// The certificate to show to clients
+    /// The proxy's server certificate
     #[arg(long, value_name = "FILE", requires = "key_file")]
     pub cert_file: Option<PathBuf>,
-    /// Its key
+    /// The private key of --cert-file
     #[arg(long, value_name = "FILE", requires = "cert_file")]
     pub key_file: Option<PathBuf>,
-    /// Demands a certificate of these authorities from clients
+    /// Requires client certificates signed by a CA in this bundle (mTLS)
     #[arg(long, value_name = "FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Refuses the certificates on this list
+    /// The certificate revocation list (CRL) for client certificates
     #[arg(long, value_name = "FILE", requires = "trusted_ca_file")]
     pub client_crl_file: Option<PathBuf>,
-    /// Makes a certificate if --cert-file names none
+    /// Generates a self-signed certificate if --cert-file is not set
     #[arg(long)]
     pub auto_tls: bool,
-    /// For how long that certificate is valid
+    /// How long the self-signed certificate is valid
     #[arg(long, value_name = "YEARS", default_value = "1", value_parser = clap::value_parser!(u32).range(1..=100))]
     pub self_signed_cert_validity: u32,
-    /// Where that certificate is kept
+    /// Where the self-signed certificate is stored
     #[arg(long, value_name = "DIR", default_value = "default.proxy")]
     pub data_dir: PathBuf,
-    /// TLS1.2 or TLS1.3
+    /// The minimum TLS version: TLS1.2 or TLS1.3
     #[arg(long, value_name = "VERSION", default_value = "TLS1.2")]
     pub tls_min_version: String,
-    /// TLS1.2 or TLS1.3
+    /// The maximum TLS version: TLS1.2 or TLS1.3
     #[arg(long, value_name = "VERSION", default_value = "TLS1.3")]
     pub tls_max_version: String,
-    /// The cipher suites of TLS 1.2, separated by commas
+    /// Comma-separated TLS 1.2 cipher suites
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub listen_cipher_suites: Vec<String>,
-    /// The shortest time between two pings of a client
+    /// The minimum interval between a client's pings
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub grpc_keepalive_min_time: Duration,
-    /// How often to ping a client; 0 is never
+    /// The keepalive ping interval; 0 = never
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = duration)]
     pub grpc_keepalive_interval: Duration,
-    /// How long a client may take to answer a ping
+    /// The keepalive ping timeout
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     pub grpc_keepalive_timeout: Duration,
-    /// The most calls of one connection at a time
+    /// The maximum concurrent streams per connection
     #[arg(long, value_name = "COUNT", default_value_t = CONCURRENT_STREAMS_DEFAULT)]
     pub max_concurrent_streams: u32,
-    /// The memory for the requests, responses and watchers of all clients; 0 follows the memory limit
+    /// The memory budget for all clients; 0 derives it from the memory limit
     #[arg(long, value_name = "BYTES", default_value = "0", value_parser = size_or_zero)]
     pub memory_budget_bytes: u64,
 }

@@ -16,13 +16,13 @@ pub const BACKGROUND_MEMBER_COMMAND: &str = "background-member";
 #[derive(Parser)]
 #[command(name = "cairn", next_line_help = true)]
 pub enum SetupCommand {
-    /// Found a cluster on this machine, with TLS and authentication
+    /// Create a cluster on this machine, with TLS and authentication
     Init(Box<InitFlags>),
-    /// Make this machine a member of a cluster that `cairn init` made
+    /// Add this machine to a cluster that `cairn init` created
     Join(JoinFlags),
-    /// Print a line with which one more machine can join at this member
+    /// Create a join token, and print the command for another machine
     Token(TokenFlags),
-    /// Run a cluster to try things on, and remove it at Ctrl-C
+    /// Run a temporary local cluster for testing; Ctrl-C removes it
     Dev {
         /// The number of members
         #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(u8).range(1..=9))]
@@ -43,11 +43,11 @@ pub enum SetupCommand {
 
 #[derive(Args)]
 pub struct MachineFlags {
-    /// Keep the member in this directory, and run it in the background
-    /// [default: the service of the Debian package, or else cairn-member]
+    /// Keep the member's files here, and run it as a background process
+    /// [default: the Debian package's service, or else ./cairn-member]
     #[arg(long, verbatim_doc_comment)]
     pub dir: Option<PathBuf>,
-    /// How long the printed token works
+    /// How long the printed join token is valid
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = duration)]
     pub token_ttl: Duration,
     /// Print the result as JSON
@@ -57,20 +57,20 @@ pub struct MachineFlags {
 
 #[derive(Args)]
 pub struct MemberFlags {
-    /// The member's name [default: that of this machine]
+    /// The member's name [default: the host name]
     #[arg(long, value_parser = name)]
     pub name: Option<String>,
-    /// The address or host name at which others reach this machine
-    /// A member that is set up moves there
+    /// The IP address or host name to advertise to clients and peers
+    /// On an existing member, this changes its address
     #[arg(long, value_name = "HOST", value_parser = host, verbatim_doc_comment)]
     pub address: Option<String>,
-    /// The port for clients [default: 2379]
+    /// The client port [default: 2379]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub client_port: Option<u16>,
-    /// The port for members [default: 2380]
+    /// The peer port [default: 2380]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub peer_port: Option<u16>,
-    /// A leader hands the lead to a voter with a higher number [default: 0]
+    /// Leadership moves to a voter with a higher priority [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub leader_priority: Option<i64>,
     #[command(flatten)]
@@ -81,16 +81,16 @@ pub struct MemberFlags {
 pub struct InitFlags {
     #[command(flatten)]
     pub member: MemberFlags,
-    /// Secure the member that is here, with its keys and users
+    /// Secure the existing member in place, and keep its keys and users
     #[arg(long, conflicts_with = "from")]
     pub keep_data: bool,
-    /// Make a copy, as for staging, with its own CA and name
+    /// Create a clone with its own CA and name, for example for staging
     #[arg(long, requires = "from")]
     pub copy: bool,
-    /// Make the other members of this machine's old cluster stop if they return
+    /// Stop the other members of this machine's old cluster if they return
     #[arg(long, requires = "from", conflicts_with = "copy")]
     pub replace: bool,
-    /// How long the members' certificates last [default: 90d]
+    /// How long member certificates are valid [default: 90d]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub certificate_ttl: Option<Duration>,
     #[command(flatten)]
@@ -98,33 +98,33 @@ pub struct InitFlags {
 }
 
 #[derive(Args)]
-#[command(next_help_heading = "Data from elsewhere")]
+#[command(next_help_heading = "Restore or migrate")]
 pub struct SourceFlags {
-    /// Begin with the data of one of these, and `cairn join` the others:
+    /// Start with data from one of these; add members with `cairn join`:
     /// - a backup: a file, a directory or s3://BUCKET/PREFIX
-    /// - the data directories of the members that are left
+    /// - the data directories of the surviving members
     /// - a running etcd: http://HOST:2379, or https://
     #[arg(long, value_name = "SOURCE", num_args = 1.., verbatim_doc_comment)]
     pub from: Vec<String>,
     /// Backup: the revision or time to restore [default: the newest]
     #[arg(long, value_name = "POINT", requires = "from", allow_hyphen_values = true)]
     to: Option<String>,
-    /// Backup: the file with its secret age key
+    /// Backup: the age identity file (private key) that decrypts it
     #[arg(long, value_name = "FILE", requires = "from")]
     identity_file: Option<String>,
-    /// Backup: the line of history, if `cairnctl backup list` shows several
+    /// Backup: the timeline, if `cairnctl backup list` shows several
     #[arg(long, value_name = "ID", requires = "from")]
     line: Option<String>,
-    /// etcd: the authority of its certificates
+    /// etcd: the CA bundle that verifies its server certificates
     #[arg(long, value_name = "FILE", requires = "from")]
     from_cacert: Option<String>,
-    /// etcd: a certificate of a client
+    /// etcd: the client certificate for mTLS
     #[arg(long, value_name = "FILE", requires = "from")]
     from_cert: Option<String>,
-    /// etcd: the key of that certificate
+    /// etcd: the private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "from")]
     from_key: Option<String>,
-    /// etcd: a user with the role root. ETCDCTL_FROM_PASSWORD has the password
+    /// etcd: a user with the root role; password in ETCDCTL_FROM_PASSWORD
     #[arg(long, value_name = "NAME", requires = "from")]
     from_user: Option<String>,
 }
@@ -154,23 +154,23 @@ impl SourceFlags {
 pub struct TokenFlags {
     #[command(flatten)]
     pub machine: MachineFlags,
-    /// List the tokens that this member has made
+    /// List the join tokens that this member has created
     #[arg(long, conflicts_with_all = ["revoke", "token_ttl"])]
     pub list: bool,
-    /// Withdraw a token. Give the token, its id, or `all`
+    /// Revoke a join token. Pass the token, its ID, or `all`
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_ttl")]
     pub revoke: Option<String>,
 }
 
 #[derive(Args)]
 pub struct JoinFlags {
-    /// The member that made the token, as HOST or HOST:PEER_PORT
+    /// The member that created the token, as HOST or HOST:PEER_PORT
     #[arg(value_name = "ADDRESS")]
     pub server: String,
-    /// The token. The variable CAIRN_JOIN_TOKEN hides it from other users
+    /// The join token. Set CAIRN_JOIN_TOKEN instead to keep it out of `ps`
     #[arg(long)]
     pub token: Option<String>,
-    /// A file with the token
+    /// Read the join token from this file
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub token_file: Option<PathBuf>,
     /// Stay a learner, which serves clients and does not vote
