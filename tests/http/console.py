@@ -28,12 +28,12 @@ SHOWN = "<img src=x onerror=alert(1)><i id=planted>\"'\\x1b[2J\\u{202e}gnp.exe"
 POD = "k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x11\x0a\x0f\x0a\x05web-0\x1a\x06stores"
 VIEWS = {
     "overview": ("/", "all 3 members are up"),
-    "members": ("/members", "Voters that may still fail: 1 of 3"),
+    "members": ("/members", "Failure tolerance: 1 of 3 voters"),
     "access": ("/access", "root"),
     "load": ("/load", "KV/Txn"),
     "keys": ("/keys", "/registry/"),
     "keys-many": ("/keys?prefix=/registry/pods/", "Next page"),
-    "keys-none": ("/keys?prefix=/nothing", "No key that you may read"),
+    "keys-none": ("/keys?prefix=/nothing", "No keys with this prefix"),
     "key-json": ("/key?key=/shop/config", '"replicas": 5'),
     "key-hex": ("/key?key=/shop/config&format=Hex", "7b 22 72 65"),
     "key-kubernetes": ("/key?key=/registry/pods/stores/web-0", "Pod stores/web-0"),
@@ -225,7 +225,7 @@ def check_one_prefix(page: Page) -> None:
     log_in(page, HOSTILE)
     assert page.locator(".tree a").all_inner_texts() == ["/shop/"]
     look(page, "one-prefix")
-    assert "No key that you may read" in text_of(page, "/keys?prefix=/registry/")
+    assert "No keys with this prefix" in text_of(page, "/keys?prefix=/registry/")
     for path in ["/key?key=/registry/pods/stores/web-0", "/key?key=/registry/none", "/members", "/load", "/access"]:
         assert page.goto(console + path).status == 403, path
     look(page, "only-root")
@@ -290,7 +290,7 @@ with sync_playwright() as playwright:
     writer = threading.Thread(target=keep_writing, args=[done], daemon=True)
     writer.start()
     log_in(page, "root", "wrong")
-    assert "The user or the password is wrong" in page.inner_text("body")
+    assert "Invalid user name or password" in page.inner_text("body")
     look(page, "login")
     log_in(page, "root")
     print("ok login")

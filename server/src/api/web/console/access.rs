@@ -93,6 +93,6 @@ fn certificates(mut list: CertificateList) -> AccessTable {
         vec![key.name.clone(), format!("{:.8}", key.id), end.strftime("%F").to_string()]
     };
     let rows = list.keys.iter().take(ROWS_MAX).map(row).collect();
-    let head = &["Certificates", "Id", "Ends"];
+    let head = &["Certificates", "ID", "Expires"];
     AccessTable { head, rows, total: list.keys.len(), command: "cairnctl certificate list" }
 }

@@ -63,24 +63,20 @@ pub(super) async fn overview(page: &PageRequest) -> PageResult {
     let store = member.and_then(|member| member.store).unwrap_or_default();
     let series = |value: fn(&Sample) -> f64| Vec::from_iter(history.iter().map(value));
     let plots = [
-        Plot::new("Requests a second", &facts.request_rates(), text::rounded),
+        Plot::new("Requests per second", &facts.request_rates(), text::rounded),
         Plot::new("Latency, p99", &facts.series(|most, sample| most.max(sample.latency_ms)), text::span),
         Plot::new(
-            "Errors a second",
+            "Errors per second",
             &facts.series(|sum, sample| sum + sample.errors as f64 / sample.seconds),
             text::rounded,
         ),
         Plot::new(
-            "Revisions a second",
+            "Revisions per second",
             &series(|sample| sample.revisions as f64 / sample.seconds),
             text::rounded,
         ),
-        Plot::new(
-            "Time of a sync",
-            &series(|sample| sample.sync_ms / sample.syncs.max(1) as f64),
-            text::span,
-        ),
-        Plot::new("Size of the store", &series(|sample| sample.used_bytes as f64), |bytes| {
+        Plot::new("Fsync latency", &series(|sample| sample.sync_ms / sample.syncs.max(1) as f64), text::span),
+        Plot::new("Store size", &series(|sample| sample.used_bytes as f64), |bytes| {
             format_size(bytes as u64)
         }),
     ];
@@ -100,7 +96,7 @@ fn quota_parts(store: &StoreFacts) -> Vec<(&'static str, f64, f64, String)> {
     let parts = [
         ("Live keys", live),
         ("History", history),
-        ("Index and slack", store.used_bytes.saturating_sub(live + history)),
+        ("Index and overhead", store.used_bytes.saturating_sub(live + history)),
     ];
     let whole = store.quota_bytes.max(store.used_bytes).max(1) as f64;
     let mut start = 0.0;
@@ -168,9 +164,9 @@ mod show {
 
     pub fn backup(facts: &ClusterFacts) -> String {
         let state = |backup: &BackupFacts, now_ms: i64| match backup.point_ms {
-            _ if backup.is_unheard => "has not called since the members started".to_owned(),
-            0 => "no point can be restored yet".to_owned(),
-            point_ms => format!("newest point {}", text::ago(now_ms - point_ms)),
+            _ if backup.is_unheard => "has not reported since the members started".to_owned(),
+            0 => "no restore point yet".to_owned(),
+            point_ms => format!("latest restore point {}", text::ago(now_ms - point_ms)),
         };
         match &facts.backups()[..] {
             [] => "no continuous backup".to_owned(),
@@ -187,7 +183,7 @@ mod show {
     pub fn tls_end(member: &MemberFacts) -> String {
         match member.certificates.iter().map(|end| end.days_left).min() {
             None => "–".to_owned(),
-            Some(..0) => "ended".to_owned(),
+            Some(..0) => "expired".to_owned(),
             Some(days) => text::counted(days.unsigned_abs(), "day"),
         }
     }

@@ -167,8 +167,8 @@ async fn read(
 fn facts_of(pair: &KeyValue, is_masked: bool) -> Vec<(&'static str, String)> {
     let number = |number: i64| grouped(number as u64);
     let mut facts = vec![
-        ("Revision", number(pair.mod_revision)),
-        ("Created at", number(pair.create_revision)),
+        ("Mod revision", number(pair.mod_revision)),
+        ("Create revision", number(pair.create_revision)),
         ("Version", number(pair.version)),
     ];
     facts.extend((!is_masked).then(|| ("Size", format_size(pair.value.len() as u64))));

@@ -188,13 +188,13 @@ fn failure(frame: PageFrame, status: &Status) -> Response<ResponseBody> {
     }
     let (title, text) = match status.code() {
         Code::PermissionDenied if frame.section == "/key" => {
-            ("Not your key", "None of your roles may read this key.")
+            ("Permission denied", "None of your roles has permission to read this key.")
         }
         Code::PermissionDenied => {
-            ("Only for root", "This page needs the role root. You can browse the keys that you may read.")
+            ("Permission denied", "This page requires the root role. You can still browse your keys.")
         }
         Code::NotFound => ("Not found", status.message()),
-        _ => ("The member cannot answer", status.message()),
+        _ => ("Request failed", status.message()),
     };
     small_page(http_status(status), &MessagePage { frame, title, text })
 }

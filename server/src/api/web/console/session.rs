@@ -56,10 +56,10 @@ pub(super) async fn log_in(page: &PageRequest, form: Result<Query, Status>, is_s
         Err(status)
             if [errors::AUTH_FAILED.text, errors::NO_PASSWORD_USER.text].contains(&status.message()) =>
         {
-            Ok(login_page(page, StatusCode::FORBIDDEN, "The user or the password is wrong."))
+            Ok(login_page(page, StatusCode::FORBIDDEN, "Invalid user name or password."))
         }
         Err(_) => {
-            let error = "The cluster cannot check a login now. Run cairnctl status to see why.";
+            let error = "The cluster cannot authenticate users right now. Run cairnctl status to see why.";
             Ok(login_page(page, StatusCode::SERVICE_UNAVAILABLE, error))
         }
     }
