@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the daemon and the proxies take from their machine: the log, memory, sockets, signals and keys.
+//! Host facilities for the daemon and the proxies: logging, memory, sockets, signals and TLS keys.
 //!
-//! Owns      the modules that know no member. The crate `cairn` shows them under its own name.
-//! Holds     the promises at the top of each module's file.
+//! Owns      the modules that do not depend on a member. The crate `cairn` re-exports them under its own name.
+//! Holds     the invariants at the top of each module's file.
 //! Never     knows a route, a flag or a member.
 
 mod compat;

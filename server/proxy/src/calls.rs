@@ -4,7 +4,7 @@
 //! Owns      which calls are passed on as they are, and the metadata that goes with them.
 //! Holds     1. a member answers every read and every renewal of a lease;
 //!           2. a response is held whole only if the proxy must read it. Any other is passed on as it arrives.
-//! Never     caches an answer: a cache would serve a client whose rights have ended.
+//! Never     caches a response: a cache would serve a client whose permissions were revoked.
 
 use crate::{
     DialSettings, ProxyHost, ProxyRegistration,
@@ -39,15 +39,15 @@ use tonic::{Code, Status, Streaming, body::Body, codec::CompressionEncoding, met
 const FORWARDED_METADATA: [&str; 6] =
     ["token", "authorization", "hasleader", "client-api-version", "grpc-timeout", "traceparent"];
 
-/// The most compares and operations of a transaction that the proxy decodes. It does not know the members' limit, which
-/// by default is a sixteenth of this.
+/// The maximum number of compares and operations of a transaction that the proxy decodes. It does not know the members'
+/// limit, which by default is a sixteenth of this.
 const TXN_PARTS_MAX: usize = 1 << 16;
 
 #[derive(Clone, Debug)]
 pub struct ProxySettings {
     /// The URLs of members, at least one.
     pub endpoints: Vec<String>,
-    /// How often to take the endpoints from the cluster's list of members.
+    /// How often to sync the endpoints from the cluster's member list.
     pub sync_every: Option<Duration>,
     pub dialling: DialSettings,
     pub namespace: Bytes,
@@ -70,7 +70,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Makes a proxy, and starts its background tasks on the current runtime.
+    /// Creates a proxy, and starts its background tasks on the current runtime.
     pub fn spawn(settings: ProxySettings, host: Arc<dyn ProxyHost>) -> Arc<Proxy> {
         let upstream = Arc::new(Upstream::new(host, settings.dialling, &settings.endpoints));
         let namespace = Namespace(settings.namespace.clone());
@@ -278,7 +278,7 @@ fn pieces(responses: ResponseReader) -> ResponseChunks {
     pieces.boxed()
 }
 
-/// Makes a transaction ask a quorum at once. It cannot be repeated like a range, because it may write.
+/// Makes a transaction linearizable from the start. It cannot be retried like a range, because it may write.
 fn linearize(txn: &mut pb::TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         if let Some(pb::request_op::Request::RequestRange(range)) = &mut op.request {

@@ -200,7 +200,7 @@ impl WatchSource {
     }
 }
 
-/// Cancels a watch before its stream is reset. A member takes thousands of resets without answers between them for a
+/// Cancels a watch before its stream is reset. A member treats thousands of resets without responses between them as a
 /// flood, and would end the connection that all clients of the proxy share.
 impl Drop for WatchSource {
     fn drop(&mut self) {

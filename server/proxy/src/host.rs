@@ -34,7 +34,7 @@ pub trait ProxyHost: Send + Sync {
         Arc::new(UnlimitedMemory)
     }
 
-    /// Returns the released host behind this one, which wants the lines of the log.
+    /// Returns the released host behind this one, which wants the log lines.
     #[doc(hidden)]
     #[expect(deprecated, reason = "it serves released programs")]
     fn released_host(&self) -> Option<&dyn Host> {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Two programs that stand in front of a cluster: a gRPC proxy, and a gateway that copies TCP.
+//! Two proxies in front of a cluster: a gRPC proxy, and a TCP gateway.
 //!
 //! Owns      what happens to a call or a connection between a client and a member.
-//! Holds     the proxy has no rights of its own: each call of a client is passed on with that client's token.
+//! Holds     the proxy has no permissions of its own: each call of a client is passed on with that client's token.
 //! Never     reads a flag or a certificate, or binds a socket. Its [`ProxyHost`] does.
 
 mod calls;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tonic::Status;
 use tracing::debug;
 
-/// The pause before a lost registration is made again.
+/// The pause before a lost registration is retried.
 const REGISTER_PAUSE: Duration = Duration::from_secs(1);
 const RENEWALS_PER_TTL: u32 = 3;
 const PROXIES_MAX: i64 = 1024;
@@ -28,7 +28,7 @@ pub struct ProxyRegistration {
     pub shared: Option<(String, u32)>,
 }
 
-/// Takes the endpoints from the cluster's voters, for as long as the process runs.
+/// Syncs the endpoints from the cluster's voters, for as long as the process runs.
 pub async fn sync(upstream: Arc<Upstream>, every: Duration) {
     let is_secure = |url: &String| url.starts_with("https://") || url.starts_with("unixs://");
     let needs_tls = upstream.urls().iter().all(is_secure);

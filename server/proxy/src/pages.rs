@@ -2,7 +2,7 @@
 //! The plain HTTP paths of the gRPC proxy.
 //!
 //! Owns      `/health`, `/proxy/health`, `/proxy/metrics`, and `/metrics`, which is the page of a member.
-//! Holds     the proxy is healthy if a member answers a read, even with a refusal of its rights.
+//! Holds     the proxy is healthy if a member answers a read, even with "permission denied".
 //! Never     passes on a path that a client chose.
 
 use crate::{

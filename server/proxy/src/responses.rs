@@ -204,7 +204,7 @@ fn has_succeeded(headers: &HeaderMap) -> Result<bool, Status> {
     }
 }
 
-/// Keeps a member's own error. A broken connection is Unavailable, the code after which clients try again.
+/// Keeps a member's own error. A broken connection is Unavailable, the code after which clients retry.
 fn for_client(status: Status) -> Status {
     match TransportError::from_status(&status) {
         Some(TransportError::Connect { cause, .. }) => {

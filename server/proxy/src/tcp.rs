@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The TCP gateway: joins each connection of a client to one member.
+//! The TCP gateway: forwards each client connection to one member.
 //!
 //! Owns      the choice of the member, and which members have failed lately.
 //! Holds     a client is only turned away after every member was tried, also members that failed before.
@@ -46,7 +46,7 @@ struct TargetState {
 }
 
 impl TcpGateway {
-    /// Makes a gateway. A target that fails is the last choice for `retry_delay`.
+    /// Creates a gateway. A target that fails is the last choice for `retry_delay`.
     pub fn with_host(
         targets: Vec<GatewayTarget>,
         retry_delay: Duration,

@@ -2,7 +2,7 @@
 //! The calls that the proxy makes to members.
 //!
 //! Owns      the settings of the channel.
-//! Holds     1. a call makes one round of the members. Then its client decides whether to try again;
+//! Holds     1. a call tries each member once. Then its client decides whether to retry;
 //!           2. clients with a backlog have connections of their own. A member gives each connection a share of its
 //!              memory, so their unread responses do not hold up the calls of others.
 //! Never     logs in: each call has its client's token, or none.

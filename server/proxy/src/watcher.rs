@@ -2,7 +2,8 @@
 //! One watcher of a client of the proxy.
 //!
 //! Owns      the next revision that the client needs.
-//! Holds     1. a member judges every watcher: each begins with a watch of its own, and shares only afterwards;
+//! Holds     1. a member validates and authorizes every watcher: each begins with a watch of its own, and shares only
+//!              afterwards;
 //!           2. the client gets each event once and in order, also when the watcher changes its source.
 //! Never     keeps events for a slow client: it reads them from a member again.
 

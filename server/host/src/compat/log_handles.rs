@@ -2,7 +2,7 @@
 //! The released methods that write to a [`Log`], or take one.
 //!
 //! Owns      their signatures.
-//! Holds     a method that takes a log installs it, so the events of the code behind it reach that log.
+//! Holds     a method that takes a logger installs it, so the events of the code that it calls reach that logger.
 //! Never     does more than that, and call the new method.
 
 use crate::{

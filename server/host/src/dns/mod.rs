@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The addresses of other members, also while DNS is slow or down.
+//! Resolves the addresses of other members, even while DNS is slow or down.
 //!
 //! Owns      the lookups, and the last good addresses of each name.
 //! Holds     1. a lookup runs on a thread of its own, so its result outlives a caller that has given up;
 //!           2. a name has one lookup at a time, and a name that was resolved before delays no caller for long.
-//! Never     takes an address for an identity: a certificate, a handshake or a request names the member.
+//! Never     treats an address as an identity: a certificate, a handshake or a request identifies the member.
 
 mod race;
 
@@ -30,7 +30,7 @@ use tracing::{info, warn};
 const LOOKUP_WAIT: Duration = Duration::from_millis(250);
 /// A lookup that takes longer is logged.
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
-/// The most names that are remembered.
+/// The maximum number of cached names.
 const NAMES_MAX: usize = 256;
 
 /// All dialers and listeners of the process share it, because a released dialer has no room for a field.
@@ -63,7 +63,7 @@ struct Resolver {
 struct NameState {
     last_good: Option<Vec<SocketAddr>>,
     running: Option<RunningLookup>,
-    /// The last lookup failed or was slow, and the log says so.
+    /// The last lookup failed or was slow, and that has been logged.
     is_troubled: bool,
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Asks all of the machine's DNS servers at once. The system's resolver waits 5 s for each one that is down.
+//! Queries all of the machine's DNS servers at once. The system's resolver waits 5 s for each one that is down.
 //!
-//! Owns      one such lookup, and its time limit.
+//! Owns      one such lookup, and its timeout.
 //! Never     replaces the system's resolver, which also knows sources other than DNS.
 
 use hickory_resolver::TokioResolver;

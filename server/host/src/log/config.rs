@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The settings of the log.
+//! The logging settings.
 //!
 //! Owns      their types.
 //! Never     reads a flag: the module `config` does.
@@ -22,7 +22,7 @@ pub enum LogOutput {
     File(PathBuf),
 }
 
-/// When a log file becomes a backup, and which backups stay.
+/// When a log file is rotated, and which rotated files (backups) are kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogRotation {
     pub bytes_max: u64,

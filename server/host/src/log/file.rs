@@ -2,7 +2,7 @@
 //! A log file, and its rotation (LG-3).
 //!
 //! Owns      the open file, and its backups, which have the names that etcd gives them.
-//! Holds     1. a line is in exactly one file. If a new file cannot be made, lines go on into the old one;
+//! Holds     1. a line is in exactly one file. If a new file cannot be created, lines continue in the old one;
 //!           2. a thread of its own compresses and removes backups, so no line of the ordinary log waits for that;
 //!           3. a file that continues another one has its mode and its group.
 //! Never     removes a file whose name is not that of a backup.
@@ -83,7 +83,7 @@ impl LogFile {
         self.rotating = Some(RotationState::new(&self.path, rotation));
     }
 
-    /// Opens the path again. If no file is there, makes one that the same users may read.
+    /// Opens the path again. If no file is there, creates one that the same users may read.
     pub fn reopen(&mut self) -> io::Result<()> {
         let named = |error| io::Error::other(format!("{}: {error}", self.path.display()));
         let file = match create_like(&self.path, &self.file.metadata()?) {
@@ -117,7 +117,7 @@ impl LogFile {
         self.file.sync_data()
     }
 
-    /// Returns the length that the open file has, unless another program has changed it.
+    /// Returns the length that the open file has, unless another process has changed it.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -132,7 +132,7 @@ impl LogFile {
         self.bytes > 0 && self.rotating.as_ref().is_some_and(is_too_long)
     }
 
-    /// Makes the file a backup, and begins a new one.
+    /// Renames the file to a backup, and starts a new one.
     pub fn rotate(&mut self) -> io::Result<()> {
         let rotating = self.rotating.as_mut().expect("only a file with a rotation gets full");
         rotating.last = Timestamp::now().max(rotating.last + SignedDuration::from_millis(1));
@@ -165,7 +165,7 @@ fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
 }
 
-/// Makes a file with the mode, the group and, if the process may, the owner of another one.
+/// Creates a file with the mode, the group and, if the process may, the owner of another one.
 fn create_like(path: &Path, model: &Metadata) -> io::Result<File> {
     let file = OpenOptions::new().append(true).create_new(true).mode(FILE_MODE).open(path)?;
     if model.is_file()

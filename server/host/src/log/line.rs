@@ -24,7 +24,7 @@ pub fn json(now: SystemTime, level: LogLevel, caller: &str, message: &str, field
     text::escaped(out)
 }
 
-/// Returns the value of a field, cut if its text is too long.
+/// Returns the value of a field, truncated if its text is too long.
 fn bounded(value: &Value) -> Cow<'_, Value> {
     match value.as_str().map(text::field) {
         Some(Cow::Owned(cut)) => Cow::Owned(cut.into()),

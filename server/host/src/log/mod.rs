@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The log: one line for each event, with etcd's keys, so that tools for etcd's logs can read it.
+//! Log output: one line for each event, with etcd's keys, so that tools for etcd's logs can read it.
 //!
-//! Code logs through the macros of `tracing`, and [`Log::install`] makes their events lines.
+//! Code logs through the macros of `tracing`, and [`Log::install`] turns their events into lines.
 //!
 //! Owns      levels, the two formats (LG-1, LG-2), sampling (LG-4), and the outputs (LG-3).
 //! Holds     1. a line is written whole, in one write, or not at all;
 //!           2. if an output fails or hangs, lines are lost, and the member continues;
-//!           3. the length of a line is bounded, and it has no character that controls a terminal.
+//!           3. the length of a line is bounded, and it has no terminal control characters.
 //! Never     formats a key's value or a password: callers only pass fields that may be seen.
 
 mod config;
@@ -94,7 +94,7 @@ impl FromStr for LogLevel {
 /// A key and its value.
 pub type Field<'a> = (&'a str, Value);
 
-/// A handle to the log. All clones write to the same outputs.
+/// A handle to the logger. All clones write to the same outputs.
 #[derive(Clone)]
 pub struct Log {
     shared: Arc<LogState>,
@@ -112,7 +112,7 @@ struct LogState {
 struct OpenOutput {
     sink: Arc<Mutex<LogSink>>,
     is_file: bool,
-    /// `None` if the system has refused a thread. Each caller then writes its own line.
+    /// `None` if the writer thread could not be spawned. Each caller then writes its own line.
     queue: Option<LineQueue>,
 }
 
@@ -144,7 +144,7 @@ impl Log {
         Log { shared: Arc::new(LogState { level, console, outputs, sampler: Mutex::default() }) }
     }
 
-    /// Returns true if lines of this level are written. Ask before you build fields that cost much.
+    /// Returns true if lines of this level are written. Check it before building expensive fields.
     pub fn enabled(&self, level: LogLevel) -> bool {
         level as u8 >= self.shared.level.load(Relaxed)
     }
@@ -154,12 +154,12 @@ impl Log {
         tracing::callsite::rebuild_interest_cache();
     }
 
-    /// Rotates the log's files from now on.
+    /// Rotates the log files from now on.
     pub fn rotate_by(&self, rotation: LogRotation) -> io::Result<()> {
         self.each_file(|file| file.rotate_by(rotation))
     }
 
-    /// Opens the files again under their names. A file that cannot be opened stays as it is.
+    /// Reopens the files by path. A file that cannot be opened stays as it is.
     pub fn reopen(&self) {
         match self.each_file(LogFile::reopen) {
             Ok(()) => self.write(LogLevel::Info, Location::caller(), "reopened the log files", &[]),

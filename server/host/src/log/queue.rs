@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The way of a line to one output, which may hang: a pipe that nobody reads, or a file on a stalled disk.
+//! The queue of lines for one log output, which may hang: a pipe that nobody reads, or a file on a stalled disk.
 //!
 //! Owns      the thread that writes, its queue, and the count of dropped lines.
 //! Holds     1. while the output is quick, a caller can wait for its line, so that a crash does not lose it;
@@ -38,7 +38,7 @@ struct QueueState {
     bytes: usize,
     pushed: u64,
     written: u64,
-    /// Lines that found no room since the last report.
+    /// Lines dropped because the queue was full since the last report.
     dropped: u64,
     writing_since: Option<Instant>,
     was_slow: bool,
@@ -60,7 +60,8 @@ impl LineQueue {
         Ok(LineQueue(shared))
     }
 
-    /// Queues a line, unless there is no room. After such a gap, `report` first makes a line with its size.
+    /// Queues a line, unless there is no room. After such a gap, `report` first creates a line with the number of
+    /// dropped lines.
     pub(super) fn push(&self, level: LogLevel, line: &str, report: impl FnOnce(u64) -> String) {
         let mut state = self.0.state.lock();
         // A gap lasts until half of the room is free, so that it gets one report. The last line of a process must pass.

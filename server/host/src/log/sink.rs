@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The outputs of the log: standard streams, files, the systemd journal (LG-3).
+//! The log outputs: standard streams, files, the systemd journal (LG-3).
 //!
 //! Owns      the open outputs, and the first error of a write.
-//! Holds     files are appended to, never truncated. Only the owner can read a file that the log creates.
-//! Never     logs its own failures: the daemon asks for them, and tells `doctor`.
+//! Holds     files are appended to, never truncated. Only the owner can read a file that the logger creates.
+//! Never     logs its own failures: the daemon polls for them, and reports them to `doctor`.
 
 use super::{LogLevel, LogOutput, file::LogFile};
 use std::{
@@ -20,12 +20,12 @@ const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 static FIRST_WRITE_ERROR: OnceLock<String> = OnceLock::new();
 static LOST_LINES: AtomicU64 = AtomicU64::new(0);
 
-/// Returns how many lines an output of this process has not taken.
+/// Returns how many lines the log outputs of this process have dropped.
 pub fn lost_log_lines() -> u64 {
     LOST_LINES.load(Relaxed)
 }
 
-/// Returns why this process first lost a line of its log.
+/// Returns why this process first lost a log line.
 pub fn first_write_error() -> Option<&'static str> {
     FIRST_WRITE_ERROR.get().map(String::as_str)
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Turns the events of `tracing` into lines of the log.
+//! Turns the events of `tracing` into log lines.
 //!
 //! Owns      the subscriber of the process, and the JSON type of each field.
 //! Holds     1. only events of Cairn's own crates pass;
-//!           2. an event below the log's level costs one load, because `tracing` caches that level.
+//!           2. an event below the log level costs one load, because `tracing` caches that level.
 //! Never     records a span.
 
 use super::{Field, Log, LogLevel, Value};
@@ -24,7 +24,7 @@ use tracing::{
 
 static SUBSCRIBER: OnceLock<Arc<LogSubscriber>> = OnceLock::new();
 
-/// Sees each line before the log, and returns whether it has taken the line. Only released programs need one.
+/// Sees each line before the logger, and returns whether it has taken the line. Only released programs need one.
 pub static LINE_HOOK: OnceLock<LineHook> = OnceLock::new();
 type LineHook = fn(&Metadata<'_>, LogLevel, &str, &[Field<'static>]) -> bool;
 
@@ -66,7 +66,7 @@ impl LogSubscriber {
     }
 }
 
-/// Returns the level of a call site's lines, or `None` if the log never has them.
+/// Returns the level of a call site's lines, or `None` if they are never logged.
 fn line_level(site: &Metadata<'_>) -> Option<LogLevel> {
     match *site.level() {
         _ if site.is_span() || !site.target().starts_with("cairn") => None,

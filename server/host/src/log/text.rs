@@ -2,7 +2,7 @@
 //! Text from clients and other outside sources in a log line.
 //!
 //! Owns      how much of a key and of a field is written, and which characters are escaped.
-//! Never     cuts a character in two.
+//! Never     splits a character.
 
 use std::borrow::Cow;
 
@@ -11,19 +11,19 @@ const SENT_BYTES_MAX: usize = 256;
 /// At most this many bytes of any field are written.
 const FIELD_BYTES_MAX: usize = 4096;
 
-/// Quotes a key, and cuts it if it is long.
+/// Quotes a key, and truncates it if it is long.
 pub fn key(key: &[u8]) -> String {
     let visible = &key[..key.len().min(SENT_BYTES_MAX)];
     let text = format!("{:?}", String::from_utf8_lossy(visible));
     if visible.len() == key.len() { text } else { format!("{text}...({} bytes)", key.len()) }
 }
 
-/// Cuts text from a client if it is long.
+/// Truncates text from a client if it is long.
 pub fn sent(text: &str) -> Cow<'_, str> {
     cut(text, SENT_BYTES_MAX)
 }
 
-/// Cuts the value of a field if it is long.
+/// Truncates the value of a field if it is long.
 pub(super) fn field(text: &str) -> Cow<'_, str> {
     cut(text, FIELD_BYTES_MAX)
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Limits a repeated log line: writes it once at first, and again after a period.
+//! Rate-limits a repeated log line: writes it once at first, and again after a period.
 //!
 //! Never     reads a clock.
 

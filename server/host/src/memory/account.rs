@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A client's access to the budget.
+//! A client's share of the memory budget.
 //!
 //! Shares follow the load. An address or a user may hold [`GROUP_TIMES_FREE`] times what is free. What the stricter
 //! of the two may still take is the headroom of a connection, and a connection may hold as much as its headroom. So a
 //! newcomer always finds about as much as each greedy client holds.
 //!
-//! Owns      the rule for a reservation, and the order of those that wait.
+//! Owns      the rule for a reservation, and the order of the waiters.
 //! Holds     1. the reservations of one connection are granted in the order in which they were asked for;
 //!           2. all large reservations need the same headroom, so that smaller ones cannot starve a very large one. A
 //!              pool is therefore overdrawn by at most one of them, apart from [`Account::charge`].
@@ -108,7 +108,7 @@ impl Account {
         &self.connection.budget
     }
 
-    /// Returns who takes turns in fair queues: the connection, within its user or else its address.
+    /// Returns the client's identity for fair queuing: the connection, within its user or else its address.
     pub fn client_id(&self) -> ClientId {
         let group = self.user.as_ref().or(self.connection.address.as_ref());
         ClientId::new(group.map_or(0, |usage| Arc::as_ptr(usage).addr() as u64), self.connection.id)

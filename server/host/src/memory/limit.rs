@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The size of the budget.
+//! The size of the memory budget.
 //!
-//! Owns      the reading of the machine's memory, and of the limits of the process and of its control groups.
-//! Holds     the lowest limit counts, also that of a parent group.
-//! Never     fails over a file: one that cannot be read sets no limit, and is reported.
+//! Owns      the reading of the machine's memory, and of the limits of the process and of its cgroups.
+//! Holds     the lowest limit applies, including that of a parent cgroup.
+//! Never     fails because of a file: one that cannot be read sets no limit, and is reported.
 
 use crate::process::protections::{self, Protection};
 use std::{fs, path::Path};
@@ -12,11 +12,11 @@ use std::{fs, path::Path};
 const BUDGET_BYTES_MIN: usize = 64 << 20;
 /// More could overflow the sums of the shares.
 const BUDGET_BYTES_MAX: usize = 1 << 50;
-/// The default is this part of the memory. The rest is for the store's pages and the member's own work.
+/// The default is this fraction of the memory. The rest is for the store's pages and the member's own work.
 const MEMORY_PART: u64 = 4;
 /// More would only let floods queue for longer.
 const DEFAULT_BYTES_MAX: usize = 1 << 30;
-/// The overlay of a large index may grow to this part of the budget, and at most to `OVERLAY_BYTES_MAX`. More would
+/// The overlay of a large index may grow to this fraction of the budget, and at most to `OVERLAY_BYTES_MAX`. More would
 /// make a restart after a crash slow.
 const OVERLAY_PART: usize = 4;
 const OVERLAY_BYTES_MAX: usize = 512 << 20;

@@ -5,7 +5,7 @@
 //! is divided into pools, so that a request never waits for memory that only its own response could free.
 //!
 //! Owns      the pools, the shares of connections, addresses and users, and the default size.
-//! Holds     the promises at the top of each file.
+//! Holds     the invariants at the top of each file.
 //! Never     allocates for a client, or knows what the bytes are for.
 
 mod account;

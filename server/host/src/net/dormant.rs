@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Futures that seldom make progress, in tasks that are woken often.
 //!
-//! A task polls all that it waits for whenever any of it has news. Most of a connection's waits are for its end, and
-//! a poll of each takes a lock that other connections share.
+//! A task polls all that it waits for whenever any of it is woken. Most of a connection's waits are for its end, and a
+//! poll of each takes a lock that other connections share.
 //!
 //! Owns      a waker of its own for such a future.
 //! Holds     the future is polled at first and after each of its wake-ups, and at no other time.

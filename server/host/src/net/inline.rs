@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Joins the tasks of `cairn_scheduler::inline` to hyper and to tokio.
+//! Connects the tasks of `cairn_scheduler::inline` to hyper and to tokio.
 //!
-//! Owns      the executor for hyper, and the way of a task back to its own runtime.
+//! Owns      the executor for hyper, and moving a task back to its own runtime.
 //! Never     decides which thread polls a task.
 
 pub use cairn_scheduler::inline::InlineTask;
 
-/// Lets the current task go on on its own runtime, before work that another thread must not do for it.
+/// Lets the current task continue on its own runtime, before work that another thread must not do for it.
 pub async fn return_to_runtime() {
     // A plain task runs only there, and its end wakes this one from there.
     tokio::spawn(async {}).await.ok();

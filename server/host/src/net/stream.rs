@@ -32,7 +32,8 @@ pub enum MaybeTlsStream {
 }
 
 impl MaybeTlsStream {
-    /// Returns true if the other end has shown a certificate. If this end asks for certificates, it has verified it.
+    /// Returns true if the other end has presented a certificate. If this end asks for certificates, it has verified
+    /// it.
     pub fn shows_certificate(&self) -> bool {
         match self {
             MaybeTlsStream::Plain(_) => false,

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! URLs that a member listens on or announces.
+//! URLs that a member listens on or advertises.
 //!
 //! Owns      the address to bind for a listener, and the address to dial for another member. `core` checks the form
 //!           of URLs.
-//! Holds     an announced URL is kept as Go prints it: unchanged, except for the case of its scheme. Member ids are
-//!           made from these texts (ID-1).
+//! Holds     an advertised URL is kept as Go prints it: unchanged, except for the case of its scheme. Member ids are
+//!           derived from these texts (ID-1).
 //! Never     resolves a name or opens a socket.
 
 use cairn_core::urls::{UrlError, UrlParts, split_port, split_url};
@@ -17,7 +17,7 @@ pub use crate::compat::aliases::net_urls::*;
 /// The host name that also stands for the other end of a Unix socket.
 const LOCALHOST: &str = "localhost";
 
-/// A place to listen on.
+/// A listen address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListenUrl {
     /// The URL as given.
@@ -75,7 +75,7 @@ pub struct PeerUrl<'a> {
     pub secure: bool,
 }
 
-/// Why a text is no URL for its purpose.
+/// Why a string is not a valid URL for its purpose.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlParseError {

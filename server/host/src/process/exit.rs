@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The exit statuses of the process.
+//! The exit codes of the process.
 //!
-//! Owns      the statuses and their meanings, as `--help` lists them, and the other ways in
-//!           which a run ends.
+//! Owns      the codes and their meanings, as `--help` lists them, and the other ways in which a run ends.
 //! Never     ends the process.
 
 use crate::process::signals::StopSignal;
@@ -76,6 +75,6 @@ pub enum DaemonExit {
     Status(ExitStatus),
     /// A signal ended it, and the process should end by the same signal.
     Signal(StopSignal),
-    /// A snapshot has replaced the store, so the process should start again with the same arguments.
+    /// A snapshot has replaced the store, so the process should restart with the same arguments.
     Again,
 }

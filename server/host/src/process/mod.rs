@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The process as the operating system sees it.
 //!
-//! Owns      signals, exit statuses, limits in the kernel, what the machine refuses, the messages to systemd, and the
-//!           failpoints of test builds.
+//! Owns      signals, exit codes, resource limits, unavailable protections, systemd notifications, and the failpoints
+//!           of test builds.
 //! Never     knows a member or a client.
 
 pub mod exit;

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The protections that cannot work on this machine.
 //!
-//! Code that goes on after the system has refused something calls [`report`]. `doctor` gets the list with the member's
-//! facts, and decides how severe each entry is.
+//! Code that continues after the system has refused something calls [`report`]. `doctor` gets the list with the
+//! member's facts, and decides how severe each entry is.
 //!
-//! Owns      the list, and the words for the protections outside the engine.
-//! Holds     the log has one line for each protection, however often it is reported.
+//! Owns      the list, and the messages for the protections outside the engine.
+//! Holds     each protection is logged once, however often it is reported.
 //! Never     adapts to a refusal: the code that meets it does.
 
 use cairn_engine::io::Fallback;
@@ -23,7 +23,7 @@ use tracing::warn;
 pub struct Protection {
     /// It never changes. `docs/diagnosing.md` lists all names.
     name: &'static str,
-    /// What happens without the protection. This is the message in the log.
+    /// What happens without the protection. This is the log message.
     consequence: &'static str,
     remedy: &'static str,
 }

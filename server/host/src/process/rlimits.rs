@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The process's own limits in the kernel.
+//! The process's resource limits (rlimits).
 //!
 //! Owns      the limits of open files and of core dumps, and the lock that keeps pages in memory.
 //! Never     reads a limit for other modules: `metrics` does.
@@ -39,7 +39,7 @@ pub fn raise_open_files() -> io::Result<()> {
     }
 }
 
-/// Keeps in memory every page that the process touches, now or later, also those of the mapped store.
+/// Locks into memory every page that the process touches, now or later, also those of the mapped store.
 ///
 /// # Errors
 /// If the process may not lock that much memory.

@@ -4,7 +4,7 @@
 //! Owns      the effect of the first and of the second signal.
 //! Holds     1. until [`install`] is called, SIGTERM and SIGINT end the process at once (SD-2). This also works for
 //!              process 1 of a container, for which the kernel has no default action;
-//!           2. after that, the first signal asks for a clean end, and the second ends the process at once;
+//!           2. after that, the first signal requests a graceful shutdown, and the second ends the process at once;
 //!           3. a write beyond `ulimit -f` fails with an error that names the file, and SIGXFSZ does not end the
 //!              process.
 //! Never     touches the member.
@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 #[doc(hidden)]
 pub use crate::compat::aliases::process_signals::*;
 
-/// A signal that asked for a clean end.
+/// A signal that requested a graceful shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StopSignal(i32);
 
@@ -38,7 +38,7 @@ impl StopSignal {
     }
 
     /// Ends the process by this signal, so that its parent sees the reason. The kernel ignores the default action for
-    /// process 1, so that one ends with status 0 (SD-3).
+    /// process 1, so that one exits with code 0 (SD-3).
     pub fn end_process(self) -> ! {
         if !is_init() {
             // This only returns if the signal has no default action.
@@ -55,7 +55,7 @@ fn is_init() -> bool {
 /// True while a signal must end the process at once.
 static STARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 
-/// The last signal that has asked for an end, or 0.
+/// The last signal that has requested a shutdown, or 0.
 static RECEIVED: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
 /// Makes signals end the process at once. The kernel does that by default, except for process 1, which only gets
@@ -99,7 +99,8 @@ pub fn install() -> io::Result<oneshot::Receiver<StopSignal>> {
 pub(crate) mod restart {
     use super::{RECEIVED, STARTING, SeqCst, StopSignal};
 
-    /// Comes before the process executes itself, which would forget a signal. Ends it if one has come, or still comes.
+    /// Call this before the process re-executes itself, which would lose a signal. It ends the process if a signal has
+    /// arrived, or arrives later.
     pub fn end_if_signalled() {
         STARTING.store(true, SeqCst);
         let signal = RECEIVED.load(SeqCst);

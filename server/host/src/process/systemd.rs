@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells systemd that the service is ready, or that its start needs more time.
+//! Notifies systemd that the service is ready, or that its start needs more time.
 //!
 //! Owns      the datagrams to the socket in `NOTIFY_SOCKET`.
 //! Never     sends anything else: no STOPPING, no watchdog (SD-1).
@@ -15,7 +15,7 @@ use std::{
 };
 use tracing::info;
 
-/// How often a start that gets on asks for more time, and for how much.
+/// How often a startup that makes progress asks for more time, and for how much.
 const EXTEND_EVERY: Duration = Duration::from_secs(10);
 const EXTENSION: Duration = Duration::from_secs(15 * 60);
 
@@ -23,7 +23,7 @@ fn notify_socket() -> Option<String> {
     std::env::var("NOTIFY_SOCKET").ok().filter(|socket| !socket.is_empty())
 }
 
-/// Moves the end of `TimeoutStartSec` while `gets_on` returns true, until the caller drops this future.
+/// Extends `TimeoutStartSec` while `gets_on` returns true, until the caller drops this future.
 pub async fn extend_start(gets_on: impl Fn() -> bool) {
     if let Some(socket) = notify_socket() {
         extend_start_at(&socket, gets_on).await;
@@ -42,7 +42,7 @@ async fn extend_start_at(socket: &str, gets_on: impl Fn() -> bool) {
     }
 }
 
-/// Tells the init system, if there is one, and logs the result.
+/// Notifies the init system, if there is one, and logs the result.
 pub fn notify_ready() {
     info!("notifying init daemon");
     let Some(socket) = notify_socket() else { return };

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Detects whether files have changed since they were read.
 //!
-//! Owns      the facts to compare: the file that a path leads to, its size, and its times of change.
+//! Owns      the metadata to compare: the file that a path resolves to, its size, and its mtime and ctime.
 //! Never     reads a file.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
@@ -10,7 +10,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileStamps(Vec<Option<FileStamp>>);
 
-/// Facts that differ after a change, also if a link now leads to another file.
+/// Metadata that differs after a change, also if a link now leads to another file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct FileStamp {
     file: (u64, u64),

@@ -22,7 +22,7 @@ use std::{
 #[doc(hidden)]
 pub use crate::compat::aliases::net_transport_body::*;
 
-/// What becomes of a streaming body whose client does not read. Each stream must choose.
+/// The policy for a streaming body whose client does not read. Each stream must choose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WhenUnread {
     /// See [`Body::pausable`].

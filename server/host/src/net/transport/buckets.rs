@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counts abusive connections by address, so that new ones from the same address can be delayed.
 //!
-//! Owns      a bucket for each address. It allows a burst, and then a fixed rate.
+//! Owns      a token bucket for each address. It allows a burst, and then a fixed rate.
 //! Holds     the number of addresses is bounded.
 //! Never     reads a clock, or waits.
 
@@ -18,9 +18,9 @@ const ADDRESSES_MAX: usize = 4096;
 
 /// The buckets of all addresses.
 pub struct AbuseLimiter {
-    /// This many events have no consequence.
+    /// The burst: this many events cause no delay.
     burst: u32,
-    /// How many events are forgotten in a second; 0 sets no limit.
+    /// The refill rate, in events per second; 0 sets no limit.
     rate: u32,
     by_address: Mutex<HashMap<Box<str>, TokenBucket<std::time::Instant>>>,
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! State that the requests of a connection share with its handshake and its task: whether requests are active,
-//! whether the other end has shown a certificate or has stopped sending, and whether the connection was abused.
+//! State that the requests of a connection share with its handshake and its task: whether requests are active, whether
+//! the other end has presented a certificate or has stopped sending, and whether the connection was abused.
 //!
-//! Owns      its account of memory, a counter, its flags, its refusal, and the work that continues the connection after
-//!           an upgrade.
+//! Owns      its memory account, a counter, its flags, its refusal, and the work that continues the connection after an
+//!           upgrade.
 //! Never     detects a flood: `cairn-http2` does.
 
 use crate::memory::Account;
@@ -36,15 +36,15 @@ pub struct ConnectionState {
     served: AtomicBool,
     /// True if the connection was ended for a flood.
     condemned: AtomicBool,
-    /// True if the other end has shown an accepted certificate.
+    /// True if the other end has presented an accepted certificate.
     certified: AtomicBool,
     /// True while the cluster records the key of that certificate as a member's.
     of_member: AtomicBool,
-    /// The answer to every request, once that certificate has no rights.
+    /// The response to every request, once that certificate is no longer accepted.
     refusal: OnceLock<WireError>,
-    /// It turns true when the client is asked to connect again. Only a connection with a certificate may have it.
+    /// It turns true when the client is asked to reconnect. Only a connection with a certificate may have it.
     retirement: OnceLock<watch::Receiver<bool>>,
-    /// Set once a client of HTTP/1 has closed its sending side. It may still read, or it may be gone.
+    /// Set once an HTTP/1 client has closed its sending side. It may still read, or it may be gone.
     half_closed: AtomicBool,
     on_half_close: Notify,
     upgrade_task: Mutex<Option<BoxFuture<'static, ()>>>,
@@ -108,7 +108,7 @@ impl ConnectionState {
         self.on_half_close.notify_waiters();
     }
 
-    /// Waits until a client of HTTP/1 has closed its sending side. Work without a time limit must then give up.
+    /// Waits until an HTTP/1 client has closed its sending side. Work without a timeout must then give up.
     pub async fn until_half_closed(&self) {
         let notified = self.on_half_close.notified();
         if !self.half_closed.load(SeqCst) {

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Notices that a client of HTTP/1 has stopped sending while its request is active.
+//! Notices that an HTTP/1 client has stopped sending while its request is active.
 //!
 //! A client that waits for its response and a client that is gone end their sending in the same way. hyper either drops
 //! the request of both, or does not read during a request at all. So this file reads ahead for it.
 //!
 //! Owns      the bytes that were read ahead, and the time that a half-closed connection may stay silent.
 //! Holds     hyper gets every byte, in order.
-//! Never     ends a call. One without a time limit ends itself, through `ConnectionState::until_half_closed`.
+//! Never     ends a call. One without a timeout ends itself, through `ConnectionState::until_half_closed`.
 
 use super::{connection::ConnectionState, slow_reader::UNREAD_TIMEOUT};
 use parking_lot::{Mutex, MutexGuard};

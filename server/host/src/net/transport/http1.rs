@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Serves a connection of HTTP/1.1 with hyper.
+//! Serves an HTTP/1.1 connection with hyper.
 //!
-//! Owns      the time and the size of the head of a request, and the end of the connection when its listener closes or
-//!           its client stops sending.
+//! Owns      the timeout and the size limit for a request head, and the end of the connection when its listener closes
+//!           or its client stops sending.
 //! Holds     1. a connection ends if a head takes too long (S19). Between requests it may be idle;
 //!           2. no gRPC call reaches a handler. A browser could send one, and gRPC has no check of origin or host;
 //!           3. a client that closes its sending side gets its response, unless it waits too long for it.
@@ -28,7 +28,7 @@ use tokio::{
     time::{Duration, Sleep, sleep},
 };
 
-/// The time for the whole head of a request, from its first byte.
+/// The timeout for a whole request head, from its first byte.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The buffer of a connection in each direction. The memory budget does not count it.

@@ -43,7 +43,7 @@ pub fn cleaned(path: &str) -> Option<String> {
     (clean != path).then_some(clean)
 }
 
-/// Asks the client to repeat the request of `uri` with this clean path, and with the same method and body.
+/// Redirects the request for `uri` to this clean path, with the same method and body.
 pub fn redirect(uri: &Uri, clean: &str) -> Response<ResponseBody> {
     let location = with_query(utf8_percent_encode(clean, ESCAPED_IN_LOCATION).to_string(), uri);
     let location = HeaderValue::try_from(location).expect("a URI has no control character");

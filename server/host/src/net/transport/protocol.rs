@@ -3,7 +3,7 @@
 //!
 //! Owns      the first bytes of a connection.
 //! Holds     a connection ends if it does not show its protocol in time (S18).
-//! Never     asks what ALPN has agreed on: the first bytes say the same.
+//! Never     consults the ALPN result: the first bytes say the same.
 
 use cairn_http2::{PREFACE, limits::PREFACE_TIMEOUT};
 use std::io;

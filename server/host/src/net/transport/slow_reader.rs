@@ -6,7 +6,7 @@
 //!              [`CONTENDED_UNREAD_TIMEOUT`] if other clients wait for memory;
 //!           2. a watch that is not read ends only if other clients wait for its memory, after `IDLE_HOLD_TIMEOUT`;
 //!           3. a stream without a ready response is left alone, and so are other streams of the connection.
-//! Never     ends a connection of HTTP/2. One of HTTP/1 is its only stream, and ends like one.
+//! Never     closes an HTTP/2 connection. An HTTP/1 connection counts as a single stream, and is closed like one.
 
 use crate::memory::{Account, MemoryPool};
 use std::{
@@ -58,7 +58,7 @@ pub(super) fn unread_timeout(account: &Account) -> Duration {
     }
 }
 
-/// Runs a connection of HTTP/1 until it ends, or until its client has read nothing for too long.
+/// Runs an HTTP/1 connection until it ends, or until its client has read nothing for too long.
 pub async fn until_abandoned<F: Future>(stream: F, account: &Account) -> Option<F::Output> {
     let mut stream = pin!(stream);
     let mut timer = UnreadTimer::default();
@@ -85,7 +85,7 @@ struct UnreadTimer {
 }
 
 impl UnreadTimer {
-    /// Ready once the client's time is over.
+    /// Ready once the client has timed out.
     fn poll_over(&mut self, context: &mut Context<'_>, account: &Account) -> Poll<()> {
         let releases = account.releases(MemoryPool::Responses);
         let holds_memory = account.used(MemoryPool::Responses) > 0;

@@ -33,7 +33,7 @@ impl StallTimer {
         StallTimer { progress_at: Instant::now(), progress_bytes: 0, next_check: None }
     }
 
-    /// Ready with the error for the client once its time is over. `received` is the size of the request so far.
+    /// Ready with the error for the client once it has timed out. `received` is the size of the request so far.
     pub fn poll_expired(
         &mut self,
         context: &mut Context<'_>,
@@ -64,7 +64,7 @@ mod tests {
     use futures_util::FutureExt as _;
     use std::future::poll_fn;
 
-    /// Returns the seconds until a request expires that grows by `rate` bytes a second, or 600.
+    /// Returns the seconds until a request expires that grows by `rate` bytes per second, or 600.
     async fn lifetime_s(rate: usize, reservation: &Reservation) -> u64 {
         let (mut timer, start) = (StallTimer::start(), Instant::now());
         let received = || rate * start.elapsed().as_secs() as usize;

@@ -5,7 +5,7 @@
 //! its body, `PUT /failpoints` sets several points at once, and `DELETE /name` clears a point.
 //!
 //! Owns      the listener and its own thread, so that it answers even if all other threads wait at a failpoint.
-//! Holds     1. statuses and texts are those of gofail;
+//! Holds     1. HTTP status codes and texts are those of gofail;
 //!           2. if a term ends the process, the caller that set it gets its answer first.
 //! Never     keeps a connection: each carries one request.
 

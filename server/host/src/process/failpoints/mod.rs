@@ -3,7 +3,7 @@
 //!
 //! Owns      the settings from the environment at start: `GOFAIL_FAILPOINTS` sets terms, and `GOFAIL_HTTP` is the
 //!           address of the HTTP interface.
-//! Holds     without the feature, `pass!` does nothing and neither variable is read.
+//! Holds     without the feature, `pass!` does nothing and neither environment variable is read.
 //! Never     knows where the points are: `cairn_engine::failpoints` has their names and their actions.
 
 #[cfg(feature = "failpoints")]

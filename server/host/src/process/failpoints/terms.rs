@@ -3,7 +3,8 @@
 //!
 //! Owns      their syntax.
 //! Holds     unsupported terms are refused. These are `break`, which would call a debugger, a `sleep` without a time,
-//!           and a count before a chance, because gofail also counts the times when the chance skips the action.
+//!           and a count before a probability, because gofail also counts the times when the probability skips the
+//!           action.
 //! Never     carries out a term.
 
 use cairn_engine::failpoints::{FailAction, FailTerm};

@@ -280,7 +280,7 @@ mod tests {
         PKCS_ED25519, PKCS_RSA_SHA256, RsaKeySize,
     };
 
-    /// Makes a new key for a method. Returns `None` for an HMAC.
+    /// Generates a new key for a method. Returns `None` for an HMAC.
     fn key(method: &str) -> Option<KeyPair> {
         let algorithm = match method {
             "ES256" => &PKCS_ECDSA_P256_SHA256,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! JSON web tokens, as etcd makes and checks them (AU-26).
+//! JSON web tokens, as etcd issues and verifies them (AU-26).
 //!
 //! Owns      the form of a token, its claims, and the cache of verified tokens.
 //! Holds     1. the configuration alone decides how a token is checked. A token that names another method is refused
@@ -86,8 +86,8 @@ impl JwtProvider {
         self.state.lock().keys.signs()
     }
 
-    /// Loads the keys again if their files have changed. Returns true if it did. If the new keys cannot be used, the
-    /// old ones stay in force, and the error is returned once. This reads the disk, so call it from a thread that may
+    /// Reloads the keys if their files have changed. Returns true if it did. If the new keys cannot be used, the old
+    /// ones stay in force, and the error is returned once. This reads the disk, so call it from a thread that may
     /// block.
     pub fn reload_if_changed(&self) -> Result<bool, KeyError> {
         let stamps = FileStamps::read(self.config.files());

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The authorities in the directory: their certificates in `ca.pem`, and their keys in `ca.key`.
+//! The CAs in the directory: their certificates in `ca.pem`, and their keys in `ca.key`.
 //!
 //! During a rotation each file has two. The one that clients have known longest comes first.
 //!
-//! Owns      the content of these two files, and the ids of authorities and keys.
-//! Holds     1. after an interruption between the two files, an authority that the cluster uses still has its key;
+//! Owns      the content of these two files, and the ids of CAs and keys.
+//! Holds     1. after an interruption between the two files, a CA that the cluster uses still has its key;
 //!           2. a certificate without a key here is the operator's, and stays;
-//!           3. no join token outlives the authority that it pins.
-//! Never     decides when an authority comes or goes: the registry does.
+//!           3. no join token stays valid after the CA that it pins is removed.
+//! Never     decides when a CA is added or removed: the registry does.
 
 pub use super::ca_files::{CERTIFICATES_FILE, KEYS_FILE, NEW_MARK_FILE};
 use super::{PkiDir, ca_files::CaFiles, params};
@@ -38,7 +38,7 @@ pub struct AuthorityPem {
     key: String,
 }
 
-/// An authority that can sign.
+/// A CA that can sign.
 pub struct Authority {
     pub id: String,
     pub certificate: CertificateDer<'static>,
@@ -102,7 +102,7 @@ impl Authority {
         constraints.is_some_and(|constraints| constraints.path_len_constraint.is_none())
     }
 
-    /// Returns `next` as certified by this authority, so that a client which trusts only this one accepts the members.
+    /// Returns `next` cross-signed by this CA, so that a client which trusts only this one accepts the members.
     pub fn cross_sign(&self, next: &Authority) -> Result<Option<String>, TlsError> {
         if !self.may_certify_authorities() {
             return Ok(None);
@@ -113,7 +113,7 @@ impl Authority {
         self.sign(&params, &next.key).map(Some)
     }
 
-    /// Returns the same authority with dates that hold at any time, if a wrong clock has let it begin in the future.
+    /// Returns the same CA with an unlimited validity period, if clock skew has put its start in the future.
     fn with_right_dates(&self) -> Result<Option<String>, TlsError> {
         if self.parsed().validity().not_before.timestamp() <= x509::unix_seconds(SystemTime::now()) {
             return Ok(None);
@@ -136,7 +136,7 @@ impl PkiDir {
         CaFiles::new(authority.certificate.as_bytes(), authority.key.as_bytes()).write(self)
     }
 
-    /// Returns whether the directory has the key of an authority, which nothing may overwrite.
+    /// Returns whether the directory has the key of a CA, which nothing may overwrite.
     pub fn has_authority(&self) -> bool {
         // Version 0.3.0 wrote the key of a new CA before its certificate. Only that version left the mark empty.
         let has_old_mark = self.read(NEW_MARK_FILE).is_ok_and(|mark| mark.is_empty());
@@ -149,7 +149,7 @@ impl PkiDir {
         CaFiles::new(authority.pem().as_bytes(), authority.key.serialize_pem().as_bytes()).write_as_new(self)
     }
 
-    /// Returns the authorities that can sign here, at least one.
+    /// Returns the CAs that can sign here, at least one.
     pub fn authorities(&self) -> Result<Vec<Authority>, TlsError> {
         let all = Authority::all_in(&self.read(CERTIFICATES_FILE)?, &self.read(KEYS_FILE)?);
         if all.is_empty() {
@@ -163,7 +163,7 @@ impl PkiDir {
         Ok(self.authorities()?.into_iter().find(|authority| authority.id == id))
     }
 
-    /// Keeps the key of an authority that the cluster may take up. It is not trusted yet.
+    /// Stores the key of a CA that the cluster may adopt. It is not trusted yet.
     pub fn keep_key(&self, next: &Authority) -> Result<(), TlsError> {
         let _lock = self.lock()?;
         let mut keys = keys_in(&self.read(KEYS_FILE)?);
@@ -209,7 +209,7 @@ impl PkiDir {
         self.write(KEYS_FILE, &Zeroizing::new(String::from_iter(keys.map(KeyPair::serialize_pem))))
     }
 
-    /// Mends an authority that an earlier version has made while its clock was ahead.
+    /// Fixes a CA that an earlier version created while its clock was ahead.
     pub(super) fn mend_dates(&self) -> Result<(), TlsError> {
         for authority in self.authorities()? {
             if let Some(mended) = authority.with_right_dates()? {

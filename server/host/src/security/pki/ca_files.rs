@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 pub const CERTIFICATES_FILE: &str = "ca.pem";
 pub const KEYS_FILE: &str = "ca.key";
-/// It exists from the making of an authority until the cluster has recorded it. That authority has signed nothing else.
+/// It exists from the creation of a CA until the cluster has recorded it. That CA has signed nothing else.
 pub const NEW_MARK_FILE: &str = "ca.new";
 
 /// The content of both files, in PEM.
@@ -55,8 +55,8 @@ impl CaFiles {
         Ok(true)
     }
 
-    /// Writes a CA that was just generated. Its mark repeats its certificate, so that a retry can tell an unfinished
-    /// `ca.pem` from one that the operator has put there.
+    /// Writes a CA that was just generated. Its marker file holds a copy of its certificate, so that a retry can tell
+    /// an unfinished `ca.pem` from one that the operator has put there.
     pub(super) fn write_as_new(&self, pki: &PkiDir) -> Result<(), TlsError> {
         // Under the new mark, the files of an earlier attempt would pass for the operator's.
         if pki.file(KEYS_FILE).exists() && !pki.has_authority() {
@@ -98,7 +98,7 @@ pub fn is_ca_key_missing(pki: &PkiDir) -> bool {
     exists(CERTIFICATES_FILE) && !exists(KEYS_FILE) && !has_unfinished_certificate(pki)
 }
 
-/// Returns the certificates by which earlier CAs vouch for the one in this directory, in PEM.
+/// Returns the certificates with which earlier CAs cross-signed the one in this directory, in PEM.
 pub fn ca_chain(pki: &PkiDir) -> String {
     pki.extras().chain
 }

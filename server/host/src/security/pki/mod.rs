@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The directory of `--pki-dir`: the authority of a cluster that `cairn init` made, and one member's certificates.
+//! The directory of `--pki-dir`: the CA of a cluster that `cairn init` created, and one member's certificates.
 //!
 //! Owns      how its files are read and written, and the settings of the member.
-//! Holds     a file is replaced whole, and belongs to the owner of the directory.
+//! Holds     a file is replaced atomically, and belongs to the owner of the directory.
 //! Never     decides what a certificate says.
 
 pub mod authority;
@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 
 pub const SETTINGS_FILE: &str = "member.json";
 
-/// How others know a member.
+/// A member's name and advertised address.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberAddress {
     pub name: String,
@@ -54,7 +54,7 @@ pub fn host_and_port(host: &str, port: u16) -> String {
 pub struct PkiSettings {
     pub member: MemberAddress,
     pub certificate_ttl_s: u64,
-    /// The client URLs of the cluster when this member joined. The founder has none.
+    /// The client URLs of the cluster when this member joined. The first member has none.
     pub endpoints: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ impl PkiDir {
         fs::read_to_string(&file).map(Zeroizing::new).map_err(|source| TlsError::Read { file, source })
     }
 
-    /// Replaces a file durably. Makes the directory if it is missing.
+    /// Replaces a file durably. Creates the directory if it is missing.
     pub fn write(&self, name: &str, text: &str) -> Result<(), TlsError> {
         self.write_bytes(name, text.as_bytes())
     }
@@ -122,12 +122,12 @@ impl PkiDir {
         }
     }
 
-    /// The directory must have its authority.
+    /// The directory must have its CA.
     pub fn set_settings(&self, settings: &PkiSettings) -> Result<(), TlsError> {
         self.write_json(SETTINGS_FILE, settings)
     }
 
-    /// Returns what the member has written down about its cluster. It writes a missing or damaged file again.
+    /// Returns what the member has recorded about its cluster. The member rewrites a missing or corrupt file.
     pub fn members(&self) -> MembersFile {
         self.read_json(MembersFile::NAME).unwrap_or_default()
     }

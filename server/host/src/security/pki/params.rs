@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The content of the certificates that Cairn makes.
+//! The content of the certificates that Cairn issues.
 //!
-//! Owns      their names, uses and dates.
+//! Owns      their names, key usages and validity periods.
 //! Never     signs or stores one.
 
 use crate::security::tls::load::TlsError;
@@ -10,7 +10,7 @@ use rcgen::{
 };
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Certificates of `cairn cert` begin this long ago, so that machines whose clocks are behind accept them.
+/// Certificates of `cairn cert` are backdated by this much, so that machines whose clocks are behind accept them.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
 pub fn authority(common_name: &str) -> CertificateParams {
@@ -22,7 +22,7 @@ pub fn authority(common_name: &str) -> CertificateParams {
     params
 }
 
-/// Returns an authority of `cairn init`. It may vouch for the authority that follows it.
+/// Returns a CA of `cairn init`. It may cross-sign its successor.
 pub fn cluster_authority(common_name: &str) -> CertificateParams {
     let mut params = authority(common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -45,18 +45,18 @@ pub fn leaf(
     Ok(params)
 }
 
-/// rcgen's own number is a hash of the key, which a renewal keeps.
+/// rcgen's default serial number is a hash of the key, which a renewal keeps.
 pub fn random_serial() -> SerialNumber {
     fastrand::u64(1..1 << 63).into()
 }
 
-/// Gives a certificate dates that no clock can miss. RFC 5280 has the year 9999 for "no end".
+/// Gives a certificate a validity period that covers any clock skew. RFC 5280 uses the year 9999 for "no expiry".
 pub fn valid_always(params: &mut CertificateParams) {
     params.not_before = UNIX_EPOCH.into();
     params.not_after = rcgen::date_time_ymd(9999, 12, 31);
 }
 
-/// Gives a certificate an end, and a beginning that no clock can miss.
+/// Gives a certificate an expiry, and a start that is early enough for any clock skew.
 pub fn valid_until(params: &mut CertificateParams, ttl: Duration) {
     params.not_before = UNIX_EPOCH.into();
     params.not_after = (SystemTime::now() + ttl).into();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The three certificates of a member, which it signs itself.
 //!
-//! Owns      their names and hosts, and when one is renewed.
+//! Owns      their names and SANs, and when one is renewed.
 //! Holds     1. a renewal keeps the key, so a reader finds a certificate and a key that match;
 //!           2. a certificate follows a jump of the clock within a second.
 //! Never     needs another member.
@@ -45,7 +45,7 @@ pub enum OwnCertificate {
 
 impl OwnCertificate {
     pub const ALL: [OwnCertificate; 3] = [OwnCertificate::Server, OwnCertificate::Peer, OwnCertificate::Root];
-    /// Those that the member shows as a caller. The registry records their keys.
+    /// The certificates that the member presents as a TLS client. The registry records their keys.
     pub const CALLING: [OwnCertificate; 2] = [OwnCertificate::Peer, OwnCertificate::Root];
 
     /// Returns the name of its files, which is also its common name.
@@ -75,7 +75,7 @@ impl OwnCertificate {
 #[serde(default)]
 pub struct CertificateExtras {
     pub hosts: Vec<String>,
-    /// The certificates that follow that for clients, in PEM.
+    /// The chain that follows the certificate for clients, in PEM.
     pub chain: String,
 }
 
@@ -87,7 +87,7 @@ pub fn id_of(key: &KeyPair) -> String {
     key_id(&key.subject_public_key_info())
 }
 
-/// All that a certificate of this member follows from.
+/// All inputs that determine a certificate of this member.
 struct CertificateSigner<'a> {
     pki: &'a PkiDir,
     settings: PkiSettings,
@@ -157,7 +157,7 @@ impl PkiDir {
         self.key(own.name()).ok().as_ref().map(id_of)
     }
 
-    /// Returns the id of the authority that has signed a certificate of the member.
+    /// Returns the id of the CA that has signed a certificate of the member.
     pub fn issuer_of(&self, own: OwnCertificate) -> Option<String> {
         let facts = x509::read(&self.certificate(own.name()).ok()?)?;
         Some(authority_id(&facts.issuer))
@@ -169,7 +169,7 @@ impl PkiDir {
         self.signer()?.write(own, key, authority)
     }
 
-    /// Makes the member's certificates that are missing or due. Returns how many it made.
+    /// Issues the member's certificates that are missing or due for renewal. Returns how many it issued.
     pub fn renew(&self) -> Result<usize, TlsError> {
         let signer = self.signer()?;
         let _lock = self.lock()?;
@@ -233,7 +233,8 @@ fn names_exactly(certificate: &CertificateInfo, hosts: &[String]) -> bool {
     BTreeSet::from_iter(named) == BTreeSet::from_iter(hosts.iter().map(plain))
 }
 
-/// A certificate is due after a third of its time. One that has more than its time left was made by a wrong clock.
+/// A certificate is due for renewal after a third of its lifetime. One with more than its lifetime left was issued
+/// under clock skew.
 fn is_fresh(left_s: i64, ttl_s: u64) -> bool {
     let ttl_s = ttl_s.min(TTL_MAX.as_secs());
     u64::try_from(left_s)

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The tokens of `cairn join`, and the records of them at the member that made them.
+//! The tokens of `cairn join`, and the records of them at the member that created them.
 //!
-//! Owns      the text of a token, and its one use.
-//! Holds     1. a token serves only the first claim that comes with it. That claim may repeat it, until the key
-//!              that it has brought is revoked;
-//!           2. no file and no error has a token.
-//! Never     leaves this member, so a token needs no quorum and no kind of log entry.
+//! Owns      the text of a token, and its single use.
+//! Holds     1. a token serves only the first claim that comes with it. That claim may be retried, until the key that
+//!              it has brought is revoked;
+//!           2. no file and no error contains a token.
+//! Never     leaves this member, so a token needs no quorum and no Raft log entry.
 
 use super::{PkiDir, authority::CERTIFICATES_FILE};
 use crate::security::tls::{
@@ -25,11 +25,11 @@ const PREFIX: &str = "cairn1-";
 const RECORD_PREFIX: &str = "token-";
 const PIN_BYTES: usize = 16;
 const SECRET_BYTES: usize = 16;
-/// A record stays this long after its end, so that a late caller hears why it is refused.
+/// A record stays this long after its token expires, so that a late caller learns why it is refused.
 const RECORD_RETENTION_S: i64 = DAY_S as i64;
 /// The id of a token is this much of the hash of its secret.
 const ID_CHARS: usize = 8;
-/// A token that was made later than now, by more than this, was made by a wrong clock.
+/// A token whose creation time is further in the future than this was created under clock skew.
 const CLOCK_STEP_S_MAX: i64 = 60;
 
 pub type Secret = [u8; SECRET_BYTES];
@@ -42,7 +42,7 @@ pub fn random_secret() -> Secret {
 
 /// It has no `Debug` and no `Display`, so that it reaches no log by mistake.
 pub struct JoinToken {
-    /// The first bytes of the SHA-256 of the authority's certificate.
+    /// The first bytes of the SHA-256 of the CA's certificate.
     pin: [u8; PIN_BYTES],
     pub secret: Secret,
 }
@@ -56,7 +56,7 @@ impl JoinToken {
         Sha256::digest(authority).starts_with(&self.pin)
     }
 
-    /// Returns a name for the token that opens nothing.
+    /// Returns an identifier for the token that grants no access.
     pub fn id(&self) -> String {
         id_of(&record_name(&self.secret))
     }
@@ -83,7 +83,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// Why a member admits nobody with a token.
+/// Why a member rejects a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JoinRefusal {
@@ -101,14 +101,14 @@ pub enum JoinRefusal {
     Unavailable,
     #[error("this machine has the authority of another cluster")]
     OtherCluster,
-    /// The caller asks again with new keys.
+    /// The caller retries with new keys.
     #[error("the keys of this machine were revoked")]
     KeysRevoked,
     #[error("the clock of this machine is {} s {} its own: set the clocks, and try again", .0.abs(), if *.0 > 0 { "ahead of" } else { "behind" })]
     ClockOff(i64),
 }
 
-/// What can be told about a token.
+/// The information about a token that is not secret.
 #[derive(Serialize)]
 pub struct TokenStatus {
     pub id: String,
@@ -170,7 +170,7 @@ impl PkiDir {
         Ok(token)
     }
 
-    /// Returns the tokens with the names of their records, in the order of their ends.
+    /// Returns the tokens with the names of their records, in order of expiry.
     fn token_records(&self) -> Result<Vec<(String, TokenStatus)>, TlsError> {
         let now_s = unix_seconds(SystemTime::now());
         let files =
@@ -196,7 +196,7 @@ impl PkiDir {
         Ok(self.token_records()?.into_iter().map(|(_, status)| status).collect())
     }
 
-    /// Returns the tokens that it has withdrawn.
+    /// Returns the tokens that it has revoked.
     pub fn withdraw_tokens(
         &self,
         is_meant: impl Fn(&TokenStatus) -> bool,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The server's half of a TLS handshake.
 //!
-//! Owns      its time limit (TL-11), the choice of a protocol (TL-4), and the check of the address that a certificate
+//! Owns      its timeout (TL-11), the choice of a protocol (TL-4), and the check of the address that a certificate
 //!           comes from (TL-5).
 //! Holds     a slow handshake delays no other, because each runs on its connection's own task.
 //! Never     serves a request.
@@ -29,7 +29,7 @@ pub use crate::compat::aliases::security_tls_accept::*;
 
 /// The time from the accepted connection to the end of the handshake.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
-/// The most names of one certificate that are looked up at a time.
+/// The maximum number of concurrent DNS lookups for one certificate.
 const LOOKUPS_MAX: usize = 16;
 
 /// A connection after its handshake.
@@ -109,9 +109,9 @@ enum AddressMismatch {
     Hosts { address: IpAddr, named: Vec<String> },
 }
 
-/// Checks the address that a certificate comes from (TL-5). If the certificate names addresses or hosts, one of them
-/// must match. A host name matches if it resolves to the address, or if the address resolves to it. Names with a
-/// wildcard are not looked up.
+/// Checks the address that a certificate comes from (TL-5). If the certificate has IP or DNS SANs, one of them must
+/// match. A host name matches if it resolves to the address, or if the address resolves to it. Names with a wildcard
+/// are not looked up.
 async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), AddressMismatch> {
     if (facts.ip_addresses.is_empty() && facts.dns_names.is_empty()) || facts.ip_addresses.contains(&address)
     {

@@ -2,8 +2,8 @@
 //! Checks the certificates of callers at a listener.
 //!
 //! Owns      the check of chain, purpose and subject, and the difference between a member and a client.
-//! Holds     at the port for members, a certificate must be valid for both ends of a connection. A member's
-//!           certificate is, and a client's is not (TL-14). The operator can turn this off.
+//! Holds     at the peer port, a certificate must allow both server and client authentication. A member's certificate
+//!           is, and a client's is not (TL-14). The operator can turn this off.
 //! Never     reads a file.
 
 use super::{

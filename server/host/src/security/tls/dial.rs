@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The client's half of a TLS handshake, for connections to other members.
 //!
-//! Owns      the demands on the other end: a protocol, and a certificate for the dialled host.
-//! Holds     a changed file counts from the next handshake on.
-//! Never     limits the time: the caller does.
+//! Owns      the requirements for the other end: a protocol, and a certificate for the dialled host.
+//! Holds     a changed file takes effect from the next handshake on.
+//! Never     sets a timeout: the caller does.
 
 use super::{DialTls, handshake_error::HandshakeError};
 use rustls::pki_types::ServerName;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The ends of the certificates that a listener depends on, besides its own: authorities and clients.
+//! The expiry times of the certificates that a listener depends on, besides its own: those of CAs and clients.
 //!
-//! Owns      the choice of the certificate that ends first, and the last certificate that each client has shown.
-//! Holds     at most [`CLIENTS_MAX`] clients are remembered: those whose certificates end first.
+//! Owns      the choice of the certificate that expires first, and the last certificate that each client has presented.
+//! Holds     at most [`CLIENTS_MAX`] clients are remembered: those whose certificates expire first.
 //! Never     accepts or refuses a certificate.
 
 use super::{
@@ -15,10 +15,10 @@ use std::{
 };
 
 const CLIENTS_MAX: usize = 1024;
-/// A client is forgotten this long after the end of its certificate.
+/// A client is forgotten this long after its certificate expires.
 const CLIENT_RETENTION_S: i64 = DAY_S as i64;
 
-/// The end of one certificate.
+/// The expiry of one certificate.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct CertificateExpiry {
     pub not_after_s: i64,
@@ -37,8 +37,8 @@ impl CertificateExpiry {
     }
 }
 
-/// Returns the authority that ends first: of the trusted ones, and of those that follow the first certificate in the
-/// file `chain`.
+/// Returns the CA that expires first: of the trusted ones, and of those that follow the first certificate in the file
+/// `chain`.
 pub(super) fn first_authority(
     trusted: Option<&Path>,
     chain: Option<&Path>,
@@ -53,7 +53,7 @@ pub(super) fn first_authority(
     Ok(all.into_iter().min())
 }
 
-/// The end of the certificate that each client has shown last. The common name identifies a client.
+/// The expiry of the certificate that each client has presented last. The common name identifies a client.
 #[derive(Default)]
 pub(super) struct ClientExpiries {
     by_name: BTreeMap<String, i64>,
@@ -74,7 +74,7 @@ impl ClientExpiries {
         }
     }
 
-    /// Returns the certificate that ends first.
+    /// Returns the certificate that expires first.
     pub fn first(&mut self, now_s: i64) -> Option<CertificateExpiry> {
         while self.by_end.first()?.0 < now_s - CLIENT_RETENTION_S {
             let (_, name) = self.by_end.pop_first()?;

@@ -44,7 +44,7 @@ fn pieces<'a>(slices: &'a [IoSlice<'a>]) -> ([IoSlice<'a>; PIECES_MAX], usize) {
     (pieces, count)
 }
 
-/// A TLS stream that gathers large writes.
+/// A TLS stream that batches large writes.
 pub struct BatchingTlsStream<S> {
     stream: TlsStream<S>,
     /// How many bytes are in records that are not written yet.
@@ -62,7 +62,7 @@ impl<S> BatchingTlsStream<S> {
         BatchingTlsStream { stream, held: 0, large: false }
     }
 
-    /// Returns true if the other end has shown a certificate.
+    /// Returns true if the other end has presented a certificate.
     pub fn shows_certificate(&self) -> bool {
         self.stream.get_ref().1.peer_certificates().is_some()
     }

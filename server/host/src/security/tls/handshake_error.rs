@@ -23,7 +23,7 @@ pub struct HandshakeError {
     server_name: String,
     /// True if the other end closed the connection. That is only worth a debug line.
     pub quiet: bool,
-    /// The facts of a certificate whose addresses were checked.
+    /// The details of a certificate whose addresses were checked.
     facts: Option<CertificateInfo>,
 }
 
@@ -50,13 +50,13 @@ enum HandshakeCause {
     Purpose,
     Revoked,
     NotAllowed,
-    /// A client's certificate at the port for members.
+    /// A client's certificate at the peer port.
     Client,
-    /// An authority has expired.
+    /// A CA has expired.
     Ended,
-    /// The certificate does not name the dialled host.
+    /// The certificate's SANs do not include the dialled host.
     OtherHost,
-    /// The certificate does not name the address that it comes from.
+    /// The certificate's SANs do not include the address that it comes from.
     OtherAddress,
     NoTls,
     /// The other end refuses our certificate.

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Loads the files for TLS handshakes.
 //!
-//! Owns      the reading of certificates, keys, authorities and revocation lists, and the checks that they belong
-//!           together.
+//! Owns      the reading of certificates, keys, CAs and CRLs, and the checks that they belong together.
 //! Holds     either all files are loaded, or nothing changes: one bad file never leaves a mixture.
 //! Never     keeps a file open, or writes a key into an error.
 
@@ -51,7 +50,7 @@ pub enum TlsError {
 /// The TLS settings for dialling other members.
 pub struct LoadedDialTls {
     pub config: Arc<ClientConfig>,
-    /// The facts of this member's certificate, if it shows one.
+    /// The details of this member's certificate, if it presents one.
     own: Option<CertificateInfo>,
 }
 
@@ -61,7 +60,7 @@ pub struct LoadedListenerTls {
     pub h2: Arc<ServerConfig>,
     /// For clients that only offer HTTP/1.1, or offer no protocol (TL-4).
     pub bare: Arc<ServerConfig>,
-    /// The facts of the certificate that the listener shows.
+    /// The details of the listener's server certificate.
     pub own: CertificateInfo,
 }
 
@@ -186,7 +185,7 @@ fn provider(protocol: &TlsProtocol) -> CryptoProvider {
     provider
 }
 
-/// Loads a certificate with its key, and reads its facts.
+/// Loads a certificate with its key, and reads its details.
 fn load_identity(
     cert: &Path,
     key: &Path,

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! TLS for the listeners, and for connections to other members.
 //!
-//! Owns      [`ListenerTls`], one for clients and one for peers, and [`DialTls`]. They hold the settings of handshakes, and load
-//!           them again when a file has changed.
+//! Owns      [`ListenerTls`], one for clients and one for peers, and [`DialTls`]. They hold the settings of handshakes,
+//!           and reload them when a file has changed.
 //! Holds     1. a handshake uses the current content of the files (TL-3). If the files do not belong together, the
 //!              last good content stays in force, and a log line says so;
 //!           2. a change does not affect existing connections.
@@ -50,18 +50,18 @@ pub type DialTls = ReloadingTls<DialTlsSettings>;
 pub trait TlsSource {
     type Loaded: Clone;
 
-    /// Returns the files to watch for changes. If one of them is the certificate to show, it comes first.
+    /// Returns the files to watch for changes. If one of them is the certificate to present, it comes first.
     fn files(&self) -> Vec<&Path>;
 
-    /// Returns the facts of the certificate to show, if any.
+    /// Returns the details of the certificate to present, if any.
     fn own(loaded: &Self::Loaded) -> Option<&CertificateInfo>;
 
-    /// Returns the file of the certificate to show, in which authorities may follow that certificate.
+    /// Returns the file of the certificate to present, in which CAs may follow that certificate.
     fn chain_file(&self) -> Option<&Path> {
         None
     }
 
-    /// Returns the file of the trusted authorities.
+    /// Returns the file of the trusted CAs.
     fn trusted_file(&self) -> Option<&Path> {
         None
     }
@@ -78,7 +78,7 @@ pub trait TlsSource {
     fn load(&self) -> Result<Self::Loaded, TlsError>;
 }
 
-/// Loaded settings that follow their files.
+/// Loaded settings that are reloaded when their files change.
 pub struct ReloadingTls<S: TlsSource> {
     settings: S,
     state: Mutex<TlsState<S::Loaded>>,
@@ -89,7 +89,7 @@ struct TlsState<L> {
     /// The state of every file, taken before it was read.
     stamps: FileStamps,
     loaded: L,
-    /// The loaded authority that ends first.
+    /// The loaded CA that expires first.
     authority: Option<CertificateExpiry>,
 }
 
@@ -134,12 +134,12 @@ impl<S: TlsSource> ReloadingTls<S> {
         state.loaded.clone()
     }
 
-    /// Returns the loaded authority that ends first. It may wait for a thread that loads the files.
+    /// Returns the loaded CA that expires first. It may wait for a thread that loads the files.
     pub fn first_authority(&self) -> Option<CertificateExpiry> {
         self.state.lock().authority.clone()
     }
 
-    /// Returns the certificate of an accepted client that ends first.
+    /// Returns the certificate of an accepted client that expires first.
     pub fn first_client(&self) -> Option<CertificateExpiry> {
         let now_s = x509::unix_seconds(SystemTime::now());
         self.clients.lock().first(now_s)

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The checks of a certificate beyond its chain to a trusted authority.
+//! The checks of a certificate beyond its chain to a trusted CA.
 //!
 //! Owns      whether a certificate of the chain is revoked (TL-3), and whether its subject is allowed (TL-6).
 //! Holds     the checks run in the handshake, so a refused caller cannot send a request.
@@ -28,7 +28,7 @@ pub enum PolicyViolation {
     Revoked(String),
     #[error("client certificate authentication failed")]
     Name,
-    /// A client's certificate at the port for members.
+    /// A client's certificate at the peer port.
     #[error("the certificate of {0:?} is for clients alone, and does not open the port for members")]
     Client(String),
 }

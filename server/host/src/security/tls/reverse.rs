@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the names of an address, in the machine's hosts file and in DNS.
 //!
-//! Owns      one reverse look-up, its time limit, and the form of a name.
+//! Owns      one reverse lookup, its timeout, and the form of a name.
 //! Never     decides whether to admit a caller.
 
 use hickory_resolver::{

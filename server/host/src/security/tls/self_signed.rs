@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Certificates that the daemon makes for itself (TL-8).
+//! Self-signed certificates that the daemon generates (TL-8).
 //!
 //! Owns      `fixtures/client` and `fixtures/peer` in the data directory.
-//! Holds     an existing certificate and key are used again, and never replaced.
-//! Never     makes a certificate unless `--auto-tls` or `--peer-auto-tls` is set.
+//! Holds     an existing certificate and key are reused, and never replaced.
+//! Never     generates a certificate unless `--auto-tls` or `--peer-auto-tls` is set.
 
 use super::load::TlsError;
 use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
@@ -27,7 +27,7 @@ pub fn paths(dir: &Path) -> (PathBuf, PathBuf) {
     (dir.join("cert.pem"), dir.join("key.pem"))
 }
 
-/// Makes the certificate of a directory, unless it exists.
+/// Generates the certificate of a directory, unless it exists.
 pub fn ensure(dir: &Path, hosts: &[String], years: u32) -> Result<(), TlsError> {
     let (cert, key) = paths(dir);
     if cert.exists() && key.exists() {

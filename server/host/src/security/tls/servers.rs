@@ -12,7 +12,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
-/// Accepts a certificate from a trusted authority for the dialled host.
+/// Accepts a certificate from a trusted CA for the dialled host.
 #[derive(Debug)]
 pub struct ServerVerifier {
     pub authorities: TrustStore,

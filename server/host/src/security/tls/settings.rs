@@ -17,7 +17,7 @@ pub use crate::compat::aliases::security_tls_settings::*;
 pub struct ListenerTlsSettings {
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// If set, clients must show a certificate from one of these authorities (TL-2).
+    /// If set, clients must present a certificate from one of these CAs (TL-2).
     pub authorities: Option<PathBuf>,
     pub revoked: Option<PathBuf>,
     pub allowed: AllowedSubjects,
@@ -29,7 +29,7 @@ pub struct ListenerTlsSettings {
 /// TLS for connections to other members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DialTlsSettings {
-    /// The certificate and key to show if the other end asks (TL-12).
+    /// The certificate and key to present if the other end asks (TL-12).
     pub shown: Option<(PathBuf, PathBuf)>,
     pub trust: ServerTrust,
     pub protocol: TlsProtocol,
@@ -38,9 +38,9 @@ pub struct DialTlsSettings {
 /// Which servers count as members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ServerTrust {
-    /// Those with a certificate from one of these authorities, for the dialled host.
+    /// Those with a certificate from one of these CAs, for the dialled host.
     Authorities { file: PathBuf, revoked: Option<PathBuf>, allowed: AllowedSubjects },
-    /// Any server: certificates that members make for themselves prove nothing (TL-8).
+    /// Any server: self-signed certificates prove nothing (TL-8).
     Anyone,
 }
 
@@ -50,8 +50,8 @@ pub enum AllowedSubjects {
     Any,
     /// Those of members. A certificate that is only for clients is refused (TL-14).
     Members {
-        /// The certificate that this member shows when it calls others. If it is only for clients, the others' may be
-        /// too.
+        /// The certificate that this member presents when it calls others. If it is only for clients, the others' may
+        /// be too.
         own: Option<PathBuf>,
     },
     CommonNames(Vec<String>),

@@ -21,7 +21,7 @@ pub struct ChainCase {
     pub go_result: &'static str,
 }
 
-/// Returns the time at which all chains are judged, and the chains.
+/// Returns the time at which all chains are verified, and the chains.
 pub fn table() -> (UnixTime, Vec<ChainCase>) {
     let mut now = 0;
     let mut known = BTreeMap::new();

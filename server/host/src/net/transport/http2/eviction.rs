@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Moves a client to another endpoint when its streams keep coming back to a member that cannot serve them.
 //!
-//! etcd's Go client logs in before each stream, and takes its endpoints in turn. With two of them, each login ends at
-//! the healthy one, so each stream comes here again. Neither an error nor a new connection changes that order, and the
-//! client never lets gRPC repeat a refused keep-alive stream. But gRPC chooses again if a stream waits for a free slot
-//! when its connection gets a GOAWAY. So the connection first allows no new stream, and then shuts down.
+//! etcd's Go client logs in before each stream, and uses its endpoints round-robin. With two of them, each login ends
+//! at the healthy one, so each stream comes here again. Neither an error nor a new connection changes that order, and
+//! the client never lets gRPC retry a refused keep-alive stream. But gRPC chooses again if a stream waits for a free
+//! slot when its connection gets a GOAWAY. So the connection first allows no new stream, and then shuts down.
 //!
-//! Owns      the sign of that cycle, and the time of the shutdown.
+//! Owns      the detection of that cycle, and the time of the shutdown.
 //! Holds     a client whose next stream goes elsewhere by itself is left alone.
 //! Never     ends an open stream.
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Fits what a client may send on its connection to its share of the memory budget.
+//! Flow control: limits what a client may send on its connection to its share of the memory budget.
 //!
 //! Owns      the reservations for the connection's window and for its open streams, and when to throttle.
 //! Holds     1. the window grows only with a reservation, and only for a client that uses it up quickly;
