@@ -4,7 +4,7 @@
 //! A program's tests can run a server with [`TestServer`].
 //!
 //! Owns      the daemon: a running member, and its service for clients.
-//! Holds     the promises at the top of each module's file.
+//! Holds     the invariants at the top of each module's file.
 //! Never     decides the meaning of a request: `cairn-core` does.
 
 pub mod api;

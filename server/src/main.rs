@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The program `cairn`.
+//! The `cairn` binary.
 //!
-//! Owns      the allocator, and the way from arguments to an exit status.
+//! Owns      the allocator, and the path from arguments to an exit code.
 //! Never     decides the meaning of a flag.
 
 use cairn::{
@@ -71,8 +71,8 @@ fn is_called_etcd() -> bool {
     program.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"etcd"))
 }
 
-/// Starts the same program again with the same arguments, in the same process. Only the count of damage remains
-/// of this run, and the fact that `--force-new-cluster` is spent.
+/// Re-executes the binary with the same arguments, in the same process. Only the corruption count carries over, and the
+/// fact that `--force-new-cluster` was already applied.
 fn reexec() -> ! {
     cairn_host::internal::end_if_signalled();
     let mut arguments = std::env::args_os();

@@ -40,7 +40,7 @@ use tokio::sync::watch;
 #[doc(hidden)]
 pub use crate::compat::aliases::api::*;
 
-/// How many abusive connections of one address have no consequence, and how many are forgotten in a second.
+/// How many abusive connections of one address have no consequence, and how many are forgotten per second.
 const ABUSES_BURST: u32 = 8;
 const ABUSES_FORGIVEN_S: u32 = 4;
 
@@ -102,7 +102,7 @@ pub struct ApiState {
     pub metrics: Arc<Metrics>,
     #[cfg(feature = "traces")]
     tracer: Option<crate::telemetry::traces::Tracer>,
-    /// The active logins, and the limit on how fast an address may guess.
+    /// The active logins, and the rate limit on password guesses by address.
     pub logins: LoginLimiter,
     /// Counts failed logins by address, for a program that does so itself. The daemon does not read it.
     #[doc(hidden)]
@@ -146,10 +146,10 @@ pub struct ApiState {
 pub enum UnhealthyReason {
     Starting = 1,
     Defragmenting = 2,
-    /// A write to the log hangs.
+    /// A write to the WAL hangs.
     HungWrite = 4,
     Stopping = 8,
-    /// The disk has no room for writes.
+    /// The disk is full.
     NoRoom = 16,
 }
 

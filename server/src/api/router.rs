@@ -37,7 +37,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// Serves a request of HTTP/2. A gRPC call begins straight from its headers.
+    /// Serves an HTTP/2 request. A gRPC call begins straight from its headers.
     #[inline]
     pub fn route_http2(
         &self,

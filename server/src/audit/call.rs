@@ -5,7 +5,7 @@
 //! Holds     1. a call gets its lines once, also if its client leaves: a write may be applied all the same;
 //!           2. a transaction that succeeds has lines for the operations that ran, and any other for all;
 //!           3. a failed call of a caller that is not known gets a line only for a login, or at the level `all`. So
-//!              strangers cannot wash out the log.
+//!              unauthenticated callers cannot flood the audit log.
 //! Never     keeps a value, a password or a token.
 
 mod operations;
@@ -71,7 +71,8 @@ impl CallAudit {
         CallAudit { log, origin, late_user: OnceLock::new(), notes: Mutex::new(Some(notes)) }
     }
 
-    /// Notes that the request has arrived. Waits until the log can take its lines, unless the policy exempts the call.
+    /// Notes that the request has arrived. Waits until the audit log can take its lines, unless the policy exempts the
+    /// call.
     pub async fn admit(&self, request_bytes: usize) {
         self.note(|notes| notes.request_bytes = request_bytes as u64);
         if !matches!(self.rule(), Audit::Probe | Audit::Login) {
@@ -79,7 +80,7 @@ impl CallAudit {
         }
     }
 
-    /// Waits until the log can take more lines.
+    /// Waits until the audit log can take more lines.
     pub async fn wait_for_capacity(&self) {
         self.log.wait_for_capacity().await;
     }

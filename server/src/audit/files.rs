@@ -3,7 +3,7 @@
 //!
 //! Owns      the names that Cairn and logrotate give to rotated files.
 //! Holds     the result names each of these files that could not be read.
-//! Never     trusts a name for the order or the completeness of the lines: the marks tell both.
+//! Never     trusts a name for the order or the completeness of the lines: the marks show both.
 
 use cairn_insight::audit::{AuditFileError, AuditSearch};
 use cairn_syntax::escape_bytes;
@@ -19,7 +19,7 @@ const UNREAD_FILES_MAX: usize = 10;
 /// A date begins with at least this many digits.
 const YEAR_DIGITS: usize = 4;
 
-/// Reads the log at `path` and its rotated files. Returns those that could not be read, each with the cause.
+/// Reads the audit log at `path` and its rotated files. Returns those that could not be read, each with the cause.
 pub(super) fn read_all(path: &Path, search: &mut AuditSearch) -> Vec<String> {
     let mut unread = Vec::new();
     // The current file comes first. If it is rotated meanwhile, the list has it again under its new name.

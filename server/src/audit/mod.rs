@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The audit log: who did what to which key, as lines of JSON.
+//! The audit log: who did what to which key, as JSON lines.
 //!
 //! Owns      [`AuditLog`], which joins the queue of lines, their writer, and the search in the files.
-//! Holds     1. on a sound disk no line is dropped. With `--audit-log-blocking` none is on any disk;
+//! Holds     1. on a healthy disk no line is dropped. With `--audit-log-blocking` none is on any disk;
 //!           2. the files tell a reader where lines may be missing.
-//! Never     sees a value, a password or a token, or makes Raft or the end of a lease wait.
+//! Never     sees a value, a password or a token, or makes Raft or a lease expiry wait.
 
 mod call;
 mod files;
@@ -107,7 +107,7 @@ impl AuditLog {
         self.queue.wait_for_capacity().await;
     }
 
-    /// Logs the keys that the end of a lease has deleted.
+    /// Logs the keys that a lease's expiry or revocation has deleted.
     pub fn record_lease_end(&self, lease: &EndedLease, deletions: &[Event]) {
         let line = message!(AuditLine<'_> {
             time: timestamp().into(),
@@ -161,7 +161,7 @@ impl AuditLog {
         self.rules.read().levels.clone()
     }
 
-    /// Lets the writer open the path again.
+    /// Lets the writer reopen the file.
     pub fn reopen(&self) {
         self.queue.push(QueueEntry::Reopen);
     }

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The file of the audit log, as its writer sees it.
 //!
-//! Owns      the open file, its rotation, and what happens when a write fails or another program takes the file away.
-//! Holds     1. lines that the file refuses are tried again, so a full disk loses only what the queue cannot hold;
+//! Owns      the open file, its rotation, and what happens when a write fails or another process moves or removes the
+//!           file.
+//! Holds     1. lines that the file refuses are retried, so a full disk loses only what the queue cannot hold;
 //!           2. a line never continues a torn one;
 //!           3. the queue knows when the writer waits for the disk.
 //! Never     looks into a line.
@@ -23,7 +24,7 @@ use tracing::{info, warn};
 
 const BACKUPS: usize = 9;
 const RETRY: Duration = Duration::from_secs(1);
-/// logrotate renames the file and then makes the next one. It reports an error if the member is faster.
+/// logrotate renames the file and then creates the next one. It reports an error if the member is faster.
 const CREATE_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct AuditOutput {
@@ -38,7 +39,7 @@ pub(super) struct AuditOutput {
     missing_mark: Option<MarkEvent>,
     is_torn: bool,
     is_failing: bool,
-    /// When a new file could last not be made.
+    /// When creating a new file last failed.
     renewal_failed_at: Option<Instant>,
 }
 
@@ -79,7 +80,7 @@ impl AuditOutput {
         self.missing_mark.take()
     }
 
-    /// Goes on in the file that has the path now, if another program has renamed, removed or truncated the open one.
+    /// Continues in the file that has the path now, if another process has renamed, removed or truncated the open one.
     pub fn follow_path(&mut self) {
         while let Err(error) = self.wait_for_disk(AuditOutput::try_follow_path) {
             self.pause_after(&error);
@@ -87,7 +88,7 @@ impl AuditOutput {
         self.end_failure();
     }
 
-    /// Opens a pipe or a device again. A regular file needs no signal for that.
+    /// Reopens a pipe or a device. A regular file needs no signal for that.
     pub fn reopen(&mut self) {
         if self.is_regular {
             self.renewal_failed_at = None;

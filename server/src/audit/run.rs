@@ -28,7 +28,7 @@ pub(super) struct RunId {
     pub number: u64,
 }
 
-/// Begins the run's lines with a mark. Without a log, notes that this run has none.
+/// Begins the run's lines with a mark. Without an audit log, notes that this run has none.
 pub(crate) async fn begin_run(
     log: Option<&Arc<AuditLog>>,
     member: &Member,

@@ -4,7 +4,7 @@
 //! Owns      the JSON of the queued lines, and the marks between them.
 //! Holds     1. every file gets a mark, and each mark has the count of the lines that the run has written before it;
 //!           2. a mark of a stop is the last line only if the file has all lines of the run.
-//! Never     syncs before the stop: a loss of power may take the newest lines, and a reader then finds a gap.
+//! Never     fsyncs before shutdown: a power failure may lose the newest lines, and a reader then finds a gap.
 
 use super::{
     AuditLog,
@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The pause after a write, in which the next lines gather.
+/// The pause after a write, in which the next lines accumulate.
 const GATHER: Duration = Duration::from_millis(20);
 /// An idle writer looks this often whether its file is still there.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

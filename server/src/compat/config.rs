@@ -43,7 +43,7 @@ pub struct Config {
     /// TLS of the listeners for clients and for metrics, if one of them is secure.
     pub client_tls: Option<TlsConfig>,
     pub peer_tls: Option<TlsConfig>,
-    /// TLS of connections to other members, if the flags name an authority.
+    /// TLS of connections to other members, if the flags name a CA.
     pub dialled_tls: Option<DialTlsSettings>,
     /// True if a peer's certificate may come from an address that it does not name.
     pub peer_skip_address: bool,
@@ -63,7 +63,7 @@ pub struct Config {
     pub cors_given: bool,
     pub hosts: AllowList,
     pub advertise_peer: Vec<String>,
-    /// True if the first start may found a cluster.
+    /// True if the first start may bootstrap a cluster.
     pub found_cluster: bool,
     /// How to find the members of a new cluster, if they are not listed.
     pub discovery: Option<DiscoveryMethod>,
@@ -76,7 +76,7 @@ pub struct Config {
     pub initial_cluster_given: String,
     /// True if the process locks its pages in memory.
     pub memory_lock: bool,
-    /// Failed logins allowed from one address in a second; 0 sets no limit.
+    /// Failed logins allowed from one address per second; 0 sets no limit.
     pub auth_failures_s: u32,
     pub metrics_extensive: bool,
     pub log: LogConfig,
@@ -227,7 +227,7 @@ pub fn check_members(config: &Config, text: &str) -> Result<BTreeMap<String, Vec
 pub struct ExtraConfig {
     /// `--watch-gather-revisions`: a busy Watch stream may send several revisions in one response.
     pub gather_revisions: bool,
-    /// `--gather-writes`: under a steady load a write may wait up to 2 ms, to share a sync with the next ones.
+    /// `--gather-writes`: under a steady load a write may wait up to 2 ms, to share an fsync with the next ones.
     pub gather_writes: bool,
     /// `--memory-budget-bytes`: the memory for all clients together. 0 follows the memory limit.
     pub memory_budget_bytes: u64,

@@ -2,7 +2,7 @@
 //! The released functions that take a [`Log`].
 //!
 //! Owns      their signatures.
-//! Holds     a function that takes a log installs it, so the events of the code behind it reach that log.
+//! Holds     a function that takes a logger installs it, so the events of the code that it calls reach that logger.
 //! Never     does more than that, and call the new function.
 
 use crate::{

@@ -11,7 +11,7 @@ use crate::{
 };
 use cairn_core::{boot::BootError, force::ForceError, replica::log::LogError, state::FatalError};
 
-/// Returns the exit status for a failed start.
+/// Returns the exit code for a failed start.
 pub fn status_of(error: &StartError) -> ExitStatus {
     match error {
         StartError::MadeByEtcd(_) => ExitStatus::DataForeign,

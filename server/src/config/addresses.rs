@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The flags that say where a member listens, and which URLs it announces.
+//! The flags that say where a member listens, and which URLs it advertises.
 //!
 //! Owns      the checks between these flags.
 //! Holds     a member has a listener for clients and one for peers.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The member's own identity, and the members of a new cluster.
 //!
-//! Owns      the URLs that are announced by default (BO-9), and the check of `--initial-cluster` (BO-2, BO-3).
+//! Owns      the URLs that are advertised by default (BO-9), and the check of `--initial-cluster` (BO-2, BO-3).
 //! Holds     a member that has data ignores `--initial-cluster` (BO-1).
 //! Never     contacts another member.
 
@@ -32,7 +32,7 @@ pub fn default_host() -> Option<IpAddr> {
     })
 }
 
-/// If a member listens on all addresses and announces `default`, it announces the machine's address instead. Returns
+/// If a member listens on all addresses and advertises `default`, it advertises the machine's address instead. Returns
 /// that address.
 pub fn announce_host(
     announced: &mut [String],

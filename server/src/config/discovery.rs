@@ -2,7 +2,7 @@
 //! Checks the flags of discovery.
 //!
 //! Owns      the settings of discovery, and which of the flags belong together (BO-11, DI-1, DI-4).
-//! Holds     a discovery service with an https URL is only contacted over TLS, with a known authority, or not at all.
+//! Holds     a discovery service with an https URL is only contacted over TLS, with a known CA, or not at all.
 //! Never     contacts a server.
 
 use super::{ConfigError, FlagReader, refuse};
@@ -59,7 +59,7 @@ const CONFLICT: &str = "multiple discovery or bootstrap flags are set. Choose on
                         \"discovery-endpoints\" or \"discovery-srv\"";
 const INCOMPLETE: &str = "both --discovery-token and --discovery-endpoints must be set";
 
-/// Returns how to find the other members, if the flags ask for it. `founds` is true if the member may begin a
+/// Returns how to find the other members, if the flags ask for it. `founds` is true if the member may bootstrap a
 /// cluster.
 pub(super) fn discovery(read: &FlagReader<'_>, founds: bool) -> Result<Option<DiscoveryMethod>, ConfigError> {
     let is_set = |name: &str| !read.text(name).is_empty();

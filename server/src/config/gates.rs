@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub struct FeatureGates {
     /// The health service reports NOT_SERVING during a defragmentation.
     pub stop_grpc_on_defrag: bool,
-    /// The remaining times of leases are written to the log. On by default, unlike in etcd.
+    /// The remaining TTLs of leases are checkpointed to the Raft log. On by default, unlike in etcd.
     pub lease_checkpoint: bool,
     /// Members compare the hashes that their compactions stored. On by default, unlike in etcd.
     pub compare_compactions: bool,

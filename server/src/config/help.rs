@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The text of `--help` and `--version`.
 //!
-//! Owns      the layout. The table of flags has the words for each flag.
+//! Owns      the layout. The table of flags has the help text for each flag.
 //! Holds     every flag of the table is listed, with its effect here if that differs from etcd.
 //! Never     writes to a stream.
 
@@ -109,7 +109,7 @@ pub fn version() -> String {
     )
 }
 
-/// Returns that text for a program that is called `etcd`. Tools take its first number for etcd's version.
+/// Returns that text for a binary that is named `etcd`. Tools take its first number for etcd's version.
 pub fn version_as_etcd() -> String {
     let text = version();
     let (cairn, rest) = text.split_once('\n').expect("it has several lines");

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The flags of the log.
+//! The logging flags.
 //!
 //! Owns      the names of formats and outputs, and the keys for rotation.
 //! Never     opens an output.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The flags of the member itself: its name, its files, its times and its limits.
+//! The flags of the member itself: its name, its files, its timeouts and its limits.
 //!
 //! Owns      their checks, and the warnings about them.
 //! Holds     each of these flags is read here, into the one field that the member or the core uses.
@@ -63,7 +63,7 @@ pub(crate) fn flag_values(raw: &RawConfig) -> Result<FlagValues, ConfigError> {
     FlagValues::parse(|name| raw.text(name)).map_err(|error| ConfigError(error.to_string()))
 }
 
-/// Returns the names of the cluster settings that a flag overrules.
+/// Returns the names of the cluster settings that a flag overrides.
 pub(crate) fn own_settings(raw: &RawConfig) -> BTreeSet<&'static str> {
     let is_overruled = |setting: &ClusterSetting| {
         let value = raw.text(setting.name()).unwrap_or_default();

@@ -4,7 +4,7 @@
 //! Owns      [`DaemonOptions`], the only form in which the rest of the daemon sees flags.
 //! Holds     every flag works, is mapped, causes a warning, or is refused by name, as its class in [`flags`] says. No
 //!           flag is accepted and then silently ignored.
-//! Never     opens a socket or makes a directory.
+//! Never     opens a socket or creates a directory.
 
 mod addresses;
 mod auth;
@@ -79,7 +79,7 @@ pub(crate) struct DaemonOptions {
     /// TLS of the listeners for clients and for metrics, if one of them is secure.
     pub client_tls: Option<TlsConfig>,
     pub peer_tls: Option<TlsConfig>,
-    /// TLS of connections to other members, if the flags name an authority.
+    /// TLS of connections to other members, if the flags name a CA.
     pub dialled_tls: Option<DialTlsSettings>,
     pub max_concurrent_streams: u32,
     pub ping_min: Duration,
@@ -93,7 +93,7 @@ pub(crate) struct DaemonOptions {
     pub cors_given: bool,
     pub hosts: AllowList,
     pub advertise_peer: Vec<String>,
-    /// True if the first start may found a cluster.
+    /// True if the first start may bootstrap a cluster.
     pub found_cluster: bool,
     /// How to find the members of a new cluster, if they are not listed.
     pub discovery: Option<DiscoveryMethod>,
@@ -107,7 +107,7 @@ pub(crate) struct DaemonOptions {
     pub metrics_extensive: bool,
     pub log: LogConfig,
     pub log_rotation: Option<crate::log::LogRotation>,
-    /// False inside another program, which keeps its signals and outlives the member.
+    /// False inside another program, which handles signals itself, and keeps running after the member stops.
     pub owns_process: bool,
     pub traces: Option<traces::TracingConfig>,
     pub warn_apply: Duration,

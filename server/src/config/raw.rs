@@ -5,7 +5,7 @@
 //!           value has the form of its flag.
 //! Holds     1. every value in [`RawConfig`] belongs to a flag of the table and has that flag's form;
 //!           2. all errors in a source are reported at once.
-//! Never     judges the meaning of a value.
+//! Never     validates the meaning of a value.
 
 use super::{
     ConfigError,
@@ -41,7 +41,7 @@ pub enum Invocation {
     Version,
 }
 
-/// The given values by flag name, and lines to log about them once the log is open.
+/// The given values by flag name, and lines to log about them once the log output is open.
 #[derive(Clone, Debug, Default)]
 pub struct RawConfig {
     values: BTreeMap<&'static str, (String, ValueSource)>,
@@ -60,7 +60,7 @@ pub struct ConfigWarning {
 }
 
 impl ConfigWarning {
-    /// Tells how to write a value that has a unit of Cairn's for etcd.
+    /// Shows etcd's form of a value whose unit only Cairn accepts.
     pub(super) fn etcd_form(name: &str, text: &str) -> ConfigWarning {
         ConfigWarning {
             warning: false,
@@ -74,16 +74,16 @@ impl ConfigWarning {
 /// Why the command line, the environment or the file is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RawConfigError {
-    /// An error in the syntax. Go's flag package prints the usage and exits with status 2.
+    /// An error in the syntax. Go's flag package prints the usage and exits with code 2.
     #[error("{0}")]
     Syntax(String),
-    /// A well-formed value that is refused. The exit status is 1.
+    /// A well-formed value that is refused. The exit code is 1.
     #[error("{0}")]
     Refused(String),
 }
 
 impl RawConfig {
-    /// Reads the arguments after the program's name, then the environment or the config file.
+    /// Reads the arguments after the binary's name, then the environment or the config file.
     pub fn read(
         arguments: &[String],
         environment: impl Iterator<Item = (String, String)>,
@@ -135,7 +135,7 @@ impl RawConfig {
         Ok(())
     }
 
-    /// Adds the flags that old names set. A current name wins over an old one, and a flag over a variable.
+    /// Adds the flags that old names set. A current name wins over an old one, and a flag over an environment variable.
     fn add_meant(&mut self) {
         let mut meant = std::mem::take(&mut self.meant);
         meant.sort_by_key(|(_, _, source)| *source == ValueSource::CommandLine);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Flags and keys of older versions of etcd, and their replacements (FL-6).
 //!
-//! Owns      the table of them, and the words that name a replacement.
+//! Owns      the table of them, and the messages that name a replacement.
 //! Holds     every row `removed` of `tests/rules/flags.tsv` has a row here (`tests/flags.rs` checks it).
-//! Never     reads a source: an old name works as a flag, as a variable and as a key.
+//! Never     reads a source: an old name works as a flag, as an environment variable and as a key.
 
 use super::flags::{self, FlagKind};
 use cairn_syntax::parse_bool;
@@ -20,8 +20,7 @@ pub enum FlagReplacement {
     Gate(&'static str),
     /// This value of this flag, if the old flag was true.
     Value(&'static str, &'static str),
-    /// Two flags: a file of authorities, and the flag that requires a client certificate from them. The old flag did
-    /// both.
+    /// Two flags: a CA bundle, and the flag that requires a client certificate from those CAs. The old flag did both.
     Authorities { file: &'static str, ask: &'static str },
     /// No replacement, for this reason.
     Gone(&'static str),

@@ -2,8 +2,8 @@
 //! Checks the flags of TLS.
 //!
 //! Owns      which of the flags belong together (TL-2, TL-6, TL-8, TL-9, TL-10, TL-12).
-//! Holds     the requested protection is in force, or the start fails. No listener opens without the certificates
-//!           that its flags ask for, and no member is dialled over TLS unless the flags name an authority.
+//! Holds     the requested protection is in force, or the start fails. No listener opens without the certificates that
+//!           its flags ask for, and no member is dialled over TLS unless the flags name a CA.
 //! Never     reads a file.
 
 use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
@@ -27,7 +27,7 @@ pub use crate::compat::aliases::config_tls::*;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsConfig {
     pub settings: ListenerTlsSettings,
-    /// Set if the certificate should be made when it is missing: for which hosts, and for how many years (TL-8).
+    /// Set if the certificate should be generated when it is missing: for which hosts, and for how many years (TL-8).
     pub make: Option<SelfSignedConfig>,
 }
 
@@ -49,7 +49,7 @@ struct TlsFlagNames {
     revoked: &'static str,
     common_names: &'static str,
     hosts: &'static str,
-    /// The flag that also admits certificates made only for clients. Empty for listeners that serve clients.
+    /// The flag that also admits client-only certificates. Empty for listeners that serve clients.
     any_client: &'static str,
     auto: &'static str,
     ignoring_auto: &'static str,
@@ -116,7 +116,7 @@ const CLIENT_KEY: &str = "peer-client-key-file";
 const VERIFIES_NOBODY: &str =
     "peer auto TLS encrypts and verifies nobody: whoever reaches a peer port can pose as a member";
 
-/// Reads TLS for dialled members (TL-8, TL-12). Returns `None` if no flag names an authority.
+/// Reads TLS for dialled members (TL-8, TL-12). Returns `None` if no flag names a CA.
 fn dialled(
     read: &FlagReader<'_>,
     warnings: &mut Vec<ConfigWarning>,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Parses a config file, YAML or JSON, into a tree.
 //!
-//! Owns      the way from a text to nodes: anchors, merged mappings.
+//! Owns      the conversion from text to nodes: anchors, merged mappings.
 //! Holds     a scalar keeps its text, as in `001`, `1.10` and `yes`. The caller decides what it means.
 //! Never     knows a key.
 

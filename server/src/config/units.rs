@@ -2,7 +2,7 @@
 //! Values with a unit that etcd does not take, such as `8GB` or `1d`.
 //!
 //! Owns      which flags count bytes or time, the form of such a value for etcd, and the advice for a wrong one.
-//! Holds     the log names that form, because a configuration must also work on the way back to etcd.
+//! Holds     that form is logged, because a configuration must also work after a rollback to etcd.
 //! Never     changes a value that etcd reads.
 
 use super::flags::{Flag, FlagKind};

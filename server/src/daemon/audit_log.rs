@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The audit log of the daemon, by its own flags or by the settings of its cluster.
 //!
-//! Owns      the moment at which the log is opened, and changes of its levels.
-//! Holds     a log that the cluster asks for is open before the first client comes.
-//! Never     closes the log or changes its file while the member runs: a reader would find no end of the run.
+//! Owns      the moment at which the audit log is opened, and changes of its levels.
+//! Holds     an audit log that the cluster asks for is open before the first client comes.
+//! Never     closes the audit log or changes its file while the member runs: a reader would find no end of the run.
 
 use crate::{
     api::ApiState,
@@ -78,7 +78,7 @@ impl AuditFollower {
         flags
     }
 
-    /// Returns whether it has opened the log.
+    /// Returns whether it has opened the audit log.
     async fn follow(&self) -> bool {
         let wanted = self.wanted();
         if let Some(audit) = self.api.insight.audit() {

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How a member without a store begins: it founds a cluster with others, or joins a running one.
+//! How a member without a store starts: it bootstraps a cluster with others, or joins a running one.
 //!
-//! Owns      the questions to other members before the data directory is touched.
+//! Owns      the queries to other members before the data directory is touched.
 //! Holds     1. if the others know that this member ran before, it does not begin with an empty disk (R27), because
 //!              it no longer knows its votes and acknowledged entries;
 //!           2. a member that joins gets its id and its cluster's id from the running members (BO-5);
 //!           3. nothing new begins if the member was meant to continue with its data (FN-1).
-//! Never     runs for a member that has its store: its log has its identity (BO-1).
+//! Never     runs for a member that has its store: its WAL has its identity (BO-1).
 
 use crate::takeover::{data_dirs, runs_etcd};
 use crate::{
@@ -36,7 +36,7 @@ const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How a member begins.
 pub struct BootstrapPlan {
     pub start: StartMode,
-    /// True if it founds a cluster and has no store yet.
+    /// True if it bootstraps a cluster and has no store yet.
     pub fresh: bool,
     /// The URLs of the others by id, until the member knows them from its own state.
     pub peers: BTreeMap<u64, Vec<String>>,
@@ -138,8 +138,8 @@ pub async fn members_at(dialer: &PeerDialer, url: &str, timeout: Duration) -> Op
     fetched.inspect_err(|error| debug!(url, %error, "a listed member does not respond")).ok()
 }
 
-/// Returns true if an operator has added this member to the running cluster: the record has its peer URLs, but not
-/// the id that it would have as a founder.
+/// Returns true if an operator has added this member to the running cluster: the record has its peer URLs, but not the
+/// id that it would have as an initial member.
 fn is_added(options: &DaemonOptions, own: MemberId, member: &Member) -> bool {
     let urls = founder_urls(options);
     member.id != own.0
@@ -148,7 +148,7 @@ fn is_added(options: &DaemonOptions, own: MemberId, member: &Member) -> bool {
         && member.peer_urls.iter().all(|url| urls.contains(url))
 }
 
-/// Returns the URLs from which a founder's id is made.
+/// Returns the URLs from which an initial member's id is derived.
 pub fn founder_urls(options: &DaemonOptions) -> &[String] {
     options.initial_cluster.get(&options.name).map_or(&options.advertise_peer[..], |urls| urls)
 }

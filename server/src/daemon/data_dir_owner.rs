@@ -102,7 +102,7 @@ fn claim(options: &DaemonOptions) -> OwnerClaim {
     OwnerClaim { name, peer_urls: options.advertise_peer.iter().filter(is_explicit).cloned().collect() }
 }
 
-/// Looks at the data. Reads the log only if the store does not know this member, or is empty.
+/// Looks at the data. Reads the WAL only if the store does not know this member, or is empty.
 fn inspect_data(
     dir: &Path,
     wal_dir: &Path,
@@ -156,7 +156,7 @@ async fn find_waiting_cluster(
     None
 }
 
-/// Empties the directory, which holds only the start by mistake.
+/// Empties the directory, which holds only the data of the mistaken start.
 fn discard_data(options: DaemonOptions) -> Result<DaemonOptions, DataDirError> {
     offline::clear_data_dir(&options.member).map_err(Box::new)?;
     let message = "the data directory held nothing but a start of this member as one of a new cluster; it joins the \

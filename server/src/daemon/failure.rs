@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reports a start that failed, or a run that ended by a failure.
 //!
-//! Owns      the last line of the log, in etcd's words if it has any (BO-14), and the exit status for it.
+//! Owns      the last log line, in etcd's words if it has any (BO-14), and the exit code for it.
 //! Holds     the cause is one sentence, in the line itself or in its field `error`.
 //! Never     decides whether something failed.
 
@@ -19,7 +19,7 @@ use std::panic::Location;
 pub use crate::compat::aliases::daemon_failure::*;
 pub use crate::compat::start_error::status_of;
 
-/// Follows the damage that stops a member without peers.
+/// Follows the message about corruption that stops a member without peers.
 pub(super) const SALVAGE_ADVICE: &str =
     "; no other member has a copy: restore a backup, or run `engine surgery salvage`";
 
@@ -50,7 +50,7 @@ fn fields(status: ExitStatus, text: &str) -> [(&'static str, Value); 2] {
     [("error", text.into()), ("exit-status", (status as u8).into())]
 }
 
-/// Returns the exit status for a failed start.
+/// Returns the exit code for a failed start.
 pub(super) fn status_of_start(error: &StartError) -> ExitStatus {
     match error {
         StartError::MadeByEtcd(_) | StartError::WalWithoutStore(_) => ExitStatus::DataForeign,
@@ -76,7 +76,7 @@ pub(super) fn status_of_start(error: &StartError) -> ExitStatus {
     }
 }
 
-/// Returns the exit status for a running member that failed.
+/// Returns the exit code for a running member that failed.
 pub fn status_of_failure(kind: FailureKind) -> ExitStatus {
     match kind {
         FailureKind::DiskFull => ExitStatus::DiskFull,

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes `--force-new-cluster` count once in a process.
+//! Makes `--force-new-cluster` take effect only once in a process.
 //!
-//! A member executes itself again after a repair or a snapshot, with the same arguments. It would then remove the
-//! members that were added since, and serve beside them as a second cluster.
+//! A member re-executes itself after a repair or a snapshot, with the same arguments. It would then remove the members
+//! that were added since, and serve beside them as a second cluster.
 //!
-//! Owns      the environment variable that tells the next program of this process that the flag is spent.
+//! Owns      the environment variable that tells the re-executed process that the flag was already applied.
 //! Never     affects a start by an operator or a supervisor.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -23,7 +23,7 @@ pub(super) fn is_spent() -> bool {
     std::env::var_os(VARIABLE).is_some()
 }
 
-/// Returns the environment variable for the next program of this process, if it must ignore the flag.
+/// Returns the environment variable for the re-executed process, if it must ignore the flag.
 pub fn spent_force_variable() -> Option<(&'static str, &'static str)> {
     HAS_SERVED.load(Relaxed).then_some((VARIABLE, "1"))
 }

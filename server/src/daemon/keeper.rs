@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps the directory of `--pki-dir` and the registry of the cluster in step.
+//! Keeps the directory of `--pki-dir` and the registry of the cluster in sync.
 //!
-//! Owns      this member's part of a rotation, the records of its keys, and the file that names the members.
+//! Owns      this member's part of a CA rotation, the records of its keys, and the file that names the members.
 //! Holds     1. each pass finds out what is left to do, so a member may stop at any moment;
 //!           2. it acts only on a registry that is as new as the cluster's.
 //! Never     begins or ends a rotation: an operator does.
@@ -38,7 +38,7 @@ const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct PkiKeeper {
     pki: MemberPki,
     insight: Arc<Insight>,
-    /// The hosts of all URLs that the member announces.
+    /// The hosts of all URLs that the member advertises.
     hosts: Vec<String>,
 }
 
@@ -115,7 +115,7 @@ impl PkiKeeper {
         Ok(())
     }
 
-    /// Trusts the authorities of the record, and no earlier one.
+    /// Trusts the CAs of the record, and no earlier one.
     async fn follow_authority(&self, record: &AuthorityRecord) -> Result<(), PkiError> {
         let record = record.clone();
         let follow = move |dir: &PkiDir| {
@@ -131,7 +131,7 @@ impl PkiKeeper {
         self.pki.with_files(follow).await
     }
 
-    /// Sees to it that a key of this member is recorded, is not revoked, and has its certificate from `signer`.
+    /// Ensures that a key of this member is recorded, is not revoked, and has its certificate from `signer`.
     async fn keep_key(&self, own: OwnCertificate, signer: &Authority) -> Result<(), PkiError> {
         let member = &self.pki.member;
         let cluster = member.cluster_view();
@@ -162,7 +162,7 @@ impl PkiKeeper {
         Ok(())
     }
 
-    /// Gets the key of the next authority, and trusts it. Returns false if no member has handed it over.
+    /// Gets the key of the next CA, and trusts it. Returns false if no member has provided it.
     async fn fetch_next_authority(
         &self,
         present: &AuthorityRecord,
@@ -201,7 +201,7 @@ impl PkiKeeper {
     }
 }
 
-/// Writes the ids and the endpoints down whenever they change. It needs no quorum.
+/// Records the ids and the endpoints whenever they change. It needs no quorum.
 pub(super) async fn write_members(pki: MemberPki) {
     let mut changes = pki.member.watch_registry();
     changes.mark_changed();

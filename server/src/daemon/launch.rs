@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The way of the binary `cairn` from its flags to a running daemon.
+//! The path of the binary `cairn` from its flags to a running daemon.
 //!
-//! Owns      the errors that occur before the log is open.
+//! Owns      the errors that occur before the log output is open.
 //! Never     parses a command line.
 
 use super::{DaemonExit, failure::report_bad_config, run_with_options};
@@ -11,7 +11,7 @@ use crate::{
 };
 use cairn_host::internal::flush_log;
 
-/// Validates the flags, opens the log, and runs a member until it ends.
+/// Validates the flags, opens the log output, and runs a member until it ends.
 pub fn launch(raw: &RawConfig) -> DaemonExit {
     #[cfg(feature = "failpoints")]
     if let Err(error) = crate::process::failpoints::init() {

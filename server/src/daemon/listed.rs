@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How a member with `--members-file` begins if it has no data, or none that it can use.
 //!
-//! Owns      the choice between founding the cluster and asking it for admission.
-//! Holds     1. only the first listed member founds a cluster, alone, and only after every other listed member has said
-//!              that it has no data. So a member that has lost its data never founds a second one;
-//!           2. two foundings never share a cluster id;
+//! Owns      the choice between bootstrapping the cluster and asking it for admission.
+//! Holds     1. only the first listed member bootstraps a cluster, alone, and only after every other listed member has
+//!              said that it has no data. So a member that has lost its data never bootstraps a second one;
+//!           2. two bootstraps never share a cluster id;
 //!           3. a member gives its files up only after a quorum has removed its id, and it keeps those that may have
 //!              writes which the cluster lacks.
 //! Never     gives up: a member that does not answer may have the data.
@@ -35,12 +35,12 @@ use std::{
 use tracing::{info, warn};
 
 const RETRY: Duration = Duration::from_millis(500);
-/// How often the log says what the member waits for.
+/// How often the member logs what it waits for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a member with a damaged or outdated WAL asks for a new id, before it ends.
+/// How long a member with a corrupt or outdated WAL asks for a new id, before it ends.
 const READMISSION_TIMEOUT: Duration = Duration::from_secs(10);
-/// It has the random part of the cluster token, from the first attempt to found a cluster until that has succeeded.
+/// It has the random part of the cluster token, from the first attempt to bootstrap a cluster until that has succeeded.
 const FOUNDING_FILE: &str = "member/founding";
 
 /// Refuses the flags that name members in another way.
@@ -59,7 +59,7 @@ pub(super) fn other_urls(file: &MembersFile, options: &DaemonOptions) -> Vec<Str
     others.flat_map(|(_, urls)| urls).collect()
 }
 
-/// Waits until this member may found the cluster, or has been admitted to it.
+/// Waits until this member may bootstrap the cluster, or has been admitted to it.
 pub(super) async fn plan(file: &MembersFile, options: &DaemonOptions) -> Result<BootstrapPlan, StartAbort> {
     let mut logged_at = None::<Instant>;
     let plan = loop {
@@ -137,8 +137,8 @@ fn admitted(response: &PeerResponse, is_own: impl Fn(&String) -> bool) -> Option
     })
 }
 
-/// Empties the directory of a member that never got anything from its cluster. The process then starts again, and asks
-/// for another admission.
+/// Empties the directory of a member that never got anything from its cluster. The process then restarts, and asks for
+/// another admission.
 pub(super) fn begin_anew(options: &MemberOptions) -> DaemonExit {
     if let Err(error) = offline::clear_data_dir(options) {
         // The next start comes to the same end, and tries again.
@@ -147,8 +147,8 @@ pub(super) fn begin_anew(options: &MemberOptions) -> DaemonExit {
     DaemonExit::Again
 }
 
-/// Returns a token that no other founding has. An interrupted start has derived the ids in its WAL from it, so it stays
-/// the same until [`finish_founding`].
+/// Returns a token that no other bootstrap has. An interrupted start has derived the ids in its WAL from it, so it
+/// stays the same until [`finish_founding`].
 pub(super) fn founding_token(options: &MemberOptions) -> io::Result<String> {
     let file = options.data_dir.join(FOUNDING_FILE);
     if !file.exists() {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The tasks that accept connections, and the threads that serve them.
 //!
-//! Owns      one runtime for each processor, and the order in which listeners close.
+//! Owns      one runtime for each CPU, and the order in which listeners close.
 //! Holds     a connection belongs to one thread, so its requests never wait for another one.
 //! Never     reads a request.
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The life of the process: from the configuration to ready, and from a signal to the end.
+//! The lifecycle of the process: from the configuration to readiness, and from a signal to the exit.
 //!
 //! Owns      the limits of the process, and its three phases: start, serve, stop (SD rules).
 //! Holds     a daemon that has started also goes through its stop, whatever ends it.
@@ -54,7 +54,7 @@ use tokio::{runtime::Builder, task::JoinSet};
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon::*;
 
-/// A member needs this many files besides its connections (SD-9).
+/// A member needs this many file descriptors besides its connections (SD-9).
 const DESCRIPTORS_RESERVED: u64 = 150;
 /// After a stop, tasks that wait for the disk have this long to end.
 const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -147,7 +147,7 @@ fn log_config_warning(log: &Log, warning: &ConfigWarning) {
     log.write(level, Location::caller(), warning.message, &[(warning.field, value)]);
 }
 
-/// Starts the rotation, and lets SIGHUP reopen the files. Without files, SIGHUP ends the process as usual.
+/// Starts log rotation, and lets SIGHUP reopen the files. Without files, SIGHUP ends the process as usual.
 fn keep_log_files(options: &DaemonOptions, log: &Log) -> std::io::Result<()> {
     if options.log.outputs.iter().any(|output| matches!(output, LogOutput::File(_))) {
         let log = log.clone();
@@ -156,7 +156,7 @@ fn keep_log_files(options: &DaemonOptions, log: &Log) -> std::io::Result<()> {
     options.log_rotation.map_or(Ok(()), |rotation| log.rotate_by(rotation))
 }
 
-/// Writes a panic to the log too (LG-5).
+/// Also logs a panic (LG-5).
 fn install_panic_hook(log: Log) {
     std::panic::set_hook(Box::new(move |info| {
         let text = info.payload_as_str().unwrap_or("a panic without a text");

@@ -25,8 +25,8 @@ pub(super) fn exists(data_dir: &Path) -> bool {
     entries.any(|entry| entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
-/// Gives the store and the WAL of a stopped member second names, and returns their directory. `member` may be a mount
-/// point, and the WAL may be elsewhere, so one rename would not do.
+/// Hard-links or copies the store and the WAL of a stopped member, and returns the new directory. `member` may be a
+/// mount point, and the WAL may be elsewhere, so one rename would not do.
 pub(super) fn keep(options: &MemberOptions) -> io::Result<PathBuf> {
     let member = options.data_dir.join("member");
     let wal = options.wal_dir.clone().unwrap_or_else(|| member.join("wal"));

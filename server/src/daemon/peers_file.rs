@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps the file `member/peers` level with the membership.
+//! Keeps the file `member/peers` in sync with the membership.
 //!
 //! Owns      when it is written.
 //! Never     knows its format.

@@ -39,7 +39,7 @@ impl ProtectionMonitor {
         monitor
     }
 
-    /// Inspects again and again, until the caller drops this future.
+    /// Inspects periodically, until the caller drops this future.
     pub async fn run(mut self) {
         loop {
             sleep(INSPECTION_INTERVAL).await;

@@ -2,7 +2,7 @@
 //! The daemon while it serves clients.
 //!
 //! Owns      the moment at which it is ready, and the tasks that run in the background from then on.
-//! Holds     the init system hears that the daemon is ready only after the listeners for clients have started.
+//! Holds     the init system is notified that the daemon is ready only after the listeners for clients have started.
 //! Never     serves a request itself.
 
 use super::{RunningDaemon, replaced};
@@ -95,7 +95,7 @@ pub(super) fn log_listener(client: &Listener) {
     }
 }
 
-/// Reports to the health service when a write to the log hangs, until the member is gone.
+/// Reports to the health service when a write to the WAL hangs, until the member is gone.
 pub async fn watch_log(api: Arc<ApiState>, mut hung: watch::Receiver<Option<HungWrite>>) {
     hung.mark_changed();
     while hung.changed().await.is_ok() {
@@ -104,7 +104,7 @@ pub async fn watch_log(api: Arc<ApiState>, mut hung: watch::Receiver<Option<Hung
     }
 }
 
-/// Reports to the health service when the disk has no room for writes, until the member is gone.
+/// Reports to the health service when the disk is full, until the member is gone.
 pub async fn watch_disk_space(api: Arc<ApiState>, mut shortage: watch::Receiver<Option<DiskShortage>>) {
     shortage.mark_changed();
     while shortage.changed().await.is_ok() {
@@ -122,7 +122,7 @@ async fn keep_listed_members(api: Arc<ApiState>, member: Member) {
     }
 }
 
-/// Loads the keys for tokens again when their files change.
+/// Reloads the JWT keys when their files change.
 async fn watch_keys(member: Member) {
     let mut interval = tokio::time::interval(KEYS_INTERVAL);
     loop {

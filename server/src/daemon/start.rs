@@ -65,7 +65,7 @@ use tracing::{info, warn};
 
 /// Why a start does not lead to a running daemon.
 pub(super) enum StartAbort {
-    /// The log does not have this cause yet.
+    /// This cause has not been logged yet.
     Failed(ExitStatus, String),
     Exit(DaemonExit),
 }
@@ -360,7 +360,7 @@ fn needs_peer_store(error: &BootError) -> bool {
     error.is_of_store() || matches!(error, BootError::LogGap { .. })
 }
 
-/// Replaces the store by a peer's. The process must then start again. A single member has no peer to ask.
+/// Replaces the store by a peer's. The process must then restart. A single member has no peer to ask.
 async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Result<(), StartAbort> {
     // After --force-new-cluster, the flags and an earlier checkpoint name the old cluster, which has another history.
     let mut urls = offline::recorded_peers(member)
@@ -385,7 +385,8 @@ async fn repair(api: &ApiState, member: &MemberOptions, error: &BootError) -> Re
     Ok(())
 }
 
-/// Completes a conversion that a crash has cut, and converts a directory that `etcdutl snapshot restore` made.
+/// Completes a conversion that a crash has interrupted, and converts a directory that `etcdutl snapshot restore`
+/// created.
 fn convert_if_restored(options: &DaemonOptions) -> Result<(), StartAbort> {
     let dirs = data_dirs(options);
     dirs.recover()?;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The end of the daemon.
+//! The shutdown of the daemon.
 //!
 //! Owns      the order of a stop, and what follows when a member has ended by itself.
 //! Holds     the process ends within [`STOP_LIMIT`] after the signal.
@@ -19,9 +19,9 @@ use tracing::{info, warn};
 
 /// The longest time from a signal to the end of the process.
 pub const STOP_LIMIT: Duration = Duration::from_secs(7);
-/// The part of it that is reserved for the member to seal its log.
+/// The part of it that is reserved for the member to close its WAL cleanly.
 const SEAL_LIMIT: Duration = Duration::from_secs(2);
-/// Clients stay this long for a hand-over of the leadership. A watcher that moves during the election finds no leader.
+/// Clients stay this long for a leadership transfer. A watcher that moves during the election finds no leader.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
 /// They also stay for these round trips: the last entries, the order to campaign, the votes, and the first append.
 const HAND_OVER_ROUND_TRIPS: u32 = 3;
@@ -32,7 +32,8 @@ const PEERS_LIMIT: Duration = Duration::from_secs(1);
 /// The time for the last spans, which are sent meanwhile.
 const TRACES_LIMIT: Duration = PEERS_LIMIT;
 
-/// Stops the daemon (SD-3): active requests are answered, streams end, and the log is sealed, all within the limit.
+/// Stops the daemon (SD-3): active requests are answered, streams end, and the WAL is closed cleanly, all within the
+/// limit.
 pub(super) async fn stop(daemon: &mut RunningDaemon) {
     let RunningDaemon { api, member, listeners, tasks } = daemon;
     tasks.abort_all();

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The part of a start that turns a member of etcd into one of Cairn.
+//! The part of a start that turns an etcd member into a Cairn member.
 //!
 //! Owns      the order: agree, swap the directories, and vote as a witness until the store is built.
 //! Holds     1. a member that is alone builds its store before it seals, so etcd can return after any failure;
-//!           2. a member whose store takes long lends its vote meanwhile, so writes do not wait for it.
+//!           2. a member whose store takes long votes as a witness meanwhile, so writes do not wait for it.
 //! Never     serves a client from the store of a witness.
 
 use super::{start::StartAbort, stop::exit_after_member};
@@ -224,7 +224,7 @@ async fn wait_for_release(options: &MemberOptions) -> bool {
     timeout(STOP_TIMEOUT, released).await.is_ok()
 }
 
-/// Gets a whole store from a peer, as a member with a damaged store does.
+/// Gets a whole store from a peer, as a member with a corrupt store does.
 async fn fetch_store(api: &ApiState, takeover: &Takeover, setup: &MemberSetup) -> Result<(), StartAbort> {
     warn!("this member's data do not lead to the newest log of etcd: it gets the store of a peer");
     takeover.dirs.remove_copy()?;

@@ -3,7 +3,7 @@
 //!
 //! Owns      its thread, its temporary directory and its ports.
 //! Holds     it starts, serves and stops by the daemon's own code.
-//! Never     reads `ETCD_` variables, or sets a signal handler, a panic hook, a limit or a log subscriber.
+//! Never     reads `ETCD_` environment variables, or sets a signal handler, a panic hook, a limit or a log subscriber.
 
 use super::{BLOCKING_TASKS_TIMEOUT, serve, start, start::StartAbort, stop};
 use crate::{
@@ -60,7 +60,7 @@ impl TestServer {
     }
 
     /// Starts a server with flags of the daemon. With `--cert-file` it serves HTTPS, and with `--data-dir` its data
-    /// outlive it.
+    /// persists after it stops.
     ///
     /// # Errors
     /// The message with which the daemon would refuse these flags or that directory.

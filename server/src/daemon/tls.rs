@@ -2,7 +2,7 @@
 //! The daemon's certificates at its start.
 //!
 //! Owns      the loading of all TLS settings, and the tasks that renew them and watch for their expiry.
-//! Never     judges a certificate of another party.
+//! Never     verifies a certificate of another party.
 
 use crate::{
     api::TlsByRole,
@@ -16,7 +16,8 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Loads the TLS settings for listeners and for dialling members. Makes missing certificates if the flags ask for it.
+/// Loads the TLS settings for listeners and for dialling members. Generates missing certificates if the flags ask for
+/// it.
 pub(super) fn open_tls(options: &DaemonOptions) -> Result<(TlsByRole, PeerDialer), TlsError> {
     let client = options.client_tls.as_ref().map(open_one).transpose()?;
     let peer = options.peer_tls.as_ref().map(open_one).transpose()?;
@@ -31,7 +32,8 @@ pub(super) struct FirstRenewal {
     error: Option<String>,
 }
 
-/// Renews the certificates of `--pki-dir`, because they may have ended while the member was off, or it may have moved.
+/// Renews the certificates of `--pki-dir`, because they may have expired while the member was down, or it may have
+/// moved.
 pub(super) fn renew(pki: &PkiDir, options: &DaemonOptions) -> Result<FirstRenewal, TlsError> {
     let mut settings = pki.settings()?;
     let before = settings.member.clone();
@@ -54,7 +56,7 @@ pub(super) fn keep_renewing(first: FirstRenewal, insight: Arc<Insight>) {
     tokio::spawn(first.pki.keep_renewing(first.certificate_ttl, move |error| insight.note_renewal(error)));
 }
 
-/// Returns the hosts of all URLs that the member announces.
+/// Returns the hosts of all URLs that the member advertises.
 pub(super) fn announced_hosts(options: &DaemonOptions) -> Vec<String> {
     let urls = options.advertise_client.iter().chain(&options.advertise_peer);
     urls.filter_map(|url| host_and_port_of(url)).map(|(host, _)| host).collect()

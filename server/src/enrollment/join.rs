@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The exchange in which a new machine trades a token for the cluster's authority.
+//! The exchange in which a new machine trades a token for the cluster's CA.
 //!
 //! It is one line of JSON each way, at the peer port, under a TLS 1.3 handshake that asks for [`PROTOCOL`].
 //!
 //! Owns      both ends, and the bounds on a caller.
-//! Holds     1. the caller sends the token only to a server with a certificate of the authority that the token pins;
-//!           2. the server sends the authority only for a token whose use is on its disk, and after the cluster has
-//!              recorded the caller's public keys;
-//!           3. no clock decides about the handshake, so the server can name a wrong one.
+//! Holds     1. the caller sends the token only to a server with a certificate of the CA that the token pins;
+//!           2. the server sends the CA only for a token whose use is on its disk, and after the cluster has recorded
+//!              the caller's public keys;
+//!           3. the handshake does not depend on clocks, so the server can report clock skew.
 //! Never     changes the membership, or carries the private key of a member.
 
 use super::{
@@ -61,27 +61,27 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 /// An address gets this many attempts in a period, and a period admits this many addresses.
 const ATTEMPTS_MAX: u32 = 20;
 const ADDRESSES_MAX: usize = 1024;
-/// A smaller difference of two clocks may be the time of the exchange.
+/// A smaller clock skew may be just the latency of the exchange.
 const CLOCK_OFFSET_S_MIN: u64 = 30;
 const PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]
 struct JoinRequest {
     secret: Secret,
-    /// The caller has this on its disk, so that it can ask again after an interruption.
+    /// The caller has this on its disk, so that it can retry after an interruption.
     claim: Secret,
-    /// An older version tells nothing about itself.
+    /// An older version reports nothing about itself.
     #[serde(default)]
     machine: Option<JoiningMachine>,
 }
 
-/// What a new machine tells about itself.
+/// What a new machine reports about itself.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct JoiningMachine {
     pub peer_url: String,
     /// The ids of its keys, in the order of [`OwnCertificate::CALLING`].
     pub key_ids: [String; 2],
-    /// The id of the authority whose key it has already.
+    /// The id of the CA whose key it has already.
     pub authority_id: Option<String>,
     /// Unix time.
     pub time_s: i64,
@@ -93,7 +93,7 @@ pub struct JoinGrant {
     pub certificate_ttl_s: u64,
     /// The client URLs of the voters.
     pub endpoints: Vec<String>,
-    /// The server has checked the caller's authority. An older version does not.
+    /// The server has checked the caller's CA. An older version does not.
     #[serde(default)]
     pub knows_authority: bool,
     /// The ids of the cluster and its members, in hexadecimal.
@@ -126,7 +126,7 @@ struct AttemptCounts {
 }
 
 impl AttemptCounts {
-    /// Counts an attempt, and returns whether it may go on.
+    /// Counts an attempt, and returns whether it may proceed.
     fn admit(&mut self, address: Option<IpAddr>, now: Instant) -> bool {
         if now.duration_since(self.since) >= PERIOD {
             self.since = now;
@@ -158,9 +158,9 @@ impl JoinServer {
         JoinServer { pki, attempts, redeeming: Default::default() }
     }
 
-    /// Serves one caller. `member` is `None` while it starts. The caller limits the time.
+    /// Serves one caller. `member` is `None` while it starts. The caller sets the timeout.
     ///
-    /// `on_decision` learns whether the caller gets the authority, before the caller does.
+    /// `on_decision` learns whether the caller gets the CA, before the caller does.
     pub async fn serve<S>(
         self: Arc<Self>,
         start: StartHandshake<S>,
@@ -198,7 +198,7 @@ impl JoinServer {
         }
     }
 
-    /// The certificate serves one handshake, and holds at any time.
+    /// The certificate serves one handshake, and is valid at any time.
     fn tls_config(&self) -> Result<ServerConfig, TlsError> {
         let authority = self.pki.authorities()?.remove(0);
         let key = new_key()?;
@@ -324,7 +324,7 @@ pub enum JoinError {
     Refused(JoinRefusal),
 }
 
-/// The new machine's end. The caller limits the time.
+/// The new machine's end. The caller sets the timeout.
 pub async fn request_grant(
     stream: TcpStream,
     token: &JoinToken,

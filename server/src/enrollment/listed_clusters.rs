@@ -62,7 +62,7 @@ impl ListedClusters {
         matches!(self.check(), Err(ListConflict::OtherCluster(_)))
     }
 
-    /// Asks the listed members again and again, until the caller drops this future.
+    /// Asks the listed members periodically, until the caller drops this future.
     pub async fn watch(&self, file: &MembersFile, member: &Member) {
         let mut foreign_rounds = 0;
         loop {

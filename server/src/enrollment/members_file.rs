@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps the membership as `--members-file` lists it: the side of the members that run.
+//! Keeps the membership in sync with `--members-file`, on the side of the running members.
 //!
 //! Owns      the reading of the file, the admission of a listed member without data, promotions, and removals.
 //! Holds     1. a member without data always gets a new id, and begins as a learner;
 //!           2. no member that is connected is removed, so no change costs the quorum;
 //!           3. a file that cannot be read, or that does not list this member, changes nothing;
 //!           4. a member with data set aside never says that it has none.
-//! Never     founds a cluster: `daemon::listed` does.
+//! Never     bootstraps a cluster: `daemon::listed` does.
 
 use super::listed_clusters::{self, ListedClusters};
 use crate::{
@@ -68,7 +68,7 @@ enum AdmissionError {
 
 pub(crate) struct MembersFile {
     path: PathBuf,
-    /// True while this member has no data, and has neither founded a cluster nor been admitted to one.
+    /// True while this member has no data, and has neither bootstrapped a cluster nor been admitted to one.
     is_empty: AtomicBool,
     /// The data directory has a store that was set aside, which may be the last copy of a cluster's data.
     pub has_old_store: bool,

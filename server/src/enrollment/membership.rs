@@ -2,7 +2,7 @@
 //! The directory of a running member, together with what its cluster records about it.
 //!
 //! Owns      the changes of the registry that need a key from the directory.
-//! Holds     the cluster has recorded a key before anybody can show a certificate of it.
+//! Holds     the cluster has recorded a key before anybody can present a certificate of it.
 //! Never     runs by itself: requests and `daemon::keeper` call it.
 
 use crate::{
@@ -73,8 +73,8 @@ impl MemberPki {
         }
     }
 
-    /// Returns the cluster's record of its authority, and makes it first if it is missing. The member must have caught
-    /// up. Returns `None` while some member is too old for that.
+    /// Returns the cluster's record of its CA, and creates it first if it is missing. The member must have caught up.
+    /// Returns `None` while some member is too old for that.
     pub async fn authority_record(&self) -> Result<Option<AuthorityRecord>, PkiError> {
         let mut held = self.with_files(PkiDir::authorities).await?;
         let is_held =
@@ -123,7 +123,7 @@ impl MemberPki {
         self.record_keys(keys).await
     }
 
-    /// Returns the authority that signs now. A member that lacks the key of the next one still uses the present one.
+    /// Returns the CA that signs now. A member that lacks the key of the next one still uses the present one.
     pub async fn signer(&self, record: Option<&AuthorityRecord>) -> Result<Authority, PkiError> {
         let mut held = self.with_files(PkiDir::authorities).await?;
         let find = |id: &str| held.iter().position(|authority| authority.id == id);
@@ -139,7 +139,7 @@ impl MemberPki {
         self.member.change_registry(RegistryChange::RecordKeys(change)).await
     }
 
-    /// Returns a certificate in PEM that is for a client alone, so that the peer port refuses it.
+    /// Returns a certificate in PEM that allows only client authentication, so that the peer port refuses it.
     pub async fn sign_for_user(
         &self,
         user: &str,
@@ -159,7 +159,7 @@ impl MemberPki {
         Ok(signer.sign(&params, key)?)
     }
 
-    /// Makes the authority that follows `present`. Only this member has its key, until the others ask for it.
+    /// Creates the CA that succeeds `present`. Only this member has its key, until the others ask for it.
     pub async fn begin_rotation(&self, present: &AuthorityRecord) -> Result<(), PkiError> {
         let id = present.id.clone();
         let present =

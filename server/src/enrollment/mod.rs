@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How a key gets its place in a cluster of `cairn init`: a machine's by a token, and a user's by a request.
+//! How a key is enrolled in a cluster of `cairn init`: a machine's by a join token, and a user's by a request.
 //!
 //! Owns      what needs both the directory of `--pki-dir` and a running member.
-//! Never     judges a connection: `api::gate` does.
+//! Never     authorizes a connection: `api::gate` does.
 
 pub mod join;
 pub(crate) mod listed_clusters;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The certificates that clients have shown to this member.
+//! The certificates that clients have presented to this member.
 //!
 //! Owns      one entry for each certificate and address, with its open connections.
-//! Holds     there are at most [`ENTRIES_MAX`]. One without a connection gives way first.
-//! Never     outlives the process.
+//! Holds     there are at most [`ENTRIES_MAX`]. One without a connection is evicted first.
+//! Never     persists across restarts.
 
 use cairn_insight::ShownCertificate;
 use parking_lot::{Mutex, MutexGuard};
@@ -13,7 +13,7 @@ const ENTRIES_MAX: usize = 4096;
 /// `insight.proto` names this bound.
 const LISTED_MAX: usize = 256;
 
-/// The id of the key, the authority, the end, and the address.
+/// The id of the key, the CA, the expiry, and the address.
 type EntryKey = (String, String, i64, String);
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl ClientCertificates {
         Some(ConnectionCount { all: self, key })
     }
 
-    /// Returns those with a connection first, and among them those that end first.
+    /// Returns those with a connection first, and among them those that expire first.
     pub(super) fn list(&self) -> Vec<ShownCertificate> {
         let aged = |(seen, certificate): &(Instant, ShownCertificate)| {
             let mut certificate = certificate.clone();

@@ -3,10 +3,10 @@
 //!
 //! Owns      the paths of the peer port for that, and what a missing answer means.
 //! Holds     1. all peers are asked at once, and nothing here needs a leader;
-//!           2. callers that wait at the same time share one round of questions;
+//!           2. callers that wait at the same time share one round of requests;
 //!           3. a build that does not know a path answers 404, and counts as up;
-//!           4. a member to which this one has no connection is also asked through the others. So one cut link does not
-//!              change who seems to be up, or to lead.
+//!           4. a member to which this one has no connection is also asked through the others. So one partitioned link
+//!              does not change who seems to be up, or to lead.
 //! Never     diagnoses.
 
 use super::{Insight, unix_ms};
@@ -42,7 +42,7 @@ const FACTS_TIMEOUT: Duration = Duration::from_millis(1500);
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(300);
 const QUERY_BYTES_MAX: usize = 16 << 10;
 
-/// Why a member has told nothing.
+/// Why a member has reported nothing.
 #[derive(Debug, thiserror::Error)]
 enum PeerError {
     #[error("no answer in time")]
@@ -116,7 +116,7 @@ fn facts_timeout(member: &Member) -> Duration {
     FACTS_TIMEOUT + REQUEST_ROUND_TRIPS * member.round_trip()
 }
 
-/// Returns the first facts that arrive, or else the error of the direct way.
+/// Returns the first facts that arrive, or else the error of the direct request.
 async fn peer_facts(member: &Member, id: MemberId) -> Result<MemberFacts, PeerError> {
     let direct = request(member, id, FACTS_PATH, Bytes::new(), facts_timeout(member));
     if member.is_connected_to(id) {
@@ -199,7 +199,7 @@ pub(crate) fn is_peer_path(path: &str) -> bool {
     [FACTS_PATH, RELAY_PATH, AUDIT_PATH].contains(&path)
 }
 
-/// Serves a question of another member. `is_certified` says that the caller has shown a member's certificate.
+/// Serves a request of another member. `is_certified` says that the caller has presented a member's certificate.
 pub(crate) async fn serve_peer(
     insight: &Insight,
     member: &Member,

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A short history of a member's main figures.
+//! A short history of a member's main metrics.
 //!
 //! Owns      the length of a period, and the samples of the last ten minutes.
-//! Never     outlives the process: Prometheus keeps the long history.
+//! Never     persists across restarts: Prometheus keeps the long history.
 
 use super::{Insight, unix_ms};
 use crate::member::{Member, MemberId};
@@ -16,10 +16,10 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// A link counts as cut after this many periods.
+/// A link counts as partitioned after this many periods.
 const UNCONNECTED_PERIODS_MIN: u32 = 2;
 const SAMPLES_MAX: usize = 300;
-/// Two bounds of the histogram of syncs. `insight.proto` names them.
+/// Two bounds of the fsync latency histogram. `insight.proto` names them.
 const SLOW_SYNC_SECONDS: f64 = 0.032;
 const STALLED_SYNC_SECONDS: f64 = 0.512;
 
@@ -61,7 +61,7 @@ impl SampleHistory {
 }
 
 impl Insight {
-    /// Ends a period again and again, until the caller drops this future.
+    /// Ends a period at each interval, until the caller drops this future.
     pub async fn take_samples(self: Arc<Self>, member: Member) {
         let mut before = self.totals(&member);
         let mut began = Instant::now();

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The times and the errors of the unary calls in one period, for the console's plots.
+//! The latencies and the errors of the unary calls in one period, for the console's plots.
 //!
 //! Owns      a histogram whose buckets double.
 //! Holds     a call costs one atomic addition, and a failed one two.
-//! Never     outlives its period.
+//! Never     keeps data beyond its period.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-/// The bucket `n` has the times below 2^n microseconds. The last one has all from half a minute on.
+/// The bucket `n` has the latencies below 2^n microseconds. The last one has all from half a minute on.
 const BUCKETS: usize = 27;
 const QUANTILE: f64 = 0.99;
 
@@ -30,7 +30,7 @@ impl LatencyTracker {
         }
     }
 
-    /// Ends a period. Returns the milliseconds that 99 of 100 calls stayed below, and the number of errors.
+    /// Ends a period. Returns the p99 latency in milliseconds, and the number of errors.
     pub(super) fn end_period(&self) -> (f64, u64) {
         let counts = self.buckets.each_ref().map(|count| count.swap(0, Relaxed) as f64);
         let errors = self.errors.swap(0, Relaxed);

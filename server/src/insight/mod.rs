@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a member tells about itself and its cluster: the facts behind `cairnctl status`, `top`, `du` and the console.
+//! What a member reports about itself and its cluster: the diagnostic data (facts) behind `cairnctl status`, `top`,
+//! `du` and the console.
 //!
 //! Owns      [`Insight`], which joins the member's own facts with the load, the history and the certificates.
 //! Holds     all that it remembers has a fixed bound, whatever clients send.
-//! Never     checks a right: the service in `api` does.
+//! Never     checks a permission: the service in `api` does.
 
 mod clients;
 mod cluster;
@@ -41,7 +42,7 @@ pub(crate) struct Insight {
     pub clients: clients::ClientCertificates,
     /// `None` without `--pki-dir`. Otherwise the error of the last renewal, which is empty after a success.
     renewal_error: Mutex<Option<String>>,
-    /// The oldest authority that `--pki-dir` has.
+    /// The oldest CA that `--pki-dir` has.
     authority_id: Mutex<String>,
     serves_clients: AtomicBool,
     audit: OnceLock<Arc<AuditLog>>,

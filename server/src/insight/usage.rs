@@ -2,10 +2,10 @@
 //! Sums up what fills the store, by prefix.
 //!
 //! Owns      the levels of a key, the steps of a scan, and the tree that it ends with.
-//! Holds     1. only keys that the caller may read count, by its rights at each step;
+//! Holds     1. only keys that the caller may read count, by its permissions at each step;
 //!           2. memory is bounded for any number of prefixes, and the heavy ones are still found;
-//!           3. nothing is held between two steps, so writes and compactions go on. A key counts as it is when the scan
-//!              passes it;
+//!           3. nothing is held between two steps, so writes and compactions continue. A key counts as it is when the
+//!              scan passes it;
 //!           4. a scan never waits for its client, so a client that is slow or throttled holds no turn.
 //! Never     reads a live value.
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Compares the users and roles in two databases of etcd. `HashKV` leaves them out.
 //!
-//! Owns      the digest, and the rule that tells a member that has missed a change from one that lags.
+//! Owns      the digest, and the rule that distinguishes a member that has missed a change from one that lags.
 //! Never     covers a password, because each member of etcd 3.4 salts its own hash.
 
 use cairn_takeover::{EtcdFiles, internal::EtcdFilesExt as _};
@@ -9,7 +9,7 @@ use prost::Message;
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct AuthDigest {
-    /// The log index of the database.
+    /// The Raft log index of the database.
     #[prost(uint64, tag = "1")]
     index: u64,
     /// Each change of a user or a role raises it.

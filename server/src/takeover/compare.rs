@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Compares this member's files of etcd with every other member, before any seal.
+//! Compares this member's etcd files with every other member, before any seal.
 //!
 //! Owns      the verdict on each member.
 //! Holds     1. a running etcd is compared ahead. After its swap only the later changes are, because clients wait then;

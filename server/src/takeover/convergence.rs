@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds a running etcd that has missed a change which no hash shows: the last write, or a change of users and roles.
 //!
-//! Owns      the counters that etcd shows without a login, and their comparison.
+//! Owns      the counters that etcd exposes without authentication, and their comparison.
 //! Holds     each member must only reach what another one had before, so a busy cluster passes too.
 //! Never     holds up a swapped member, because one that lags for long looks the same. Only the rehearsal calls it.
 

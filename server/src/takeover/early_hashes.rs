@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Hashes this member's store for the members that still run etcd, before a compaction takes their revisions.
+//! Hashes this member's store for the members that still run etcd, before a compaction removes their revisions.
 //!
 //! Owns      when such a hash is computed, and how a swapped member finds it in a report.
 //! Holds     there is at most one hash for each member, in memory.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Questions that a running etcd answers at its peer port, where it needs no login and no quorum.
+//! Requests that a running etcd serves at its peer port, where it needs no authentication and no quorum.
 //!
 //! Owns      the paths and their JSON.
 //! Never     sends a message of etcd's Raft.

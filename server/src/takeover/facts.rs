@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells how far a takeover is: to probes, to `cairnctl status`, and in the log.
+//! Reports the progress of a takeover: to probes, to `cairnctl status`, and in the log output.
 //!
 //! Owns      when a member that cannot serve by itself counts as ready, and the count of voters that may fail.
 //! Holds     a member is ready only if the next one can be swapped.
@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-/// How often the phase is looked at, and how often the log repeats it.
+/// How often the phase is checked, and how often it is logged again.
 const PHASE_INTERVAL: Duration = Duration::from_millis(500);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -99,7 +99,7 @@ impl Takeover {
         if member.id == self.member_id { Some(self.stage()) } else { survey.stage_of(member) }
     }
 
-    /// Returns the facts of a member that has no store to tell of.
+    /// Returns the facts of a member that has no store to report on.
     pub fn facts(&self) -> ClusterFacts {
         let own = self.report();
         let survey = self.survey.borrow();

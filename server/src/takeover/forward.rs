@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The way from a member that cannot serve yet to the members that can: first etcd's, and later Cairn's.
+//! Forwards calls from a member that cannot serve yet to the members that can: first etcd's, and later Cairn's.
 //!
-//! Owns      the channel, the certificate that it shows, and whether the members behind it work.
-//! Holds     1. a client never gets the rights of this member's certificate;
+//! Owns      the channel, the certificate that it presents, and whether the members behind it work.
+//! Holds     1. a client never gets the permissions of this member's certificate;
 //!           2. no call goes to a URL before that has answered with this cluster's id.
 //! Never     reads a call: `api::grpc::takeover` does.
 
@@ -54,7 +54,7 @@ pub(crate) const FORWARDED_HEADER: &str = "cairn-forwarded";
 const GATEWAY_HEADER: &str = "grpcgateway-accept";
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_RETRY: Duration = Duration::from_millis(200);
-/// A watch through a frozen member moves on after about twice this time. etcd allows a ping every five seconds.
+/// A watch through an unresponsive member moves on after about twice this time. etcd allows a ping every five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const NO_UPSTREAM: &str = "no other member can serve";
 
@@ -282,13 +282,13 @@ impl Forwarder {
         self.epoch.send_replace(());
     }
 
-    /// Ends the passing on, because this member serves.
+    /// Stops forwarding, because this member serves.
     pub fn serve_locally(&self) {
         self.route.send_replace(CallRoute::Local);
         self.epoch.send_replace(());
     }
 
-    /// Tries the way to the other members again and again, until the caller drops this future.
+    /// Probes the other members periodically, until the caller drops this future.
     pub async fn keep_probing(&self) {
         tokio::join!(self.keep_identifying(), self.keep_reading());
     }
@@ -327,7 +327,7 @@ impl Forwarder {
         self.update_route();
     }
 
-    /// Only a watch tells the ids to a caller without a user, in every version: its refusal has a header.
+    /// Only a watch reveals the ids to a caller without a user, in every version: its refusal has a header.
     pub(super) async fn fetch_header(&self, member: &Channel) -> Result<pb::ResponseHeader, Status> {
         let create = pb::WatchCreateRequest { key: vec![0].into(), ..Default::default() };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };

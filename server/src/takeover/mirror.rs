@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Keeps a copy close behind etcd until the decision, so that clients then wait for little.
 //!
-//! Owns      the watch, the compactions that it repeats, the proofs on the way, and the snapshot for a copy that is
-//!           too far behind.
-//! Holds     the copy stays some seconds behind the last event. The newest log can only be applied to a copy that is
-//!           not ahead of that member's database, and etcd writes its database late.
+//! Owns      the watch, the compactions that it replays, the proofs on the way, and the snapshot for a copy that is too
+//!           far behind.
+//! Holds     the copy stays some seconds behind the last event. The newest Raft log can only be applied to a copy that
+//!           is not ahead of that member's database, and etcd writes its database late.
 //! Never     is needed for a correct takeover: a member without a mirror only takes longer.
 
 use super::{Takeover, in_thread, wire::Stage};
@@ -250,7 +250,7 @@ impl<'a> Mirror<'a> {
         }
     }
 
-    /// Finds the oldest revision that etcd still serves. No call tells it cheaply: a watch would read the history.
+    /// Finds the oldest revision that etcd still serves. No call reports it cheaply: a watch would read the history.
     async fn find_compaction(&mut self) {
         let mut served = self.revision;
         let mut next = self.compact_revision.max(1);

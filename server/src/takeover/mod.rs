@@ -4,7 +4,7 @@
 //! `server/takeover/README.md` has the protocol.
 //!
 //! Owns      what this member knows of the takeover, and the seal's content.
-//! Holds     no peer hears of a promise or a decision before the seal has it.
+//! Holds     no peer learns of a promise or a decision before the seal has it.
 //! Never     opens a member, or decides a rule of the agreement: `cairn_takeover` does.
 
 mod auth_digest;
@@ -216,7 +216,7 @@ impl Takeover {
         }
     }
 
-    /// Returns the paths of this member's files of etcd, if those contradict the origin.
+    /// Returns the paths of this member's etcd files, if those contradict the origin.
     pub fn diverged_paths(&self) -> Vec<PathBuf> {
         if self.attempt.lock().has_diverged { Layout::of(&self.dirs).kept_paths() } else { Vec::new() }
     }
@@ -247,7 +247,8 @@ impl Takeover {
         self.record.borrow().as_ref()?.origin.clone()
     }
 
-    /// Returns a number that is the same on all members of this takeover, and tells them from those of another one.
+    /// Returns a number that is the same on all members of this takeover, and distinguishes them from those of another
+    /// one.
     pub fn origin_tag(&self) -> Option<u32> {
         let Origin { source, term } = self.origin()?;
         let numbers = [source.member_id, source.last_index, source.last_term, term];
@@ -281,7 +282,7 @@ impl Takeover {
         }
     }
 
-    /// Changes the seal durably, and makes it if there is none. Returns what `change` returns.
+    /// Changes the seal durably, and creates it if there is none. Returns what `change` returns.
     async fn update<T>(&self, change: impl FnOnce(&mut TakeoverRecord) -> T) -> Result<T> {
         let _writing = self.writing.lock().await;
         let before = self.record.borrow().clone();
@@ -400,7 +401,7 @@ fn check_files(dirs: &DataDirs, files: &EtcdFiles, flags: &FlagValues) -> Result
     check_space(&Layout::of(dirs).base, &files.database, &dirs.options)
 }
 
-/// Returns the origin that this member's own log would be.
+/// Returns the origin that this member's own Raft log would be.
 fn own_origin(files: &EtcdFiles) -> Origin {
     Origin { source: files.summary.clone(), term: files.summary.current_term + 1 }
 }

@@ -90,7 +90,7 @@ impl Takeover {
         }
     }
 
-    /// Returns once no proxy keeps HTTP/2 from this member. etcd and the agreement need only HTTP/1.1.
+    /// Returns once no proxy blocks HTTP/2 to this member. etcd and the agreement need only HTTP/1.1.
     pub(super) async fn wait_for_http2(&self) {
         while let Some(obstacle) = self.find_http1_proxy().await {
             self.survey.send_modify(|survey| survey.transport_obstacle = Some(obstacle));

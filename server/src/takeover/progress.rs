@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks that the running etcd continues this member's log.
+//! Checks that the running etcd continues this member's Raft log.
 //!
 //! Hashes cannot show that. After a restore without this member, the two may have no revision in common, or agree at
 //! the last one that they have.
@@ -34,7 +34,7 @@ pub(super) struct RunningPosition {
 }
 
 impl ClusterSurvey {
-    /// Returns whether a quorum of etcd has another history than this member's log.
+    /// Returns whether a quorum of etcd has another history than this member's Raft log.
     pub fn is_left_behind_by_restore(&self) -> bool {
         let is_foreign = |member: &pb::Member| {
             self.runs_etcd(member) && self.foreign_logs.as_ref().is_some_and(|ids| ids.contains(&member.id))
@@ -44,7 +44,7 @@ impl ClusterSurvey {
 }
 
 impl Takeover {
-    /// Reads the positions again and again, until the caller drops this future. A write may be the first difference.
+    /// Reads the positions periodically, until the caller drops this future. A write may be the first difference.
     pub(super) async fn keep_checking_progress(&self, own: DatabasePosition) -> Infallible {
         let round_timeout = self.options.peer_timeouts().silence();
         let mut channels = BTreeMap::new();

@@ -3,7 +3,7 @@
 //!
 //! Owns      when this member begins a ballot, and the rounds of one.
 //! Holds     1. it seals no member before it has just seen a quorum of swapped ones, and has compared each with itself;
-//!           2. a round ends with the first quorum, so a frozen member delays nothing.
+//!           2. a round ends with the first quorum, so an unresponsive member delays nothing.
 //! Never     chooses the origin: `cairn_takeover::agreement` does.
 
 use super::{

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes the checks of a takeover, and a trial conversion, beside the running etcd.
+//! Runs the checks of a takeover, and a trial conversion, beside the running etcd.
 //!
 //! Owns      the order of the checks, and their results.
 //! Holds     each check is the code that a swapped member runs.
@@ -36,7 +36,7 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 const POLL: Duration = Duration::from_millis(100);
-/// A read of etcd's log fails if etcd appends to it at the wrong moment.
+/// A read of etcd's WAL fails if etcd appends to it at the wrong moment.
 const LOG_READS_MAX: usize = 20;
 /// An obstacle counts once it has lasted this long. That allows for a compaction, or a try with each certificate.
 const OBSTACLE_TIME: Duration = Duration::from_secs(7);
@@ -220,7 +220,7 @@ impl Rehearsal<'_> {
     }
 }
 
-/// etcd still runs, so the remedy for its log differs from that after a swap.
+/// etcd still runs, so the remedy for its WAL differs from that after a swap.
 fn trial_obstacle(error: TakeoverError) -> String {
     match error {
         TakeoverError::Replay(cause @ ReplayError::Undecidable { .. }) => {

@@ -3,7 +3,7 @@
 //!
 //! Owns      the acceptor's side of the agreement.
 //! Holds     1. only the source serves data, and only from the decision until every member has a store;
-//!           2. no answer makes an etcd end. It would advise the deletion of its data, and may have a quorum again.
+//!           2. no answer makes an etcd exit. It would advise the deletion of its data, and may have a quorum again.
 //! Never     takes in a message of etcd's Raft.
 
 use super::{
@@ -21,7 +21,7 @@ use http_body_util::{BodyExt as _, Limited};
 use prost::Message as _;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// etcd asks each peer for a stream at this path ten times a second.
+/// etcd asks each peer for a stream at this path ten times per second.
 const ETCD_STREAM_PATH: &str = "/raft/stream/";
 
 pub(crate) fn is_peer_path(path: &str) -> bool {
@@ -90,7 +90,7 @@ impl Takeover {
         Ok(Report { is_granted, ..self.report() })
     }
 
-    /// A log from another history must not become the origin, however long it is. A removed member has no vote.
+    /// A Raft log from another history must not become the origin, however long it is. A removed member has no vote.
     fn may_promise(&self) -> bool {
         let is_sealed = self.is_sealed();
         let survey = self.survey.borrow();

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Builds this member's store: from its own database, then from etcd as it goes on, and last from the newest log.
+//! Builds this member's store: from its own database, then from the running etcd, and last from the newest Raft log.
 //!
-//! Owns      the order of those steps, and the requests to the member with the newest log.
-//! Holds     1. the member with the newest log needs no other one for its store;
-//!           2. a member promises nothing before it knows that its own log can be replayed;
-//!           3. a store has had the hash of the source's database before the log is applied to it.
+//! Owns      the order of those steps, and the requests to the member with the newest Raft log.
+//! Holds     1. the member with the newest Raft log needs no other one for its store;
+//!           2. a member promises nothing before it knows that its own WAL can be replayed;
+//!           3. a store has had the hash of the source's database before the Raft log is applied to it.
 //! Never     puts the store into place.
 
 use super::{
@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// The time for one page, which has some megabytes.
+/// The timeout for one page, which has some megabytes.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(50);
 /// A member waits this long for the source, if another member could send it a whole store.
@@ -124,7 +124,7 @@ impl Takeover {
         Ok(copy)
     }
 
-    /// Lets this member take part in the agreement, if its log could become the origin.
+    /// Lets this member take part in the agreement, if its Raft log could become the origin.
     async fn check_own_log(&self, files: &Arc<EtcdFiles>) -> Result<()> {
         if self.is_log_checked() {
             return Ok(());
@@ -208,7 +208,7 @@ impl Takeover {
         in_thread(move || copy.finish(&origin)).await
     }
 
-    /// Brings a copy to the end of the newest log. Also returns whether it was proven, which 0.3.0 does not allow.
+    /// Brings a copy to the end of the newest Raft log. Also returns whether it was proven, which 0.3.0 does not allow.
     async fn replay(&self, mut copy: HistoryCopy, origin: &Origin) -> Result<(HistoryCopy, bool)> {
         let is_source = origin.source.member_id == self.member_id;
         let source = if is_source { self.report() } else { self.call_source(origin, None).await? };

@@ -2,7 +2,7 @@
 //! Keeps asking the other members whether they run etcd or Cairn, and how far they are.
 //!
 //! Owns      the last answer from each URL, and the members that clients are passed on to.
-//! Holds     each URL has one question at a time, so a frozen member delays no other answer.
+//! Holds     each URL has one request at a time, so an unresponsive member delays no other answer.
 //! Never     seals a member, and no decision rests on its answers alone: they may be old.
 
 use super::{
@@ -26,10 +26,10 @@ use std::{
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
-/// The time between two questions, and that time while clients wait.
+/// The time between two polls, and that time while clients wait.
 const INTERVAL: Duration = Duration::from_secs(1);
 const URGENT_INTERVAL: Duration = Duration::from_millis(50);
-/// Questions are urgent for this long after a change of this member.
+/// Polls are urgent for this long after a change of this member.
 const URGENT_TIME: Duration = Duration::from_secs(10);
 
 pub(super) struct ClusterSurvey {
@@ -48,7 +48,7 @@ pub(super) struct ClusterSurvey {
     pub awaits_voter: bool,
     /// A quorum of etcd has lacked revisions of this member's database, and no member has had its hash since.
     pub is_ahead_of_etcd: bool,
-    /// The running etcds that do not continue this member's log. It is `None` until they have been asked.
+    /// The running etcds that do not continue this member's Raft log. It is `None` until they have been asked.
     pub foreign_logs: Option<BTreeSet<u64>>,
     /// Why this member refuses the decision that another one reports.
     pub decision_obstacle: Option<String>,
@@ -213,7 +213,7 @@ impl ClusterSurvey {
 }
 
 impl Takeover {
-    /// Asks the members again and again, until the caller drops this future.
+    /// Polls the members, until the caller drops this future.
     pub async fn keep_surveying(self: Arc<Takeover>) {
         let mut questions = FuturesUnordered::new();
         let mut asked = BTreeSet::new();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One member's part in the undo of a takeover. It runs in the place of the daemon.
 //!
-//! Owns      the questions to the other members, and the answer to theirs.
+//! Owns      the requests to the other members, and the answer to theirs.
 //! Holds     1. a member counts only if it runs etcd or this undo, so no daemon is left that could spread a decision;
 //!           2. every member that any of them knows is asked, also a learner.
 //! Never     decides when a seal may go: `cairn_takeover` does.

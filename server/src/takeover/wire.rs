@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What members send each other during a takeover, at one path of the peer port.
 //!
-//! Owns      the messages, and how an answer tells Cairn from etcd.
-//! Never     tries again.
+//! Owns      the messages, and how a response distinguishes Cairn from etcd.
+//! Never     retries.
 
 use super::{Takeover, auth_digest::AuthDigest};
 use crate::member::{peers::http::request_peer, printable};
@@ -74,7 +74,7 @@ pub(super) struct CopyPosition {
     pub entry_count: u64,
 }
 
-/// A hash of a member's store. It was computed ahead, because a compaction may take its revision.
+/// A hash of a member's store. It was computed ahead, because a compaction may remove its revision.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct EarlyHash {
     #[prost(message, required, tag = "1")]
@@ -90,7 +90,7 @@ pub(super) struct Report {
     pub member_id: u64,
     #[prost(enumeration = "Stage", tag = "2")]
     pub stage: i32,
-    /// A member counts for no quorum until it has checked its log, and reports it here.
+    /// A member counts for no quorum until it has checked its WAL, and reports it here.
     #[prost(message, optional, tag = "3")]
     pub log: Option<LogSummary>,
     #[prost(message, required, tag = "4")]

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Watches when certificates expire: this member's own, those of its authorities, and those of its clients.
+//! Watches when certificates expire: this member's own, those of its CAs, and those of its clients.
 //!
-//! Owns      the days left for each certificate, and the warnings 30, 7 and 1 days before the end, and after it.
+//! Owns      the days left for each certificate, and the warnings 30, 7 and 1 days before expiry, and after it.
 //! Holds     each warning is logged once for a certificate.
 //! Never     changes a certificate.
 
@@ -47,7 +47,7 @@ impl WarningProgress {
 
 /// Logs the warnings about one kind of certificate.
 struct ExpiryWarner {
-    /// The message before the end, and the one after it.
+    /// The message before expiry, and the one after it.
     messages: [&'static str; 2],
     progress: WarningProgress,
 }

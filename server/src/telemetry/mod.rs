@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a member reports about itself, apart from the log.
+//! What a member reports about itself, apart from its log output.
 //!
 //! Owns      metrics, traces and health checks.
 //! Never     changes a member.

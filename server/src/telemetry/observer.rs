@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Passes events of the member's threads to the log and the metrics.
+//! Passes events of the member's threads to the log output and the metrics.
 //!
 //! Owns      the warning for a slow apply (LG-7).
 //! Never     blocks the thread that reports an event.

@@ -6,11 +6,12 @@
 
 use std::fmt;
 
-/// The cluster from whose data this one was made, and where those data ended.
+/// The cluster from whose data this one was created, and where those data ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterOrigin {
     pub cluster_id: u64,
-    /// The term and the index of the last entry. Revisions cannot order two logs: entries that were never committed count too.
+    /// The term and the index of the last entry. Revisions cannot order two Raft logs: entries that were never
+    /// committed count too.
     pub last_entry: (u64, u64),
     pub revision: i64,
 }

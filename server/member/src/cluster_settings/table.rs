@@ -2,7 +2,7 @@
 //! The table of cluster settings.
 //!
 //! Owns      the name, the validation, the default and the effect of each setting.
-//! Holds     1. a member's own flag of the same name overrules the cluster's value;
+//! Holds     1. a member's own flag of the same name overrides the cluster's value;
 //!           2. a stored value that this version cannot parse is ignored, and so is an unknown name.
 //! Never     repeats a default: a setting falls back on the member's options.
 
@@ -170,7 +170,7 @@ impl ClusterSetting {
         self.validator()(text)
     }
 
-    /// Returns the cluster's value, unless a flag of the member overrules it.
+    /// Returns the cluster's value, unless a flag of the member overrides it.
     pub(crate) fn cluster_value<'r>(
         self,
         options: &MemberOptions,

@@ -18,7 +18,7 @@ const QUOTA_BYTES: RangeInclusive<u64> = 1_000_000..=i64::MAX as u64;
 /// A smaller request cannot hold the changes of the cluster itself. Members accept frames for the largest one.
 const REQUEST_BYTES: RangeInclusive<u64> = 100_000..=10 << 20;
 
-/// File systems allow 255 bytes, and a rotated log gets a suffix.
+/// File systems allow 255 bytes, and a rotated audit log gets a suffix.
 const FILE_NAME_BYTES_MAX: usize = 200;
 const CLUSTER_NAME_BYTES_MAX: usize = 63;
 

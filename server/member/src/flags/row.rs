@@ -17,7 +17,7 @@ pub enum FlagSupport {
     Part(&'static str),
     /// Accepted without effect. A warning at start gives the reason.
     NoEffect(&'static str),
-    /// Any value except the default stops the start, with this reason.
+    /// Any value except the default fails the startup, with this reason.
     Refused(&'static str),
     /// Has no effect in etcd either (FL-7).
     Ignored,

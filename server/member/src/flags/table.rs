@@ -16,9 +16,9 @@ use std::path::PathBuf;
 
 /// The default name of a member.
 pub const DEFAULT_NAME: &str = "default";
-/// The URL that a member announces to its peers by default.
+/// The URL that a member advertises to its peers by default.
 pub const DEFAULT_PEER_URL: &str = "http://localhost:2380";
-/// The URL that a member announces to clients by default.
+/// The URL that a member advertises to clients by default.
 pub const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// The gate `LeaseCheckpoint` is on by default. Its row in [`GATES`] has etcd's default.
 pub const DEFAULT_LEASE_CHECKPOINTS: bool = true;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the registry says about a certificate that TLS has verified.
 //!
-//! Owns      that decision, and the words of a refusal.
-//! Holds     1. the key of the authority alone opens nothing: a certificate needs a recorded key, under its recorded name;
-//!           2. a certificate of the operator's own authority needs no record.
+//! Owns      that decision, and the error message of a refusal.
+//! Holds     1. the CA key alone grants no access: a certificate needs a recorded key, under its recorded name;
+//!           2. a certificate of the operator's own CA needs no record.
 //! Never     waits, or knows a connection.
 
 use crate::{
@@ -40,7 +40,7 @@ pub(super) const DROPPED: RpcError = refusal(
 pub(crate) struct CallerCertificate {
     pub name: String,
     pub key_id: String,
-    /// The ids of the issuers of all certificates that it has shown, its own first.
+    /// The ids of the issuers of all certificates that it has presented, its own first.
     pub issuers: Vec<String>,
     pub not_before_s: i64,
     pub not_after_s: i64,

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Judges the certificate of each connection by the registry, for as long as the connection lasts.
+//! Checks the certificate of each connection against the registry, for as long as the connection lasts.
 //!
-//! Owns      the refusal of a connection, its end, and the request to a client to connect again.
+//! Owns      the refusal of a connection, its end, and the request to a client to reconnect.
 //! Holds     1. a connection serves no request after this member has applied the revocation of its key;
-//!           2. a refused caller hears the reason as the answer to its calls;
-//!           3. nobody is refused for good because this member is behind.
+//!           2. a refused caller gets the reason as the response to its calls;
+//!           3. nobody is refused permanently because this member is behind.
 //! Never     acts without `--pki-dir`.
 
 mod certificate;
@@ -31,11 +31,11 @@ use std::{future::pending, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::sleep};
 use tonic::Code;
 
-/// A refused connection stays this long, so that its caller hears why.
+/// A refused connection stays this long, so that its caller learns why.
 const REFUSAL_TIME: Duration = Duration::from_secs(2);
 const DURABILITY_POLL: Duration = Duration::from_millis(50);
 
-/// A removed member ends when it reads this text.
+/// A removed member stops when it reads this text.
 const MEMBER_REMOVED: RpcError =
     RpcError { symbol: "MemberRemoved", code: Code::PermissionDenied as u32, text: REMOVED };
 const PEER_UNRECORDED: RpcError = RpcError {
@@ -51,7 +51,7 @@ const CLUSTER_REPLACED: RpcError = RpcError {
     text: "cluster ID mismatch: `cairn init --from` has made a new cluster from the data of the caller's",
 };
 
-/// Returns whether the text of an error says that a certificate has no rights.
+/// Returns whether the text of an error says that a certificate is not accepted.
 pub(crate) fn is_certificate_refusal(text: &str) -> bool {
     [REVOKED, UNRECORDED, DROPPED].iter().any(|refusal| refusal.text == text)
 }
@@ -93,7 +93,7 @@ impl CertificateGate {
 }
 
 impl GatedConnection<'_> {
-    /// Judges a client before its first request. That may take a round to the leader.
+    /// Checks a client before its first request. That may take a round trip to the leader.
     pub async fn admit_client(&self) {
         let Some(member) = self.api.running() else { return };
         let is_unrecorded = || self.certificate.status(&member.registry(), false) == KeyStatus::Unrecorded;

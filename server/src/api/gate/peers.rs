@@ -4,8 +4,8 @@
 //! Owns      the question whether a key is a member's, and the paths with the CA keys and the replacement proofs.
 //! Holds     1. a member that is behind admits a key for which another member vouches;
 //!           2. a refused caller may still ask that question, so two members that are both behind find each other;
-//!           3. only a recorded key of a member gets the keys of the authorities.
-//! Never     makes a connection wait: its caller tries again.
+//!           3. only a recorded key of a member gets the keys of the CAs.
+//! Never     makes a connection wait: its caller retries.
 
 use crate::{
     api::ApiState,

@@ -62,9 +62,9 @@ pub async fn authenticate(
     }
 }
 
-/// etcd's Go client strips the code from an error whose text it knows. A watcher that logs in again then ends for good.
-/// A second login does no harm, so the client may repeat one that failed because the member was unavailable or
-/// had too many. After a restart, all its clients log in at once.
+/// etcd's Go client strips the code from an error whose text it knows. A watcher that logs in again then ends
+/// permanently. A second login does no harm, so the client may retry one that failed because the member was unavailable
+/// or had too many. After a restart, all its clients log in at once.
 fn login_error(error: errors::WireError) -> RpcStatus {
     let is_transient = error.code == RETRY_ELSEWHERE.code || error == errors::REQUEST_TOO_MANY_REQUESTS;
     if is_transient { RETRY_ELSEWHERE.into() } else { error.into() }

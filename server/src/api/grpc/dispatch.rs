@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Chooses the handler of each call: a function of the direct way, or a tonic service.
+//! Chooses the handler of each call: a function on the fast path, or a tonic service.
 //!
 //! Owns      the handler of each route.
 //! Holds     every direct unary handler begins with `UnaryRequest::decode`, which refuses a caller without the

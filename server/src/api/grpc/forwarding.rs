@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Calls that an unhealthy member passes to a peer, and their execution there.
 //!
-//! Owns      which calls are forwarded, and what their clients hear if that fails.
+//! Owns      which calls are forwarded, and which error their clients get if that fails.
 //! Holds     1. a write goes to one place only, unless the peer says that it has executed nothing;
-//!           2. the peer checks rights and rates, and writes the audit lines, as for a client of its own.
+//!           2. the peer checks permissions and rate limits, and writes the audit lines, as for a client of its own.
 //! Never     forwards a call about this member, such as its status or a health check.
 
 use super::{CallMetadata, GrpcCall, message::frame_header, status::RpcStatus};
@@ -110,8 +110,8 @@ impl GrpcCall {
         Some(result)
     }
 
-    /// Forwards a repeatable call that waits on this member, once that has a peer which serves it. The caller drops
-    /// this future when the call ends here.
+    /// Forwards a retryable call that waits on this member, once that has a peer which serves it. The caller drops this
+    /// future when the call ends here.
     pub(super) async fn forward_later(&self, message: &Bytes) -> Result<ResponseBody, RpcStatus> {
         loop {
             self.forwarder().wait_until_active().await;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The stream of lease renewals.
 //!
-//! A renewal waits for a quorum, and a client renews all its leases on one stream. One after the other, twenty
-//! renewals over round trips of 500 ms would outlast a lease of 10 s. So they run side by side.
+//! A renewal waits for a quorum, and a client renews all its leases on one stream. One after the other, twenty renewals
+//! over round trips of 500 ms would outlast a lease of 10 s. So they run concurrently.
 //!
 //! Owns      the renewals of a stream that are under way.
 //! Holds     1. responses have the order of their requests (LEASE-11), and the first error ends the stream;
@@ -24,7 +24,7 @@ use std::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The most renewals of one stream that are under way.
+/// The maximum number of in-flight renewals of one stream.
 const STREAM_RENEWALS_MAX: usize = 1024;
 /// The renewals of all streams beyond the first of each. Each takes a few kilobytes until its client reads the response.
 static EXTRA_RENEWALS: Semaphore = Semaphore::const_new(4096);

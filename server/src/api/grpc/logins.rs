@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The queue in which the logins of an address wait before their passwords are compared.
 //!
-//! Owns      how fast one address may guess, and how many of its logins may run at once.
+//! Owns      the rate limit on password guesses of one address, and how many of its logins may run at once.
 //! Holds     1. an attempt counts before its password is compared, so a caller that disconnects early has still used
 //!              it. If the password was right, the attempt is given back. So only wrong guesses slow an address down;
 //!           2. an address gets at most as many permits as are still free, so that the next address also gets one;
@@ -34,7 +34,7 @@ const ADDRESSES_MAX: usize = 4096;
 
 /// The logins of all addresses.
 pub struct LoginLimiter {
-    /// After the burst, this many wrong passwords are compared in a second; 0 sets no limit.
+    /// After the burst, this many wrong passwords are compared per second; 0 sets no limit.
     rate: u32,
     taken: AtomicUsize,
     by_address: Mutex<HashMap<Box<str>, Arc<AddressLogins>>>,

@@ -2,7 +2,7 @@
 //! gRPC calls: how one begins, and what unary calls and streams share.
 //!
 //! Owns      the checks before a call, and the account that pays for it. A call that has passed them goes to a tonic
-//!           service in `services`, or takes the direct way of the hot path in `dispatch`.
+//!           service in `services`, or takes the fast path in `dispatch`.
 //! Holds     a refused call never reaches the member.
 //! Never     holds a lock across an await, or more of a response than the client reads.
 
@@ -95,7 +95,7 @@ pub struct GrpcCall {
     /// An unhealthy peer has forwarded the call.
     is_from_peer: bool,
     remote: RemoteClient,
-    /// It turns true when the client of a stream is asked to connect again.
+    /// It turns true when the client of a stream is asked to reconnect.
     retirement: Option<tokio::sync::watch::Receiver<bool>>,
     /// As in [`CallOrigin`].
     user: Option<Arc<str>>,
@@ -298,7 +298,8 @@ impl GrpcCall {
         recorder
     }
 
-    /// Checks the permission of the call's policy before the call is executed, with rights as new as the policy asks.
+    /// Checks the permission of the call's policy before the call is executed, with permissions as up to date as the
+    /// policy requires.
     async fn check_permission(&self) -> Result<(), RpcStatus> {
         // This does not depend on the local state of authentication, which may be as old as the rights.
         if self.route.policy.freshness == Freshness::Quorum {
@@ -308,7 +309,7 @@ impl GrpcCall {
     }
 
     /// Checks the permission again before the response leaves, if the policy asks for that. The handler has caught up,
-    /// so its data may be newer than the rights of the first check.
+    /// so its data may be newer than the permissions of the first check.
     async fn recheck_permission(&self) -> Result<(), RpcStatus> {
         if self.route.policy.freshness != Freshness::Rechecked {
             return Ok(());

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reports calls to the count of the load and to the audit log.
+//! Reports calls to the load statistics and to the audit log.
 //!
 //! Owns      the moments at which a unary call and a stream are counted.
 //! Holds     a call whose client leaves is counted too.
@@ -144,7 +144,7 @@ impl WatchAudit {
         Some(WatchAudit { audit: call.audit.clone()?, pending: VecDeque::new() })
     }
 
-    /// Waits until the log can take the line of another watcher.
+    /// Waits until the audit log can take the line of another watcher.
     pub async fn wait_for_capacity(&self) {
         self.audit.wait_for_capacity().await;
     }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reserves the old pairs that a write asks for with `prev_kv`.
 //!
-//! A write cannot be made again when its response finds no memory. So it waits for that memory before it is proposed.
+//! A write cannot be retried when its response finds no memory. So it waits for that memory before it is proposed.
 //!
 //! Owns      the estimate: the present size of the pairs that the write would replace or delete.
 //! Holds     a write without `prev_kv` reads nothing.

@@ -43,7 +43,7 @@ pub(crate) struct PrepaidMemory;
 /// The most memory that the messages of a call take, by their length.
 #[derive(Clone, Copy)]
 pub(crate) struct MessageCost {
-    /// Copies of the message, such as the one that is received and the one for the log.
+    /// Copies of the message, such as the one that is received and the one for the Raft log.
     copies: usize,
     parts_max: usize,
 }
@@ -82,7 +82,7 @@ pub(super) struct MessageReader {
     reservation: Option<Reservation>,
     /// `None` between the messages of a stream, where a client may be silent.
     stall: Option<StallTimer>,
-    /// Set for a stream whose requests count against the rate of its user.
+    /// Set for a stream whose requests count against the rate limit of its user.
     pacer: Option<StreamPacer>,
     has_ended: bool,
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The log line for a slow call (LG-7).
 //!
-//! Owns      the parts of a request that are logged: keys, cut if they are long, and sizes.
+//! Owns      the parts of a request that are logged: keys, truncated if they are long, and sizes.
 //! Holds     1. no value, password or token is ever logged;
 //!           2. for a refused caller, only its name, its address and the method are logged.
 //! Never     costs a call more than copies of a few pointers.
@@ -91,8 +91,8 @@ impl RequestSummary {
     }
 }
 
-/// Logs the call if it was slow, or if the log is at debug level. `spent` is the time since its message was
-/// complete. `outcome` has the size of the response.
+/// Logs the call if it was slow, or if the log level is debug. `spent` is the time since its message was complete.
+/// `outcome` has the size of the response.
 pub fn record(
     call: &GrpcCall,
     spent: StageTimes,

@@ -2,7 +2,7 @@
 //! The result of a call: a code and a text.
 //!
 //! Owns      the numbers of the codes.
-//! Never     words a text: `cairn_proto::errors` has those that clients compare.
+//! Never     defines an error message: `cairn_proto::errors` has those that clients compare.
 
 use crate::net::transport::body::ResponseBody;
 pub use crate::telemetry::metrics::CODES;

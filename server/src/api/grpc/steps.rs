@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The single requests of a call that lasts: a wait for a lock, or a stream of renewals.
+//! The single requests of a long-running call: a wait for a lock, or a stream of renewals.
 //!
 //! Such a call stays with its client's member, and only its steps are forwarded. A peer could not tell a lost connection
 //! from a client that has left, and would delete the key of a lock that the client has got meanwhile.
 //!
 //! Owns      where each step runs.
-//! Holds     only a step that does no harm twice runs in two places.
+//! Holds     only a step that is safe to execute twice runs in two places.
 //! Never     applies the call's deadline: a waiter removes its key after that.
 
 use super::{GrpcCall, forwarding::is_repeatable, message::HEAD_BYTES, status::RpcStatus};

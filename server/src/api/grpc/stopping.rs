@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What each call gets from a member that stops, installs a snapshot or repairs itself.
 //!
-//! etcd's Go client repeats any unary call after [`RETRY_ELSEWHERE`]. After `server stopped` it repeats only some
+//! etcd's Go client retries any unary call after [`RETRY_ELSEWHERE`]. After `server stopped` it retries only some
 //! reads, and resumes a watch.
 //!
 //! Owns      the choice between the two, which follows from the table of policies.
@@ -50,7 +50,7 @@ impl GrpcCall {
         *self.api.stopping.borrow() || self.member.has_ended()
     }
 
-    /// Returns the status of a call that failed, in the words that let its client go on if the stop is the cause.
+    /// Returns the status of a call that failed, with the message that lets its client retry if the stop is the cause.
     pub(super) fn repeatable_if_safe(&self, status: RpcStatus) -> RpcStatus {
         let is_harmless = self.route.policy.repeat != Repeat::Never;
         if is_harmless && status.is_caused_by_stop() { RETRY_ELSEWHERE.into() } else { status }
@@ -68,8 +68,8 @@ impl GrpcCall {
     }
 }
 
-/// Returns the response to a call that failed before its first message. etcd's Go client repeats a server stream such
-/// as RangeStream after no status. gRPC itself repeats it once if HTTP/2 refuses the stream.
+/// Returns the response to a call that failed before its first message. etcd's Go client does not retry a server stream
+/// such as RangeStream, whatever its status. gRPC itself retries it once if HTTP/2 refuses the stream.
 pub(super) fn failure_response(call: Option<&GrpcCall>, status: RpcStatus) -> Response<ResponseBody> {
     let is_refused = status.is_caused_by_stop()
         && call.is_some_and(|call| call.route.method.kind == MethodKind::ServerStream);

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The calls of clients during a takeover, while this member cannot serve them.
 //!
-//! Owns      which calls wait, are passed on, or are answered here, and their errors when the way ends.
-//! Holds     1. only a call that was not executed, or that does no harm twice, gets [`RETRY_ELSEWHERE`];
-//!           2. no call or stream stays with an etcd that has lost its quorum for good.
-//! Never     checks a right, counts a call or writes an audit line: the member that executes the call does.
+//! Owns      which calls wait, are passed on, or are answered here, and their errors when forwarding ends.
+//! Holds     1. only a call that was not executed, or that is safe to execute twice, gets [`RETRY_ELSEWHERE`];
+//!           2. no call or stream stays with an etcd that has permanently lost quorum.
+//! Never     checks a permission, counts a call or writes an audit line: the member that executes the call does.
 
 use super::{routes, routes::GrpcRoute, status::RpcStatus};
 use crate::{

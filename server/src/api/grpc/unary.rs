@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Calls with one request and one response.
 //!
-//! Owns      the way of such a call: its message, its deadline, its stopwatch, and the form of its reply.
+//! Owns      the handling of such a call: its message, its deadline, its stopwatch, and the form of its reply.
 //! Holds     1. a request that arrived in one piece and uncompressed is decoded in place. `reader` collects any other,
 //!              and a large one that must wait for memory;
 //!           2. a request keeps its reservation until it is done, and a large response leaves only with one;
@@ -122,7 +122,7 @@ pub(super) fn encode_response(message: impl Message) -> Result<FramedResponse, R
 pub(super) struct UnaryRequest {
     message: Bytes,
     permission: Result<(), RpcStatus>,
-    /// What the log may say about it, once it is decoded.
+    /// What may be logged about it, once it is decoded.
     summary: Option<RequestSummary>,
 }
 
@@ -372,8 +372,8 @@ impl GrpcCall {
         }
     }
 
-    /// Returns the error for a missed deadline. A proposal may still take effect later, so its error has other words
-    /// (RT-9).
+    /// Returns the error for a missed deadline. A proposal may still take effect later, so its error has a different
+    /// message (RT-9).
     fn deadline_error(&self, since: Instant) -> RpcStatus {
         match self.route.method.route {
             ExecutionPath::Raft | ExecutionPath::ConfChange => {

@@ -124,7 +124,7 @@ pub(crate) fn bind_listeners(options: &DaemonOptions) -> Result<Vec<Listener>, L
     Ok(listeners)
 }
 
-/// Returns the listener for callbacks, which is as strict as the strictest peer port. Returns `None` if another program
+/// Returns the listener for callbacks, which is as strict as the strictest peer port. Returns `None` if another process
 /// guards that port, because a callback would bypass it.
 pub(crate) fn callback_listener(options: &DaemonOptions) -> Option<(Listener, CallbackQueue)> {
     let is_secure = options.listen_peer.iter().any(|url| url.secure);

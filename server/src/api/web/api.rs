@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The entry to the HTTP paths that read or change something: the JSON gateway, plain values, the level of the log,
-//! and the console.
+//! The entry to the HTTP paths that read or change something: the JSON gateway, plain values, the log level, and the
+//! console.
 //!
 //! Owns      the checks that all of them share: host (S02), origin (S01), and a certificate with a name (S03).
 //! Holds     a page of another site cannot make a browser call them, unless `--cors` allows that site.
-//! Never     checks a right to a key: the call behind the path does.
+//! Never     checks the permission for a key: the call behind the path does.
 
 use super::{
     add_cors, check_host, console, error, gateway, is_own_origin,

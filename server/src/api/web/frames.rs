@@ -34,7 +34,7 @@ pub struct FrameReader<R> {
     /// The text that stands for a blank message.
     blank: &'static [u8],
     message: Option<OpenMessage>,
-    /// The status in the client's last frame, once that has come.
+    /// The close code in the client's last frame, once that has come.
     close_code: Option<Vec<u8>>,
 }
 
@@ -43,7 +43,7 @@ pub struct FrameReader<R> {
 struct OpenMessage {
     len: usize,
     has_content: bool,
-    /// For a text message: the beginning of a character that is cut off.
+    /// For a text message: the beginning of a character that is incomplete.
     cut_character: Option<Vec<u8>>,
     is_last_frame: bool,
     frame_left: usize,

@@ -3,7 +3,7 @@
 //!
 //! Owns      the checks, and the texts of their failures.
 //! Holds     they also respond while the member starts, with a failure.
-//! Never     fails for lack of permission: the checks run with root's rights (HT-4).
+//! Never     fails for lack of permission: the checks run with root's permissions (HT-4).
 
 use super::{NOSNIFF, TEXT, error, text_response};
 pub use crate::telemetry::health::HealthCheck;

@@ -2,10 +2,10 @@
 //! A gRPC call that an HTTP request makes inside the process.
 //!
 //! Owns      the headers that reach the call, and the reading of its frames and its status.
-//! Holds     1. the call takes the same way as one from the network: same rights, limits and metrics;
+//! Holds     1. the call takes the same path as one from the network: same permissions, limits and metrics;
 //!           2. only a token names its user, never a certificate (AU-32, S03). The console may ask for an exception;
 //!           3. the connection's account pays for the call, and each request comes with its reservation;
-//!           4. a call without a time limit ends when its client stops sending, because that client may be gone.
+//!           4. a call without a timeout ends when its client stops sending, because that client may be gone.
 //! Never     opens a connection.
 
 use super::{call_limiter::CallPermit, requests::PaidRequest, text::CountedText, upload::reserve};

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `PUT /config/local/log`: changes the level of this member's log while it runs.
+//! `PUT /config/local/log`: changes this member's log level at runtime.
 //!
 //! Owns      the body of the request, with the names of levels that etcd had for it.
-//! Holds     with authentication on, only root may call it, and the log says who did.
+//! Holds     with authentication on, only root may call it, and the caller is logged.
 //! Never     stores the level: the next start takes `--log-level` again.
 
 use super::{error, gateway::http_status, routes::RouteCaller, upload::RequestBody, wrong_method};

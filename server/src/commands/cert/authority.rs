@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! An operator's own certificate authority: its certificate and key in a directory, with the certificates it has
+//! An operator's own certificate authority (CA): its certificate and key in a directory, with the certificates it has
 //! issued.
 //!
 //! Owns      `ca.pem` and `ca.key`, `NAME.pem` and `NAME.key` for each name, and `rotated`, which holds the rotated
 //!           certificates that are still valid.
 //! Holds     1. a file is only replaced by a rotation, or if its certificate is revoked;
-//!           2. files are replaced whole, the key first. A server that reads the new key with the old certificate
+//!           2. files are replaced atomically, the key first. A server that reads the new key with the old certificate
 //!              sees that they do not match, and keeps the pair that it has;
 //!           3. no key is written into a directory that other users can change;
-//!           4. no new certificate outlives the authority.
+//!           4. no new certificate expires later than the CA.
 //! Never     prints.
 
 use super::revoked::RevocationList;
@@ -42,9 +42,9 @@ const OTHERS_AND_GROUP: u32 = 0o022;
 /// The purpose of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CertificatePurpose {
-    /// For a member, to show to its clients.
+    /// For a member, to present to its clients.
     Server,
-    /// For a member, to show to other members. Both ends of such a connection show one.
+    /// For a member, to present to other members. Both ends of such a connection present one.
     Peer,
     /// For a user.
     Client,
@@ -96,7 +96,7 @@ pub struct StoredCertificate {
     pub name: String,
     pub facts: CertificateInfo,
     pub purpose: Option<CertificatePurpose>,
-    /// True if this authority issued it.
+    /// True if this CA issued it.
     pub ours: bool,
     pub revoked: bool,
 }
@@ -113,7 +113,7 @@ impl StoredCertificate {
     }
 }
 
-/// The authority of a directory.
+/// The CA of a directory.
 pub struct CertificateAuthority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -127,7 +127,7 @@ pub fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
 }
 
 impl CertificateAuthority {
-    /// Makes an authority in a directory that has none.
+    /// Creates a CA in a directory that has none.
     pub fn init(dir: &Path, common_name: &str, days: u32) -> Result<CertificateAuthority, TlsError> {
         DirBuilder::new()
             .recursive(true)
@@ -147,7 +147,7 @@ impl CertificateAuthority {
         Ok(authority)
     }
 
-    /// Opens the authority of a directory.
+    /// Opens the CA of a directory.
     pub fn open(dir: &Path) -> Result<CertificateAuthority, TlsError> {
         check_not_writable_by_others(dir, OTHERS)?;
         let (cert, key) = paths(dir, NAME);
@@ -258,7 +258,7 @@ impl CertificateAuthority {
         store(&self.dir, name, &cert.pem(), &key)
     }
 
-    /// Lists the certificates of the directory by name, the authority's own last.
+    /// Lists the certificates of the directory by name, the CA's own last.
     pub fn list(&self) -> Result<Vec<StoredCertificate>, TlsError> {
         let unreadable = |source| TlsError::Read { file: self.dir.clone(), source };
         let mut names = Vec::new();
@@ -287,7 +287,7 @@ fn pem(der: &[u8]) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
 }
 
-/// The certificate ends a little later, so that machines whose clocks are ahead accept it for all its days.
+/// The certificate expires a little later, so that machines whose clocks are ahead accept it for all its days.
 fn valid_for(params: &mut CertificateParams, days: u32) {
     params::valid_for(params, Duration::from_secs(u64::from(days) * DAY_S) + params::CLOCK_SKEW);
 }
@@ -301,7 +301,7 @@ fn store(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(), TlsErr
     Ok(())
 }
 
-/// Refuses a directory that other users can change. They could read new keys there, or replace the authority.
+/// Refuses a directory that other users can change. They could read new keys there, or replace the CA.
 fn check_not_writable_by_others(dir: &Path, others: u32) -> Result<(), TlsError> {
     match fs::metadata(dir) {
         Ok(stored) if stored.permissions().mode() & others != 0 => Err(TlsError::Unusable(format!(

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairn cert`: makes certificates for operators without a certificate authority.
+//! `cairn cert`: issues certificates for operators who have no CA.
 //!
 //! Owns      the command line of `init`, `issue`, `renew` and `revoke`, and their output.
-//! Holds     a failed command prints to standard error what failed, where, and what to do. Its status is 1, or 2 if
+//! Holds     a failed command prints to standard error what failed, where, and what to do. Its exit code is 1, or 2 if
 //!           the command line is wrong.
 //! Never     contacts a member: a running member notices itself that its files have changed.
 
@@ -210,7 +210,7 @@ fn checked_name(name: &str) -> Result<String, UsageError> {
     if is_name { Ok(name.to_owned()) } else { Err(UsageError::Name(name.to_owned())) }
 }
 
-/// Returns true if a caller can match this entry of a certificate: an address, a name, or `*.` and a name.
+/// Returns true if a caller can match this SAN: an address, a name, or `*.` and a name.
 fn is_host(host: &str) -> bool {
     match host.strip_prefix("*.") {
         _ if host.ends_with('.') => false,
@@ -281,7 +281,7 @@ fn execute(options: &CertOptions) -> Result<String, TlsError> {
     }
 }
 
-/// Returns true if the end of the authority has made a new certificate shorter than `days`.
+/// Returns true if the CA's expiry has made a new certificate's lifetime shorter than `days`.
 fn is_cut(authority: &CertificateAuthority, found: &StoredCertificate, days: u32) -> bool {
     authority.limits(found) && found.days() < i64::from(days)
 }
@@ -401,7 +401,7 @@ mod tests {
         assert_eq!((&first["name"], &first["done"]), (&"alice".into(), &"left".into()));
     }
 
-    /// Counts the revoked certificates in a directory's list, which `--client-crl-file` reads.
+    /// Counts the revoked certificates in a directory's CRL, which `--client-crl-file` reads.
     fn revoked(dir: &Path) -> usize {
         crate::security::tls::x509::revoked(&fs::read(dir.join("ca.crl")).expect("there"))
             .expect("a list")

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The list of certificates that an authority has revoked: `ca.crl`, in the form that `--client-crl-file` reads.
+//! The certificate revocation list (CRL) of a CA: `ca.crl`, in the form that `--client-crl-file` reads.
 //!
-//! Owns      the entries of the list, and its number, which grows with each version.
-//! Holds     a revoked certificate stays revoked. Lists of other authorities in the file stay as they are.
+//! Owns      the entries of the CRL, and its number, which grows with each version.
+//! Holds     a revoked certificate stays revoked. CRLs of other CAs in the file stay as they are.
 //! Never     decides which certificates to revoke.
 
 use crate::security::tls::{
@@ -19,18 +19,18 @@ use std::{
 };
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
-/// The list of one directory.
+/// The CRL of one directory.
 pub struct RevocationList {
     file: PathBuf,
     number: u64,
     /// The time at which each certificate was revoked, in Unix seconds, by serial number.
     since_s: BTreeMap<Vec<u8>, u64>,
-    /// The lists of other authorities, which the file has during a change of authority.
+    /// The CRLs of other CAs, which the file has during a CA rotation.
     foreign: Vec<u8>,
 }
 
 impl RevocationList {
-    /// Reads the list of the authority with this encoded name. Returns an empty one if the file is missing.
+    /// Reads the CRL of the CA with this encoded name. Returns an empty one if the file is missing.
     ///
     /// # Errors
     /// If it cannot be read.
@@ -69,8 +69,8 @@ impl RevocationList {
         self.since_s.entry(serial).or_insert(now_s);
     }
 
-    /// Writes the list. It stays valid as long as the authority, because a server may refuse all clients once the
-    /// list is too old.
+    /// Writes the CRL. It stays valid as long as the CA, because a server may refuse all clients once the CRL has
+    /// expired.
     ///
     /// # Errors
     /// If the file cannot be written.

@@ -2,8 +2,8 @@
 //! Finds and checks the endpoints of a proxy (S07).
 //!
 //! Owns      the choice between the flag and DNS, and what an endpoint must prove.
-//! Holds     1. no endpoint is the proxy's own address, because each connection would then make another;
-//!           2. an endpoint from DNS shows a certificate for the domain, unless `--insecure-discovery` is set.
+//! Holds     1. no endpoint is the proxy's own address, because each connection would then open another;
+//!           2. an endpoint from DNS presents a certificate for the domain, unless `--insecure-discovery` is set.
 //! Never     falls back to other endpoints when those from DNS fail the check.
 
 use super::{ProxyStartError, flags::CommonFlags, refused};
@@ -42,7 +42,7 @@ pub fn dial(
         .map_err(refused)
 }
 
-/// Returns at least one endpoint. `tls_flag` is the flag that names the authorities.
+/// Returns at least one endpoint. `tls_flag` is the flag that names the CAs.
 pub async fn find(
     flags: &CommonFlags,
     own: SocketAddr,
@@ -98,7 +98,7 @@ fn reaches(endpoint: SocketAddr, own: SocketAddr) -> bool {
         && (ip == own.ip() || ip.is_unspecified() || (own.ip().is_unspecified() && is_local()))
 }
 
-/// Keeps the endpoints that show a trusted certificate for `name`, or for their own host.
+/// Keeps the endpoints that present a trusted certificate for `name`, or for their own host.
 pub async fn retain_verified(
     targets: Vec<GatewayTarget>,
     tls: &Arc<DialTls>,
@@ -140,7 +140,7 @@ pub fn without_tls(url: &str) -> String {
     url.replacen("s://", "://", 1)
 }
 
-/// Words an error without the advice for members, which names flags that a proxy does not have.
+/// Formats an error without the advice for members, which names flags that a proxy does not have.
 pub fn explain(error: ConnectError) -> String {
     match error {
         ConnectError::Untrusted(url) => {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Starts the gRPC proxy, and serves its connections.
 //!
-//! Owns      the way from its flags to its settings, and TLS on both of its sides.
+//! Owns      the conversion of its flags to its settings, and TLS on both of its sides.
 //! Holds     1. it does not start with a certificate that names a user: all its clients would be that user (AU-32);
 //!           2. its listeners have the same bounds on frames and on memory as a member's.
 //! Never     starts without the protection that a flag asks for.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes the client of the gRPC proxy pay for a call from its share of the memory budget.
+//! Charges each call of the gRPC proxy to its client's share of the memory budget.
 //!
 //! Owns      the reservations of requests, of what a member may send ahead, and of responses that are not read yet.
 //! Holds     1. a request is received only after its announced length is reserved, and must not stall;

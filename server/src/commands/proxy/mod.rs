@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The commands `cairn gateway start` and `cairn grpc-proxy start` (SD-12).
 //!
-//! Owns      their process: log, sockets, the limit on connections, signals, exit statuses.
+//! Owns      their process: logging, sockets, the limit on connections, signals, exit codes.
 //! Holds     a proxy says that it is ready only after its endpoints were checked.
 //! Never     looks at a call: `cairn-proxy` does.
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The name and the address that a new member announces.
+//! The name and the address that a new member advertises.
 //!
-//! Owns      their defaults, and the question for one of several addresses.
+//! Owns      their defaults, and the prompt to choose one of several addresses.
 //! Never     guesses between several.
 
 use super::{

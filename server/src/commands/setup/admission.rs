@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The first step of `cairn join`: this machine trades its token for the cluster's authority.
+//! The first step of `cairn join`: this machine trades its token for the cluster's CA.
 //!
 //! Owns      the claim and the keys that go with the token, and what becomes of a membership from before.
 //! Holds     1. a refused token changes nothing here;
-//!           2. a machine that has its authority and its keys goes on without a token;
+//!           2. a machine that has its CA and its keys continues without a token;
 //!           3. the store of a membership that has ended is moved aside, unless its own cluster still has a quorum.
-//! Never     overwrites the key of an authority that the cluster does not know.
+//! Never     overwrites the key of a CA that the cluster does not know.
 
 use super::{
     address::PEER_PORT,
@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use tokio::{net::TcpStream, time::timeout};
 
 const CLAIM_FILE: &str = "claim";
-/// The time for the connection, and again for the exchange with a near server.
+/// The timeout for the connection, and again for the exchange with a near server.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A far server gets this many round trips more: for TLS, and for the writes that use up the token.
 const EXCHANGE_ROUND_TRIPS: u32 = 20;

@@ -39,7 +39,7 @@ pub enum Lineage {
 struct HeldCas {
     dir: PkiDir,
     ids: Vec<String>,
-    /// The CAs that have vouched for them in rotations.
+    /// The CAs that have cross-signed them in rotations.
     predecessors: Vec<String>,
 }
 

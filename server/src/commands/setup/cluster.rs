@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The calls that `cairn init` and `cairn join` make to a cluster.
 //!
-//! Owns      their repetition through elections and restarts, and its time limit.
+//! Owns      their retries across elections and restarts, and the timeout for those.
 //! Holds     each call may be executed twice.
 //! Never     removes a member.
 
@@ -42,7 +42,7 @@ use tonic::{Code, Status};
 
 /// A step fails after this time without progress.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a near cluster may be silent before a call is repeated.
+/// How long a near cluster may be silent before a call is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A step that takes longer says what it waits for.
@@ -56,7 +56,7 @@ fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     urls.iter().map(|url| Endpoint::new(url)).collect()
 }
 
-/// Takes the error that says that a change was made before for a success.
+/// Treats the error that says that a change was already made as success.
 fn unless_done<T>(result: Result<T, Status>, done: RpcError) -> Result<(), Status> {
     result.map(drop).or_else(|status| if status.message() == done.text { Ok(()) } else { Err(status) })
 }
@@ -73,7 +73,7 @@ fn load_root_tls(pki: &PkiDir) -> Result<DialTls, TlsError> {
 
 pub struct ClusterClient {
     channel: Channel,
-    /// A refusal of this machine's certificate will not pass.
+    /// A refusal of this machine's certificate is permanent.
     ends_at_refusal: bool,
 }
 
@@ -88,7 +88,7 @@ impl ClusterClient {
         ClusterClient { ends_at_refusal: true, ..self }
     }
 
-    /// Returns a client that shows the certificate of the user root.
+    /// Returns a client that presents the certificate of the user root.
     pub async fn as_root(urls: &[String], pki: &PkiDir) -> Result<ClusterClient, SetupError> {
         let pki = pki.clone();
         let loaded = spawn_blocking(move || load_root_tls(&pki)).await;
@@ -108,7 +108,7 @@ impl ClusterClient {
             .unwrap_or_else(|_| Err(Status::unavailable(late())))
     }
 
-    /// Repeats a call until it succeeds, or until `service` has ended.
+    /// Retries a call until it succeeds, or until `service` has ended.
     pub async fn retry<T>(
         &self,
         what: &'static str,
@@ -214,7 +214,7 @@ impl ClusterClient {
         Ok(self.retry("list the users", None, list).await?.into_inner().users)
     }
 
-    /// Makes the user root, and turns authentication on. Nobody learns root's password, but `user passwd` can replace
+    /// Creates the user root, and enables authentication. Nobody learns root's password, but `user passwd` can replace
     /// it. A user without a password could never get one.
     pub async fn enable_auth(&self) -> Result<(), SetupError> {
         let root = || "root".to_owned();

@@ -3,7 +3,7 @@
 //!
 //! Owns      the keys that they set.
 //! Holds     the operator's other keys stay, and a copy keeps the file as it was, with its comments.
-//! Never     leaves half a file.
+//! Never     leaves a partly written file.
 
 use super::{error::SetupError, settings::RETENTION_DEFAULT};
 use crate::{
@@ -70,7 +70,7 @@ impl ConfigFile {
         self.keys.remove(&text(key));
     }
 
-    /// Removes the retention that the package or an earlier version has written, which would overrule the cluster's.
+    /// Removes the retention that the package or an earlier version has written, which would override the cluster's.
     pub fn leave_retention_to_cluster(&mut self) {
         if self.scalar(RETENTION).as_deref() == Some(RETENTION_DEFAULT) {
             self.remove(RETENTION);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairn dev`: a cluster on the loopback, to try things on.
+//! `cairn dev`: a temporary cluster on the loopback interface, for testing.
 //!
 //! Owns      its members, their ports and their directory.
 //! Holds     the members end with this process, even if it is killed.
-//! Never     starts a member again: the user may have ended it to see what happens.
+//! Never     restarts a member: the user may have killed it to see what happens.
 
 use super::{
     cluster::{ClusterClient, RETRY_PAUSE},

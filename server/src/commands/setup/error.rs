@@ -2,7 +2,7 @@
 //! Why `cairn init`, `join`, `token` or `dev` fails.
 //!
 //! Owns      the texts. Each names the cause and the next step.
-//! Never     has a token.
+//! Never     includes a token.
 
 use crate::enrollment::join::JoinError;
 use crate::security::{pki::token::MistypedToken, tls::load::TlsError};

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairn init`: a cluster of one, with TLS and authentication. It is empty, or has the data of a source.
+//! `cairn init`: a single-member cluster, with TLS and authentication. It is empty, or has the data of a source.
 //!
 //! Owns      the order of its steps.
-//! Holds     1. the member asks for a certificate from its first moment on the network;
-//!           2. a founder that loses its data does not found the cluster again, unless it is given a source;
-//!           3. with a source, the member never founds an empty cluster, and the command succeeds only with its data.
-//! Never     overwrites an authority.
+//! Holds     1. the member requires a client certificate from its first moment on the network;
+//!           2. a first member that loses its data does not bootstrap the cluster again, unless it is given a source;
+//!           3. with a source, the member never bootstraps an empty cluster, and the command succeeds only with its
+//!              data.
+//! Never     overwrites a CA.
 
 use super::{
     address,
@@ -35,7 +36,7 @@ const NAMED_USERS_MAX: usize = 10;
 /// Where the first store of the cluster comes from.
 #[derive(Clone, Copy, PartialEq)]
 enum Founding {
-    /// The member founds the cluster, with a new id or with that of an interrupted run.
+    /// The member bootstraps the cluster, with a new id or with that of an interrupted run.
     Empty {
         needs_token: bool,
     },
@@ -291,7 +292,7 @@ impl Founder<'_> {
     }
 }
 
-/// A password from a time without authentication, such as that of the tutorial, now opens the cluster.
+/// A password from a time without authentication, such as that of the tutorial, now grants access to the cluster.
 fn warn_of_old_passwords(users: &[String]) {
     if users.is_empty() {
         return;

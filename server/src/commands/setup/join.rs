@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairn join`: a new member of a cluster that `cairn init` made.
+//! `cairn join`: a new member of a cluster that `cairn init` created.
 //!
 //! Owns      the order of its steps: token, certificates, learner, start, catching up, vote.
 //! Holds     the member votes only after it has caught up and answers clients.
@@ -26,7 +26,7 @@ use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Instant};
 use tokio::time::sleep;
 use yaml_rust2::Yaml;
 
-/// A new member ends if another one is added while it starts. It then starts again with the new list.
+/// A new member exits if another one is added while it starts. It then restarts with the new list.
 const STARTS_MAX: usize = 5;
 
 pub async fn run(flags: &JoinFlags) -> Result<(), SetupError> {

@@ -40,7 +40,7 @@ const UNIT: &str = "/usr/lib/systemd/system/cairn.service";
 /// It exists while systemd runs the machine.
 const SYSTEMD: &str = "/run/systemd/system";
 pub const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A process that a killed command has just forked shares the command's lock until it executes its program.
+/// A process that a killed command has just forked shares the command's lock until it calls `exec`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of a store that is moved aside has the first free second from now on.
 const ARCHIVE_NAMES_MAX: usize = 1000;
@@ -52,7 +52,7 @@ pub struct Machine {
     default_data_dir: PathBuf,
 }
 
-/// Returns a dialer with the certificates that a member shows its peers.
+/// Returns a dialer with the certificates that a member presents to its peers.
 pub fn peer_dialer(member: &DaemonOptions) -> Result<PeerDialer, SetupError> {
     Ok(PeerDialer { tls: member.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new) })
 }
@@ -147,7 +147,7 @@ impl Machine {
         Ok(endpoints)
     }
 
-    /// Finds the member of this machine: by the id that it has written down, or else by its address.
+    /// Finds the member of this machine: by the id that it has recorded, or else by its address.
     pub fn find_own<'m>(&self, members: &'m [pb::Member], address: &MemberAddress) -> Option<&'m pb::Member> {
         let id = self.pki.members().member_id;
         if !id.is_empty() && self.has_secured_store().is_ok_and(|has_store| has_store) {
@@ -156,7 +156,7 @@ impl Machine {
         members.iter().find(|member| member.peer_urls.contains(&address.peer_url()))
     }
 
-    /// Returns how others are to know this member. Its name cannot change once it is set up.
+    /// Returns this member's name and advertised address. Its name cannot change once it is set up.
     pub fn address(
         &self,
         flags: &MemberFlags,
@@ -206,7 +206,7 @@ impl Machine {
         result
     }
 
-    /// Judges a store that no config file names, as after a restore into the place that `init` uses.
+    /// Checks a store that no config file names, as after a restore into the place that `init` uses.
     fn check_stray_store(&self, keeps_data: bool) -> Result<(), SetupError> {
         let data_dir = self.data_dir()?;
         match (cairn_core::repair::store_file(&data_dir.join("member")).exists(), keeps_data) {

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The part of `cairn init --from` that puts a store from a backup or from directories in place.
 //!
-//! Owns      the order of these steps, and the mark by which the same command continues after an interruption.
+//! Owns      the order of these steps, and the marker file by which the same command continues after an interruption.
 //! Holds     1. nothing here changes before the new store is whole, and its CA is chosen;
 //!           2. a store gives way only if it is empty or a source, and its cluster has no quorum;
-//!           3. the mark only says which store to expect. If that is not on the disk, it is built again.
+//!           3. the marker only says which store to expect. If that is not on the disk, it is built again.
 //! Never     removes a store.
 
 use super::{
@@ -169,7 +169,7 @@ impl StoreRebuild<'_> {
         Ok(choice)
     }
 
-    /// Only data directories tell the cluster that they are from.
+    /// Only data directories identify the cluster that they come from.
     fn origin(&self) -> Option<ClusterOrigin> {
         let Source::Survivors(dirs) = self.source else { return None };
         dirs.iter().filter_map(|dir| stores::read_end(dir)).max_by_key(|end| end.last_entry)

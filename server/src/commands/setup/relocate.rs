@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Gives a member that is set up another address or other ports.
+//! Changes the address or the ports of an existing member.
 //!
 //! Owns      the order of these steps.
 //! Holds     1. the address is checked before the cluster hears of it;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The process of the member: the service of the Debian package, or a process in the background.
 //!
-//! Owns      its start, its stop, and the end of its log.
-//! Holds     it outlives the command, so an interrupted command never takes a voter with it.
+//! Owns      its start, its stop, and the tail of its log file.
+//! Holds     it keeps running after the command, so an interrupted command never stops a voter.
 //! Never     signals a process that does not hold the lock of `member.pid`.
 
 use super::{
@@ -30,7 +30,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub enum MemberService {
     Systemd,
-    /// The directory has the config file, the log and the process id.
+    /// The directory has the config file, the log file and the PID file.
     Background(PathBuf),
 }
 
@@ -95,7 +95,7 @@ impl MemberService {
         }
     }
 
-    /// Lets the member start with the machine, where that is possible.
+    /// Lets the member start at boot, where that is possible.
     pub fn enable(&self) -> Result<(), SetupError> {
         match self {
             MemberService::Systemd => {

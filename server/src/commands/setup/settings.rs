@@ -17,7 +17,7 @@ const DISK_PARTS: u64 = 3;
 const QUOTA_BYTES_MIN: u64 = 100_000_000;
 const QUOTA_BYTES_MAX: u64 = 32_000_000_000;
 
-/// Returns the quota for a disk with this much room for the store, with two digits that count.
+/// Returns the quota for a disk with this much room for the store, rounded down to two significant digits.
 fn fitting_quota(available_bytes: u64) -> u64 {
     let quota = (available_bytes / DISK_PARTS).clamp(QUOTA_BYTES_MIN, QUOTA_BYTES_MAX);
     let step = 10u64.pow(quota.ilog10() - 1);

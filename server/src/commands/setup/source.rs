@@ -15,7 +15,7 @@ use std::{
 
 /// Clients must notice that the newest writes may be lost. `cairnctl restore` skips as many.
 pub const SKIPPED_REVISIONS: u64 = 1_000_000_000;
-/// These keep the source's password out of the list of processes.
+/// These keep the source's password out of the process list.
 const SOURCE_LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD"];
 
 #[derive(PartialEq, Debug)]
@@ -30,7 +30,7 @@ pub enum Source {
     RunningEtcd(String),
 }
 
-/// Returns `cairnctl` from beside this program, without the variables that name a cluster.
+/// Returns `cairnctl` from beside this binary, without the environment variables that name a cluster.
 pub fn cairnctl() -> Command {
     let beside = std::env::current_exe().map(|own| own.with_file_name("cairnctl"));
     let mut command = Command::new(beside.ok().filter(|beside| beside.exists()).unwrap_or("cairnctl".into()));
@@ -76,7 +76,7 @@ impl Source {
         }
     }
 
-    /// Returns the command that makes a data directory from this source. It lacks the flags of the new member.
+    /// Returns the command that creates a data directory from this source. It lacks the flags of the new member.
     pub fn builder(&self, flags: &SourceFlags, ca_dir: Option<&PkiDir>, bump: Option<u64>) -> Command {
         let bump_flag = |revisions| format!("--bump-revision={revisions}");
         let mut command = cairnctl();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What `cairn init`, `join` and `token` leave for the operator.
 //!
-//! Owns      the context of `cairnctl`, the words about the cluster, and the line for the next machine.
+//! Owns      the context of `cairnctl`, the summary of the cluster, and the join command for the next machine.
 //! Holds     a token goes to the standard output, and nowhere else.
 //! Never     writes the file of contexts itself: `cairnctl` does.
 
@@ -23,7 +23,7 @@ use std::{io, time::Duration};
 /// A token that lasts longer gets a warning.
 const TOKEN_TTL_ADVISED: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the words for the next machine, and the same as JSON.
+/// Returns the join instructions for the next machine, and the same as JSON.
 fn invitation(machine: &Machine, flags: &MachineFlags) -> Result<(String, Value), SetupError> {
     let member = machine.pki.settings_if_any()?.ok_or(SetupError::NotSetUp)?.member;
     let token = machine.pki.create_token(flags.token_ttl)?;

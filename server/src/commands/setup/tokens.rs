@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairn token`: makes, lists and withdraws the tokens of this member.
+//! `cairn token`: creates, lists and revokes the join tokens of this member.
 //!
 //! Owns      what it prints.
 //! Holds     a list has no secret.

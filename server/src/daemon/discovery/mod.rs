@@ -5,7 +5,7 @@
 //! Holds     1. a member that has data does not ask (BO-1);
 //!           2. the members found are checked as if the operator had listed them: this member is among them, and it
 //!              can dial all of them.
-//! Never     begins a cluster: `bootstrap` does.
+//! Never     bootstraps a cluster: `bootstrap` does.
 
 pub mod service;
 pub mod srv;
@@ -17,7 +17,7 @@ use tracing::warn;
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon_discovery::*;
 
-/// Why the members cannot be found, or cannot begin a cluster.
+/// Why the members cannot be found, or cannot bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
     #[error("{0}")]

@@ -95,7 +95,7 @@ struct RegistryEntry {
 /// Registers this member and waits for the others. Returns all of them in the form of `--initial-cluster`.
 ///
 /// # Errors
-/// If the cluster has no place for this member. Errors that may pass are retried without a limit.
+/// If the cluster has no place for this member. Transient errors are retried without a limit.
 pub(crate) async fn register(
     options: &DaemonOptions,
     service: &DiscoveryService,

@@ -170,7 +170,7 @@ async fn records(resolver: &TokioResolver, name: &str) -> Result<Vec<SrvRecord>,
     Ok(records.into_values().map(record).collect())
 }
 
-/// Returns the addresses that this member announces, each with its URL.
+/// Returns the addresses that this member advertises, each with its URL.
 async fn addresses_of(urls: &[String]) -> BTreeMap<SocketAddr, String> {
     let mut addresses = BTreeMap::new();
     for url in urls {

@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The evidence of damage that must outlive a repair, for which the process executes its program again.
+//! The evidence of corruption that must survive a repair, for which the process re-executes itself.
 //!
-//! Owns      the count of the damage that the scrub found in this process, and the time of the last repair.
-//! Holds     the count continues in the next program of the same process. The time comes from the damaged file, so it
-//!           also outlives the process.
+//! Owns      the count of corruptions that the scrub found in this process, and the time of the last repair.
+//! Holds     the count survives a re-exec. The time comes from the corrupt file, so it also survives a restart.
 //! Never     reads the content of that file.
 
 use cairn_core::repair;
@@ -16,15 +15,15 @@ use std::{
 
 const VARIABLE: &str = "CAIRN_SCRUB_DAMAGE_TOTAL";
 
-/// The damage that this program has found. It is static, because `main` needs it after the daemon is gone.
+/// The corruptions found since the last exec. It is static, because `main` needs it after the daemon is gone.
 static FOUND: AtomicU64 = AtomicU64::new(0);
 
-/// Returns the environment variable that passes the count of damage to the next program of this process.
+/// Returns the environment variable that passes the corruption count to the re-executed process.
 pub fn reexec_variable() -> (&'static str, String) {
     (VARIABLE, inherited_damage().saturating_add(FOUND.load(Relaxed)).to_string())
 }
 
-/// Returns the damage that earlier programs of this process found.
+/// Returns the corruptions that this process found before its last re-exec.
 pub(super) fn inherited_damage() -> u64 {
     std::env::var(VARIABLE).ok().and_then(|count| count.parse().ok()).unwrap_or_default()
 }
@@ -33,7 +32,7 @@ pub(super) fn count_damage(count: u64) {
     FOUND.fetch_add(count, Relaxed);
 }
 
-/// Returns the Unix time at which the member set a damaged store aside, or 0 if it keeps none.
+/// Returns the Unix time at which the member set a corrupt store aside, or 0 if it keeps none.
 pub(super) fn repair_time_s(data_dir: &Path) -> io::Result<i64> {
     match fs::metadata(repair::quarantine_file(&data_dir.join("member"))) {
         // The rename was the last change of the file.

@@ -45,7 +45,7 @@ use values::OptionalGauge;
 #[doc(hidden)]
 pub use crate::compat::aliases::telemetry_metrics::*;
 
-/// Buckets for syncs, checkpoints and requests: from 1 ms, doubling to 8.192 s.
+/// Latency buckets for fsyncs, checkpoints and requests: from 1 ms, doubling to 8.192 s.
 const SYNC_SECONDS: (f64, usize) = (0.001, 14);
 const REQUEST_SECONDS: (f64, usize) = SYNC_SECONDS;
 const APPLY_SECONDS: (f64, usize) = (0.0001, 20);
@@ -79,9 +79,9 @@ pub struct Metrics {
     pub(crate) round_finished_s: Gauge,
     /// By [`CertificateRole`]: the number of whole days until a certificate expires.
     pub certificate_days: [Gauge; 3],
-    /// By [`CertificateRole`]: the same for the authority that ends first.
+    /// By [`CertificateRole`]: the same for the CA that expires first.
     pub(crate) authority_days: [OptionalGauge; 3],
-    /// The same for the client whose certificate ends first.
+    /// The same for the client whose certificate expires first.
     pub(crate) client_days: OptionalGauge,
     /// Unix time of the last repair; 0 if there was none.
     repaired_s: Gauge,
@@ -159,7 +159,7 @@ impl CheckMetrics {
 }
 
 impl Metrics {
-    /// `extensive` also measures the time of each gRPC call.
+    /// `extensive` also measures the latency of each gRPC call.
     pub fn new(extensive: bool) -> Metrics {
         let scrub_damage = Counter::default();
         scrub_damage.add(damage::inherited_damage());
@@ -213,12 +213,12 @@ impl Metrics {
         damage::count_damage(count);
     }
 
-    /// Reads the time of the last repair. Each repair ends with a new start, so once is enough.
+    /// Reads the time of the last repair. Each repair ends with a restart, so once is enough.
     pub(crate) fn read_repair_time(&self, data_dir: &Path) -> io::Result<()> {
         damage::repair_time_s(data_dir).map(|time_s| self.repaired_s.set(time_s))
     }
 
-    /// Returns the text of `/metrics`. Leaves out the member's figures until the member is ready.
+    /// Returns the text of `/metrics`. Leaves out the member's statistics until the member is ready.
     pub(crate) fn scrape(&self, options: &DaemonOptions, status: Option<&MemberStatus>) -> String {
         self.scrapes_inflight.add(1);
         let mut text = MetricsText::default();
@@ -316,7 +316,7 @@ impl Metrics {
         text.histogram("etcd_mvcc_hash_rev_duration_seconds", "Time of HashKV.", &self.hash_rev_seconds);
     }
 
-    /// Adds the figures that the member's threads report.
+    /// Adds the statistics that the member's threads report.
     fn render_work(&self, text: &mut MetricsText) {
         self.apply_seconds.render(
             text,
@@ -379,7 +379,7 @@ impl Metrics {
         }
     }
 
-    /// Adds the ends of the authorities, and of the clients' certificates.
+    /// Adds the expiry times of the CAs, and of the clients' certificates.
     fn render_other_certificates(&self, text: &mut MetricsText) {
         let name = "cairn_tls_authority_expiry_days";
         let days = |role: CertificateRole| Some((role.name(), self.authority_days[role as usize].get()?));
@@ -415,7 +415,7 @@ impl Metrics {
     }
 }
 
-/// Returns the row for a kind of request in the table of request times.
+/// Returns the row for a kind of request in the table of request latencies.
 pub fn request_row(kind: RequestKind) -> usize {
     match kind {
         RequestKind::Range => 0,
@@ -506,7 +506,7 @@ fn render_member(text: &mut MetricsText, options: &DaemonOptions, status: &Membe
     }
 }
 
-/// Adds the figures that do not change while the process runs.
+/// Adds the statistics that do not change while the process runs.
 fn render_fixed(text: &mut MetricsText, options: &DaemonOptions) {
     text.family("etcd_server_version", "gauge", "The version of etcd whose API is spoken.");
     text.sample("etcd_server_version", &[("server_version", ETCD_VERSION)], 1);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The metrics about the other members.
 //!
-//! Owns      the families with a label for each peer, the figures on promotions, and those on refused callers.
+//! Owns      the families with a label for each peer, the statistics on promotions, and those on refused callers.
 //! Holds     a single member shows no families with a label for each peer.
 //! Never     counts.
 

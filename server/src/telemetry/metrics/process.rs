@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The kernel's figures about this process.
+//! The kernel's statistics about this process.
 //!
 //! Owns      the reading of `/proc`.
-//! Holds     a figure that cannot be read is left out, and never shown as 0.
+//! Holds     a value that cannot be read is left out, and never shown as 0.
 //! Never     fails.
 
 use cairn_syntax::MetricsText;

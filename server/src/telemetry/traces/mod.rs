@@ -38,7 +38,7 @@ const EXPORT_LIMIT: Duration = Duration::from_secs(10);
 pub struct Tracer {
     rate: u64,
     queue: mpsc::Sender<otlp::Span>,
-    /// Tells the task to send the rest. The task holds the receiver until it ends.
+    /// Signals the task to send the rest. The task holds the receiver until it ends.
     stopping: watch::Sender<()>,
 }
 
@@ -174,7 +174,7 @@ async fn export(
     }
 }
 
-/// Sends a batch again after the failures that can pass.
+/// Retries a batch after transient failures.
 async fn send_with_retries(collector: &mut Grpc<Channel>, batch: &otlp::ExportRequest) -> Result<(), Status> {
     use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
     let mut attempts = 0;

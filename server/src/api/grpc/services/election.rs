@@ -154,7 +154,7 @@ async fn proclaim(call: &GrpcCall, request: ProclaimRequest) -> Result<ProclaimR
 
 struct LeaderObserver {
     member: Member,
-    /// `None` once the observer has its line. Only its first read shows whether it has the right.
+    /// `None` once the observer has its audit line. Only its first read shows whether it has permission.
     audit: Option<Arc<CallAudit>>,
     prefix: Bytes,
     state: ObserverState,

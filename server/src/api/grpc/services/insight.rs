@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Cairn's own service for facts about the cluster, the sizes of prefixes, and the audit log.
+//! Cairn's own service for the cluster's diagnostic data (facts), the sizes of prefixes, and the audit log.
 //!
 //! Owns      the function behind each method.
 //! Never     needs a quorum.

@@ -23,7 +23,7 @@ use futures_util::{TryStreamExt as _, stream};
 use tonic::{Request, Response};
 use tracing::{info, warn};
 
-/// A snapshot waits through at most this many changes of the leader.
+/// A snapshot waits through at most this many leader changes.
 const CATCH_UP_ATTEMPTS: u32 = 3;
 
 pub(super) struct MaintenanceService;

@@ -4,9 +4,9 @@
 //! A method begins with [`authorize`], and ends with [`respond`] or [`respond_with_stream`]. CONTRIBUTING.md lists the
 //! steps for a new RPC.
 //!
-//! Owns      the way from a received message through tonic's generated servers, and back.
+//! Owns      the path from a received message through tonic's generated servers, and back.
 //! Holds     1. a server gets only a whole, uncompressed message that has its reservation. `unary` and `streams` apply
-//!              deadlines, rates, metrics and the memory budget as for any other call;
+//!              deadlines, rate limits, metrics and the memory budget as for any other call;
 //!           2. a service has no state, so it reaches the member only through a call that has the permission.
 //! Never     reads from a client, or writes to one.
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The page about who may do how much: users, certificates and limits.
+//! The Access page: users, certificates and limits.
 //!
 //! Owns      its rows.
 //! Holds     each table has at most [`ROWS_MAX`] rows, and says how many it leaves out.

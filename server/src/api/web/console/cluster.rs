@@ -3,7 +3,7 @@
 //!
 //! Owns      which facts each of them shows.
 //! Holds     they show the same facts and the same diagnosis as `cairnctl status`.
-//! Never     judges a figure.
+//! Never     evaluates a value: the diagnosis does.
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, plot::Plot, redirect};
 use askama::Template;
@@ -128,7 +128,7 @@ pub(super) async fn load(page: &PageRequest) -> PageResult {
     Ok(data_page(memory, &LoadPage { frame: page.frame.clone(), facts: &facts, load: &load, tables }))
 }
 
-/// The figures of the templates. Askama hands over each argument as a value or as a reference, as it sees fit.
+/// Formats values for the templates. Askama passes each argument as a value or as a reference, as it sees fit.
 mod show {
     use super::*;
     use cairn_insight::BackupFacts;

@@ -3,7 +3,7 @@
 //!
 //! Owns      the links between them, and the masking of values.
 //! Holds     a masked value is never read, so no mistake of a page can show it.
-//! Never     checks a right: the calls do.
+//! Never     checks a permission: the calls do.
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, query::encode, value::ValueView};
 use crate::api::web::local_call::internal;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A small plot of one figure over time.
+//! A small plot of one metric over time.
 //!
-//! Owns      the coordinates of its line, and the marks of its axis.
+//! Owns      the coordinates of its line, and the tick labels of its axis.
 //! Holds     the axis begins at 0, and ends at a round number.
 //! Never     writes markup: the template does.
 

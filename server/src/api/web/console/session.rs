@@ -3,7 +3,7 @@
 //!
 //! Owns      the cookie, which holds the user's ordinary token.
 //! Holds     no script can read the cookie, and no other site can make a browser send it.
-//! Never     remembers a session: it ends with its token.
+//! Never     remembers a session: it expires with its token.
 
 use super::{LocalClient, PageFrame, PageRequest, PageResult, Query, redirect, small_page};
 use crate::{

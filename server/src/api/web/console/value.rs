@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Turns a value into lines for a page: as text, JSON or hex, and as its difference from an older value.
+//! Turns a value into lines for a page: as text, JSON or hex, and as a diff against an older value.
 //!
 //! Owns      the three formats, and how much of a value a page has.
 //! Holds     1. a character that a reader cannot see becomes a marked escape;

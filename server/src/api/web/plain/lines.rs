@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Many plain values in one response: a list as lines of JSON, and a watch as server-sent events.
+//! Many plain values in one response: a list as JSON lines, and a watch as server-sent events.
 //!
 //! Owns      the form of a pair and of an event.
 //! Holds     only the last event of a revision has an id, so a client that resumes misses no part of a transaction.
