@@ -3,14 +3,14 @@
 //!
 //! Owns      the protocol, the space map, the list of checkpoints that readers may still hold.
 //! Holds     the invariants of the storage engine:
-//!           I1 a slot's applied index is durable in the log before the slot is written;
+//!           I1 a slot's applied index is durable in the WAL before the slot is written;
 //!           I2 applied index, term, stamp, owner meta and roots share one slot, and are copied together with the
 //!              overlay that is written;
 //!           I3 nothing that the three newest written checkpoints or any reader can reach is overwritten,
-//!              punched or cut;
-//!           I4 the log may be released up to the applied index of the checkpoint *before* the newest confirmed one;
+//!              punched or truncated;
+//!           I4 the WAL may be released up to the applied index of the checkpoint *before* the newest confirmed one;
 //!           I5 no page that anything still needs is written again;
-//!           I6 any failed write or sync is final for this process.
+//!           I6 any failed write or sync is fatal for this process.
 //! Never     makes readers or the writer wait for the disk.
 //!
 //! The protocol depends on the order. Checkpoint `n` writes its pages into free space, syncs once, and then writes
@@ -74,7 +74,7 @@ pub(crate) struct UnreadMap {
 }
 
 impl UnreadMap {
-    /// Reads the map. If it is damaged, rebuilds it from a walk over the trees of `chosen`.
+    /// Reads the map. If it is corrupt, rebuilds it from a walk over the trees of `chosen`.
     pub(crate) fn read(&self, file: &TreeFile, chosen: &Checkpoint) -> Result<LoadedMap> {
         let read = |page: PageId, out: &mut [u8]| file.read(page, out);
         let walk = || {
@@ -92,7 +92,7 @@ pub(crate) struct Checkpointer {
     pub(crate) space: SpaceMap,
     /// The data from which `space` can be read. `None` once it is read.
     unread: Option<UnreadMap>,
-    /// The map that was read late was damaged, and the owner has not asked for its repair yet.
+    /// The map that was read late was corrupt, and the owner has not asked for its repair yet.
     pub(crate) was_map_damaged: bool,
     are_bitmaps_reserved: bool,
     building: Option<CheckpointBuild>,
@@ -252,7 +252,7 @@ impl Checkpointer {
     }
 
     /// A restore or a sparse copy leaves holes in place of a region's unused bitmaps. A write into a hole that finds no
-    /// space is final, while a reservation can be repeated. A restore reserves the first region's bitmaps itself.
+    /// space is fatal, while a reservation can be retried. A restore reserves the first region's bitmaps itself.
     fn reserve_bitmaps(&mut self) -> Result<()> {
         if self.are_bitmaps_reserved {
             return Ok(());
@@ -507,8 +507,8 @@ impl Checkpointer {
         *self.written.back().expect("a store has a checkpoint from the start")
     }
 
-    /// Raises the log floor as I4 allows: up to the applied index of the checkpoint before the newest confirmed one.
-    /// If that index is unknown, the log must keep everything.
+    /// Raises the WAL floor as I4 allows: up to the applied index of the checkpoint before the newest confirmed one. If
+    /// that index is unknown, the WAL must keep everything.
     pub(crate) fn set_log_floor(&self, shared: &DbShared) {
         let mut upto = self.confirmed - 1;
         if planted("log-released-one-checkpoint-early") {
@@ -571,8 +571,8 @@ impl Checkpointer {
     }
 
     /// Returns true if empty checkpoints are worthwhile. Normally that needs a certain amount of space that waits for
-    /// later checkpoints. On a nearly full disk any amount is enough, and so are log entries that a later checkpoint
-    /// would release. These also count while a large log rests.
+    /// later checkpoints. On a nearly full disk any amount is enough, and so are WAL entries that a later checkpoint
+    /// would release. These also count while a large WAL rests.
     fn is_untidy(&self, shared: &DbShared) -> bool {
         let bytes = self.waiting_bytes();
         let holds_log = self.holds_log(shared);
@@ -593,7 +593,7 @@ impl Checkpointer {
         (stats.pending - stats.pinned) * PAGE_BYTES as u64
     }
 
-    /// Returns true if a later checkpoint lets the log release more entries.
+    /// Returns true if a later checkpoint lets the WAL release more entries.
     fn holds_log(&self, shared: &DbShared) -> bool {
         shared.log_floor.load(Ordering::Acquire) < self.newest().applied
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct CommitSeq(pub u64);
 
-/// The number of a checkpoint, counted from when the store was made.
+/// The number of a checkpoint, counted from when the store was created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct CheckpointSeq(pub u64);
 
@@ -32,5 +32,5 @@ pub struct CommitMeta {
     pub owner: Bytes,
 }
 
-/// Most bytes of [`CommitMeta::owner`]: they are part of a commit slot.
+/// The maximum size of [`CommitMeta::owner`]: they are part of a commit slot.
 pub const OWNER_META_BYTES_MAX: usize = 512;

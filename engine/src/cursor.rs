@@ -23,7 +23,7 @@ use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::{self, CursorEntry, join_into};
 use crate::treefile;
 
-/// A walk over one tree of a view, or of a transaction with its own writes.
+/// A bidirectional cursor over one tree of a view, or of a transaction with its own writes.
 ///
 #[doc = include_str!("example_setup.md")]
 /// let mut cursor = db.view().cursor(&TREE);

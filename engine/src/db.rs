@@ -3,7 +3,7 @@
 //!
 //! Owns      the parts of an open store, and the rules for when a checkpoint is due.
 //! Holds     1. at most two overlays exist: one takes new writes, and a checkpoint writes the other to the file;
-//!           2. an overlay is frozen only once all of it is durable in the log (invariant I1).
+//!           2. an overlay is frozen only once all of it is durable in the WAL (invariant I1).
 //! Never     starts a thread or reads a clock: the owner calls it and passes the time.
 
 use std::path::Path;
@@ -30,9 +30,9 @@ use crate::treefile::TreeFile;
 use crate::txn::WriteTxn;
 use crate::view::View;
 
-/// **A commit is lost without a checkpoint,** unless you keep a WAL: most programs want `cairn_mvcc::Database`.
+/// **A commit is lost without a checkpoint,** unless you keep a WAL: most applications want `cairn_mvcc::Database`.
 ///
-/// This is a store with trees of your own. Clones share it, and the last drop releases the directory.
+/// A store whose trees you define. Clones share it, and the last drop unlocks the directory.
 ///
 /// ```
 /// use cairn_engine::{CommitMeta, Db, InstallId, Options, TreeDef, TreeKind};
@@ -87,7 +87,7 @@ pub enum CheckpointReason {
 
 /// Opens the store in `dir`, as [`Db::open`] does, if `accept` agrees to the checkpoint from which it would continue.
 ///
-/// An open erases the newer checkpoints that it has rejected. A salvage needs them if the log cannot replace them.
+/// An open erases the newer checkpoints that it has rejected. A salvage needs them if the WAL cannot replace them.
 ///
 /// # Errors
 /// Those of `accept`, after which the file still has all its checkpoints, and those of [`Db::open`].
@@ -103,10 +103,10 @@ pub fn open_if<E: From<crate::Error>>(
 }
 
 impl Db {
-    /// Makes a new, empty store in `dir`, and makes `dir` if it is missing.
+    /// Creates a new, empty store in `dir`, and creates `dir` if it is missing.
     ///
     /// # Errors
-    /// [`Error::Locked`](crate::Error::Locked) if another process has the directory; an I/O error of kind
+    /// [`Error::Locked`](crate::Error::Locked) if another process has locked the directory; an I/O error of kind
     /// `AlreadyExists` if `dir` has a store.
     pub fn create(dir: &Path, schema: Schema, install: InstallId, options: Options) -> Result<Db> {
         let trees = Arc::new(ResolvedSchema::new(schema));
@@ -114,8 +114,8 @@ impl Db {
         Ok(Self::start(trees, options, opened).0)
     }
 
-    /// Opens the store in `dir` at its newest checkpoint. The owner must then replay its log after the applied index
-    /// of [`RecoveryReport::meta`].
+    /// Opens the store in `dir` at its newest checkpoint. The owner must then replay its WAL after the applied index of
+    /// [`RecoveryReport::meta`].
     ///
     /// # Errors
     /// [`Error::Locked`](crate::Error::Locked); [`Error::Format`](crate::Error::Format) for a file of a newer build;
@@ -198,9 +198,9 @@ impl Db {
         (now_ms - since >= self.shared().options().checkpoint_every_ms).then_some(CheckpointReason::Age)
     }
 
-    /// Returns true if an idle store should make a checkpoint. Reasons are a waiting purge, a damaged copy of a
-    /// dictionary, a file that is being made smaller, or pending space above [`Options::tidy_bytes`]. For pending
-    /// space, at most three checkpoints follow each other.
+    /// Returns true if an idle store should make a checkpoint. Reasons are a waiting purge, a corrupt copy of a
+    /// dictionary, a file that is being shrunk, or pending space above [`Options::tidy_bytes`]. For pending space, at
+    /// most three checkpoints follow each other.
     pub fn tidy_due(&self) -> bool {
         let shared = self.shared();
         if shared.has_work() {
@@ -216,15 +216,15 @@ impl Db {
         self.shared().compresses.store(compresses, Ordering::Relaxed);
     }
 
-    /// Records which part of the owner's log is durable. An owner with a log calls this before each
-    /// [`freeze`](Db::freeze) and after each sync. An owner without a log never calls it.
+    /// Records which part of the owner's WAL is durable. An owner with a WAL calls this before each
+    /// [`freeze`](Db::freeze) and after each sync. An owner without a WAL never calls it.
     pub fn log_durable(&self, index: u64) {
         self.shared().log_durable.store(index, Ordering::Release);
     }
 
-    /// Freezes the active overlay for the next checkpoint and begins a new one. Waits for an open transaction.
-    /// Returns `false` if an overlay is already frozen, if no checkpoint is needed, or if a part of the overlay is
-    /// not durable in the log yet.
+    /// Freezes the active overlay for the next checkpoint and begins a new one. Waits for an open transaction. Returns
+    /// `false` if an overlay is already frozen, if no checkpoint is needed, or if a part of the overlay is not durable
+    /// in the WAL yet.
     pub fn freeze(&self) -> Result<bool> {
         let tidy = self.tidy_due();
         let writer = self.shared().writer();
@@ -257,8 +257,8 @@ impl Db {
     /// is frozen, or once the checkpoint is complete.
     ///
     /// # Errors
-    /// After a read error, damage or a full disk, the overlay stays frozen, and the next call starts the checkpoint
-    /// again. A failed write or sync is final.
+    /// After a read error, corruption or a full disk, the overlay stays frozen, and the next call starts the checkpoint
+    /// again. A failed write or sync is fatal.
     pub fn checkpoint_step(&self, budget: Budget) -> Result<Progress> {
         self.checkpointer().step(self.shared(), budget)
     }
@@ -271,7 +271,7 @@ impl Db {
     }
 
     /// Makes a checkpoint with the same commits as the newest one. It frees pending space, does the purges that are
-    /// due, and raises the log floor. The overlays stay as they are, so it also works if the disk has no room for the
+    /// due, and raises the WAL floor. The overlays stay as they are, so it also works if the disk has no room for the
     /// frozen one. Returns `false` if it would free nothing, or if another checkpoint is being built.
     ///
     /// # Errors
@@ -288,7 +288,7 @@ impl Db {
         Ok(())
     }
 
-    /// Returns the last index up to which the log may remove entries (invariant I4).
+    /// Returns the last index up to which the WAL may remove entries (invariant I4).
     pub fn log_floor(&self) -> u64 {
         self.shared().log_floor.load(Ordering::Acquire)
     }
@@ -309,7 +309,7 @@ impl Db {
         self.shared().overlay_limit.load(Ordering::Relaxed)
     }
 
-    /// Returns the memory of the active and the frozen overlay. The owner slows down its writes as this nears twice
+    /// Returns the memory of the active and the frozen overlay. The owner throttles its writes as this nears twice
     /// [`Options::overlay_bytes`], or twice a higher [`overlay_limit`](Db::overlay_limit).
     pub fn overlay_bytes(&self) -> u64 {
         self.shared().published().overlays().map(|layer| layer.overlay.bytes()).sum()
@@ -358,14 +358,13 @@ impl Db {
     /// Checkpoints wait until this ends.
     ///
     /// # Errors
-    /// A failed read, which can be tried again; damage to a tree if the map is damaged too.
+    /// A failed read, which can be retried; a corrupt tree if the map is corrupt too.
     pub fn read_space_map(&self) -> Result<bool> {
         self.checkpointer().read_space_map(self.shared())
     }
 
-    /// Returns the most bytes that the store needed at one time, as far as [`raise_size`](Db::raise_size) and
-    /// checkpoints saw it. Counts pages in use, pages that only later checkpoints free, and the overlays. The value
-    /// survives a restart.
+    /// Returns the store's peak size in bytes, as far as [`raise_size`](Db::raise_size) and checkpoints saw it. Counts
+    /// pages in use, pages that only later checkpoints free, and the overlays. The value survives a restart.
     pub fn size(&self) -> u64 {
         self.shared().size.bytes.load(Ordering::Acquire)
     }
@@ -377,7 +376,7 @@ impl Db {
         self.shared().size.held.load(Ordering::Acquire)
     }
 
-    /// Raises the mark to the present need, if that is higher. Returns the mark.
+    /// Raises the high-water mark that `size` returns to the current usage, if that is higher. Returns the mark.
     pub fn raise_size(&self) -> u64 {
         let shared = self.shared();
         let SpaceNeeds { bytes, held } = shared.needs();
@@ -386,8 +385,8 @@ impl Db {
         mark
     }
 
-    /// Sets the mark to the present need. The next checkpoint saves it for restarts. That checkpoint is made even if
-    /// the overlay is empty.
+    /// Sets the high-water mark that `size` returns to the current usage. The next checkpoint saves it for restarts.
+    /// That checkpoint is made even if the overlay is empty.
     pub fn lower_size(&self) {
         self.shared().size.bytes.store(self.shared().needs().bytes, Ordering::Release);
     }

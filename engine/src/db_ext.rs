@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The methods of a [`Db`] that are not offered to other programs.
+//! The methods of a [`Db`] that are not public API.
 //!
 //! Owns      their list, and the locks that each takes.
 //! Never     writes a page itself.
@@ -13,7 +13,8 @@ use crate::erase::{ErasureStep, PageErasure};
 use crate::error::Result;
 use crate::io::{Budget, Progress};
 
-/// What only Cairn's own crates ask of a [`Db`]. The calls that write belong between two checkpoints, on their thread.
+/// The methods that only Cairn's own crates use on a [`Db`]. The calls that write belong between two checkpoints, on
+/// their thread.
 pub trait DbExt {
     /// Lets compression take shorter values if `is_repeated` accepts them. Only the first call counts.
     fn set_repeated_values(&self, is_repeated: IsRepeated);
@@ -21,14 +22,14 @@ pub trait DbExt {
     /// Says whether writers wait for a checkpoint, which then trains at most one dictionary. Any thread may call this.
     fn set_writers_waiting(&self, writers_wait: bool);
 
-    /// Reads the space map if the open has left that for later. If the map is damaged, makes a checkpoint with a new
-    /// one and returns `true`. An idle store would otherwise keep the damage.
+    /// Reads the space map if the open has left that for later. If the map is corrupt, makes a checkpoint with a new
+    /// one and returns `true`. An idle store would otherwise keep the corruption.
     ///
     /// # Errors
     /// As [`Db::checkpoint_step`].
     fn repair_space_map(&self) -> Result<bool>;
 
-    /// Repeats the checkpoint if the file has only one commit slot, as a new or received store does. Damage to that
+    /// Repeats the checkpoint if the file has only one commit slot, as a new or received store does. Corruption of that
     /// one page would otherwise take the whole store.
     ///
     /// # Errors
@@ -45,7 +46,7 @@ pub trait DbExt {
     /// Makes one checkpoint that encodes about `budget` of plain values again.
     ///
     /// # Errors
-    /// As [`Db::checkpoint_step`]. The next call repeats the step.
+    /// As [`Db::checkpoint_step`]. The next call retries the step.
     fn recode(&self, budget: Budget) -> Result<Progress>;
 
     /// Makes a checkpoint that frees old pages, or clears some free ones.

@@ -3,7 +3,7 @@
 //!
 //! Owns      the steps of that, as the owner calls them.
 //! Holds     only free pages are cleared, so no reader and no commit slot to which a crash could return needs them.
-//! Never     purges, or knows the log.
+//! Never     purges, or knows the WAL.
 
 use std::io::IoSlice;
 
@@ -13,9 +13,9 @@ use crate::format::slot::SLOTS;
 use crate::page::{PAGE_BYTES, PageId};
 use crate::shared::DbShared;
 
-/// The most pages that are cleared with one call.
+/// The maximum number of pages that are cleared with one call.
 const RUN_PAGES_MAX: u64 = 256;
-/// The most calls in one step.
+/// The maximum number of calls in one step.
 const RUNS_MAX: usize = 32;
 
 /// The clearing of all pages that were unused at its first step.

@@ -2,7 +2,7 @@
 //! The one error type of the engine: it says what happened, where, and what the operator can do.
 //!
 //! Owns      one variant for each case that a caller treats differently, and its text.
-//! Holds     1. an error names its place: the file, and the offset or page where one is known;
+//! Holds     1. an error names its location: the file, and the offset or page where one is known;
 //!           2. bad bytes on disk cause an error, never a panic.
 //! Never     retries, logs, or decides whether the process continues.
 
@@ -11,7 +11,7 @@ use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
 /// `Result` with the engine's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why the engine refused or stopped. Cheap to clone, because every waiter gets a copy of the failure.
+/// Why the engine rejected a call or stopped. Cheap to clone, because every waiter gets a copy of the failure.
 ///
 #[doc = include_str!("example_setup.md")]
 /// let second = Db::open(dir.path(), &[TREE], Options::default());
@@ -21,27 +21,27 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Bytes on disk are not what was written there.
+    /// Data corruption: bytes on disk differ from what was written.
     #[error("{0}")]
     Corrupt(Box<Corruption>),
-    /// The system refused a read, write or sync.
+    /// A read, write or fsync failed.
     #[error("{0}")]
     Io(Box<IoFailure>),
-    /// No room for `file`. Nothing was written. Deletes and compaction still work.
+    /// No disk space for `file`. Nothing was written. Deletes and compaction still work.
     #[error("no space left on the device for {}: free some space, or compact and delete keys", file.display())]
     NoSpace { file: PathBuf },
-    /// An earlier write or sync of `file` failed, so it is unknown what is durable. Final for this process. `full`
-    /// says that the disk was full.
+    /// An earlier write or sync of `file` failed, so it is unknown what is durable. Fatal for this process. `full` says
+    /// that the disk was full.
     #[error(
         "writes stopped because an earlier write or sync of {} failed{}, then restart; acknowledged data is replayed",
         file.display(),
         if *full { " because the disk is full: free some space" } else { ": check the disk" }
     )]
     Poisoned { file: PathBuf, full: bool },
-    /// Another process holds the data directory.
+    /// Another process has locked the data directory.
     #[error("{} is locked by another process: stop that process, or choose another data directory", file.display())]
     Locked { file: PathBuf },
-    /// The file is whole, but this build does not know its kind or version.
+    /// The file is intact, but this build does not know its kind or version.
     #[error("{0}")]
     Format(Box<FormatMismatch>),
     /// A key, value or record that the format cannot hold.
@@ -54,18 +54,18 @@ pub enum Error {
     /// The store may write to the pages of this snapshot again, so the snapshot cannot continue.
     #[error("the snapshot of checkpoint {seq} has ended: {why}; begin a new one")]
     SnapshotEnded { seq: u64, why: &'static str },
-    /// The caller of a read has gone, so the read did not finish.
+    /// The caller has abandoned a read, so the read did not finish.
     #[error("nobody waits for this read any more")]
     Abandoned,
-    /// A read that must not wait for the disk needs a page that is not in memory. Another thread can repeat it.
+    /// A read that must not wait for the disk needs a page that is not in memory. Another thread can retry it.
     #[error("a page of the store is not in memory, and this read must not wait for the disk")]
     NotResident,
-    /// The caller promised keys of a tree in order, and they were not. None of the writes count.
+    /// Keys that must be given to a tree in order were out of order. None of the writes count.
     #[error(
         "keys given to tree {tree} are out of order: report this as a bug; the store on disk is as before"
     )]
     OutOfOrder { tree: u8 },
-    /// The process that writes `file` reused pages while this reader read them. This is not damage.
+    /// The process that writes `file` reused pages while this reader read them. This is not corruption.
     #[error("{} was written again while it was read: try again, or stop the process that writes it", file.display())]
     Overtaken { file: PathBuf },
     /// A value of a compressed tree begins with the magic number of zstd. None of the writes count.
@@ -79,12 +79,13 @@ pub enum Error {
     Unusable { path: Box<Path>, cause: Box<str> },
 }
 
-/// The place of the damage, and the value that was expected there. The text leaves out fields that are `None`.
+/// The location of the corruption, and the value that was expected there. The message leaves out fields that are
+/// `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Corruption {
-    /// The damaged file.
+    /// The corrupt file.
     pub file: PathBuf,
-    /// Byte offset of the damage in `file`.
+    /// Byte offset of the corruption in `file`.
     pub offset: Option<u64>,
     /// Page number, for the tree file.
     pub page: Option<u64>,
@@ -99,24 +100,24 @@ pub struct Corruption {
 }
 
 impl Corruption {
-    /// Describes damage in `file`; `what` says what is wrong.
+    /// Describes corruption in `file`; `what` says what is wrong.
     pub fn new(file: &Path, what: impl Into<String>) -> Self {
         Corruption { file: file.to_path_buf(), what: what.into(), ..Self::default() }
     }
 
-    /// Sets the byte offset of the damage.
+    /// Sets the byte offset of the corruption.
     pub fn at(mut self, offset: u64) -> Self {
         self.offset = Some(offset);
         self
     }
 
-    /// Sets the page of the damage. Leaves `offset` as it is.
+    /// Sets the page of the corruption. Leaves `offset` as it is.
     pub fn page(mut self, page: u64) -> Self {
         self.page = Some(page);
         self
     }
 
-    /// Sets the tree that the damaged page belongs to.
+    /// Sets the tree that the corrupt page belongs to.
     pub fn tree(mut self, tree: impl fmt::Display) -> Self {
         self.tree = Some(tree.to_string());
         self
@@ -155,7 +156,8 @@ impl fmt::Display for Corruption {
 
 const DAMAGE_ADVICE: &str = "; keep the file for inspection and restore this member from a peer or a backup";
 
-/// Returns the text of an error without the general advice for damage, for a caller that knows a better next step.
+/// Returns the message of an error without the general advice for corruption, for a caller that knows a better next
+/// step.
 pub fn without_advice(error: &dyn fmt::Display) -> String {
     error.to_string().replace(DAMAGE_ADVICE, "")
 }
@@ -175,7 +177,7 @@ pub struct IoFailure {
     pub file: PathBuf,
     /// Byte offset, where the call has one.
     pub offset: Option<u64>,
-    /// The system's answer.
+    /// The error from the operating system.
     pub source: Arc<io::Error>,
 }
 
@@ -195,7 +197,7 @@ impl fmt::Display for IoFailure {
     }
 }
 
-/// A whole file that this build cannot read.
+/// An intact file that this build cannot read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FormatMismatch {
     /// The file.
@@ -255,7 +257,7 @@ impl From<BrokenTransfer> for Error {
 }
 
 impl Error {
-    /// Makes the error for a failed system call `op` on `file`. A full disk becomes [`Error::NoSpace`].
+    /// Creates the error for a failed system call `op` on `file`. A full disk becomes [`Error::NoSpace`].
     pub fn io(op: &'static str, file: &Path, offset: Option<u64>, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -270,12 +272,12 @@ impl Error {
         }
     }
 
-    /// Makes the error that every later write and sync of `file` returns after this failure.
+    /// Creates the error that every later write and sync of `file` returns after this failure.
     pub(crate) fn poison(&self, file: &Path) -> Error {
         Error::Poisoned { file: file.to_path_buf(), full: self.is_full() }
     }
 
-    /// Adds the name of the damaged tree.
+    /// Adds the name of the corrupt tree.
     pub(crate) fn in_tree(self, tree: &str) -> Error {
         match self {
             Error::Corrupt(mut corruption) => {

@@ -3,7 +3,7 @@
 //! only in builds with the feature `failpoints`. The crates above the engine list theirs here too.
 //!
 //! Owns      the points by name, the terms that are set for each, and how often a term was carried out.
-//! Holds     1. without the feature, `failpoint` and `returned` do nothing, and no name is in the program;
+//! Holds     1. without the feature, `failpoint` and `returned` do nothing, and no name is in the binary;
 //!           2. a point without terms does nothing;
 //!           3. a term that ends the process waits until the request that set it has its answer.
 //! Never     is part of a release, or parses terms: the server of the failpoints does that.
@@ -11,7 +11,7 @@
 /// True if this build has failpoints.
 pub const ON: bool = cfg!(feature = "failpoints");
 
-/// Carries out the terms of the point `name`, which the code has reached.
+/// Evaluates the terms of the failpoint `name`, which the code has reached.
 #[cfg(not(feature = "failpoints"))]
 #[inline(always)]
 pub const fn failpoint(_name: &'static str) {}
@@ -30,7 +30,7 @@ pub fn reach(name: &'static str) {
     failpoint(name);
 }
 
-/// Carries out the terms of the point `name`. Returns the value of a term `return`; the caller then uses it instead
+/// Evaluates the terms of the failpoint `name`. Returns the value of a term `return`; the caller then uses it instead
 /// of the code that follows.
 #[cfg(not(feature = "failpoints"))]
 #[inline(always)]
@@ -103,7 +103,7 @@ mod there {
         "walBeforeSync",
     ];
 
-    /// The exit status of a process that a term ended: the same as that of a Go program that panics.
+    /// The exit code of a process that a term ended: the same as that of a Go program that panics.
     const PANICKED: i32 = 2;
 
     /// One of a chain of terms: what to do, and when.
@@ -206,12 +206,12 @@ mod there {
         EndsWait(ENDS.lock())
     }
 
-    /// Carries out the terms of the point `name`, which the code has reached.
+    /// Evaluates the terms of the failpoint `name`, which the code has reached.
     pub fn failpoint(name: &'static str) {
         returned(name);
     }
 
-    /// Carries out the terms of the point `name`. Returns the value of a term `return`; the caller then uses it
+    /// Evaluates the terms of the failpoint `name`. Returns the value of a term `return`; the caller then uses it
     /// instead of the code that follows.
     pub fn returned(name: &'static str) -> Option<String> {
         debug_assert!(ALL.contains(&name), "{name} is not in the list");

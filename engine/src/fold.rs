@@ -131,7 +131,7 @@ impl Relocation {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FoldAt {
     Start,
-    /// In the append tree with this index, at this entry of its log.
+    /// In the append tree with this index, at this entry of its append log.
     Append(usize, usize),
     /// In the ordered tree with this index, after this key.
     Ordered(usize, Option<Bytes>),

@@ -2,12 +2,12 @@
 //! The storage engine of Cairn: a memory-mapped, copy-on-write B+tree with a WAL.
 //!
 //! **For keys, transactions, history and watches, use `Database` from the crate `cairn-mvcc`.** This crate is the layer
-//! below it. [`embedded::RevisionStore`] is a durable list of values. [`Db`] has trees of your own, and leaves
+//! below it. [`embedded::RevisionStore`] is a durable list of values. [`Db`] lets you define your own trees, and leaves
 //! durability and isolation to you.
 //! <!--
-//! Owns      the store ([`Db`]) and its log.
+//! Owns      the store ([`Db`]) and its WAL.
 //! Holds     the invariants at the head of each file; I1 to I6 are in `checkpointer.rs`.
-//! Never     knows Raft or requests. Only [`embedded`], the owner for programs that embed the engine, starts a
+//! Never     knows Raft or requests. Only [`embedded`], the owner for applications that embed the engine, starts a
 //!           thread or reads a clock.
 //! -->
 

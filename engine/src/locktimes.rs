@@ -19,7 +19,7 @@ pub trait Stopwatch: Send + Sync + fmt::Debug {
 /// A hold longer than this counts as a long one.
 pub const LONG_HOLD_NS: u64 = 5_000_000;
 
-/// Most entries of an ordered overlay to walk or move during one hold of its lock.
+/// The maximum number of entries of an ordered overlay to walk or move during one hold of its lock.
 pub const HOLD_ENTRIES_MAX: u64 = 2048;
 
 /// The reason for holding a lock that a reader or the writer may wait for.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps a log as small as its load allows.
+//! Keeps a WAL as small as its load allows.
 //!
-//! Owns      two rules: a log that is mostly padding asks for a checkpoint, and a log without load gives space back.
-//! Holds     under a load that fills the log's blocks, neither rule adds a checkpoint.
+//! Owns      two rules: a WAL that is mostly padding asks for a checkpoint, and a WAL without load gives space back.
+//! Holds     under a load that fills the WAL's blocks, neither rule adds a checkpoint.
 //! Never     makes a checkpoint or releases a segment: the owner does both.
 
 use std::sync::atomic::Ordering;
@@ -11,30 +11,30 @@ use crate::db::Db;
 use crate::error::Result;
 use crate::wal::Wal;
 
-/// Each sync takes a whole block, so a single client fills the log thirty times as fast as the overlay. A checkpoint
-/// is due once the log has taken this much more than the overlay.
+/// Each sync takes a whole block, so a single client fills the WAL thirty times as fast as the overlay. A checkpoint is
+/// due once the WAL has taken this much more than the overlay.
 const PADDING_BYTES_MAX: u64 = 16 << 20;
-/// A log rests if it takes less than [`QUIET_BYTES`] in this time.
+/// A WAL rests if it takes less than [`QUIET_BYTES`] in this time.
 const QUIET_MS: u64 = 30_000;
 const QUIET_BYTES: u64 = 4 << 20;
-/// A smaller log is not worth a checkpoint.
+/// A smaller WAL is not worth a checkpoint.
 const LARGE_BYTES: u64 = 16 << 20;
 
-/// Decides when a log needs a checkpoint, and when it may give space back.
+/// Decides when a WAL needs a checkpoint, and when it may give space back.
 #[derive(Debug, Default)]
 pub struct LogSize {
     /// The newest commit in a checkpoint.
     folded_seq: u64,
-    /// The bytes that the log had written when that commit was first seen there.
+    /// The bytes that the WAL had written when that commit was first seen there.
     written_at_fold: u64,
     /// When the present period began.
     period_start_ms: u64,
-    /// The bytes that the log had written by then.
+    /// The bytes that the WAL had written by then.
     written_at_period_start: u64,
 }
 
 impl LogSize {
-    /// Looks at the log of `db`, and returns true if it needs a checkpoint. The thread that makes checkpoints calls
+    /// Looks at the WAL of `db`, and returns true if it needs a checkpoint. The thread that makes checkpoints calls
     /// this between them, and passes its own time.
     ///
     /// # Errors

@@ -120,11 +120,11 @@ impl Db {
         }
     }
 
-    /// Continues to make the file smaller: cuts the free tail, and decides which pages must move before the next cut.
-    /// Checkpoints move them. The owner makes one whenever the result asks for it, during normal work.
+    /// Continues to shrink the file: truncates the free tail, and decides which pages must move before the next
+    /// truncation. Checkpoints move them. The owner makes one whenever the result asks for it, during normal work.
     ///
     /// # Errors
-    /// A failed cut is final, like a failed write.
+    /// A failed truncation is fatal, like a failed write.
     pub fn shrink(&self, now_ms: u64, urgency: ShrinkUrgency) -> Result<ShrinkStep> {
         let shared = self.shared();
         let mut checkpointer = self.checkpointer();
@@ -133,8 +133,8 @@ impl Db {
         next
     }
 
-    /// Gives up the present attempt to make the file smaller. The owner calls this when moving pages takes room that
-    /// the disk lacks, or takes too long.
+    /// Gives up the present attempt to shrink the file. The owner calls this when moving pages takes room that the disk
+    /// lacks, or takes too long.
     pub fn stop_shrinking(&self) {
         let shared = self.shared();
         let mut checkpointer = self.checkpointer();
@@ -142,8 +142,8 @@ impl Db {
         checkpointer.publish_stats(shared);
     }
 
-    /// Gives the free tail of the file back to the file system. Returns the number of bytes, which is zero while a
-    /// checkpoint is being built.
+    /// Truncates the free tail of the file. Returns the number of bytes, which is zero while a checkpoint is being
+    /// built.
     pub fn cut(&self) -> Result<u64> {
         let shared = self.shared();
         let mut checkpointer = self.checkpointer();
@@ -158,7 +158,7 @@ impl Db {
     /// calls this when the disk is nearly full. Returns the number of bytes given back.
     ///
     /// # Errors
-    /// A failed call is final, like a failed write.
+    /// A failed call is fatal, like a failed write.
     pub fn give_back(&self, now_ms: u64, bytes: u64) -> Result<u64> {
         let shared = self.shared();
         let mut checkpointer = self.checkpointer();
@@ -182,12 +182,12 @@ impl Db {
         Ok(cut + punched(&checkpointer))
     }
 
-    /// Gives free extents back to the file system if they stayed free for
+    /// Punches holes for free extents if they stayed free for
     /// [`Options::punch_after_ms`](crate::Options::punch_after_ms). Stops after about `budget`. If the file system
     /// cannot do this, the next attempt comes after the same time.
     ///
     /// # Errors
-    /// A failed call is final, like a failed write.
+    /// A failed call is fatal, like a failed write.
     pub fn punch(&self, now_ms: u64, budget: Budget) -> Result<Progress> {
         let shared = self.shared();
         let mut checkpointer = self.checkpointer();
@@ -201,8 +201,8 @@ impl Db {
     /// the space map. Checkpoints wait until it ends.
     ///
     /// # Errors
-    /// [`Error::Corrupt`](crate::Error::Corrupt) with the first damage found: a bad page, a page that two nodes use,
-    /// or a page that none uses and that is not free.
+    /// [`Error::Corrupt`](crate::Error::Corrupt) with the first corruption found: a bad page, a page that two nodes
+    /// use, or a page that none uses and that is not free.
     pub fn verify(&self) -> Result<VerifyReport> {
         let shared = self.shared();
         let mut checkpointer = self.checkpointer();

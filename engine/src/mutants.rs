@@ -20,7 +20,7 @@ use std::{
 #[allow(deprecated)]
 pub use crate::compat::string_errors::{hunt, hunt_planted};
 
-/// Every mistake that the code can make on request, and its effect.
+/// Every mutant (a bug that tests can inject), and its effect.
 #[cfg(feature = "mutants")]
 pub const ALL: &[(&str, &str)] = &[
     ("wal-sync-skipped", "the group commit answers without its sync"),
@@ -80,7 +80,7 @@ pub(crate) fn planted(name: &'static str) -> bool {
     is_planted(ALL, name)
 }
 
-/// Returns true if the mistake `name` of the list `all` is planted on this thread. Other crates use it with their own
+/// Returns true if the mutant `name` of the list `all` is planted on this thread. Other crates use it with their own
 /// lists.
 #[cfg(feature = "mutants")]
 pub fn is_planted(all: &[(&str, &str)], name: &'static str) -> bool {
@@ -88,7 +88,7 @@ pub fn is_planted(all: &[(&str, &str)], name: &'static str) -> bool {
     PLANTED.get() == Some(name)
 }
 
-/// Runs `run` with the mistake `name` of any list planted on this thread.
+/// Runs `run` with the mutant `name` of any list planted on this thread.
 #[cfg(feature = "mutants")]
 pub fn with<R>(name: &'static str, run: impl FnOnce() -> R) -> R {
     PLANTED.set(Some(name));
@@ -105,13 +105,13 @@ thread_local! {
 static EVERYWHERE: std::sync::LazyLock<Option<String>> =
     std::sync::LazyLock::new(|| std::env::var("CAIRN_PLANTED").ok());
 
-/// Returns true if tests should search for the mistake `name`. `CAIRN_MUTANT` limits the search to one mistake.
+/// Returns true if tests should search for the mutant `name`. `CAIRN_MUTANT` limits the search to one mutant.
 #[cfg(feature = "mutants")]
 pub fn is_wanted(name: &str) -> bool {
     std::env::var("CAIRN_MUTANT").map_or(true, |wanted| wanted == name)
 }
 
-/// Runs `search`, which finds nothing in sound code, for the mistake `name`. Returns what it found or the text of its
+/// Runs `search`, which finds nothing in correct code, for the mutant `name`. Returns what it found or the text of its
 /// panic, and `None` if it noticed nothing. `by` names the searching test.
 #[cfg(feature = "mutants")]
 pub fn search_for<E: Display>(
@@ -134,7 +134,7 @@ pub fn search_for<E: Display>(
     found
 }
 
-/// Plants the mistake `name` and then does the same as [`search_for`].
+/// Plants the mutant `name` and then does the same as [`search_for`].
 #[cfg(feature = "mutants")]
 pub fn search_for_planted<E: Display>(
     name: &'static str,

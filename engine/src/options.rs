@@ -47,14 +47,16 @@ pub struct Options {
     pub lazy_space_map: bool,
     /// The clock that measures how long locks are held. Without one, holds are only counted.
     pub stopwatch: Option<Arc<dyn Stopwatch>>,
-    /// Bytes of address space to reserve for the map. A file that outgrows them gets a new map.
+    /// Bytes of address space to reserve for the memory map. A file that outgrows them gets a new mapping.
     pub map_reserve: u64,
     /// A checkpoint is due once the active overlay holds this many bytes, unless the next two options allow another
     /// size. [`Db::overlay_limit`](crate::Db::overlay_limit) returns the size in effect.
     pub overlay_bytes: u64,
-    /// If this is below `overlay_bytes`, the size falls as far while the store is small and its checkpoints are cheap.
+    /// If this is below `overlay_bytes`, the size can fall to this value while the store is small and its checkpoints
+    /// are cheap.
     pub overlay_bytes_min: u64,
-    /// If this is above `overlay_bytes`, the size rises as far while checkpoints rewrite more than the overlay holds.
+    /// If this is above `overlay_bytes`, the size can rise to this value while checkpoints rewrite more than the
+    /// overlay holds.
     pub overlay_bytes_max: u64,
     /// A checkpoint is due once the active overlay holds this many entries, for each `overlay_bytes` of its size.
     pub overlay_entries: u64,
@@ -67,23 +69,24 @@ pub struct Options {
     /// Bytes that purges may rewrite in one checkpoint. The rest waits for the next one. A checkpoint that writes more
     /// for its commits may write as much for purges, unless the disk is nearly full.
     pub purge_bytes: u64,
-    /// A file that stays larger than it should be for this long is made smaller in the background.
+    /// A file that stays larger than it should be for this long is shrunk in the background.
     pub shrink_after_ms: u64,
-    /// Most bytes that each checkpoint moves to make the file smaller.
+    /// The maximum number of bytes that each checkpoint moves to shrink the file.
     pub relocate_bytes: u64,
     /// Free extents of at least this many bytes are given back to the file system as holes. The length of the file
     /// stays the same.
     pub punch_bytes: u64,
     /// An extent must have been free for this long before it becomes a hole.
     pub punch_after_ms: u64,
-    /// Most bytes of content in a leaf or a branch, even if its tree allows more. Small values make deep trees from
-    /// few entries.
+    /// The maximum number of bytes of content in a leaf or a branch, even if its tree allows more. Small values make
+    /// deep trees from few entries.
     pub node_bytes_max: usize,
     /// Checkpoints compress new values, if the schema has the tree [`DICTIONARIES`](crate::DICTIONARIES). The store
     /// becomes format 2 once it has trained a dictionary. [`Db::set_compression`](crate::Db::set_compression) changes
     /// this later. Compressed values can always be read.
     pub compress_values: bool,
-    /// Shorter values stay plain. In a store of `cairn-mvcc`, a third of this counts for a pair that is mostly key.
+    /// Shorter values stay uncompressed. In a store of `cairn-mvcc`, a third of this counts for a pair that is mostly
+    /// key.
     pub compress_bytes_min: usize,
     /// The store first tries to train a dictionary after it has written this many bytes of longer values.
     pub dictionary_sample_bytes: u64,

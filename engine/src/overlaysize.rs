@@ -9,7 +9,7 @@
 
 use crate::options::Options;
 
-/// The overlay may have this part of the store, up to [`Options::overlay_bytes`]. The log then reaches far enough back
+/// The overlay may have this part of the store, up to [`Options::overlay_bytes`]. The WAL then reaches far enough back
 /// that a large store seldom has to be sent as a whole.
 const STORE_PART: u64 = 16;
 /// Up to [`Options::overlay_bytes`], the overlay is this many times as large as what a checkpoint rewrites. Beyond that

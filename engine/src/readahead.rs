@@ -4,7 +4,7 @@
 //! Owns      the rounds. In each, every read goes on to its first absent page and requests it. Then the thread waits
 //!           for all of those pages together.
 //! Holds     at most [`REQUESTS_MAX`] reads have a request at the disk.
-//! Never     returns data or reports damage: the real read does.
+//! Never     returns data or reports corruption: the real read does.
 
 use crate::error::{Error, Result};
 use crate::io::mode::{self, ReadMode};

@@ -10,11 +10,11 @@
 //!              a rejected slot could come back after the next crash and point into pages that are in use again;
 //!           4. a read error is returned, never taken as a reason to fall back;
 //!           5. the caller can refuse the chosen slot before any other is zeroed.
-//! Never     reads more of the trees than their roots, unless the space map is damaged.
+//! Never     reads more of the trees than their roots, unless the space map is corrupt.
 //!
-//! The chosen slot is synced but not written again, because a torn write could destroy the only good slot. It may
-//! exist only in the system's cache, if a failed sync ended the process before this one. Then the slot before it is
-//! durable, and the log still has everything after that slot (I4), so nothing is lost.
+//! The chosen slot is synced but not written again, because a torn write could destroy the only good slot. It may exist
+//! only in the system's cache, if a failed sync ended the process before this one. Then the slot before it is durable,
+//! and the WAL still has everything after that slot (I4), so nothing is lost.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -55,10 +55,10 @@ pub struct RecoveryReport {
     pub slot_seq: u64,
     /// A newer checkpoint existed, but its roots did not verify.
     pub fell_back: bool,
-    /// The space map was damaged, and a walk over all trees rebuilt it. Not yet known if the map is [read
+    /// The space map was corrupt, and a walk over all trees rebuilt it. Not yet known if the map is [read
     /// later](crate::Options::lazy_space_map).
     pub space_map_rebuilt: bool,
-    /// The metadata of the newest commit in that checkpoint. The log continues after it.
+    /// The metadata of the newest commit in that checkpoint. The WAL continues after it.
     pub meta: CommitMeta,
     pub stamp: u64,
     pub install_id: InstallId,
@@ -145,7 +145,7 @@ fn uuid_of(install: InstallId) -> u64 {
 /// Takes the lock that a store in `dir` holds while it is open. Whoever replaces its files needs it.
 ///
 /// # Errors
-/// [`Error::Locked`] if a program has the store open.
+/// [`Error::Locked`] if a process has the store open.
 pub fn lock(dir: &Path, options: &Options) -> Result<Box<dyn FileLock>> {
     let path = dir.join(LOCK_NAME);
     options.vfs.lock(&path).map_err(|e| match e.kind() {
@@ -252,7 +252,7 @@ pub(crate) fn previous(slot: &CommitSlot) -> SlotMapInfo {
     SlotMapInfo { seq: slot.seq, high_water: slot.high_water, digest: slot.map_digest }
 }
 
-/// Returns the superblock, and the page of its copy if that is damaged and must be written again.
+/// Returns the superblock, and the page of its copy if that is corrupt and must be written again.
 pub(crate) fn read_superblock(file: &TreeFile, pages: u64) -> Result<(Superblock, Option<PageId>)> {
     if pages < space::FIRST_DATA {
         let what = "a tree file has at least its superblocks, slots and first bitmaps";

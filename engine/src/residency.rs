@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells whether pages are in the page cache, mostly without a system call.
+//! Reports whether pages are in the page cache, mostly without a system call.
 //!
 //! Owns      the kernel's recent answers, and the time until which the file counts as cold.
 //! Holds     1. "absent" is always the kernel's present answer;

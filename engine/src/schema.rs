@@ -74,7 +74,7 @@ fn is_dictionaries(tree: &TreeDef) -> bool {
 }
 
 /// Identifies the current content of a data directory. It is drawn at random when a store is created or a snapshot is
-/// installed. Tree file and log must name the same id; otherwise the log's entries belong to another state.
+/// installed. Tree file and WAL must name the same id; otherwise the WAL's entries belong to another state.
 ///
 #[doc = include_str!("example_setup.md")]
 /// assert_eq!(db.install_id(), InstallId(1));
@@ -86,7 +86,7 @@ pub struct InstallId(pub u64);
 /// A key of an append tree: two big-endian numbers, so byte order is revision order.
 pub type AppendKey = [u8; 16];
 
-/// Most trees of a store: the tree directory is part of one page.
+/// The maximum number of trees in a store: the tree directory is part of one page.
 pub const TREES_MAX: usize = 32;
 
 const ABSENT: u8 = u8::MAX;
@@ -106,7 +106,7 @@ impl ResolvedSchema {
     ///
     /// # Panics
     /// If two trees share an id, if the schema has too many trees, or if a leaf has no pages: the schema is a
-    /// constant of the program.
+    /// compile-time constant.
     pub(crate) fn new(schema: Schema) -> Self {
         assert!(schema.len() <= TREES_MAX, "{} trees are more than {TREES_MAX}", schema.len());
         let mut indexes = [ABSENT; 256];

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Scrub: reads everything that the newest checkpoint needs from the disk and checks it, a little at a time.
 //!
-//! Owns      the position of a pass, and its reports of damage.
+//! Owns      the position of a pass, and its reports of corruption.
 //! Holds     1. reads go past the page cache where the system can do that, and the next reader of a page checks it
 //!              again, even if it passed before;
-//!           2. bad data is read again three times before it counts as damage; damage stops neither the pass nor the
-//!              store;
+//!           2. bad data is read again three times before it counts as corruption; corruption stops neither the pass
+//!              nor the store;
 //!           3. each step reads the checkpoint that is the newest at that moment, so a pass holds no pages between
 //!              steps. Data that a checkpoint writes behind the pass was checked when it was written.
 //! Never     repairs anything but the dictionaries, of which the file has a second copy. It never waits
@@ -57,7 +57,7 @@ impl Scrub {
 pub struct Damage {
     /// [`Error::Corrupt`] with file, page and tree, or [`Error::Io`] for a page that cannot be read.
     pub error: Error,
-    /// The damaged tree and the range of its keys that cannot be reached. `None` outside the trees.
+    /// The corrupt tree and the range of its keys that cannot be reached. `None` outside the trees.
     pub keys: Option<(&'static str, HiddenKeys)>,
 }
 
@@ -75,7 +75,7 @@ pub struct ScrubStep {
 
 impl Db {
     /// Returns the scrub that [`Scrub::to_bytes`] has saved, also in an earlier process. Returns `None` if the bytes
-    /// are damaged, or name no tree of this store.
+    /// are corrupt, or name no tree of this store.
     pub fn resume_scrub(&self, bytes: &[u8]) -> Option<Scrub> {
         let (checksum, body) = bytes.split_first_chunk()?;
         let (began, rest) = body.split_first_chunk()?;
@@ -89,8 +89,8 @@ impl Db {
         })
     }
 
-    /// Continues a scrub until about `budget` is read. Reads past the page cache and holds a lock only for a moment.
-    /// It never fails: a page that cannot be read is reported as damage.
+    /// Continues a scrub until about `budget` is read. Bypasses the page cache and holds a lock only for a moment. It
+    /// never fails: a page that cannot be read is reported as corruption.
     pub fn scrub(&self, scrub: &mut Scrub, budget: Budget) -> ScrubStep {
         let state = self.shared().published();
         let mut scrubbed = ScrubStep::default();

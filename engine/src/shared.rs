@@ -36,7 +36,7 @@ pub(crate) struct DbShared {
     pub(crate) frozen_seq: AtomicU64,
     /// The newest commit in the newest checkpoint.
     folded_seq: AtomicU64,
-    /// The last index that is durable in the log, as the owner last reported it; `NEVER` if the owner has no log.
+    /// The last index that is durable in the WAL, as the owner last reported it; `NEVER` if the owner has no WAL.
     pub(crate) log_durable: AtomicU64,
     pub(crate) log_floor: AtomicU64,
     pub(crate) size: SizeMark,
@@ -44,15 +44,15 @@ pub(crate) struct DbShared {
     pub(crate) overlay_limit: AtomicU64,
     /// True while the disk is nearly full.
     pub(crate) tight: AtomicBool,
-    /// The most bytes that the disk lets one checkpoint rewrite for purges.
+    /// The maximum number of bytes that the disk lets one checkpoint rewrite for purges.
     pub(crate) purge_bytes_max: AtomicU64,
     /// True while checkpoints compress new values.
     pub(crate) compresses: AtomicBool,
     /// True while the owner slows writers down until a checkpoint has ended.
     pub(crate) writers_wait: AtomicBool,
-    /// Tells which short values are worth compression, once the owner has set it.
+    /// Decides which short values are worth compression, once the owner has set it.
     pub(crate) is_repeated: OnceLock<IsRepeated>,
-    /// The log is large and takes few writes.
+    /// The WAL is large and takes few writes.
     pub(crate) log_rests: AtomicBool,
     pub(crate) holds: Arc<LockTimes>,
 }

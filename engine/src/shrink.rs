@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Shrinks the file: ordinary checkpoints move the content of its tail to lower pages, and then the tail is cut.
+//! Shrinks the file: ordinary checkpoints move the content of its tail to lower pages, and then the tail is truncated.
 //!
 //! Owns      the target size of the file, the present move towards it, and the reasons for waiting.
 //! Holds     1. only checkpoints move data, and each moves at most a named amount;
@@ -85,7 +85,8 @@ impl Shrinker {
         self.taken = pages.max(self.taken / 2);
     }
 
-    /// Cuts the free tail, and returns what shrinking needs next. Nothing is cut while a checkpoint `is_building`.
+    /// Truncates the free tail, and returns what shrinking needs next. Nothing is truncated while a checkpoint
+    /// `is_building`.
     pub(crate) fn step(
         &mut self,
         file: &TreeFile,
@@ -245,8 +246,8 @@ pub(crate) fn cut(file: &TreeFile, space: &mut SpaceMap, options: &Options, leas
     Ok(before - after)
 }
 
-/// Returns the unit of the file's length. The file is cut to a multiple of it, so that it is not cut and grown in
-/// turn.
+/// Returns the unit of the file's length. The file is truncated to a multiple of it, so that it is not truncated and
+/// grown in turn.
 fn cut_pages(options: &Options) -> u64 {
     options.growth.first_bytes.div_ceil(PAGE_BYTES as u64).max(1)
 }

@@ -5,13 +5,13 @@
 //!           space.
 //! Holds     1. the mark rises automatically, and only `Db::lower_size` lowers it;
 //!           2. every slot has it, so a restart does not lower it: if it rose after the newest slot, it rises again
-//!              while the log is replayed;
+//!              while the WAL is replayed;
 //!           3. the held space never includes a page that can be written again, now or after later checkpoints.
-//! Never     counts spare segments of the log, or reserves.
+//! Never     counts spare segments of the WAL, or reserves.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most bytes that a store needed at one time, and the bytes that it holds now.
+/// The peak size of a store in bytes, and the bytes that it holds now.
 #[derive(Debug)]
 pub(crate) struct SizeMark {
     pub(crate) bytes: AtomicU64,
@@ -28,7 +28,7 @@ impl SizeMark {
         SizeMark { bytes: AtomicU64::new(saved), saved: AtomicU64::new(saved), held: AtomicU64::new(saved) }
     }
 
-    /// Raises the mark to `bytes` if it is lower. Returns the mark.
+    /// Raises the high-water mark to `bytes` if it is lower. Returns the mark.
     pub(crate) fn raise(&self, bytes: u64) -> u64 {
         self.bytes.fetch_max(bytes, Ordering::AcqRel).max(bytes)
     }

@@ -50,7 +50,7 @@ pub struct Stats {
     pub dictionaries: u64,
     /// Values that checkpoints have tried to compress.
     pub values_tried: u64,
-    /// Dictionaries that were written again after damage to a copy.
+    /// Dictionaries that were written again after corruption of a copy.
     pub dictionary_repairs: u64,
     /// How long locks were held that a reader or the writer may wait for.
     pub locks: LockStats,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Surgery: repairs a damaged tree file, as far as that is possible without guessing.
+//! Surgery: repairs a corrupt tree file, as far as that is possible without guessing.
 //!
 //! Owns      the return to the previous checkpoint, and the rebuild of the space map from the trees.
 //! Holds     1. the store is locked, so no member runs on it;
@@ -103,7 +103,7 @@ pub fn rebuild_space_map(dir: &Path, schema: Schema, options: &Options) -> Resul
     Ok(RebuiltMap { used_before, used: db.stats().used_bytes / PAGE_BYTES as u64 })
 }
 
-/// Walks all trees. Fails on damage and on a page that two nodes share.
+/// Walks all trees. Fails on corruption and on a page that two nodes share.
 fn walk(store: &Store) -> Result<()> {
     let mut findings = Findings::default();
     let mut extents: Vec<(u64, u64)> = Vec::new();

@@ -27,14 +27,14 @@ use crate::verified::VerifiedBits;
 
 /// How often a read is tried before its failure counts.
 pub(crate) const READS_MAX: u32 = 3;
-/// How often a scrub reads a wrong page again before it reports damage.
+/// How often a scrub reads a wrong page again before it reports corruption.
 const REREADS_MAX: u32 = 3;
 
-/// Most pages to cut off the file in one call: a few milliseconds of work for the file system.
+/// The maximum number of pages to truncate from the file in one call: a few milliseconds of work for the file system.
 const CUT_PAGES_MAX: u64 = (16 << 20) / PAGE_BYTES as u64;
 
-/// Most bytes in one write to a mapped file. Linux caches a write in folios as large as the write. A later write of
-/// one page then counts the whole folio as dirty, and one busy page keeps all of it in memory.
+/// The maximum number of bytes in one write to a mapped file. Linux caches a write in folios as large as the write. A
+/// later write of one page then counts the whole folio as dirty, and one busy page keeps all of it in memory.
 const FOLIO_BYTES_MAX: usize = 64 << 10;
 
 /// Returns a number that no file of this process has had as its generation.
@@ -76,7 +76,7 @@ pub(crate) struct TreeFile {
     is_mapped: AtomicBool,
     /// Ranges of bytes that leave the page cache after the next sync. Only the writer takes this lock.
     cold_writes: Mutex<Vec<Range<u64>>>,
-    /// A damaged page of a file that is only read, and the bytes that reads return for it.
+    /// A corrupt page of a file that is only read, and the bytes that reads return for it.
     pub(crate) replaced_page: OnceLock<(PageId, Box<[u8; PAGE_BYTES]>)>,
     pub(crate) residency: Residency,
     pub(crate) counters: FileCounters,
@@ -114,7 +114,7 @@ impl TreeFile {
         }
     }
 
-    /// Reads from `first` until `out` is full. Tries a failed read again, and never reports it as damage.
+    /// Reads from `first` until `out` is full. Tries a failed read again, and never reports it as corruption.
     pub(crate) fn read(&self, first: PageId, out: &mut [u8]) -> Result<()> {
         self.with_retries(first.byte_offset(), |offset| self.file.read_at(out, offset))?;
         self.replace_page(first, out);
@@ -237,8 +237,8 @@ impl TreeFile {
         self.file.write_behind(offset, bytes).map_err(|source| self.fatal("write", Some(offset), source))
     }
 
-    /// Forgets that these pages passed their checksums, because they will be written again. A damaged pointer may
-    /// name pages beyond the largest page number; those are ignored.
+    /// Forgets that these pages passed their checksums, because they will be written again. A corrupt pointer may name
+    /// pages beyond the largest page number; those are ignored.
     pub(crate) fn forget(&self, first: PageId, npages: u64) {
         let end = (first.get() + npages).min(PageId::MAX.get() + 1);
         for page in first.get()..end {

@@ -5,7 +5,7 @@
 //! Holds     1. the transaction sees its own writes over a view that does not change meanwhile;
 //!           2. a drop without a commit changes nothing;
 //!           3. applied index, stamp and owner meta are published in the same step as the writes (invariant I2).
-//! Never     touches the disk: the log entry behind a commit is already durable.
+//! Never     touches the disk: the WAL entry behind a commit is already durable.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -24,7 +24,7 @@ use crate::schema::{AppendKey, COMPRESSED_TREE, TreeDef, TreeKind};
 use crate::shared::{DbShared, WriterState};
 use crate::tree::Bounds;
 
-/// The one writer of a store, from [`Db::begin`](crate::Db::begin) to its commit or its drop.
+/// The single write transaction of a store, from [`Db::begin`](crate::Db::begin) to its commit or its drop.
 ///
 #[doc = include_str!("example_setup.md")]
 /// let mut txn = db.begin()?;
@@ -63,14 +63,14 @@ impl<'db> WriteTxn<'db> {
         entries.push((key, value));
     }
 
-    /// Sets `key` of an ordered tree, and keeps the tree's weight right.
+    /// Sets `key` of an ordered tree, and keeps the tree's weight correct.
     pub fn insert(&mut self, tree: &TreeDef, key: &[u8], value: &[u8]) -> Result<()> {
         let delta = (tree.weight)(key, value) as i64 - self.weight_of(tree, key)?;
         self.put_slice(tree, key, value, delta);
         Ok(())
     }
 
-    /// Deletes `key` of an ordered tree, and keeps the tree's weight right. The key may be missing.
+    /// Deletes `key` of an ordered tree, and keeps the tree's weight correct. The key may be missing.
     pub fn remove(&mut self, tree: &TreeDef, key: &[u8]) -> Result<()> {
         let delta = -self.weight_of(tree, key)?;
         self.delete(tree, key, delta);

@@ -23,9 +23,10 @@ use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::Bounds;
 
-/// **No snapshot of an ordered tree,** whose later commits show through: `cairn_mvcc::Database` has snapshots.
+/// **No snapshot isolation for an ordered tree,** where later commits are visible: `cairn_mvcc::Database` has
+/// snapshots.
 ///
-/// A reader's view of the store. Cheap to make and to clone. It never blocks a writer.
+/// A reader's view of the store. Cheap to create and to clone. It never blocks a writer.
 ///
 #[doc = include_str!("example_setup.md")]
 /// let view = db.view();
@@ -145,8 +146,8 @@ impl View {
     /// Returns the total weight of the entries in range, and the stamp at which that total is exact: for an append
     /// tree the view's own stamp, for an ordered tree that of the newest commit in the view's overlays.
     ///
-    /// Costs O(log n). A partial range of an ordered tree also walks the runs of cells that the overlays have in
-    /// that range; each run knows its sum.
+    /// Costs O(WAL n). A partial range of an ordered tree also walks the runs of cells that the overlays have in that
+    /// range; each run knows its sum.
     pub fn weight(&self, tree: &TreeDef, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<(u64, u64)> {
         self.0.weight(tree.kind, self.0.trees.index_of(tree), lo, hi)
     }

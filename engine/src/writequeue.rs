@@ -22,10 +22,10 @@ use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSink, PageSource};
 use crate::space::SpaceMap;
 use crate::treefile::{FileSource, TreeFile, count};
 
-/// Most bytes of one write.
+/// The maximum number of bytes of one write.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
-/// Most pieces of one write. The kernel takes up to 1024.
+/// The maximum number of pieces of one write. The kernel takes up to 1024.
 const WRITE_PARTS_MAX: usize = 512;
 
 #[derive(Debug, Default)]
@@ -190,7 +190,7 @@ impl PageSource for BuildSource<'_> {
         }
     }
 
-    /// A page may have changed since its last check, and the build would give the damage a valid checksum.
+    /// A page may have changed since its last check, and the build would give the corrupt bytes a valid checksum.
     fn is_verified(&self, _: PageId) -> bool {
         false
     }

@@ -37,8 +37,7 @@ use crate::write_memory::{CHANGE_BYTES, KEY_COPIES};
 /// A revision at or above every change.
 pub(crate) const NEWEST: Revision = Revision::new(i64::MAX, i64::MAX);
 
-/// One transaction of the engine for several requests. It changes nothing if it is dropped without
-/// [`commit`](Batch::commit).
+/// One engine transaction for several requests. It changes nothing if it is dropped without [`commit`](Batch::commit).
 pub struct Batch<'s> {
     shared: &'s SharedStore,
     purger: &'s mut Purger,
@@ -59,7 +58,7 @@ pub struct Batch<'s> {
     pub(crate) meters: Meters,
 }
 
-/// What only Cairn's own state machine asks of a [`Batch`].
+/// The methods that only Cairn's own state machine uses on a [`Batch`].
 pub trait BatchExt {
     /// While `omit` is true, results lack the pairs that `prev_kv` asks for, which may not fit into memory. The writes
     /// and their events are the same, and so is the count of ranges.
@@ -228,8 +227,8 @@ impl<'s> Batch<'s> {
         small_scan(&self.trees(), tree).map_err(OpError::from)
     }
 
-    /// Makes the whole batch visible at once. It becomes durable with the log entry `applied_index`. Returns the
-    /// events of each revision.
+    /// Makes the whole batch visible at once. It becomes durable with the WAL entry `applied_index`. Returns the events
+    /// of each revision.
     ///
     /// # Errors
     /// The engine error of an earlier request in the batch, otherwise the error of the commit.

@@ -12,7 +12,7 @@
 use crate::revision::Revision;
 use crate::varint;
 
-/// The most revisions of a key in its cell. Links in `hist` lead to older ones.
+/// The maximum number of revisions of a key in its cell. Links in `hist` lead to older ones.
 pub(crate) const REVISIONS_MAX: usize = 64;
 
 const OLDER_MAX: usize = REVISIONS_MAX - 1;
@@ -114,7 +114,7 @@ impl<'a> IndexCell<'a> {
         std::iter::once((self.newest, self.life.is_none())).chain(older)
     }
 
-    /// Returns what a reader at `at` sees, or `None` if the cell is damaged.
+    /// Returns what a reader at `at` sees, or `None` if the cell is corrupt.
     #[inline]
     pub(crate) fn seen(&self, at: Revision) -> Option<VisibleRevision> {
         if self.newest <= at {
@@ -153,7 +153,7 @@ struct OlderRevisions<'a> {
 }
 
 impl OlderRevisions<'_> {
-    /// Returns the next revision, or `None` at the end or if the cell is damaged.
+    /// Returns the next revision, or `None` at the end or if the cell is corrupt.
     #[inline(always)]
     fn next(&mut self) -> Option<OlderRevision> {
         self.left = self.left.checked_sub(1)?;
@@ -166,7 +166,7 @@ impl OlderRevisions<'_> {
 }
 
 /// Returns the cell of a key after a change at `newest`. `life` is `None` for a deletion. `floor` is the lowest
-/// revision that anyone may still read. Returns `None` if the previous cell is damaged.
+/// revision that anyone may still read. Returns `None` if the previous cell is corrupt.
 pub(crate) fn after(
     before: Option<&IndexCell<'_>>,
     newest: Revision,

@@ -21,7 +21,7 @@ pub struct Counts {
     pub put_bytes: u64,
     /// Records that purges removed.
     pub purged: u64,
-    /// Keys, changes and records that requests looked at. This measures their cost, not the size of their answers.
+    /// Keys, changes and records that requests looked at. This measures their cost, not the size of their responses.
     pub looked: u64,
 }
 

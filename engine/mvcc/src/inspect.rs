@@ -73,7 +73,7 @@ impl InspectedStore {
     /// Opens the view of a checkpoint.
     ///
     /// # Errors
-    /// If the checkpoint's facts about the store cannot be read.
+    /// If the checkpoint's store metadata cannot be read.
     pub fn new(view: View) -> Result<InspectedStore> {
         let meta = StoreMeta::read(&view)?;
         Ok(InspectedStore { view, meta })
@@ -89,7 +89,7 @@ impl InspectedStore {
         self.meta.compact
     }
 
-    /// Returns the index and term of the last applied log entry.
+    /// Returns the index and term of the last applied Raft log entry.
     pub fn applied(&self) -> (u64, u64) {
         let meta = self.view.meta();
         (meta.applied_index, meta.applied_term)
@@ -224,7 +224,7 @@ impl InspectedStore {
     /// Calls `each` with the stored changes from revision `from` on, in order, until `each` returns `Break`.
     ///
     /// # Errors
-    /// Errors of the trees, and damage in their content.
+    /// Errors of the trees, and corruption in their content.
     pub fn changes<E: From<OpError>>(
         &self,
         from: Revision,

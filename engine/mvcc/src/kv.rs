@@ -191,7 +191,7 @@ impl RevisionRecord {
         self.0[0] == TOMBSTONE
     }
 
-    /// Returns the fields, or `None` if the record is damaged.
+    /// Returns the fields, or `None` if the record is corrupt.
     pub(crate) fn kv(&self) -> Option<KvRef<'_>> {
         KvRef::decode(&self.0[1..])
     }

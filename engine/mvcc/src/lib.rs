@@ -18,7 +18,7 @@
 //! ```
 //! <!--
 //! Owns      the meaning of a revision, the state of each key at each revision, and what a request changes.
-//! Holds     1. the same requests in the same order give the same answers, hashes and `live_bytes`, no matter when
+//! Holds     1. the same requests in the same order give the same responses, hashes and `live_bytes`, no matter when
 //!              checkpoints, purges and restarts happen;
 //!           2. a refused request has written nothing;
 //!           3. the stored form of a key-value pair is the protobuf message `mvccpb.KeyValue`, so the server sends it

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Repeats the changes of another store in a running one, with their revisions.
+//! Replicates the changes of another store in a running one, with their revisions.
 //!
 //! Owns      the rules for such changes.
 //! Holds     1. a call checks all changes before it writes one, so a refused call changes nothing;
@@ -22,7 +22,7 @@ use crate::revision::Revision;
 pub(crate) const REVISION_MAX: i64 = 1 << 61;
 
 impl Batch<'_> {
-    /// Repeats the next revisions of another store. Watchers get their events. Returns false if a revision is
+    /// Replicates the next revisions of another store. Watchers get their events. Returns false if a revision is
     /// missing, or if a change would get another create revision or version here.
     ///
     /// # Errors

@@ -5,7 +5,7 @@
 //! Holds     without the feature `mutants`, `planted` is a constant, and the mistakes do not exist.
 //! Never     is part of a release.
 
-/// Every planted mistake, and what it breaks.
+/// Every mutant (a bug injected for tests), and what it breaks.
 #[cfg(feature = "mutants")]
 pub const ALL: &[(&str, &str)] = &[
     (

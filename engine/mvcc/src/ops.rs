@@ -97,7 +97,7 @@ pub enum SortTarget {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeOp {
     pub keys: KeyRange,
-    /// The most pairs in the answer. Zero or a negative number means all.
+    /// The maximum number of pairs in the response. Zero or a negative number means all.
     pub limit: i64,
     /// Zero or a negative number means the current revision. Inside a transaction a negative number has another
     /// meaning (TXN-17).
@@ -114,7 +114,7 @@ pub struct RangeOp {
 }
 
 impl RangeOp {
-    /// Makes a range for all pairs of `keys` at the current revision, in key order.
+    /// Creates a range for all pairs of `keys` at the current revision, in key order.
     pub fn new(keys: KeyRange) -> RangeOp {
         RangeOp {
             keys,

@@ -34,10 +34,10 @@ pub enum OpError {
     Engine(#[from] cairn_engine::Error),
 }
 
-/// The answer to a range.
+/// The response to a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeDone {
-    /// The store's revision at the time of the answer.
+    /// The store's revision at the time of the response.
     pub revision: i64,
     pub kvs: Vec<Bytes>,
     /// The number of keys in the interval, regardless of limit and filters.
@@ -52,19 +52,19 @@ pub struct DeferredRange {
     pub op: RangeOp,
     /// The newest change that the range sees.
     pub at: Revision,
-    /// The revision for the answer's header.
+    /// The revision for the response header.
     pub revision: i64,
     pub hold: RevisionHold,
 }
 
-/// The answer to a put.
+/// The response to a put.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PutDone {
     pub revision: i64,
     pub prev_kv: Option<Bytes>,
 }
 
-/// The answer to a deletion.
+/// The response to a deletion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeleteDone {
     pub revision: i64,
@@ -72,7 +72,7 @@ pub struct DeleteDone {
     pub prev_kvs: Vec<Bytes>,
 }
 
-/// The answer to a transaction. Clients do not get the revision of a nested one.
+/// The response to a transaction. Clients do not get the revision of a nested one.
 #[derive(Clone, Debug)]
 pub struct TxnDone {
     pub revision: i64,
@@ -80,7 +80,7 @@ pub struct TxnDone {
     pub responses: Vec<OpDone>,
 }
 
-/// The answer to one operation of a transaction.
+/// The response to one operation of a transaction.
 #[derive(Clone, Debug)]
 pub enum OpDone {
     Range(DeferredRange),

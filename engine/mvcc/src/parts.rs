@@ -24,7 +24,7 @@ use crate::revision::Revision;
 use crate::sort::{SortedPairs, sort_pairs};
 use crate::trees::damaged;
 
-/// The most memory that a part takes before its pairs are read. A damaged cell may state any size.
+/// The most memory that a part takes before its pairs are read. A corrupt cell may state any size.
 const RESERVED_BYTES_MAX: usize = 16 << 20;
 /// The walk that measures a list notes the revisions of this many further pairs, so that their parts need no walk. It
 /// does so only for a caller with memory for a first part of [`LIST_BYTES`], of which the notes take three eighths.
@@ -57,7 +57,7 @@ struct PartialRange {
 
 impl Reader {
     /// Returns the pairs of an interval at the op's revision. In key order, a limit bounds the walk. The count costs
-    /// O(log n), plus the number of changes since an old revision.
+    /// O(WAL n), plus the number of changes since an old revision.
     ///
     /// # Errors
     /// [`OpError::Compacted`] below the compact revision (at it is still readable); [`OpError::FutureRevision`] above
@@ -92,7 +92,7 @@ impl Reader {
         Ok(RangeParts { range: DeferredRange { op: op.clone(), at, revision, hold: reading.hold }, measured })
     }
 
-    /// Returns the bytes that the pairs of a range would have in an answer. That does not count as a range.
+    /// Returns the bytes that the pairs of a range would have in a response. That does not count as a range.
     ///
     /// # Errors
     /// As [`Reader::range`].
@@ -117,10 +117,10 @@ impl Reader {
         Ok(RangeParts { range, measured })
     }
 
-    /// Returns the next pairs of an answer: as many as `bytes_max` allows, at least one, and none after the last.
+    /// Returns the next pairs of a response: as many as `bytes_max` allows, at least one, and none after the last.
     ///
     /// # Errors
-    /// [`OpError::Compacted`] if a purge stopped waiting for the answer.
+    /// [`OpError::Compacted`] if a purge stopped waiting for the response.
     pub fn next_pairs(&self, parts: &mut RangeParts, bytes_max: usize) -> Result<Vec<Bytes>, OpError> {
         self.next_part(parts, bytes_max).map(Pairs::into_messages)
     }
@@ -133,7 +133,7 @@ impl Reader {
 }
 
 impl RangeParts {
-    /// Returns the revision for the answer's header.
+    /// Returns the revision for the response header.
     pub fn revision(&self) -> i64 {
         self.measured.done.revision
     }
@@ -172,7 +172,7 @@ impl RangeParts {
         self.measured.first.bytes()
     }
 
-    /// Returns how many keys, changes and records the beginning of the answer looked at.
+    /// Returns how many keys, changes and records the beginning of the response looked at.
     pub fn looked(&self) -> u64 {
         self.measured.scanned
     }

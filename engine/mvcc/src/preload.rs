@@ -19,7 +19,7 @@ use crate::read::Reader;
 use crate::revision::Revision;
 use crate::trees::{ATTACH, HIST, IDX, REV};
 
-/// Most keys of one preload. The writer loads the pages of further keys itself.
+/// The maximum number of keys of one preload. The writer loads the pages of further keys itself.
 const KEYS_MAX: usize = 8192;
 /// A preload of at most this many single keys takes little time if they are in memory.
 const SHORT_KEYS_MAX: usize = 64;

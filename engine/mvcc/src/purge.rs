@@ -4,8 +4,8 @@
 //! Owns      the compactions that wait for it, their phases, and the hash that each compaction leaves behind.
 //! Holds     1. the work is proportional to the garbage: a scan of `hist` up to the compact revision finds every
 //!              superseded record, and nothing else is read;
-//!           2. `hist` is cut only after the records are out of the file. So after a crash at any point, the purge
-//!              can run again, and hashes stay right;
+//!           2. `hist` is trimmed only after the records are out of the file. So after a crash at any point, the purge
+//!              can run again, and hashes stay correct;
 //!           3. nothing that a held revision needs is removed, unless the owner stops waiting.
 //! Never     changes the result of a read at or above the compact revision.
 

@@ -91,7 +91,7 @@ impl Reader {
     /// Returns the current state of the store. Its data stays on the disk until the caller drops it.
     ///
     /// # Errors
-    /// If the facts in the newest commit cannot be read.
+    /// If the store metadata in the newest commit cannot be read.
     pub fn stored(&self) -> Result<InspectedStore, Error> {
         InspectedStore::new(self.shared.db.view())
     }

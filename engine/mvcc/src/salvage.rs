@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes a sound store from the live keys of a damaged one, and says what is lost.
+//! Builds an intact store from the live keys of a corrupt one, and reports what is lost.
 //!
-//! The index names the record of each live key, and the records alone tell which keys are live. So damage to one of
+//! The index names the record of each live key, and the records alone tell which keys are live. So corruption of one of
 //! these two trees is measured by the other. A record is the same on all members, and another store can supply it.
 //!
 //! Owns      the choice of the records to keep, and the account of the loss.
@@ -81,7 +81,7 @@ impl<'s> SalvagePlan<'s> {
     /// Reads `base`. The `donors` are other checkpoints of the same cluster.
     ///
     /// # Errors
-    /// If bytes with a right checksum make no sense.
+    /// If bytes with a valid checksum cannot be decoded.
     pub fn new(base: &'s Checkpoint, donors: &[&'s Checkpoint]) -> Result<SalvagePlan<'s>> {
         let meta = StoreMeta::of_commit(&base.slot().meta)?;
         let mut sources = vec![(base, meta.revision)];

@@ -18,7 +18,7 @@ use crate::purge::{PurgeBudget, PurgeProgress, Purger};
 use crate::read::Reader;
 use crate::shared::SharedStore;
 
-/// **Has no WAL, and purges only when asked:** most programs want [`Database`](crate::Database).
+/// **Has no WAL, and purges only when asked:** most applications want [`Database`](crate::Database).
 ///
 /// This is etcd's data model over a [`Db`] with the schema [`SCHEMA`](crate::SCHEMA), and its only writer.
 pub struct Store {
@@ -30,7 +30,7 @@ impl Store {
     /// Opens the store in an existing or new database.
     ///
     /// # Errors
-    /// An engine error if the facts in the newest commit cannot be read.
+    /// An engine error if the store metadata in the newest commit cannot be read.
     pub fn open(db: Db) -> Result<Store> {
         db.set_repeated_values(is_mostly_key);
         let view = db.view();
@@ -102,7 +102,7 @@ impl Store {
     /// to another thread.
     ///
     /// # Errors
-    /// Any engine error. The caller may repeat the step, except after a failed write.
+    /// Any engine error. The caller may retry the step, except after a failed write.
     pub fn purge_step(&mut self, budget: PurgeBudget) -> Result<PurgeProgress> {
         self.purger.step(&self.shared, budget)
     }

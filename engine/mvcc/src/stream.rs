@@ -21,7 +21,7 @@ use crate::range::LazyPair;
 use crate::read::Reader;
 use crate::revision::Revision;
 
-/// A range whose answer comes in chunks.
+/// A range whose response is streamed in chunks.
 #[derive(Clone, Debug)]
 pub struct RangeStream {
     op: RangeOp,
@@ -54,7 +54,7 @@ pub struct RangeTotals {
 }
 
 impl Reader {
-    /// Begins a range whose answer comes in chunks.
+    /// Begins a range whose response is streamed in chunks.
     ///
     /// # Errors
     /// [`OpError::Compacted`], [`OpError::FutureRevision`].

@@ -53,7 +53,7 @@ impl PurgeWorker {
     /// Looks at up to `entries` entries of the history, or gives as many records to the engine.
     ///
     /// # Errors
-    /// Any engine error. The caller may repeat the step, except after a failed write.
+    /// Any engine error. The caller may retry the step, except after a failed write.
     pub fn step(&self, entries: usize) -> Result<SweepProgress> {
         self.sweep.step(&self.db, &self.counters, entries.max(1))
     }

@@ -60,7 +60,7 @@ impl SmallTree {
     }
 }
 
-/// Describes damage in a tree's content that the checksums of its pages did not detect.
+/// Describes corruption in a tree's content that the checksums of its pages did not detect.
 pub(crate) fn damaged(tree: &str, what: impl Into<String>) -> Corruption {
     Corruption::new(Path::new("engine.db"), what).tree(tree)
 }

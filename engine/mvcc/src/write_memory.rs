@@ -27,7 +27,7 @@ pub fn change_bytes(key: &[u8]) -> u64 {
     CHANGE_BYTES + KEY_COPIES * key.len() as u64
 }
 
-/// What only Cairn's own member asks of a [`Reader`].
+/// The methods that only Cairn's own server uses on a [`Reader`].
 pub trait ReaderExt {
     /// Returns true if no write to this store can take more than `bytes_max`. Reads no page.
     fn is_small(&self, bytes_max: u64) -> bool;

@@ -2,7 +2,7 @@
 //! Compression in one checkpoint: new dictionaries, the values, and the changes of the tree of dictionaries.
 //!
 //! A checkpoint compresses each value of the schema's first tree alone, with zstd and a dictionary that the store has
-//! trained on its own values. The log and the overlays have only plain values, so no write waits for this.
+//! trained on its own values. The WAL and the overlays have only plain values, so no write waits for this.
 //!
 //! Owns      which dictionaries the next checkpoint has, and the count of the values that need each.
 //! Holds     1. a new dictionary begins at a key that its checkpoint adds, so every older value keeps its own;

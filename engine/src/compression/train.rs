@@ -2,7 +2,7 @@
 //! Trains a dictionary on the newest values, and decides whether it is worth keeping.
 //!
 //! Owns      when a trial is due, its sample, and its verdict.
-//! Holds     1. a dictionary is judged by values that it was not trained on;
+//! Holds     1. a dictionary is evaluated on values that it was not trained on;
 //!           2. a trial takes bounded time and memory, and trials get rarer as long as the values shrink as before;
 //!           3. the same values give the same dictionary.
 //! Never     reads a clock, or writes.
@@ -32,7 +32,7 @@ const INTERVAL_GROWTH: u64 = 4;
 pub(super) const VALUE_BYTES_MAX: usize = 32 << 10;
 /// The search for older values ends after this many entries, because most may be too short.
 const OLDER_ENTRIES_MAX: usize = 1 << 16;
-/// One value in this many is kept out of the training, to judge its result.
+/// One value in this many is kept out of the training, to evaluate its result.
 const HELD_OUT_EVERY: usize = 8;
 /// A dictionary has this part of the sample's size, within the bounds below.
 const DICTIONARY_PART: usize = 32;
@@ -50,7 +50,7 @@ const RENEWED_PERCENT_MAX: usize = 90;
 const RATIO_VALUES: usize = 32;
 /// A trial is due early if the stored share of the values changes by this part.
 const RATIO_CHANGE_PART: usize = 4;
-/// The most values that are read for a sample of a whole store.
+/// The maximum number of values that are read for a sample of a whole store.
 const SPREAD_VALUES_MAX: usize = 4096;
 
 /// With this dictionary zstd compresses as it does without one. Format 2 has a dictionary for every frame.

@@ -15,7 +15,7 @@ const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// With a dictionary, higher levels take longer and gain little.
 pub(crate) const LEVEL: i32 = 1;
 
-/// A longer value stays plain. This bounds the memory that a damaged frame can ask for.
+/// A longer value stays plain. This bounds the memory that a corrupt frame can ask for.
 const PLAIN_BYTES_MAX: usize = 4 << 20;
 
 /// A value stays plain unless it shrinks by this part of its length. Every read pays for the decoding.

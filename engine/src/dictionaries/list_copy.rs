@@ -39,7 +39,7 @@ pub(crate) fn write(file: &TreeFile, uuid: u64, seq: u64, list: NodePtr) -> Resu
     file.write(at, &[IoSlice::new(&*page)])
 }
 
-/// Returns a sound copy of the list.
+/// Returns an intact copy of the list.
 pub(crate) fn find(file: &TreeFile, uuid: u64, list: NodePtr) -> Result<Option<Page>> {
     for at in FIRST_PAGE..FIRST_PAGE + SLOTS {
         let page = read(file, PageId::new(at))?;
@@ -50,7 +50,7 @@ pub(crate) fn find(file: &TreeFile, uuid: u64, list: NodePtr) -> Result<Option<P
     Ok(None)
 }
 
-/// Returns the page of a checkpoint's list and a sound copy, if that page is damaged.
+/// Returns the page of a checkpoint's list and an intact copy, if that page is corrupt.
 pub(crate) fn replacement(file: &TreeFile, uuid: u64, slot: &CommitSlot) -> Result<Option<(PageId, Page)>> {
     let Some(list) = list_of(slot) else { return Ok(None) };
     if list.page.get() >= file.pages()? || is_list(&*read(file, list.page)?, uuid, list) {

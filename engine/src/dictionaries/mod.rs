@@ -3,7 +3,7 @@
 //!
 //! Owns      the entries of that tree, and the choice of a copy that can be read.
 //! Holds     1. a dictionary serves the keys from its first key up to the first key of the next one;
-//!           2. each copy is a blob, so no damaged page takes both;
+//!           2. each copy is a blob, so no corrupt page takes both;
 //!           3. a dictionary is read from the disk when a value first needs it, and once for all checkpoints.
 //! Never     trains, or decides what a checkpoint writes.
 //!
@@ -67,7 +67,7 @@ pub(crate) struct DictionaryUsage {
 pub(crate) struct Dictionary {
     pub(crate) first_key: AppendKey,
     content: OnceLock<DictionaryContent>,
-    /// A copy is damaged, so the next checkpoint writes both again.
+    /// A copy is corrupt, so the next checkpoint writes both again.
     pub(crate) needs_repair: AtomicBool,
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps the log of an embedded store from touching another store that has taken its path.
+//! Keeps the WAL of an embedded store from touching another store that has taken its path.
 //!
-//! A program may move its directory away, restore a backup in its place, and only then drop the old store. The log
+//! An application may move its directory away, restore a backup in its place, and only then drop the old store. The WAL
 //! names its files by path, and the names of segments repeat between stores.
 //!
 //! Owns      the check that the path still leads to this store's tree file.
@@ -18,7 +18,7 @@ use crate::io::{DiskSpace, FileLock, OpenHow, VFile, Vfs};
 pub(super) struct AnchoredVfs {
     inner: Arc<dyn Vfs>,
     tree_path: PathBuf,
-    /// The log of a new store is made before its tree file.
+    /// The WAL of a new store is created before its tree file.
     tree_file: OnceLock<Arc<dyn VFile>>,
 }
 

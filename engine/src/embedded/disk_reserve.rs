@@ -2,7 +2,7 @@
 //! The disk space that an embedded store leaves free, because even a deletion needs a checkpoint before it frees any.
 //!
 //! Owns      the estimate of what the next checkpoints need.
-//! Never     keeps another program from taking that space.
+//! Never     keeps another process from taking that space.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,7 +12,7 @@ use crate::page::PAGE_BYTES;
 use crate::schema::TreeKind;
 use crate::snapshot::SnapshotLimits;
 
-/// A segment of the log, a step of the file's growth, and the rewrites of a purge each need some megabytes.
+/// A segment of the WAL, a step of the file's growth, and the rewrites of a purge each need some megabytes.
 const MARGIN_BYTES_MIN: u64 = 4 << 20;
 const MARGIN_BYTES_MAX: u64 = 32 << 20;
 const STORE_TO_MARGIN: u64 = 4;
@@ -23,7 +23,7 @@ const ORDERED_TREE_COPIES: u64 = 5;
 const LONG_KEY_TIMES: u64 = (PAGE_BYTES / KEY_INLINE_MAX) as u64;
 /// Leaves and large values take whole pages too, which adds up to this part.
 const PADDING_PART: u64 = (VALUE_INLINE_MAX / PAGE_BYTES) as u64;
-/// What the log needs for a deletion, and for the segment of the next open.
+/// What the WAL needs for a deletion, and for the segment of the next open.
 const LOG_FLOOR_BYTES: u64 = 2 << 20;
 /// The pages that a purge frees can be used only some checkpoints later, so each takes a part of the free space.
 const FREE_TO_PURGE: u64 = 4;
@@ -81,18 +81,18 @@ impl StoreFiles {
         (padded(bytes) + ORDERED_TREE_COPIES * bytes + page_bytes).div_ceil(2)
     }
 
-    /// Returns how much it can fall when `bytes` go to the log and to an append tree.
+    /// Returns how much it can fall when `bytes` go to the WAL and to an append tree.
     pub fn cost_of_appended(bytes: usize) -> u64 {
         (bytes as u64 + padded(bytes as u64)).div_ceil(2)
     }
 
-    /// Returns how many bytes of deletions the log may take at once, so that their checkpoints still fit.
+    /// Returns how many bytes of deletions the WAL may take at once, so that their checkpoints still fit.
     pub fn deletable_bytes(&self) -> u64 {
         let Ok(Some(disk)) = self.db.shared().options().vfs.room(&self.wal_dir) else { return u64::MAX };
         disk.free_bytes / FREE_TO_DELETIONS
     }
 
-    /// Returns how many bytes of further writes leave the reserve intact. Each goes to the log and to the tree file.
+    /// Returns how many bytes of further writes leave the reserve intact. Each goes to the WAL and to the tree file.
     pub fn writable_bytes(&self) -> u64 {
         // If the file system does not say, a write finds out.
         let Ok(Some(disk)) = self.db.shared().options().vfs.room(&self.wal_dir) else { return u64::MAX };

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The files of an embedded store, of either kind.
 //!
-//! Owns      their places, the order in which they are made, and the replay of the log.
-//! Holds     1. the log is made before the tree file, and an open after a crash in between finishes the work;
-//!           2. a store that lost its log or its tree file does not open, so it never looks empty. Nor does a directory
+//! Owns      their paths, the order in which they are created, and the replay of the WAL.
+//! Holds     1. the WAL is created before the tree file, and an open after a crash in between finishes the work;
+//!           2. a store that lost its WAL or its tree file does not open, so it never looks empty. Nor does a directory
 //!              in which a restore was interrupted;
-//!           3. an open erases no checkpoint and no entry unless the log continues the tree file.
+//!           3. an open erases no checkpoint and no entry unless the WAL continues the tree file.
 //! Never     applies an entry.
 
 use std::hash::{BuildHasher, RandomState};
@@ -36,10 +36,10 @@ const TOOL_DIR: &str = "member";
 const UNFINISHED_TOOL_DIR: &str = "member.partial";
 const NAME_IS_RESERVED: &str = "the store in its parent directory would no longer open: choose another path";
 const RESTORE_MARK: &str = "RESTORING";
-/// The most bytes of the log that a replay reads at a time.
+/// The maximum number of bytes of the WAL that a replay reads at a time.
 const REPLAY_BYTES: usize = 8 << 20;
 
-/// The type that made a store. Its log has this number where a member's has the member id, which is a hash.
+/// The type that created a store. Its WAL has this number where a member's has the member id, which is a hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EmbeddedKind {
     RevisionStore = 1,
@@ -51,7 +51,7 @@ impl EmbeddedKind {
         [EmbeddedKind::RevisionStore, EmbeddedKind::Database].into_iter().find(|kind| *kind as u64 == id)
     }
 
-    /// Returns the kind of the store in `dir`, if that is an embedded one whose log can be read.
+    /// Returns the kind of the store in `dir`, if that is an embedded one whose WAL can be read.
     pub fn of_dir(vfs: &dyn Vfs, dir: &Path) -> Option<EmbeddedKind> {
         let owner_in = |dir: &Path| Wal::owner(vfs, &dir.join(WAL_DIR)).ok().flatten();
         EmbeddedKind::of_log_owner(owner_in(&dir.join(TOOL_DIR)).or_else(|| owner_in(dir))?)
@@ -77,12 +77,12 @@ impl EmbeddedKind {
 
 pub struct StoreFiles {
     pub wal: Wal,
-    /// Holds the lock of the directory, so it is dropped after the log.
+    /// Holds the lock of the directory, so it is dropped after the WAL.
     pub db: Db,
     pub wal_dir: PathBuf,
     pub(super) tree: Arc<dyn VFile>,
     kind: EmbeddedKind,
-    /// A backup holds this while it reads the log, so that no segment is released.
+    /// A backup holds this while it reads the WAL, so that no segment is released.
     release_turn: Mutex<()>,
     _dir_lock: Option<Box<dyn FileLock>>,
 }
@@ -250,10 +250,10 @@ fn check_log(vfs: &dyn Vfs, wal_dir: &Path, found: &RecoveryReport) -> Result<()
     }
 }
 
-/// Refuses two logs that a member accepts, because its cluster replaces their entries.
+/// Refuses two WALs that a member accepts, because its cluster replaces their entries.
 ///
 /// # Errors
-/// [`Error::Corrupt`] if the log of an embedded store was compared with the tree file of another one, or if that of a
+/// [`Error::Corrupt`] if the WAL of an embedded store was compared with the tree file of another one, or if that of a
 /// `Database` is a copy that lacks the end of its original.
 pub fn check_embedded_log(vfs: &dyn Vfs, wal_dir: &Path, log: &LogInspector) -> Result<()> {
     let Some(kind) = EmbeddedKind::of_log_owner(log.member_id) else { return Ok(()) };
@@ -269,7 +269,7 @@ pub fn check_embedded_log(vfs: &dyn Vfs, wal_dir: &Path, log: &LogInspector) -> 
     Ok(())
 }
 
-/// Removes the log of a restore that was interrupted before its tree file was complete.
+/// Removes the WAL of a restore that was interrupted before its tree file was complete.
 fn discard_unfinished_restore(dir: &Path, options: &Options) -> Result<()> {
     let vfs = &*options.vfs;
     let wal_dir = dir.join(WAL_DIR);

@@ -15,9 +15,9 @@
 //! ```
 //!
 //! Owns      the calls of a [`RevisionStore`], and the order of a write.
-//! Holds     1. a write or a compaction returns after its log entries are synced and applied;
+//! Holds     1. a write or a compaction returns after its WAL entries are synced and applied;
 //!           2. an open applies the same entries with the same code, so it finds everything that was acknowledged;
-//!           3. after a failed write the store takes no more writes, because its log may be ahead of its tree.
+//!           3. after a failed write the store takes no more writes, because its WAL may be ahead of its tree.
 //! Never     makes a checkpoint itself: `upkeep` does.
 
 mod anchor;
@@ -46,11 +46,12 @@ use upkeep::UpkeepThread;
 #[doc(hidden)]
 pub use crate::compat::aliases::embedded::*;
 
-/// A checkpoint only appends to the tree, so small ones write no more than large ones. With them the log soon uses
-/// its segments again, and an open replays little.
+/// A checkpoint only appends to the tree, so small ones write no more than large ones. With them the WAL soon uses its
+/// segments again, and an open replays little.
 const OVERLAY_BYTES: u64 = 16 << 20;
 
-/// Durable values, numbered from 1 in the order of their writes. One thread writes; any number read.
+/// A durable, append-only list of values, numbered from 1 in the order of their writes. One thread writes; any number
+/// read.
 pub struct RevisionStore {
     upkeep: UpkeepThread,
     files: Arc<StoreFiles>,
@@ -58,10 +59,10 @@ pub struct RevisionStore {
 }
 
 impl RevisionStore {
-    /// Opens the store in `dir`, or makes one. After a crash it recovers by itself.
+    /// Opens the store in `dir`, or creates one. After a crash it recovers by itself.
     ///
     /// # Errors
-    /// [`Error::Locked`] if the store is open elsewhere; [`Error::Corrupt`], with file and place, if it is damaged.
+    /// [`Error::Locked`] if the store is open elsewhere; [`Error::Corrupt`], with file and location, if it is corrupt.
     pub fn open(dir: impl AsRef<Path>) -> Result<RevisionStore> {
         RevisionStore::open_with(dir, Options { overlay_bytes: OVERLAY_BYTES, ..Options::default() })
     }
@@ -83,8 +84,8 @@ impl RevisionStore {
         Ok(store)
     }
 
-    /// Gives each value the next revision, and returns the newest revision. Costs one sync. A crash keeps all of the
-    /// values or none.
+    /// Gives each value the next revision, and returns the newest revision. Costs one fsync. The write is atomic: a
+    /// crash keeps all of the values or none.
     ///
     /// # Errors
     /// [`Error::TooLarge`] changes nothing. After any other error, open the store again to see whether it has the
@@ -103,13 +104,13 @@ impl RevisionStore {
     }
 
     /// Drops the revisions below `oldest` that exist now. Their space becomes free in the background. No revision is
-    /// given out again.
+    /// reused.
     pub fn compact(&mut self, oldest: u64) -> Result<()> {
         let oldest = oldest.min(self.read().newest() + 1);
         self.commit(COMPACT, [Bytes::copy_from_slice(&key_of(oldest))].into_iter())
     }
 
-    /// Returns the store as it is now. Later writes and compactions do not change it.
+    /// Returns a consistent view of the store. Later writes and compactions do not change it.
     pub fn read(&self) -> RevisionView {
         RevisionView(self.files.db.view())
     }

@@ -34,7 +34,7 @@ impl RevisionView {
         self.0.get(&TREE, &key_of(revision))
     }
 
-    /// Walks the revisions in order, beginning at `from`.
+    /// Iterates over the revisions in order, beginning at `from`.
     pub fn scan(&self, from: u64) -> RevisionScan {
         let mut cursor = self.0.cursor(&TREE);
         cursor.seek(&key_of(from.max(self.oldest())));
@@ -42,7 +42,7 @@ impl RevisionView {
     }
 }
 
-/// A walk over revisions. It copies no value.
+/// An iterator over revisions. It copies no value.
 pub struct RevisionScan(Cursor<'static>);
 
 impl RevisionScan {

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The log entries of a `RevisionStore`.
+//! The WAL entries of a `RevisionStore`.
 //!
 //! Owns      their kinds, and what each does to the tree.
 //! Holds     a write, an open and the `engine` tool apply them with the same code.
-//! Never     reads or writes the log.
+//! Never     reads or writes the WAL.
 
 use std::path::Path;
 
@@ -19,12 +19,12 @@ use crate::fold::PurgeRequest;
 use crate::view::View;
 use crate::wal::Entry;
 
-/// The kind of a log entry with a key and its value.
+/// The kind of a WAL entry with a key and its value.
 pub(super) const WRITE: u8 = 0;
-/// The kind of a log entry with the key of the oldest revision to keep.
+/// The kind of a WAL entry with the key of the oldest revision to keep.
 pub(super) const COMPACT: u8 = 1;
 
-/// Applies durable entries of the log in `wal_dir` with one commit.
+/// Applies durable entries of the WAL in `wal_dir` with one commit.
 pub fn replay_revisions(db: &Db, wal_dir: &Path, entries: &[Entry]) -> Result<()> {
     let mut txn = db.begin()?;
     let before = RevisionView(db.view());

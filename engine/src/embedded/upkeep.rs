@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The background thread of an embedded store.
 //!
-//! Owns      the thread and its clock. It makes checkpoints, prepares, seals and releases log segments, gives free
+//! Owns      the thread and its clock. It makes checkpoints, prepares, seals and releases WAL segments, gives free
 //!           space back, and runs the store's own maintenance.
 //! Holds     1. the writer waits while two overlays are full, so memory is bounded;
 //!           2. a lack of disk space fails only the call that meets it, and the thread tries again;
@@ -31,12 +31,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two checkpoints that only free space.
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
-/// A busy log moves its end marker this often, as a member does.
+/// A busy WAL moves its end marker this often, as a member does.
 const MARK_INTERVAL_MS: u64 = 10;
 /// A checkpoint on a full disk may succeed only by putting its purges off. So a wait for them ends after this many.
 const FULL_DISK_CHECKPOINTS_MAX: u64 = 16;
 const FREEING_CHECKPOINTS_MAX: usize = 16;
-/// A smaller log is not worth a new segment at the close.
+/// A smaller WAL is not worth a new segment at the close.
 const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
 /// When space is short, the newest segment is replaced if it has more unused space than a new one would have.
 const UNUSED_SEGMENT_BYTES_MAX: u64 = 2 << 20;
@@ -77,7 +77,7 @@ enum UpkeepCommand {
     MakeRoom(Reply),
     /// Reply once the files are as small as they can quickly be made.
     FreeDiskSpace(Reply),
-    /// Reply once no maintenance is left, and the log has only its newest segment.
+    /// Reply once no maintenance is left, and the WAL has only its newest segment.
     CatchUp(Reply),
     Stop,
 }
@@ -103,7 +103,7 @@ struct UpkeepWorker {
     shared: Arc<UpkeepShared>,
     last_checkpoint: Instant,
     log_size: LogSize,
-    /// The end of the log when the thread last woke without a command, and when it last sealed the log.
+    /// The end of the WAL when the thread last woke without a command, and when it last sealed the WAL.
     polled_index: u64,
     sealed_index: u64,
 }
@@ -136,7 +136,7 @@ impl UpkeepThread {
         self.shared.failure.get().cloned()
     }
 
-    /// Follows a sync of the log. The thread itself marks the end only when the writer pauses.
+    /// Follows a sync of the WAL. The thread itself marks the end only when the writer pauses.
     pub fn mark_end_if_due(&self) {
         let now_ms = self.shared.now_ms();
         if now_ms >= self.next_mark_ms.load(Relaxed) {
@@ -172,8 +172,8 @@ impl UpkeepThread {
         self.call(UpkeepCommand::FreeDiskSpace)
     }
 
-    /// Follows the replay. A short program that never closes its store leaves this thread no time for its work. Each
-    /// open adds a segment, so their number tells.
+    /// Follows the replay. A short-lived process that never closes its store leaves this thread no time for its work.
+    /// Each open adds a segment, so their number tells.
     pub fn catch_up_after_short_runs(&self) {
         if self.shared.files.wal.stats().segments > OPENED_SEGMENTS_MAX {
             // Reads work after a failure, and the first write reports it.
@@ -195,8 +195,8 @@ impl UpkeepThread {
         Err(Error::NoSpace { file: self.shared.files.wal_dir.with_file_name(FILE_NAME) })
     }
 
-    /// Settles, ends the thread, and gives back the space that only further writes would use. A program that never runs
-    /// for long would otherwise collect a segment with each open.
+    /// Settles, ends the thread, and releases the space that only further writes would use. A short-lived process would
+    /// otherwise collect a segment with each open.
     pub fn close(&mut self) -> Result<()> {
         let settled = self.settle();
         self.stop();
@@ -250,7 +250,7 @@ impl UpkeepShared {
     }
 }
 
-/// Follows a checkpoint, and removes all files of the log but the newest.
+/// Follows a checkpoint, and removes all files of the WAL but the newest.
 fn trim_log(files: &StoreFiles) -> Result<()> {
     let StoreFiles { db, wal, .. } = files;
     // The log keeps what the checkpoint before the newest lacks.
@@ -315,7 +315,7 @@ impl UpkeepWorker {
         }
     }
 
-    /// Lets a later open tell damage to the last write from a crash during it.
+    /// Lets a later open distinguish corruption of the last write from a crash during it.
     fn seal_if_idle(&mut self) -> Result<()> {
         let wal = &self.shared.files.wal;
         let durable = wal.durable().last_index;

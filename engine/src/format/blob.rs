@@ -18,7 +18,7 @@ use crate::page::{PAGE_BYTES, PageId};
 /// Bytes of a [`BlobRef`] on disk.
 pub const BLOB_REF_BYTES: usize = 24;
 
-/// The most bytes in one segment.
+/// The maximum number of bytes in one segment.
 pub const SEGMENT_BYTES_MAX: usize = EXTENT_PAGES_MAX as usize * PAGE_BYTES
     - (HEADER_BYTES + 4 * (EXTENT_PAGES_MAX as usize - 1))
     - BLOB_REF_BYTES;

@@ -19,9 +19,9 @@ pub use crate::compat::aliases::format_header::*;
 
 /// Bytes before the table of page checksums.
 pub const HEADER_BYTES: usize = 64;
-/// The most pages of one extent: the table of their checksums must fit the first page.
+/// The maximum number of pages of one extent: the table of their checksums must fit the first page.
 pub const EXTENT_PAGES_MAX: u16 = 1000;
-/// The most pages of a leaf or branch. A segment of a blob may have [`EXTENT_PAGES_MAX`].
+/// The maximum number of pages of a leaf or branch. A segment of a blob may have [`EXTENT_PAGES_MAX`].
 pub const NODE_PAGES_MAX: u16 = 64;
 
 const MAGIC: [u8; 4] = *b"CrnT";

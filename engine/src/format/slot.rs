@@ -48,7 +48,7 @@ pub struct CommitSlot {
     pub map_digest: u32,
     /// Checksum of the previous checkpoint's slot. Zero in the first.
     pub previous_crc: u32,
-    /// The most bytes that the store needed at once. Zero in files that do not record it.
+    /// The store's peak size in bytes. Zero in files that do not record it.
     pub size_mark: u64,
 }
 

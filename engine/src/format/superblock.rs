@@ -3,7 +3,7 @@
 //!
 //! Owns      the layout of pages 0 and 1.
 //! Holds     1. magic, format and checksum keep their places in every future format, so that an older build can name
-//!              the format of a newer file instead of reporting damage;
+//!              the format of a newer file instead of reporting corruption;
 //!           2. an unknown required flag makes a build refuse the file; an unknown optional flag does not.
 //! Never     changes after the file is created.
 

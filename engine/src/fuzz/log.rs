@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Fuzz targets of the log: the header of a segment, a batch with its records, recovery from several segments, and
-//! the part of a log that is in a backup.
+//! Fuzz targets of the WAL: the header of a segment, a batch with its records, recovery from several segments, and the
+//! part of a WAL that is in a backup.
 //!
 //! Owns      the encoding of several segments, and of the tree file's evidence, as one input.
 
@@ -83,7 +83,7 @@ fn part(entries: u64) -> LogPart {
     LogPart { member_id: fuzz::MEMBER_ID, base, hard_state, entries: (1..=entries).map(entry).collect() }
 }
 
-/// Most segments of an input.
+/// The maximum number of segments of an input.
 const SEGMENTS_MAX: usize = 6;
 
 /// Splits an input. The first page holds the tree file's evidence and the length of each segment. The segments
@@ -116,7 +116,7 @@ fn join(evidence: &Evidence, segments: &[Vec<u8>]) -> Vec<u8> {
     out
 }
 
-/// Returns the segments of a log that has `count` of them.
+/// Returns the segments of a WAL that has `count` of them.
 fn segments(count: usize) -> Vec<Vec<u8>> {
     let disk = SimVfs::new();
     let dir = Path::new("/fuzz");

@@ -48,7 +48,7 @@ pub(super) const OPEN_AND_WALK: Target = Target {
     anchors: pages,
 };
 
-/// Most extents that the repair visits, and most entries that a walk reads.
+/// The maximum number of extents that the repair visits, and of entries that a walk reads.
 const STEPS_MAX: u64 = 2_000;
 
 pub(super) fn options(disk: &SimVfs) -> Options {

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Checks a checkpoint: compares the parts of the tree file with each other.
 //!
-//! Owns      the walk over all trees, the comparison with the space map, and the rule for damage in the ring of
+//! Owns      the walk over all trees, the comparison with the space map, and the rule for corruption in the ring of
 //!           slots.
-//! Holds     1. the walk continues after damage, so that all of it is found;
-//!           2. a slot that a crash left unfinished is no damage, because the next start wipes it;
+//! Holds     1. the walk continues after corruption, so that all of it is found;
+//!           2. a slot that a crash left unfinished is not corruption, because the next start wipes it;
 //!           3. if a node cannot be walked, its children's pages are unknown. Then a used page that no tree reaches
 //!              proves nothing, and is not reported.
 //! Never     repairs.
@@ -22,17 +22,17 @@ use crate::tree::{self, Extent, TreeStats};
 /// At most this many findings are kept. All are counted.
 const FINDINGS_MAX: usize = 1000;
 
-/// The keys that damage hides: from `low` up to `high`, or to the end of the tree.
+/// The keys that corruption hides: from `low` up to `high`, or to the end of the tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HiddenKeys {
     pub low: Vec<u8>,
     pub high: Option<Vec<u8>>,
 }
 
-/// The damage that a check found.
+/// The corruption that a check found.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// The damage in the order in which it was found, each with the keys that it hides, if any.
+    /// The corruption in the order in which it was found, each with the keys that it hides, if any.
     pub damage: Vec<(Error, Option<HiddenKeys>)>,
     /// The number of all findings, including those not kept.
     pub count: u64,
@@ -76,7 +76,7 @@ impl Store {
     /// Walks one tree and checks all of it. Calls `each` for every whole extent.
     ///
     /// # Errors
-    /// The errors of `each`. [`Error::Overtaken`] if the writer may have reused a page that looks damaged.
+    /// The errors of `each`. [`Error::Overtaken`] if the writer may have reused a page that looks corrupt.
     pub fn check_tree(
         &self,
         tree: &TreeDef,

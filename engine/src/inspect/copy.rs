@@ -80,7 +80,7 @@ struct CopyRound<'r> {
     progress: &'r mut dyn FnMut(u64),
 }
 
-/// Tells a subtree from the others that began at its page. It is never 0.
+/// Distinguishes a subtree from the others that began at its page. It is never 0.
 fn tag(subtree: SubtreeId) -> u64 {
     1 << 63 | subtree.birth << 32 | u64::from(subtree.crc)
 }

@@ -22,8 +22,8 @@ struct NoLock;
 impl FileLock for NoLock {}
 
 impl Store {
-    /// Returns a store that begins at this checkpoint and keeps commits in memory. It serves, for example, to apply
-    /// the log that follows the checkpoint. Memory grows with the commits. A read may meet pages that the writer has
+    /// Returns a store that begins at this checkpoint and keeps commits in memory. It serves, for example, to apply the
+    /// WAL that follows the checkpoint. Memory grows with the commits. A read may meet pages that the writer has
     /// reused: pass its error to [`Store::classify_error`].
     ///
     /// # Errors

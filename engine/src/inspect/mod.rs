@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads a store from outside, while another process may write it.
 //!
-//! Owns      the reading of the newest checkpoint without the store's lock, and the rule that tells damage from a
-//!           page that the writer has reused meanwhile.
+//! Owns      the reading of the newest checkpoint without the store's lock, and the rule that distinguishes corruption
+//!           from a page that the writer has reused meanwhile.
 //! Holds     1. no file of the store is opened for writing, made, locked or synced;
-//!           2. an error in checkpoint `n` is damage only if the ring afterwards still has slot `n`, byte for byte,
+//!           2. an error in checkpoint `n` is corruption only if the ring afterwards still has slot `n`, byte for byte,
 //!              and no slot above `n + 2`. By invariant I3 the writer does not reuse any page of `n` before that;
 //!           3. data that was read whole is true, even if the writer has moved on: a reused page has another birth
 //!              and fails the checksum in its parent.
-//! Never     reads a log. A caller that has the log can apply it on top, in memory.
+//! Never     reads a WAL. A caller that has the WAL can apply it on top, in memory.
 
 mod check;
 mod copy;
@@ -193,7 +193,7 @@ impl Store {
         &self.superblock
     }
 
-    /// The damaged copy of the superblock, if one is damaged.
+    /// The corrupt copy of the superblock, if one is corrupt.
     pub fn broken_twin(&self) -> Option<PageId> {
         self.broken_twin
     }
@@ -220,7 +220,7 @@ impl Store {
         })
     }
 
-    /// The damage in the newest whole slot, if this is an older checkpoint because of it.
+    /// The corruption in the newest whole slot, if this is an older checkpoint because of it.
     pub fn refused(&self) -> Option<&Corruption> {
         self.refused.as_ref()
     }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads a damaged store of a member that does not run.
+//! Reads a corrupt store of a member that does not run.
 //!
-//! Owns      the open of a checkpoint whose roots may be damaged, and the search for leaves by the space map.
+//! Owns      the open of a checkpoint whose roots may be corrupt, and the search for leaves by the space map.
 //! Holds     that search takes only pages that the checkpoint uses, so it revives nothing that was replaced.
 //! Never     writes, or knows what the entries mean.
 
@@ -18,16 +18,16 @@ use crate::recover::read_page;
 use crate::schema::{Schema, TreeDef};
 use crate::tree::salvage::{StoredPart, TreeSalvage, key_after, unless_damaged};
 
-/// A part of a damaged tree.
+/// A part of a corrupt tree.
 pub enum TreePart<'s> {
     /// A key and its plain value.
     Entry(&'s [u8], &'s [u8]),
     Hidden(HiddenKeys),
 }
 
-/// What only Cairn's own tools ask of a [`Store`].
+/// The methods that only Cairn's own tools use on a [`Store`].
 pub trait StoreExt: Sized {
-    /// Opens the newest checkpoint that has a whole commit slot, even if its roots are damaged.
+    /// Opens the newest checkpoint that has a whole commit slot, even if its roots are corrupt.
     ///
     /// # Errors
     /// As [`Store::open`].

@@ -3,8 +3,8 @@
 //!
 //! Owns      the reading of the file's head and of parts of the trees, at one checkpoint.
 //! Holds     1. reads bypass the page cache if the system can do that;
-//!           2. a bad page is read again, up to three times, before it counts as damage, and it is only damage while
-//!              the checkpoint still needs the page;
+//!           2. a bad page is read again, up to three times, before it counts as corruption, and it is only corruption
+//!              while the checkpoint still needs the page;
 //!           3. if the writer overtakes a part, nothing is reported: the caller reads it again at a newer checkpoint.
 //! Never     waits, or decides on the speed.
 

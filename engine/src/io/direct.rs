@@ -20,7 +20,7 @@ use super::fallback::{self, Fallback};
 
 /// Memory, offset and length must be multiples of this.
 const BLOCK_BYTES: usize = 4096;
-/// Most bytes of one system call, and so of the aligned copy.
+/// The maximum number of bytes of one system call, and so of the aligned copy.
 const PIECE_BYTES_MAX: usize = 2 << 20;
 /// A write of at most this many bytes is copied into the buffer of its thread.
 const SMALL_BYTES_MAX: usize = 32 << 10;

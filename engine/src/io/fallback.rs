@@ -3,7 +3,7 @@
 //!
 //! Owns      the kinds of fallback with their words, and the first refusal of each system call in this process.
 //! Holds     a call whose failure the engine hides leaves its refusal here. A call with an equal substitute does not.
-//! Never     logs: the engine's owner asks, and tells its operator.
+//! Never     logs: the engine's owner asks, and reports to its operator.
 
 use std::collections::BTreeMap;
 use std::{fmt, io};

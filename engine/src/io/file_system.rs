@@ -5,7 +5,7 @@
 //! Owns      the kinds of file system, the attribute that turns copy-on-write off on btrfs, and the rewrite of a file
 //!           that was made without it.
 //! Holds     a rewritten file takes the name of the old one only when it is whole and durable.
-//! Never     changes a directory's attributes, so the files of other programs keep their checksums.
+//! Never     changes a directory's attributes, so the files of other applications keep their checksums.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +26,7 @@ const PROBE_BYTES: u64 = 4096;
 /// hole gives space back.
 pub(super) const BTRFS_EXTENT_BYTES: u64 = 1 << 20;
 
-/// A kind of file system, as far as the engine tells them apart.
+/// A kind of file system, as far as the engine distinguishes them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum FileSystemKind {
@@ -42,7 +42,7 @@ pub enum FileSystemKind {
 }
 
 impl FileSystemKind {
-    /// Returns the kind of the file system that has `path`, or `Other` if the system does not tell.
+    /// Returns the kind of the file system that has `path`, or `Other` if the operating system does not report it.
     pub fn of(path: &Path) -> FileSystemKind {
         FileSystemKind::from_statfs(rustix::fs::statfs(path))
     }
@@ -136,8 +136,8 @@ fn copy_to_new_file(from: &Path, to: &Path) -> io::Result<()> {
     target.sync_data()
 }
 
-/// Returns the fallbacks that hold now for these files of a store or a log, each with the first file that causes it.
-/// A file that is gone causes none.
+/// Returns the fallbacks that hold now for these files of a store or a WAL, each with the first file that causes it. A
+/// file that is gone causes none.
 pub fn inspect_files(paths: &[PathBuf]) -> Vec<(Fallback, String)> {
     let mut found: Vec<(Fallback, String)> = Vec::new();
     for path in paths {

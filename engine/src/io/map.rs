@@ -22,7 +22,7 @@ use rustix::io::Errno;
 use super::fallback::{Fallback, is_refusal, unless_refused};
 use super::sys::{self, MapRegistration};
 
-/// Most pages that one system call asks about.
+/// The maximum number of pages that one system call asks about.
 const QUERY_PAGES_MAX: usize = 256;
 
 /// A whole file, mapped. Clones share the mapping.
@@ -137,7 +137,8 @@ impl MapView {
         unless_refused(Fallback::Madvise, "madvise", advised)?.ok_or(io::ErrorKind::Unsupported.into())
     }
 
-    /// Returns true if all of the range is in the page cache, or if the kernel does not tell. Costs one system call.
+    /// Returns true if all of the range is in the page cache, or if the kernel does not report it. Costs one system
+    /// call.
     pub(crate) fn is_resident(&self, offset: u64, len: usize) -> bool {
         self.absent(offset, len).is_empty()
     }
@@ -205,7 +206,7 @@ pub(super) fn absent_in_file(file: &File, offset: u64, len: usize) -> io::Result
 }
 
 /// Returns the runs of kernel pages that `range` touches and that are not in the page cache. If the kernel does not
-/// tell, all pages count as present.
+/// report it, all pages count as present.
 fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
     let page = sys::kernel_page_bytes() as usize;
     let mut absent = Vec::<Range<usize>>::new();

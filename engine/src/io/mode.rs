@@ -19,7 +19,8 @@ pub(crate) enum ReadMode {
     Cached,
     /// The thread reads a leaf or a blob into memory of its own.
     Uncached,
-    /// As `Cached`, but the thread reads ahead, and tells its [`DiskWaiter`]. The number is the time in milliseconds.
+    /// As `Cached`, but the thread reads ahead, and notifies its [`DiskWaiter`]. The number is the time in
+    /// milliseconds.
     Waiting(u64),
     /// The read fails.
     Refusing(u64),

@@ -4,7 +4,7 @@
 //! `replace_file` takes these steps for content that is in memory. A command that streams a snapshot takes them itself.
 //! The tool `engine` has released the public items of this file, so they must stay compatible.
 //!
-//! Owns      the creation of that file, and the lock on it that tells a running command from a leftover.
+//! Owns      the creation of that file, and the lock on it that distinguishes a running command from a leftover.
 //! Holds     1. the file is new, so it has the mode that was asked for, and no link leads from it to another file;
 //!           2. two commands never write the same file, if the file system has locks;
 //!           3. a command renames or removes only its own file.
@@ -31,7 +31,7 @@ pub enum Leftover {
     BeginningLike(fn(&[u8]) -> bool),
 }
 
-/// Why a file cannot be made.
+/// Why a file cannot be created.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CreateError {
@@ -43,7 +43,7 @@ pub enum CreateError {
     Io(#[from] io::Error),
 }
 
-/// Makes and locks an empty file for reading and writing, in place of a leftover.
+/// Creates and locks an empty file for reading and writing, in place of a leftover.
 ///
 /// # Errors
 /// If another command writes the file, if another file has its name, or if the system refuses.

@@ -44,7 +44,7 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    /// Makes a full bucket at time `now_ms`. `rate_bytes_s` must not be zero.
+    /// Creates a full bucket at time `now_ms`. `rate_bytes_s` must not be zero.
     pub fn new(rate_bytes_s: u64, burst_bytes: u64, now_ms: u64) -> Pacer {
         assert!(rate_bytes_s > 0, "a rate of zero never grants");
         let burst_bytes = burst_bytes.min(i64::MAX as u64);

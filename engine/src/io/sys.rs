@@ -19,7 +19,7 @@ use std::{fmt, io, mem, ptr};
 #[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
 compile_error!("Cairn runs on Linux on x86_64 and aarch64: its file and mapping calls exist there alone");
 
-/// Exit code after a `SIGBUS` in a mapped file: the disk failed, or another program cut the file.
+/// Exit code after a `SIGBUS` in a mapped file: the disk failed, or another process truncated the file.
 pub const SIGBUS_EXIT_CODE: i32 = 74;
 
 /// Maps that the handler can name at the same time. Each open tree file has one, and briefly two.

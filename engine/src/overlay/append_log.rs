@@ -23,7 +23,7 @@ const TABLES: usize = if cfg!(test) { 2 } else { WIDTH };
 /// The tables after those. Only a transaction of millions of changes needs them, so they have no places before.
 const MORE_TABLES: usize = WIDTH * WIDTH - TABLES;
 
-/// Most entries in one overlay. They would take hundreds of gigabytes of memory.
+/// The maximum number of entries in one overlay. They would take hundreds of gigabytes of memory.
 pub(crate) const APPEND_ENTRIES_MAX: usize = CHUNK * TABLE_CHUNKS * (TABLES + MORE_TABLES);
 
 #[derive(Debug)]
@@ -142,7 +142,8 @@ impl AppendLog {
         Some(hinted.filter(|at| *at < len).unwrap_or(len / 2))
     }
 
-    /// Begins to load what a [`get`](AppendLog::get) of `key` reads. Returns false if the key lies outside the log.
+    /// Begins to load what a [`get`](AppendLog::get) of `key` reads. Returns false if the key lies outside the append
+    /// log.
     pub(crate) fn prefetch(&self, len: usize, key: &AppendKey) -> bool {
         let at = self.guess(len, u128::from_be_bytes(*key));
         at.inspect(|at| prefetch(&self.chunk(*at).entries[at % CHUNK])).is_some()

@@ -147,7 +147,7 @@ impl Overlay {
         self.entries.load(Ordering::Relaxed)
     }
 
-    /// Returns the log of the append tree at `tree_index`.
+    /// Returns the append log of the append tree at `tree_index`.
     pub(crate) fn append_log(&self, tree_index: usize) -> &AppendLog {
         self.append[tree_index].as_ref().expect("the tree at this place is an append tree")
     }

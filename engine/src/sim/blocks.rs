@@ -22,7 +22,7 @@ pub(super) struct BlockUsage {
 }
 
 impl BlockUsage {
-    /// Returns the blocks of a disk after a power loss. Every block of a file counts, including holes.
+    /// Returns the blocks of a disk after a power failure. Every block of a file counts, including holes.
     pub(super) fn new(disk: &DiskState, capacity: Option<u64>) -> BlockUsage {
         let mut blocks = BlockUsage { capacity: None, ..BlockUsage::default() };
         for (ino, content) in disk.names.values().filter_map(|ino| Some((*ino, disk.files.get(ino)?))) {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The possible states of the disk after a power loss at one moment.
+//! The possible states of the disk after a power failure at one moment.
 //!
 //! Owns      the crash point, and the list of selections of its pending changes.
 //! Holds     1. every selection applies some of the pending changes, in their order, to the durable state;

@@ -49,7 +49,7 @@ impl Default for SearchLimits {
 /// The counts of a search.
 #[derive(Clone, Debug, Default)]
 pub struct SearchReport {
-    /// Moments at which the power was cut.
+    /// Moments at which a power failure was simulated.
     pub points: u64,
     /// Images built.
     pub images: u64,
@@ -163,8 +163,8 @@ impl Explorer {
         Ok(())
     }
 
-    /// Runs `scenario` once for each call in it and each fault that can hit that call. The scenario stops at its
-    /// first error. Afterwards `check` must succeed on the same machine in a new process, and after a power loss. The
+    /// Runs `scenario` once for each call in it and each fault that can hit that call. The scenario stops at its first
+    /// error. Afterwards `check` must succeed on the same machine in a new process, and after a power failure. The
     /// scenario must not sync again after a failed sync.
     pub fn check_faults<E: fmt::Display>(
         &mut self,

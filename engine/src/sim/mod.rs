@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A disk that can crash, and a search through the states that a crash may leave.
 //!
-//! Owns      [`SimVfs`], a file system in memory that separates written data from synced data, and [`Explorer`],
-//!           which builds the images that a power loss could leave and checks each of them.
+//! Owns      [`SimVfs`], a file system in memory that separates written data from synced data, and [`Explorer`], which
+//!           builds the images that a power failure could leave and checks each of them.
 //! Holds     1. a byte or a name that was synced is in every image; one that was not may be missing, torn or
 //!              out of order, in any combination;
 //!           2. the same seed and workload give the same images in the same order.

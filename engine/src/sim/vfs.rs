@@ -20,7 +20,7 @@ use super::fault::{CallKind, Fault};
 use crate::io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
 use crate::random::SplitMix;
 
-/// The number of outcomes of a power loss from which one is drawn.
+/// The number of outcomes of a power failure from which one is drawn.
 const SELECTIONS: usize = 60;
 /// The number of writes whose bytes are kept as a source of stale sectors.
 const STALE_WRITES_MAX: usize = 32;
@@ -44,7 +44,7 @@ pub struct CallCounts {
     pub syncs_after_failure: u64,
 }
 
-/// A file system in memory that can lose power. Clones are handles to the same disk.
+/// A file system in memory that simulates power failures. Clones are handles to the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct SimVfs(Arc<Mutex<VfsState>>);
 
@@ -112,7 +112,7 @@ impl SimVfs {
         SimVfs::default()
     }
 
-    /// Returns a disk after a power loss that left `disk`.
+    /// Returns a disk after a power failure that left `disk`.
     pub(super) fn booted(disk: DiskState, phase: &'static str, acked: u64, submitted: u64) -> SimVfs {
         let next_ino = disk.files.keys().next_back().map_or(0, |ino| ino + 1);
         let state = VfsState {
@@ -149,7 +149,7 @@ impl SimVfs {
         })))
     }
 
-    /// Returns the same disk after a power loss that kept only synced data.
+    /// Returns the same disk after a power failure that kept only synced data.
     pub fn after_power_loss(&self) -> SimVfs {
         let state = self.state();
         let booted = SimVfs::booted(state.durable.clone(), state.phase, state.acked, state.submitted);
@@ -157,7 +157,7 @@ impl SimVfs {
         booted
     }
 
-    /// Returns the same disk after a power loss. `rng` decides which unsynced changes are kept, dropped or torn.
+    /// Returns the same disk after a power failure. `rng` decides which unsynced changes are kept, dropped or torn.
     pub fn after_some_power_loss(&self, rng: &mut SplitMix) -> SimVfs {
         let point = self.point();
         let selections = point.selections(rng, SELECTIONS, 0);
@@ -272,8 +272,8 @@ impl SimVfs {
         Ok(bytes)
     }
 
-    /// Writes a durable file directly to the disk, and replaces a file with the same name. Tests use this to add
-    /// damage that the code under test did not cause.
+    /// Writes a durable file directly to the disk, and replaces a file with the same name. Tests use this to inject
+    /// corruption that the code under test did not cause.
     pub fn plant(&self, path: &Path, bytes: &[u8]) {
         let mut state = self.state();
         let ino = state.next_ino;

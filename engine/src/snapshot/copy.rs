@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Backup and restore: a transfer to a file, from one, or from a store straight into another.
 //!
-//! A backup begins with the part of the log that follows the checkpoint, if the store has a log. Then comes the
-//! stream of the checkpoint. So a backup holds everything that was durable when it began.
+//! A backup begins with the part of the WAL that follows the checkpoint, if the store has a WAL. Then comes the stream
+//! of the checkpoint. So a backup holds everything that was durable when it began.
 //!
 //! Owns      the order in which the files of a copy become durable and get their names.
 //! Holds     1. a backup gets its name only once it is whole and durable;
 //!           2. a restore never writes into a directory that has a store;
-//!           3. if a log is made with the store, it is made first. A start refuses a log without a store, and also a
-//!              store without its log, so an interrupted restore never looks like a member.
+//!           3. if a WAL is created with the store, it is created first. A start refuses a WAL without a store, and
+//!              also a store without its WAL, so an interrupted restore never looks like a member.
 //! Never     writes to the store that it copies.
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -62,7 +62,7 @@ pub struct BackupSummary {
     /// The newest log index in the checkpoint, and its term.
     pub applied_index: u64,
     pub applied_term: u64,
-    /// The newest index in the log part, or `applied_index` if there is none.
+    /// The newest index in the WAL part, or `applied_index` if there is none.
     pub last_index: u64,
     pub frames: u64,
     pub pages: u64,
@@ -75,7 +75,7 @@ pub struct BackupSummary {
 pub struct BackupHead {
     /// The checkpoint in the backup.
     pub checkpoint: StreamHeader,
-    /// The part of the log in the backup.
+    /// The part of the WAL in the backup.
     pub log: Option<LogPart>,
     /// Where the stream begins in the file.
     pub(super) stream_at: u64,
@@ -90,11 +90,11 @@ pub struct RestoreTo {
     pub options: Options,
     /// A random number that the caller chooses.
     pub install: InstallId,
-    /// The log to make with the store, from the log part of the backup. If `None`, the store's owner makes one.
+    /// The WAL to create with the store, from the WAL part of the backup. If `None`, the store's owner makes one.
     pub log: Option<RestoreLog>,
 }
 
-/// The log of a restored store.
+/// The WAL of a restored store.
 #[derive(Clone, Debug)]
 pub struct RestoreLog {
     pub dir: PathBuf,
@@ -108,9 +108,9 @@ pub struct RestoreLog {
 /// may be running, and is not blocked.
 ///
 /// # Errors
-/// [`Error::SnapshotEnded`] or [`Error::Overtaken`] if the store let go of the checkpoint meanwhile;
-/// [`Error::Corrupt`] with the page if the store is damaged; an I/O error of kind `AlreadyExists`; a full disk. After
-/// an error the file `to` does not exist.
+/// [`Error::SnapshotEnded`] or [`Error::Overtaken`] if the store released the checkpoint meanwhile; [`Error::Corrupt`]
+/// with the page if the store is corrupt; an I/O error of kind `AlreadyExists`; a full disk. After an error the file
+/// `to` does not exist.
 pub fn backup(
     snapshot: &Snapshot,
     log: Option<&LogPart>,
@@ -212,7 +212,7 @@ pub fn is_backup(bytes: &[u8]) -> bool {
     LogPart::is_begun(bytes) || bytes.starts_with(HEADER_MAGIC)
 }
 
-/// Reads the head of the backup `from`: the whole log part, and the header of the stream.
+/// Reads the head of the backup `from`: the whole WAL part, and the header of the stream.
 ///
 /// # Errors
 /// As [`restore`], for the part that it reads.
@@ -236,11 +236,11 @@ pub fn read_head(vfs: &dyn Vfs, from: &Path) -> Result<BackupHead> {
     Ok(BackupHead { checkpoint, log, stream_at })
 }
 
-/// Makes a store from the backup `from`.
+/// Creates a store from the backup `from`.
 ///
 /// # Errors
-/// [`Error::Corrupt`] if the backup is not whole; [`Error::Format`] if a newer build wrote it; an I/O error of kind
-/// `AlreadyExists` if the directory has a store or a log; [`Error::Locked`]. After an error there is no store.
+/// [`Error::Corrupt`] if the backup is incomplete or corrupt; [`Error::Format`] if a newer build wrote it; an I/O error
+/// of kind `AlreadyExists` if the directory has a store or a WAL; [`Error::Locked`]. After an error there is no store.
 pub fn restore(
     from: &Path,
     to: &RestoreTo,

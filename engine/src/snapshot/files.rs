@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads a backup as the files that a restore would make from it, without writing anything.
 //!
-//! Owns      the names of the two files (a tree file, and the one segment of a log), and the place of their bytes in
+//! Owns      the names of the two files (a tree file, and the one segment of a WAL), and the place of their bytes in
 //!           the backup.
-//! Holds     1. opening a backup checks the whole log part, and the headers of all frames up to the trailer. The
-//!              reader checks the pages, as for any tree file;
+//! Holds     1. opening a backup checks the whole WAL part, and the headers of all frames up to the trailer. The reader
+//!              checks the pages, as for any tree file;
 //!           2. memory is a few bytes for each frame, the bitmaps and the commit slot.
 //! Never     writes.
 
@@ -27,7 +27,7 @@ use crate::recover::FILE_NAME;
 use crate::schema::InstallId;
 use crate::space::{FIRST_DATA, LivePages};
 
-/// The directory of the log, next to the tree file.
+/// The directory of the WAL, next to the tree file.
 const LOG_DIR: &str = "wal";
 
 /// The files of one backup. Their paths use the backup's own name as if it were a directory.
@@ -35,7 +35,7 @@ const LOG_DIR: &str = "wal";
 pub struct BackupFiles {
     dir: PathBuf,
     tree: Arc<FileImage>,
-    /// The segment's path and its bytes, if the backup has a log part.
+    /// The segment's path and its bytes, if the backup has a WAL part.
     log: Option<(PathBuf, Arc<FileImage>)>,
 }
 
@@ -85,7 +85,7 @@ impl BackupFiles {
         Ok(BackupFiles { dir: from.to_path_buf(), tree: Arc::new(tree), log })
     }
 
-    /// Returns the directory of the log, if the backup has a log part.
+    /// Returns the directory of the WAL, if the backup has a WAL part.
     pub fn log_dir(&self) -> Option<PathBuf> {
         self.log.as_ref().map(|_| self.dir.join(LOG_DIR))
     }

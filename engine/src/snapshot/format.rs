@@ -2,8 +2,8 @@
 //! The bytes of a snapshot stream: header, frames, trailer.
 //!
 //! Owns      the layout of the three, their checksums, and the digest that chains the frames.
-//! Holds     1. every future format keeps the header's magic, format and checksum in the same place, so an older
-//!              build can refuse a newer stream by name, and does not report it as damage;
+//! Holds     1. every future format keeps the header's magic, format and checksum in the same place, so an older build
+//!              can refuse a newer stream by name, and does not report it as corruption;
 //!           2. all integers are little-endian, and decoding any bytes gives a value or a refusal, never a panic;
 //!           3. header and trailer have fixed sizes, and a checksum covers the size of each frame, so a reader never
 //!              needs more memory than the largest frame.
@@ -148,7 +148,7 @@ impl StreamHeader {
     }
 
     /// # Errors
-    /// [`HeaderError`], which distinguishes a newer format from damage.
+    /// [`HeaderError`], which distinguishes a newer format from corruption.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<StreamHeader, HeaderError> {
         if &bytes[0..8] != HEADER_MAGIC {
             let want = u64_at(HEADER_MAGIC, 0);

@@ -13,9 +13,9 @@
 //!              are the syncs of other files on the same disk.
 //! Never     touches a file that is in use.
 //!
-//! The three newest slots of the new store are the same checkpoint, under its own number and the next two. So the
-//! free pages can be used at once, a damaged slot falls back to the same state, and no page is younger than a slot
-//! that leads to it.
+//! The three newest slots of the new store are the same checkpoint, under its own number and the next two. So the free
+//! pages can be used at once, a corrupt slot falls back to the same state, and no page is younger than a slot that
+//! leads to it.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ impl SnapshotReceiver {
     /// Begins to receive into the new file `temp`. Removes one that an earlier transfer left.
     ///
     /// # Errors
-    /// If a file cannot be removed or made.
+    /// If a file cannot be removed or created.
     pub fn new(temp: &Path, options: Options) -> Result<SnapshotReceiver> {
         let vfs = &options.vfs;
         if vfs.exists(temp).map_err(|e| Error::io("look for", temp, None, e))? {
@@ -133,9 +133,9 @@ impl SnapshotReceiver {
     /// Takes the next bytes of the stream, cut at any place.
     ///
     /// # Errors
-    /// [`Error::Transfer`] if the bytes changed on the way: resume the stream at
+    /// [`Error::Transfer`] if the bytes changed in transit: resume the stream at
     /// [`position`](SnapshotReceiver::position). [`Error::Corrupt`] if they are as sent, but the sender's pages are
-    /// damaged; [`Error::Format`] if a newer build sent the stream; a full disk. A failed write is final.
+    /// corrupt; [`Error::Format`] if a newer build sent the stream; a full disk. A failed write is fatal.
     pub fn push(&mut self, bytes: &[u8]) -> Result<()> {
         let taken = self.take_items(bytes);
         if taken.is_err() {

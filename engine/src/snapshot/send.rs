@@ -4,8 +4,8 @@
 //! Owns      the division into frames.
 //! Holds     1. pages are read, not mapped: a failed read is an error, and a long transfer leaves the page cache
 //!              as it was;
-//!           2. a frame holds whole extents, each checked against its own header. A bad extent is read again before
-//!              it counts as damage;
+//!           2. a frame holds whole extents, each checked against its own header. A bad extent is read again before it
+//!              counts as corruption;
 //!           3. if the store lets go of a snapshot, its stream ends with an error at the next frame, never with wrong
 //!              bytes.
 //! Never     makes a checkpoint. It makes the newest one durable first. A crash could otherwise lose that checkpoint,
@@ -192,7 +192,7 @@ impl SnapshotStream<'_> {
     ///
     /// # Errors
     /// [`Error::SnapshotEnded`] or [`Error::Overtaken`] if the pages are no longer held; [`Error::Corrupt`] with the
-    /// damaged page; a failed read. After an error the caller may ask again for the same piece.
+    /// corrupt page; a failed read. After an error the caller may ask again for the same piece.
     #[allow(clippy::should_implement_trait)] // an iterator cannot lend
     pub fn next(&mut self) -> Result<Option<&[u8]>> {
         match self.next {
@@ -230,7 +230,7 @@ impl SnapshotStream<'_> {
         Ok(bytes)
     }
 
-    /// Returns the pages of the frame that begins at `first`, if the window can have them and they are sound. After
+    /// Returns the pages of the frame that begins at `first`, if the window can have them and they are intact. After
     /// any fault the caller reads the frame alone, and so finds out whether the fault lasts and lies in a used page.
     fn pages_in_window(&mut self, first: u64, run: u64) -> Option<Range<u64>> {
         let snapshot = self.snapshot;
@@ -307,7 +307,7 @@ pub(super) enum ExtentScan {
     Larger(u16),
 }
 
-/// Checks the consecutive extents in `bytes`, which begin at page `first`. The last one may be cut off; it does not
+/// Checks the consecutive extents in `bytes`, which begin at page `first`. The last one may be truncated; it does not
 /// count. The offset of a fault counts from the start of `bytes`. With it comes the tree that the extent names.
 pub(super) fn whole_extents(
     bytes: &[u8],
@@ -336,18 +336,18 @@ pub(super) fn whole_extents(
 /// Limits on the time and the space for which snapshots may pin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotLimits {
-    /// A snapshot is let go if no frame of it is read for this long.
+    /// A snapshot is released if no frame of it is read for this long.
     pub stall_ms: u64,
-    /// If readers pin more than this, the oldest snapshot is let go.
+    /// If readers pin more than this, the oldest snapshot is released.
     pub pinned_bytes: u64,
 }
 
 impl Db {
     /// Pins the newest checkpoint, and makes it durable with at most one sync. Makes no new checkpoint: later commits
-    /// are in the log. Waits if a checkpoint step is running.
+    /// are in the WAL. Waits if a checkpoint step is running.
     ///
     /// # Errors
-    /// A failed sync, which is final.
+    /// A failed sync, which is fatal.
     pub fn snapshot(&self) -> Result<Snapshot> {
         let shared = self.shared();
         let mut checkpointer = self.checkpointer();
@@ -373,9 +373,9 @@ impl Db {
         Ok(Snapshot { header, roots, is_compressed, live, pages, frame_pages: FRAME_PAGES })
     }
 
-    /// Lets go of snapshots that stall, or that pin too much space. The owner calls it regularly, with its own time.
-    /// The streams then end with [`Error::SnapshotEnded`], and the next checkpoints free their pages. Returns how
-    /// many snapshots ended.
+    /// Releases snapshots that stall, or that pin too much space. The owner calls it regularly, with its own time. The
+    /// streams then end with [`Error::SnapshotEnded`], and the next checkpoints free their pages. Returns how many
+    /// snapshots ended.
     pub fn limit_snapshots(&self, now_ms: u64, limits: SnapshotLimits) -> u64 {
         let too_much = self.stats().pinned_bytes > limits.pinned_bytes;
         self.pins().limit(now_ms, limits.stall_ms, too_much)

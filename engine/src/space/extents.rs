@@ -66,7 +66,7 @@ impl FreeExtents {
         self.insert(start, n);
     }
 
-    /// Drops the free pages from `end` on, because the file was cut there. Returns how many were dropped.
+    /// Drops the free pages from `end` on, because the file was truncated there. Returns how many were dropped.
     pub(crate) fn truncate(&mut self, end: u64) -> u64 {
         let mut dropped = 0;
         while let Some((start, n)) = self.last().filter(|(start, n)| start + n > end) {

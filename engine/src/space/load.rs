@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Loads the space map at open from the bitmaps. If they are damaged, it comes from a walk over the trees.
+//! Loads the space map at open from the bitmaps. If they are corrupt, it comes from a walk over the trees.
 //!
 //! Owns      the choice of each checkpoint's version among the four of a region.
 //! Holds     1. pages that the chosen checkpoint does not use, but one of the two before it does, become pending, so
@@ -45,7 +45,7 @@ type Versions = Vec<(BitmapVersion, RegionBits)>;
 
 /// Reads the map of checkpoint `chosen`. `before` has the slots of the two checkpoints before it, if they are whole.
 /// `file_pages` is the length of the file. `read` reads pages into a buffer. `walk` lists the extents that the chosen
-/// checkpoint reaches, and is called only if the map is damaged.
+/// checkpoint reaches, and is called only if the map is corrupt.
 pub(crate) fn load(
     uuid: u64,
     chosen: SlotMapInfo,

@@ -441,7 +441,7 @@ impl SpaceMap {
         self.high_water().max(dead).max(taken)
     }
 
-    /// Records that the file was cut to `file_pages`, which [`end`](Space::end) allows.
+    /// Records that the file was truncated to `file_pages`, which [`end`](Space::end) allows.
     pub(crate) fn truncate(&mut self, file_pages: u64) {
         assert!(file_pages >= self.end(), "the file is cut at {file_pages}, below what is used");
         self.len_pages = file_pages;

@@ -293,8 +293,8 @@ where
     Ok(start)
 }
 
-/// Returns the bytes of a blob: in place if it has one segment, otherwise joined. Memory grows only with the bytes
-/// that are really read, because a damaged length may be huge.
+/// Returns the bytes of a blob: in place if it has one segment, otherwise joined. Memory grows only with the bytes that
+/// are really read, because a corrupt length may be huge.
 pub(super) fn read_blob<S>(
     src: &S,
     ctx: &TreeContext,

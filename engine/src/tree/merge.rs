@@ -53,7 +53,7 @@ pub(crate) enum DroppedValues<'d> {
     Release,
     /// Does the same, and reports each value.
     Report(&'d mut ReportValue<'d>),
-    /// Releases a blob of one segment by what its leaf says, because the blob itself may be damaged.
+    /// Releases a blob of one segment by what its leaf says, because the blob itself may be corrupt.
     ReleaseUnread,
 }
 

@@ -4,8 +4,8 @@
 //!
 //! Owns      how trees are read, built, changed and checked.
 //! Holds     1. a written node never changes: a change writes new nodes and releases the nodes that they replace;
-//!           2. each step from parent to child lowers the level by one and never raises the birth, so a walk ends
-//!              even in a damaged tree;
+//!           2. each step from parent to child lowers the level by one and never raises the birth, so a walk ends even
+//!              in a corrupt tree;
 //!           3. memory use depends on the height of the tree and the size of a node, not on the number of entries.
 //! Never     knows files, checkpoints, or what keys and values mean.
 

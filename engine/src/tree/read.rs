@@ -19,7 +19,7 @@ use crate::format::header::NODE_PAGES_MAX;
 use crate::format::node::{KEY_HEAD_BYTES, KeyCell, NodeLayout, ValueCell, key_head};
 use crate::page::{NodePtr, PageBuf, PageSource, TreeRoot};
 
-/// Most nodes that a walk reads ahead.
+/// The maximum number of nodes that a walk reads ahead.
 const SIBLINGS_AHEAD_MAX: usize = 32;
 
 /// A value, and a reference that keeps its bytes in memory.

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads all that a damaged tree still has.
+//! Reads all that a corrupt tree still has.
 //!
-//! Owns      the walk around damage, and the use of leaves that no branch reaches any more.
+//! Owns      the walk around corruption, and the use of leaves that no branch reaches any more.
 //! Holds     1. each key of the tree is either returned with its verified value, or lies in a reported range;
-//!           2. leaves replace a damaged branch without a report only if their weights add up to that of the branch.
+//!           2. leaves replace a corrupt branch without a report only if their weights add up to that of the branch.
 //! Never     finds those leaves: the caller knows the file.
 
 use super::TreeContext;
@@ -24,12 +24,12 @@ pub(crate) struct TreeSalvage<'s, S> {
     pub(crate) src: &'s S,
     pub(crate) ctx: &'s TreeContext,
     pub(crate) wanted: KeySpan<'s>,
-    /// Returns every leaf of this tree whose first page is sound.
+    /// Returns every leaf of this tree whose first page is intact.
     pub(crate) all_leaves: &'s dyn Fn() -> Result<Vec<NodePtr>>,
     pub(crate) each: &'s mut dyn FnMut(StoredPart<'_>) -> Result<()>,
 }
 
-/// A leaf below a damaged branch.
+/// A leaf below a corrupt branch.
 struct OrphanLeaf {
     first_key: Vec<u8>,
     ptr: NodePtr,
@@ -79,7 +79,7 @@ impl<S: PageSource> TreeSalvage<'_, S> {
         Ok(())
     }
 
-    /// Reads the leaves of a damaged branch.
+    /// Reads the leaves of a corrupt branch.
     fn orphans(&mut self, branch_weight: u64, span: KeySpan<'_>) -> Result<()> {
         let mut leaves = Vec::new();
         for ptr in (self.all_leaves)()? {

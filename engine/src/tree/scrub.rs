@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Scrubbing: reads every page of a tree from the source and checks it, a few pages at a time.
 //!
-//! Owns      the walk that starts at a key and reads bad data again before it counts as damage.
+//! Owns      the walk that starts at a key and reads bad data again before it counts as corruption.
 //! Holds     1. an extent is compared with the pointer that led to it, so a whole page of another time is found too;
-//!           2. damage is reported with the range of keys that it hides, and the walk continues after that range;
+//!           2. corruption is reported with the range of keys that it hides, and the walk continues after that range;
 //!           3. the walk continues from a key, not from a page, because the tree may have changed in between;
 //!           4. each call finishes at least one leaf or one blob.
 //! Never     looks at what keys and values mean; `verify` does.
@@ -112,7 +112,7 @@ impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
         }
     }
 
-    /// Reports damage that hides the keys from `low` to `high`. Then stops if the call has read enough.
+    /// Reports corruption that hides the keys from `low` to `high`. Then stops if the call has read enough.
     fn damage(&mut self, error: Error, low: &[u8], high: Option<&[u8]>) -> Result<Stop, Error> {
         self.visitor.damage(error, low, high)?;
         Ok(self.stop(high))

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Verifying: walks a whole tree and checks everything that can be checked.
 //!
-//! Owns      the definition of a sound tree.
+//! Owns      the definition of a valid tree.
 //! Holds     1. the checksum of every page is computed, even if the source remembers that the page passed;
 //!           2. every extent is shown to the visitor once, so that it can be compared with the space map;
-//!           3. damage is reported with the range of keys that it hides, and the walk continues with the keys outside
-//!              it.
+//!           3. corruption is reported with the range of keys that it hides, and the walk continues with the keys
+//!              outside it.
 //! Never     repairs.
 
 use super::extent::{ExtentBuf, read_blob, walk_blob};
@@ -65,7 +65,7 @@ pub trait Visitor {
     /// An error ends the walk.
     fn extent(&mut self, extent: &Extent) -> Result<(), Error>;
 
-    /// Called for damage, or for a page that cannot be read. The walk skips the keys from `low` up to `high`; a
+    /// Called for corruption, or for a page that cannot be read. The walk skips the keys from `low` up to `high`; a
     /// `high` of `None` means no bound.
     ///
     /// # Errors
@@ -73,7 +73,7 @@ pub trait Visitor {
     fn damage(&mut self, error: Error, low: &[u8], high: Option<&[u8]>) -> Result<(), Error>;
 }
 
-/// A visitor that stops at the first damage.
+/// A visitor that stops at the first corruption.
 struct StrictVisitor<'v, V>(&'v mut V);
 
 impl<V: FnMut(&Extent)> Visitor for StrictVisitor<'_, V> {
@@ -104,7 +104,8 @@ where
     survey(src, ctx, root, &mut StrictVisitor(visitor))
 }
 
-/// Does the walk of [`verify`], but continues after damage. The statistics then cover only the part that was walked.
+/// Does the walk of [`verify`], but continues after corruption. The statistics then cover only the part that was
+/// walked.
 ///
 /// # Errors
 /// The errors that the visitor returns.
@@ -184,7 +185,7 @@ struct VerifyWalk<'w, S: ?Sized, V> {
     stats: TreeStats,
     /// The largest key so far.
     last: Option<Vec<u8>>,
-    /// How often the visitor was shown damage, and whether the visitor ended the walk.
+    /// How often the visitor has seen corruption, and whether the visitor ended the walk.
     damages: u64,
     ended: bool,
 }

@@ -24,7 +24,7 @@ const MAGIC: u32 = u32::from_le_bytes(*b"CWB1");
 pub(super) const BATCH_HEADER_BYTES: usize = 40;
 pub(super) const RECORD_HEADER_BYTES: usize = 32;
 
-/// The largest valid index. A larger one is damage. The bound also keeps sums of indexes far from overflow.
+/// The largest valid index. A larger one is corruption. The bound also keeps sums of indexes far from overflow.
 pub(super) const INDEX_MAX: u64 = 1 << 62;
 
 const KIND_ENTRY: u8 = 1;
@@ -36,11 +36,11 @@ const CARRY_DATA_BYTES: usize = 6 * 8;
 /// One entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place in the log.
+    /// Its place in the Raft log.
     pub index: u64,
     /// The term in which it was proposed.
     pub term: u64,
-    /// The kind of the data. Only the owner of the log gives it a meaning.
+    /// The kind of the data. Only the owner of the WAL gives it a meaning.
     pub kind: u8,
     /// Any bytes.
     pub data: Bytes,
@@ -57,18 +57,18 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// The point where the log begins. The tree file with this install id has everything up to `index`.
+/// The point where the WAL begins. The tree file with this install id has everything up to `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogBase {
     /// The newest index that the tree file had when the base was made.
     pub index: u64,
     /// The term of that index.
     pub term: u64,
-    /// The install id of the tree file that belongs to this log.
+    /// The install id of the tree file that belongs to this WAL.
     pub install: InstallId,
 }
 
-/// A record that can be appended to the log.
+/// A record that can be appended to the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// Voids every earlier entry with the same index or a larger one.
@@ -233,7 +233,7 @@ pub(super) fn checksum_from(start: &[u8], (salt, offset): (u64, u64)) -> crc32fa
 pub(super) enum NotABatch {
     /// The bytes do not begin with the header of a batch.
     NoHeader,
-    /// The header is whole, and the payload is missing or damaged.
+    /// The header is whole, and the payload is missing or corrupt.
     BadPayload,
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The newest entries, kept in memory.
 //!
-//! Owns      a contiguous run of entries that ends at the last one of the log.
+//! Owns      a contiguous run of entries that ends at the last one of the WAL.
 //! Holds     1. an entry that is not yet in a written batch is always in the cache;
 //!           2. the other entries have at most `bytes_max` of data.
 //! Never     reads a file.

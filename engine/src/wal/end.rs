@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The end marker: a small file beside the segments that names a batch which was durable.
 //!
-//! Damage that takes the last batches together with their parity leaves what a torn write leaves. The marker lies
-//! elsewhere on the disk, so it still shows that the log was longer.
+//! Corruption that takes the last batches together with their parity leaves what a torn write leaves. The marker lies
+//! elsewhere on the disk, so it still shows that the WAL was longer.
 //!
-//! Owns      the layout of that file, and its comparison with a log.
+//! Owns      the layout of that file, and its comparison with a WAL.
 //! Holds     1. it names a batch only after that batch's sync, so a marker that can be read is true;
-//!           2. a marker that is old, damaged or missing proves nothing, and refuses no log. So it is never synced;
-//!           3. only the file that was written refuses a log. A program that copies the directory of a running member
+//!           2. a marker that is old, corrupt or missing proves nothing, and refuses no WAL. So it is never synced;
+//!           3. only the file that was written refuses a WAL. A process that copies the directory of a running member
 //!              may read the marker after the segments, and such a copy must open as it would after a crash.
 //! Never     stands in for a lost term or vote: later batches may be lost too.
 //!
@@ -27,14 +27,14 @@ use super::segment::{u32_at, u64_at};
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, VFile, Vfs};
 
-/// The name of the marker in the directory of a log.
+/// The name of the marker in the directory of a WAL.
 pub const END_MARKER_FILE: &str = "end";
 
 const MAGIC: &[u8; 8] = b"CAIRNWE1";
 const CRC_AT: usize = 64;
 const MARKER_BYTES: usize = CRC_AT + 4;
 
-/// A durable batch with records, and the last index of the log after it.
+/// A durable batch with records, and the last index of the WAL after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DurableEnd {
     pub(super) member_id: u64,
@@ -43,7 +43,7 @@ pub(super) struct DurableEnd {
     pub(super) election: ElectionState,
 }
 
-/// What changes in a log only through an election.
+/// What changes in a WAL only through an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ElectionState {
     last_term: u64,
@@ -64,11 +64,11 @@ pub(super) struct EndMarker {
     pub(super) is_copy: bool,
 }
 
-/// The end that a log had according to its marker, and no longer has.
+/// The end that a WAL had according to its marker, and no longer has.
 #[derive(Clone, Debug)]
 pub struct LostEnd {
     pub damage: Corruption,
-    /// The log had entries up to this index, and perhaps more.
+    /// The WAL had entries up to this index, and perhaps more.
     pub last_index: u64,
     /// The term of that entry.
     pub last_term: u64,
@@ -79,14 +79,14 @@ pub struct LostEnd {
 }
 
 impl LostEnd {
-    /// Returns the error for a member that would continue with this log, unless it is a copy.
+    /// Returns the error for a member that would continue with this WAL, unless it is a copy.
     pub fn refusal(&self) -> Option<Error> {
         (!self.is_in_copy).then(|| self.damage.clone().into())
     }
 }
 
 impl EndMarker {
-    /// Returns the marker among the `listed` files of a log, unless it is missing or cannot be read.
+    /// Returns the marker among the `listed` files of a WAL, unless it is missing or cannot be read.
     pub(super) fn read(vfs: &dyn Vfs, listed: &[PathBuf]) -> Option<EndMarker> {
         let path = listed.iter().find(|path| path.ends_with(END_MARKER_FILE))?;
         let file = vfs.open(path, OpenHow::Read).ok()?;
@@ -102,8 +102,8 @@ impl EndMarker {
         Some(EndMarker { end: DurableEnd { member_id, batch_no, last_index, election }, is_copy })
     }
 
-    /// Describes the loss if the log of `member_id` ends too early, with batch `last_no` in the file `newest`.
-    /// Without the rest of that log, it assumes an election.
+    /// Describes the loss if the WAL of `member_id` ends too early, with batch `last_no` in the file `newest`. Without
+    /// the rest of that WAL, it assumes an election.
     pub(super) fn loss(self, member_id: u64, last_no: u64, newest: &Path) -> Option<LostEnd> {
         let DurableEnd { batch_no, last_index, election: ElectionState { last_term, .. }, .. } = self.end;
         if member_id != self.end.member_id || last_no >= batch_no {
@@ -124,7 +124,7 @@ impl EndMarker {
     }
 }
 
-/// Compares a log with its marker. `names` are the files from which it was recovered.
+/// Compares a WAL with its marker. `names` are the files from which it was recovered.
 pub(super) fn lost_end(
     marker: Option<EndMarker>,
     member_id: u64,
@@ -138,7 +138,7 @@ pub(super) fn lost_end(
     Some(LostEnd { damage: lost.damage.at(newest.end), spans_election, ..lost })
 }
 
-/// Keeps the marker of an open log current.
+/// Keeps the marker of an open WAL current.
 #[derive(Debug, Default)]
 pub(super) struct EndMarkerWriter {
     /// The file and its identity, from the first write on.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The files of the log: makes, names, recycles and removes segments.
+//! The files of the WAL: creates, names, recycles and removes segments.
 //!
 //! Owns      the directory, and the spare files that can become segments.
-//! Holds     1. a segment gets its name only after its header and first batch are durable, and the log uses it only
+//! Holds     1. a segment gets its name only after its header and first batch are durable, and the WAL uses it only
 //!              after the name is durable;
 //!           2. every spare was written by this process; an open removes the spares of earlier ones;
 //!           3. a segment is renamed to a spare, durably, before its bytes are changed;
@@ -68,7 +68,7 @@ impl SegmentFile {
     }
 }
 
-/// Puts rebuilt blocks in the place of the damaged ones. A crash meanwhile can tear only what was damaged already.
+/// Puts rebuilt blocks in the place of the corrupt ones. A crash meanwhile can tear only what was corrupt already.
 pub(super) fn write_blocks(path: &Path, file: &dyn VFile, blocks: &RebuiltBlocks) -> Result<()> {
     for (offset, block) in blocks {
         let written = file.write_direct(&[IoSlice::new(&*block.bytes)], *offset);
@@ -257,7 +257,7 @@ impl LogFiles {
         Ok(Progress::More)
     }
 
-    /// Removes the oldest segments of the log, in ascending order. A segment that no reader uses becomes a spare if
+    /// Removes the oldest segments of the WAL, in ascending order. A segment that no reader uses becomes a spare if
     /// `keeps` says so, which gets its size and the sizes of the spares.
     pub(super) fn retire(
         &self,
@@ -300,7 +300,7 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Returns the number of bytes in files that are not part of the log.
+    /// Returns the number of bytes in files that are not part of the WAL.
     pub(super) fn spare_bytes(&self) -> u64 {
         self.spare_bytes.load(Relaxed)
     }
@@ -328,7 +328,7 @@ impl LogFiles {
     }
 }
 
-/// Writes zeros to a part of `spare` and syncs them at once. Otherwise a later sync of the log would have to wait for
+/// Writes zeros to a part of `spare` and syncs them at once. Otherwise a later sync of the WAL would have to wait for
 /// all of them.
 fn fill(spare: &SpareFile, from: u64, end: u64) -> Result<()> {
     let mut at = from;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The bodies of the log's fuzz targets. The input is any bytes, taken as a header, a batch or segments, with
-//! corrected checksums.
+//! The bodies of the WAL's fuzz targets. The input is any bytes, taken as a header, a batch or segments, with corrected
+//! checksums.
 //!
 //! Owns      the correction of checksums after a mutation, and the checks that every input must pass.
-//! Holds     1. recovery ends without a panic for any bytes, and a log that it accepts can be read back whole;
+//! Holds     1. recovery ends without a panic for any bytes, and a WAL that it accepts can be read back whole;
 //!           2. when recovery refuses an input, its error names the file.
 //! Never     part of a release. It is in this crate because the layout is.
 
@@ -17,7 +17,7 @@ use crate::error::Error;
 #[doc(hidden)]
 pub use crate::compat::aliases::wal_fuzz::*;
 
-/// The member that owns the logs in the inputs.
+/// The member that owns the WALs in the inputs.
 pub const MEMBER_ID: u64 = 1;
 
 /// The salt and the offset of the batches in the inputs.
@@ -68,13 +68,13 @@ pub fn first_batch(segment: &[u8]) -> Option<Vec<u8>> {
 /// The result of one input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FuzzOutcome {
-    /// Recovery found a log with this number of live entries.
+    /// Recovery found a WAL with this number of live entries.
     Log(u64),
     /// Recovery refused the input.
     Refused,
 }
 
-/// Recovers a log from `segments`, numbered from 1.
+/// Recovers a WAL from `segments`, numbered from 1.
 ///
 /// # Panics
 /// If recovery breaks one of its promises. The fuzzer looks for such inputs.

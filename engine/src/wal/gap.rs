@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Finds the place where a segment can be read again after damage that parity cannot repair.
+//! Finds the place where a segment can be read again after corruption that parity cannot repair.
 //!
 //! Owns      that search.
-//! Holds     the reading continues only where the log has recorded its whole state, so a lost batch hides no term,
-//!           no vote and no replaced entry.
+//! Holds     the reading continues only where the WAL has recorded its whole state, so a lost batch hides no term, no
+//!           vote and no replaced entry.
 //! Never     decides whether the lost entries are needed.
 
 use super::batch::{self, BatchHeader, SegmentCarry};
 use super::parity;
 use super::segment::{BLOCK, BLOCK_BYTES};
 
-/// A sound batch, and the state of the log before it.
+/// An intact batch, and the state of the WAL before it.
 pub(super) struct ResumePoint {
     pub(super) offset: u64,
     pub(super) header: BatchHeader,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! An index of the log in memory: the terms of its entries, and the batch that has each entry.
+//! An index of the WAL in memory: the terms of its entries, and the batch that has each entry.
 //!
 //! Owns      the base, the hard state, the terms as runs, and the place of each batch that has live entries.
 //! Holds     1. entries are contiguous from `first` to `last`, and the term before `first` is known;
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use super::batch::{HardState, LogBase, SegmentCarry};
 
-/// The live part of the log, without the data.
+/// The live part of the WAL, without the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogOutline {
     pub(super) base: LogBase,
@@ -23,7 +23,7 @@ pub(super) struct LogOutline {
     runs: VecDeque<(u64, u64)>,
 }
 
-/// The reason why an entry cannot follow the present log.
+/// The reason why an entry cannot follow the present WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OutOfOrder {
     /// It would leave a gap after `last`.
@@ -33,7 +33,7 @@ pub(super) enum OutOfOrder {
 }
 
 impl LogOutline {
-    /// Returns a log that begins after `base` and has no entry.
+    /// Returns a WAL that begins after `base` and has no entry.
     pub(super) fn new(base: LogBase) -> LogOutline {
         LogOutline {
             base,
@@ -44,7 +44,7 @@ impl LogOutline {
         }
     }
 
-    /// Returns the log that begins with this carry, after the segments before it were removed.
+    /// Returns the WAL that begins with this carry, after the segments before it were removed.
     pub(super) fn from_carry(carry: &SegmentCarry) -> LogOutline {
         LogOutline {
             base: carry.base,
@@ -65,7 +65,7 @@ impl LogOutline {
         }
     }
 
-    /// Returns the first index that has an entry, or `last + 1` if the log has none.
+    /// Returns the first index that has an entry, or `last + 1` if the WAL has none.
     pub(super) fn first(&self) -> u64 {
         self.before.0 + 1
     }
@@ -134,7 +134,7 @@ impl LogOutline {
         }
     }
 
-    /// Starts the log again after `base`. Keeps the hard state.
+    /// Starts the WAL again after `base`. Keeps the hard state.
     pub(super) fn reset(&mut self, base: LogBase) {
         *self = LogOutline { hard_state: self.hard_state, ..LogOutline::new(base) };
     }

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads a log without changing it, also while another process writes it.
+//! Reads a WAL without changing it, also while another process writes it.
 //!
-//! Owns      the check of a log while it is written, and the walk over its batches.
+//! Owns      the check of a WAL while it is written, and the walk over its batches.
 //! Holds     1. no file is opened for writing, made, synced, cut or removed;
-//!           2. a fault counts as damage only if the next reading finds exactly the same fault. A batch that proves
+//!           2. a fault counts as corruption only if the next reading finds exactly the same fault. A batch that proves
 //!              an earlier one durable was written after the earlier one was whole in the cache, so a reading that
 //!              begins later sees it;
 //!           3. a walk returns whole batches, one by one, and ends where the chain ends;
-//!           4. one segment is in memory at a time, however long the log is.
+//!           4. one segment is in memory at a time, however long the WAL is.
 //! Never     interprets the data of an entry.
 
 use std::path::{Path, PathBuf};
@@ -35,18 +35,18 @@ const ATTEMPTS_MAX: u32 = 20;
 /// An old segment of up to this size is kept in memory, so that a pile of them needs no file descriptors.
 const COPIED_BYTES_MAX: u64 = 1 << 20;
 
-/// The state of a log as it was found.
+/// The state of a WAL as it was found.
 #[derive(Clone, Debug)]
 pub struct LogInspector {
-    /// The member that owns the log.
+    /// The member that owns the WAL.
     pub member_id: u64,
     /// Oldest first.
     pub segments: Vec<SegmentInfo>,
-    /// Files that are not part of the log, with their sizes: spares, and leftovers of a release.
+    /// Files that are not part of the WAL, with their sizes: spares, and leftovers of a release.
     pub others: Vec<(PathBuf, u64)>,
     pub base: LogBase,
     pub hard_state: HardState,
-    /// The first index that has an entry, or `last_index + 1` if the log has none.
+    /// The first index that has an entry, or `last_index + 1` if the WAL has none.
     pub first_index: u64,
     pub last_index: u64,
     /// Number of the last batch.
@@ -56,7 +56,7 @@ pub struct LogInspector {
     pub tail: TailState,
 }
 
-/// One segment of a log.
+/// One segment of a WAL.
 #[derive(Clone, Debug)]
 pub struct SegmentInfo {
     pub path: PathBuf,
@@ -69,7 +69,7 @@ pub struct SegmentInfo {
     pub max_index: u64,
     content: SegmentContent,
     found: RunSegment,
-    /// The damage of the whole log, which only its newest segment has.
+    /// The corruption of the whole WAL, which only its newest segment has.
     harmless: Vec<Error>,
 }
 
@@ -80,12 +80,12 @@ enum SegmentContent {
     Copy(Bytes),
 }
 
-/// Returns the damage of a log that costs no entry which its tree file lacks.
+/// Returns the corruption of a WAL that costs no entry which its tree file lacks.
 pub fn harmless_log_damage(log: &LogInspector) -> &[Error] {
     log.segments.last().map_or(&[], |newest| &newest.harmless)
 }
 
-/// One batch of a log.
+/// One batch of a WAL.
 #[derive(Clone, Debug)]
 pub struct BatchInfo {
     pub batch_no: u64,
@@ -117,10 +117,10 @@ pub(super) struct SegmentReader<'v> {
     marker: Option<EndMarker>,
 }
 
-/// Reads a log that a member would refuse because it lacks entries. Its batches continue after each gap.
+/// Reads a WAL that a member would refuse because it lacks entries. Its batches continue after each gap.
 ///
 /// # Errors
-/// [`Error::Corrupt`] if the damage hides where the batches continue.
+/// [`Error::Corrupt`] if the corruption hides where the batches continue.
 pub fn inspect_across_gaps(vfs: &dyn Vfs, dir: &Path) -> Result<LogInspector> {
     let mut reader = SegmentReader::start(vfs, dir)?;
     let (member_id, found) = reader.survey(dir, None)?;
@@ -128,11 +128,11 @@ pub fn inspect_across_gaps(vfs: &dyn Vfs, dir: &Path) -> Result<LogInspector> {
 }
 
 impl LogInspector {
-    /// Reads the log in `dir` and compares it with what `evidence` returns. Calls `evidence` again for each reading.
+    /// Reads the WAL in `dir` and compares it with what `evidence` returns. Calls `evidence` again for each reading.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if durable data cannot be read; [`Error::Format`] for the log of a newer build; the errors
-    /// of `evidence`; [`Error::Overtaken`] if no two readings in a row agree.
+    /// [`Error::Corrupt`] if durable data cannot be read; [`Error::Format`] for the WAL of a newer build; the errors of
+    /// `evidence`; [`Error::Overtaken`] if no two readings in a row agree.
     pub fn open(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -142,7 +142,8 @@ impl LogInspector {
     }
 
     /// Does the same as [`open`](LogInspector::open), but leaves out the segments that end at `index` or before it.
-    /// They cost no time, and their damage is no error. `index` must not be above the applied index of the evidence.
+    /// They cost no time, and their corruption is no error. `index` must not be above the applied index of the
+    /// evidence.
     ///
     /// # Errors
     /// As [`open`](LogInspector::open).
@@ -216,9 +217,9 @@ impl LogInspector {
         Ok(())
     }
 
-    /// Calls `each` for every whole batch of a log, damaged or not, with the number of its segment. Starts at the
+    /// Calls `each` for every whole batch of a WAL, corrupt or not, with the number of its segment. Starts at the
     /// oldest segment and ends at the first batch that cannot be read. Returns the place of that batch if a later
-    /// segment shows that the log continued after it.
+    /// segment shows that the WAL continued after it.
     ///
     /// # Errors
     /// The errors of `each`; files that cannot be read at all.
@@ -315,7 +316,7 @@ impl<'v> SegmentReader<'v> {
         Ok(Wal::owner(self.vfs, dir)?.ok_or_else(|| Corruption::new(dir, "there is no log segment"))?)
     }
 
-    /// Returns the owner of the log, and what [`recover::survey`] finds.
+    /// Returns the owner of the WAL, and what [`recover::survey`] finds.
     pub(super) fn survey(
         &mut self,
         dir: &Path,

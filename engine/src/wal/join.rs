@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Describes a log that may have a gap, and fills the gap from the logs of other members.
+//! Describes a WAL that may have a gap, and fills the gap from the WALs of other members.
 //!
-//! Owns      the walk from the proven end of a log back to a checkpoint.
+//! Owns      the walk from the proven end of a WAL back to a checkpoint.
 //! Holds     Raft's log matching: an index and a term name one entry and all entries before it, on every member. So the
-//!           walk takes each entry by both, with the term of the one before it. An entry that a lost batch has
-//!           replaced is never reached, even in the member's own log.
-//! Never     changes a file, or proves that the logs are of one cluster.
+//!           walk takes each entry by both, with the term of the one before it. An entry that a lost batch has replaced
+//!           is never reached, even in the member's own WAL.
+//! Never     changes a file, or proves that the WALs are of one cluster.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -19,7 +19,7 @@ use super::recover::EntryVisitor;
 use crate::error::{Corruption, Result};
 use crate::io::Vfs;
 
-/// What a log proves, although it may lack entries.
+/// What a WAL proves, although it may lack entries.
 #[derive(Clone, Debug)]
 pub struct LogSurvey {
     pub member_id: u64,
@@ -29,25 +29,25 @@ pub struct LogSurvey {
     pub first_index: u64,
     /// The first known index of each term, with that term. They begin at the index before `first_index`.
     pub terms: Vec<(u64, u64)>,
-    /// The damage that has taken the entries before `first_index`.
+    /// The corruption that has taken the entries before `first_index`.
     pub gap: Option<Corruption>,
-    /// The log was longer than `end`, so it proves neither its vote nor all that it has acknowledged.
+    /// The WAL was longer than `end`, so it proves neither its vote nor all that it has acknowledged.
     pub lost_end: Option<LostEnd>,
 }
 
 impl LogSurvey {
-    /// Reads the whole log in `dir`.
+    /// Reads the whole WAL in `dir`.
     ///
     /// # Errors
-    /// [`Error::Corrupt`](crate::Error::Corrupt) if nothing proves where the log ended.
+    /// [`Error::Corrupt`](crate::Error::Corrupt) if nothing proves where the WAL ended.
     pub fn read(vfs: &dyn Vfs, dir: &Path) -> Result<LogSurvey> {
         LogSurvey::read_with(vfs, dir, None)
     }
 
-    /// Does the same for a member that wants to continue with this log.
+    /// Does the same for a member that wants to continue with this WAL.
     ///
     /// # Errors
-    /// Also if the log has lost its end.
+    /// Also if the WAL has lost its end.
     pub fn read_own(vfs: &dyn Vfs, dir: &Path) -> Result<LogSurvey> {
         let survey = LogSurvey::read(vfs, dir)?;
         match &survey.lost_end {
@@ -56,8 +56,8 @@ impl LogSurvey {
         }
     }
 
-    /// Returns what the log in `dir` lacks, if it is a copy that lacks an entry or a vote of its original. Reads only
-    /// the end marker of a log that is no copy.
+    /// Returns what the WAL in `dir` lacks, if it is a copy that lacks an entry or a vote of its original. Reads only
+    /// the end marker of a WAL that is no copy.
     pub fn lost_end_of_copy(vfs: &dyn Vfs, dir: &Path) -> Option<LostEnd> {
         if !EndMarker::read(vfs, &vfs.list(dir).ok()?)?.is_copy {
             return None;
@@ -80,7 +80,7 @@ impl LogSurvey {
     }
 }
 
-/// The readable entries of several logs of one cluster.
+/// The readable entries of several WALs of one cluster.
 pub struct EntryPool {
     after: u64,
     /// By index and term, each with the term of the entry before it.
@@ -88,7 +88,7 @@ pub struct EntryPool {
     has_conflict: bool,
 }
 
-/// Why a log cannot be put together.
+/// Why a WAL cannot be put together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
     #[error("no WAL has a readable copy of entry {index} of term {term}")]
@@ -103,12 +103,12 @@ impl EntryPool {
         EntryPool { after: index, entries: BTreeMap::new(), has_conflict: false }
     }
 
-    /// Returns whether two logs had different entries with the same index and term. They are of two clusters then.
+    /// Returns whether two WALs had different entries with the same index and term. They are of two clusters then.
     pub fn has_conflict(&self) -> bool {
         self.has_conflict
     }
 
-    /// Adds the entries of the log in `dir`.
+    /// Adds the entries of the WAL in `dir`.
     ///
     /// # Errors
     /// As [`LogSurvey::read`]. The entries that were read before the error stay in the pool.
@@ -128,7 +128,7 @@ impl EntryPool {
         self.entries.range((index + 1, 0)..).map(|(_, (entry, _))| entry)
     }
 
-    /// Returns the runs of indexes between `after` and `before` of which no log has any entry.
+    /// Returns the runs of indexes between `after` and `before` of which no WAL has any entry.
     pub fn missing_runs(&self, after: u64, before: u64) -> Vec<RangeInclusive<u64>> {
         let present = self.entries_after(after).map(|entry| entry.index).take_while(|index| *index < before);
         let mut runs = Vec::new();

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The write-ahead log. Its sync is the only disk write that a client's request waits for.
+//! The write-ahead log. Its fsync is the only disk write that a client's request waits for.
 //!
 //! Owns      the segments in one directory, and what is kept of them in memory: terms, batch places, newest entries.
 //! Holds     1. `sync` returns `Ok` only after everything appended before it is durable;
-//!           2. no sound block is written twice while anything may need it; a recovered tail is never appended to;
-//!           3. after a failed write or sync, this process writes nothing more to the log;
+//!           2. no intact block is written twice while anything may need it; a recovered tail is never appended to;
+//!           3. after a failed write or sync, this process writes nothing more to the WAL;
 //!           4. an entry of index i voids every earlier one of index >= i, also after a crash.
 //! Never     starts a thread, reads a clock, draws a random number, or looks into an entry.
 //!
@@ -62,7 +62,7 @@ pub use crate::compat::aliases::wal::*;
 /// The records of one [`Wal::append`]. They become durable together or not at all.
 pub type RecordBatch = Vec<Record>;
 
-/// The most spares that are made ahead, once segments have their full size.
+/// The maximum number of spares that are made ahead, once segments have their full size.
 const SPARES_MAX: usize = 2;
 
 /// While a full disk allows no checkpoint, no segment is released. So with this many, an open that follows a run without
@@ -71,22 +71,22 @@ const PILED_UP_SEGMENTS: usize = 16;
 
 /// Up to this size each segment is twice as large as the one before.
 const DOUBLING_BYTES: u64 = 8 << 20;
-/// A larger segment is at most this part of the log, so that little of the log's space is empty.
+/// A larger segment is at most this part of the WAL, so that little of the WAL's space is empty.
 const SEGMENT_PART: u64 = 4;
 
-/// The options of a log.
+/// The options of a WAL.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct WalOptions {
     /// The file system that holds the files.
     pub vfs: Arc<dyn Vfs>,
-    /// The member that owns the log. A log of another member is refused.
+    /// The member that owns the WAL. A WAL of another member is refused.
     pub member_id: u64,
     /// A fresh random number for each process. Every checksum includes it, so bytes from an earlier use of a file
     /// never look valid.
     pub salt_seed: u64,
-    /// Size of the first segment. Each following one is twice as large, up to `segment_bytes`. Above 8 MiB a
-    /// segment is at most a quarter of the log.
+    /// Size of the first segment. Each following one is twice as large, up to `segment_bytes`. Above 8 MiB a segment is
+    /// at most a quarter of the WAL.
     pub first_segment_bytes: u64,
     /// The full size of a segment.
     pub segment_bytes: u64,
@@ -97,7 +97,7 @@ pub struct WalOptions {
     /// The number of entries that can still be read after an open although the tree file has them already. They serve
     /// members that are a little behind. If the entries are large, fewer are kept.
     pub entries_kept: u64,
-    /// Each sync also writes one or two blocks of parity, so that any one damaged block can be rebuilt. A log can be
+    /// Each sync also writes one or two blocks of parity, so that any one corrupt block can be rebuilt. A WAL can be
     /// opened with either value, and by builds that lack this option.
     pub parity: bool,
     /// A new file takes only a small part of the free disk space, unless a write needs more. If a new segment finds no
@@ -140,31 +140,31 @@ impl WalOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchNo(pub u64);
 
-/// Says which part of the log is durable.
+/// Says which part of the WAL is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurablePoint {
     /// Every append up to this one is durable.
     pub batch_no: BatchNo,
-    /// The last index of the durable log.
+    /// The last index of the durable WAL.
     pub last_index: u64,
 }
 
-/// The content of a log when it was opened. [`Wal::read`] returns the entries.
+/// The content of a WAL when it was opened. [`Wal::read`] returns the entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
-    /// The point where the log begins.
+    /// The point where the WAL begins.
     pub base: LogBase,
     /// The newest hard state. Its commit index is at least the tree file's applied index.
     pub hard_state: HardState,
-    /// The first index that can be read, or `last_index + 1` if the log has no entry.
+    /// The first index that can be read, or `last_index + 1` if the WAL has no entry.
     pub first_index: u64,
     /// The last index.
     pub last_index: u64,
-    /// The state of the log's end.
+    /// The state of the WAL's end.
     pub tail: TailState,
 }
 
-/// Counts since the log was opened.
+/// Counts since the WAL was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WalStats {
@@ -184,8 +184,8 @@ pub struct WalStats {
     pub spare_bytes: u64,
     /// Bytes of entries held in memory.
     pub cache_bytes: u64,
-    /// Bytes that the log can still take without more space on the disk: the rest of its newest segment, and the
-    /// ready spares.
+    /// Bytes that the WAL can still take without more space on the disk: the rest of its newest segment, and the ready
+    /// spares.
     pub room_bytes: u64,
     /// The rest of the newest segment only.
     pub segment_room_bytes: u64,
@@ -207,7 +207,7 @@ pub struct Wal {
 
 #[derive(Debug)]
 struct WalShared {
-    /// The log with everything appended so far.
+    /// The WAL with everything appended so far.
     index: LogOutline,
     cache: EntryCache,
     batches: BatchMap,
@@ -215,7 +215,7 @@ struct WalShared {
     queue: VecDeque<PendingBatch>,
     /// Buffers of written batches, for reuse.
     buffers: Vec<Vec<u8>>,
-    /// Every segment of the log, oldest first. The last one is being written.
+    /// Every segment of the WAL, oldest first. The last one is being written.
     segments: VecDeque<LiveSegment>,
     appended: BatchNo,
     durable: DurablePoint,
@@ -239,7 +239,7 @@ struct LiveSegment {
 }
 
 impl Wal {
-    /// Returns true if `dir` has a log, which means a file with the name of a segment.
+    /// Returns true if `dir` has a WAL, which means a file with the name of a segment.
     pub fn exists(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
         if !vfs.exists(dir).map_err(|e| Error::io("look for", dir, None, e))? {
             return Ok(false);
@@ -248,7 +248,7 @@ impl Wal {
         Ok(files.iter().any(|path| segment::seq_of(path).is_some()))
     }
 
-    /// Returns the id of the member whose log is in `dir`, or `None` if `dir` has no log.
+    /// Returns the id of the member whose WAL is in `dir`, or `None` if `dir` has no WAL.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or [`Error::Format`] if the header of the newest segment cannot be read.
@@ -267,10 +267,10 @@ impl Wal {
         Ok(Some(segment::SegmentHeader::decode(newest, &head)?.member_id))
     }
 
-    /// Makes a new log in `dir` that begins after `base`. A crash leaves either no log or this one.
+    /// Creates a new WAL in `dir` that begins after `base`. A crash leaves either no WAL or this one.
     ///
     /// # Errors
-    /// [`Error::Io`] with `AlreadyExists` if `dir` has a log already. That log stays unchanged.
+    /// [`Error::Io`] with `AlreadyExists` if `dir` has a WAL already. That WAL stays unchanged.
     pub fn create(dir: &Path, options: WalOptions, base: LogBase) -> Result<Wal> {
         let vfs = Arc::clone(&options.vfs);
         if Wal::exists(&*vfs, dir)? {
@@ -296,13 +296,12 @@ impl Wal {
         Ok(Wal::new(options, files, writer, shared, Vec::new()))
     }
 
-    /// Opens the log in `dir` and compares it with what the tree file proves. Repairs damaged blocks, begins a new
-    /// segment, cuts off a torn tail, and removes leftovers of an earlier process.
+    /// Opens the WAL in `dir` and compares it with what the tree file proves. Repairs corrupt blocks, begins a new
+    /// segment, truncates a torn tail, and removes leftovers of an earlier process.
     ///
     /// # Errors
     /// [`Error::Corrupt`], with file and offset, if durable data that the tree file lacks cannot be read. Nothing is
-    /// changed then.
-    /// [`Error::Format`] for the log of another member or of a newer build.
+    /// changed then. [`Error::Format`] for the WAL of another member or of a newer build.
     pub fn open(dir: &Path, options: WalOptions, evidence: Evidence) -> Result<(Wal, Replay)> {
         let files = LogFiles::new(Arc::clone(&options.vfs), dir);
         // The process before this one may have ended between a rename and the sync after it. The names found here
@@ -414,7 +413,7 @@ impl Wal {
         }
     }
 
-    /// Returns the first index that can be read, or `last_index + 1` if the log has no entry.
+    /// Returns the first index that can be read, or `last_index + 1` if the WAL has no entry.
     pub fn first_index(&self) -> u64 {
         self.shared().index.first()
     }
@@ -424,12 +423,12 @@ impl Wal {
         self.shared().index.last()
     }
 
-    /// Returns the term of `index`. The log knows the terms of its entries and of the index before the first one.
+    /// Returns the term of `index`. The WAL knows the terms of its entries and of the index before the first one.
     pub fn term(&self, index: u64) -> Option<u64> {
         self.shared().index.term(index)
     }
 
-    /// Says which part of the log is durable.
+    /// Says which part of the WAL is durable.
     pub fn durable(&self) -> DurablePoint {
         self.shared().durable
     }
@@ -446,7 +445,7 @@ impl Wal {
         shared.segments.back().expect("a log has a segment").segment.path.clone()
     }
 
-    /// Returns the counts since the log was opened.
+    /// Returns the counts since the WAL was opened.
     pub fn stats(&self) -> WalStats {
         let spare_bytes = self.files.spare_bytes();
         let ready_bytes = self.files.ready_bytes();
@@ -462,8 +461,8 @@ impl Wal {
         }
     }
 
-    /// Fills and syncs a file for a later segment, within `budget`. A background thread calls this. A log without
-    /// spares works too, but then a write has to wait while its segment is made.
+    /// Fills and syncs a file for a later segment, within `budget`. A background thread calls this. A WAL without
+    /// spares works too, but then a write has to wait while its segment is created.
     pub fn prepare_spare(&self, budget: Budget) -> Result<Progress> {
         let (bytes, wanted) = {
             let shared = self.shared();
@@ -478,7 +477,7 @@ impl Wal {
     /// cannot continue without it. Returns the number of bytes.
     ///
     /// # Errors
-    /// A failed removal is final.
+    /// A failed removal is fatal.
     pub fn give_back_spares(&self) -> Result<u64> {
         self.files.give_back().map_err(|e| self.poison_unless_full(e))
     }
@@ -486,7 +485,7 @@ impl Wal {
     /// Makes the next segment small again, and removes large spares. The owner calls this when the load has ended.
     ///
     /// # Errors
-    /// A failed removal is final.
+    /// A failed removal is fatal.
     pub fn rest(&self) -> Result<()> {
         let small = (2 * self.options.first_segment_bytes).min(self.options.segment_bytes);
         self.shared().next_segment_bytes = small;
@@ -496,7 +495,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns the damage to entries that are no longer needed. Their segments are later removed like all others.
+    /// Returns the corruption of entries that are no longer needed. Their segments are later removed like all others.
     pub fn passed_over(&self) -> &[Error] {
         &self.passed_over
     }
@@ -561,7 +560,7 @@ impl Wal {
         floor
     }
 
-    /// Returns how many spares are made ahead. A second one must be small, or a small part of the log.
+    /// Returns how many spares are made ahead. A second one must be small, or a small part of the WAL.
     fn spares_wanted(&self, shared: &WalShared) -> usize {
         let bytes = shared.next_segment_bytes;
         let small = (shared.segments_bytes() / SEGMENT_PART / SPARES_MAX as u64).max(DOUBLING_BYTES);

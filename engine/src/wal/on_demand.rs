@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A segment that holds no file descriptor.
 //!
-//! Each run of a program adds a segment, and none is released while a full disk allows no checkpoint. Their number must
-//! not keep the store from opening.
+//! Each run of an application adds a segment, and none is released while a full disk allows no checkpoint. Their number
+//! must not keep the store from opening.
 //!
 //! Owns      the way to the file, which each call opens again.
 //! Never     keeps a removed file readable. So its reader must keep the segment from being released.

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The redundancy in a segment, from which any one damaged block can be rebuilt.
+//! The redundancy in a segment, from which any one corrupt block can be rebuilt.
 //!
 //! Each batch is followed by one or two parity blocks, in the same write. They have the XOR of the batch's blocks, and
-//! the state of the log before and after it. A seal has only that state. The two first blocks of a segment each have a
+//! the state of the WAL before and after it. A seal has only that state. The two first blocks of a segment each have a
 //! copy of the other.
 //!
 //! Owns      the layout of these bytes.
-//! Holds     all of them lie in padding, and a parity block is an empty batch. So a build without parity reads the log
+//! Holds     all of them lie in padding, and a parity block is an empty batch. So a build without parity reads the WAL
 //!           unchanged, and the format keeps its number.
-//! Never     reads a file, or decides which block is damaged: `repair.rs` does.
+//! Never     reads a file, or decides which block is corrupt: `repair.rs` does.
 //!
 //! ```text
 //! parity block   0  an empty batch         48  bytes of the batch u32    56  state before, 8 × u64
@@ -40,7 +40,7 @@ const FIRST_BATCH_COPY: Range<usize> = 72..264;
 const HEADER_COPY: Range<usize> = 256..312;
 const HEADER_CRC_COPY: Range<usize> = 312..316;
 
-/// The state of the log before and after one batch.
+/// The state of the WAL before and after one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchStates {
     pub(super) before: SegmentCarry,
@@ -145,12 +145,12 @@ pub(super) fn mirror_head(header: &mut Block, first_batch: &[u8]) -> Block {
     second_block_of(header)
 }
 
-/// Returns true if the segment with this sound header block has parity.
+/// Returns true if the segment with this intact header block has parity.
 pub(super) fn is_announced(header: &[u8]) -> bool {
     header.get(HEAD_MAGIC) == Some(MAGIC)
 }
 
-/// Returns the second block of the segment with this sound header block.
+/// Returns the second block of the segment with this intact header block.
 pub(super) fn second_block_of(header: &Block) -> Block {
     let mut block = [0; BLOCK_BYTES];
     block[..FIRST_BATCH_COPY.len()].copy_from_slice(&header[FIRST_BATCH_COPY]);
@@ -159,7 +159,7 @@ pub(super) fn second_block_of(header: &Block) -> Block {
     block
 }
 
-/// Returns the header block of the segment with this second block, if that has a sound copy.
+/// Returns the header block of the segment with this second block, if that has an intact copy.
 pub(super) fn header_block_of(second: &Block) -> Option<Block> {
     let mut header = [0; BLOCK_BYTES];
     header[..HEADER_COPY.len()].copy_from_slice(&second[HEADER_COPY]);

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A part of a log outside its directory. It accompanies the copy of a checkpoint.
+//! A part of a WAL outside its directory. It accompanies the copy of a checkpoint.
 //!
 //! Owns      the valid entries after one index, and their form as one segment.
 //! Holds     1. entries are contiguous after the base, none is void, and their terms never fall;
 //!           2. its bytes are an ordinary segment, so it needs no format of its own;
-//!           3. a member can continue with a log made from it: its known term is never below the term of an entry,
-//!              and everything in the checkpoint counts as committed.
+//!           3. a member can continue with a WAL made from it: its known term is never below the term of an entry, and
+//!              everything in the checkpoint counts as committed.
 //! Never     interprets the data of an entry.
 
 use std::path::Path;
@@ -26,13 +26,13 @@ const BATCH_DATA_BYTES: usize = 4 << 20;
 /// The sequence number of the part, which is a single segment.
 const SEQ: u64 = 1;
 
-/// A part of the salt in the checksums, so that these bytes never pass for a segment of the log they came from.
+/// A part of the salt in the checksums, so that these bytes never pass for a segment of the WAL they came from.
 const SALT: u64 = 0x7061_7274_6f66_6c6f;
 
-/// The entries of a log after one index.
+/// The entries of a WAL after one index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPart {
-    /// The member that owns the log.
+    /// The member that owns the WAL.
     pub member_id: u64,
     /// The state of the checkpoint that these entries follow.
     pub base: LogBase,
@@ -41,10 +41,10 @@ pub struct LogPart {
 }
 
 impl LogPart {
-    /// Returns the entries that `inspector` found after the index of `base`. The log must reach back to that index.
+    /// Returns the entries that `inspector` found after the index of `base`. The WAL must reach back to that index.
     ///
     /// # Errors
-    /// [`Error::Overtaken`] if the log no longer reaches back that far, or if a segment was recycled in the meantime.
+    /// [`Error::Overtaken`] if the WAL no longer reaches back that far, or if a segment was recycled in the meantime.
     pub fn behind(inspector: &LogInspector, base: LogBase) -> Result<LogPart> {
         let mut part = LogPart {
             member_id: inspector.member_id,
@@ -79,7 +79,7 @@ impl LogPart {
         self.base.index + self.entries.len() as u64
     }
 
-    /// Adds an entry as a log does: it voids the entries with its index or a larger one. An entry that the checkpoint
+    /// Adds an entry as a WAL does: it voids the entries with its index or a larger one. An entry that the checkpoint
     /// already has is not added, but it still voids all entries after it.
     pub(super) fn push(&mut self, entry: &Entry) {
         let Some(position) = entry.index.checked_sub(self.base.index + 1) else {
@@ -134,7 +134,7 @@ impl LogPart {
         out
     }
 
-    /// Returns the file name that the part would have in a log of its own.
+    /// Returns the file name that the part would have in a WAL of its own.
     pub(crate) fn segment_name(&self) -> String {
         segment_name(SEQ, self.base.index + 1)
     }
@@ -204,7 +204,7 @@ impl LogPart {
         found.map(|(part, _)| part).ok_or_else(nothing)
     }
 
-    /// Makes a log in `dir` for the store with the id `install`, whose checkpoint this part follows.
+    /// Creates a WAL in `dir` for the store with the id `install`, whose checkpoint this part follows.
     ///
     /// # Errors
     /// As [`Wal::create`] and [`Wal::sync`].

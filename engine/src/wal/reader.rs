@@ -4,7 +4,7 @@
 //! Owns      the way from an index to an entry: the cache, or the batch on disk.
 //! Holds     1. entries from the disk were checked again: checksums, indexes and the rest;
 //!           2. a segment is neither recycled nor rewritten while it is read.
-//! Never     holds the log's lock while it reads a file.
+//! Never     holds the WAL's lock while it reads a file.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Wal {
         self.read_below(lo, hi, bytes_max)
     }
 
-    /// Reads as [`Wal::read`] does, up to the end of the log. Another thread may replace entries meanwhile.
+    /// Reads as [`Wal::read`] does, up to the end of the WAL. Another thread may replace entries meanwhile.
     ///
     /// # Errors
     /// As [`Wal::read`].

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Rebuilds the log from the bytes of its segments, or returns the reason to refuse it.
+//! Rebuilds the WAL from the bytes of its segments, or returns the reason to refuse it.
 //!
-//! Owns      the rule that tells a torn tail from lost data, and all checks at open.
-//! Holds     1. an unreadable block counts as the end of the log only if nothing proves that its content was durable.
+//! Owns      the rule that distinguishes a torn tail from lost data, and all checks at open.
+//! Holds     1. an unreadable block counts as the end of the WAL only if nothing proves that its content was durable.
 //!              Such a proof is a later batch that says so, the next segment, the tree file's applied index, or the
 //!              commit index. The caller adds the end marker (`end.rs`);
-//!           2. the contiguous run of segments that ends at the newest one is the log; older ones are leftovers of a
+//!           2. the contiguous run of segments that ends at the newest one is the WAL; older ones are leftovers of a
 //!              release;
-//!           3. if the tree file has all entries of a segment, only its first two blocks are read. So the work
-//!              depends on the entries to replay and not on the entries kept. Damage in such a segment is reported
-//!              and does not stop the recovery;
-//!           4. after damage that parity cannot repair, the log begins where its whole state was recorded again.
-//!              It is refused if there is no such place, or if the tree file lacks an entry before it;
+//!           3. if the tree file has all entries of a segment, only its first two blocks are read. So the work depends
+//!              on the entries to replay and not on the entries kept. Corruption in such a segment is reported and does
+//!              not stop the recovery;
+//!           4. after corruption that parity cannot repair, the WAL begins where its whole state was recorded again. It
+//!              is refused if there is no such place, or if the tree file lacks an entry before it;
 //!           5. the work is bounded by the size of the input, for any input.
 //! Never     changes anything: the caller cuts, deletes and begins the new segment.
 
@@ -33,7 +33,7 @@ use crate::marks::hit;
 use crate::mutants::planted;
 use crate::schema::InstallId;
 
-/// The facts that the tree file proves about the log.
+/// The facts that the tree file proves about the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Evidence {
     /// The newest index whose effect is in the tree file.
@@ -44,7 +44,7 @@ pub struct Evidence {
     pub install: InstallId,
 }
 
-/// The state of the log's end.
+/// The state of the WAL's end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TailState {
     /// Nothing follows the last batch.
@@ -112,11 +112,11 @@ pub(super) struct RecoveredLog {
     pub(super) index: LogOutline,
     pub(super) batches: BatchMap,
     pub(super) run: Vec<RunSegment>,
-    /// Files that are no longer part of the log, by their place in the list.
+    /// Files that are no longer part of the WAL, by their place in the list.
     pub(super) leftovers: Vec<usize>,
-    /// The damage that parity could not repair, and that the reading has passed.
+    /// The corruption that parity could not repair, and that the reading has passed.
     pub(super) damaged: Vec<Error>,
-    /// The last such damage that has taken entries.
+    /// The last such corruption that has taken entries.
     pub(super) gap: Option<Corruption>,
     /// The rebuilt blocks that were proven durable. Others may be those of an ordinary torn write.
     pub(super) repaired: Vec<Corruption>,
@@ -130,10 +130,10 @@ pub(super) struct RecoveredLog {
     pub(super) carry: SegmentCarry,
 }
 
-/// Reads the log from `files`. Files without the name of a segment are ignored. `load` reads one file into a buffer.
-/// It is called once for the start of each segment of the run, and once for the whole of each segment that has an
-/// entry above the applied index minus `entries_retained`. Without `evidence`, all segments are read, and the log is
-/// checked only against itself.
+/// Reads the WAL from `files`. Files without the name of a segment are ignored. `load` reads one file into a buffer. It
+/// is called once for the start of each segment of the run, and once for the whole of each segment that has an entry
+/// above the applied index minus `entries_retained`. Without `evidence`, all segments are read, and the WAL is checked
+/// only against itself.
 pub(super) fn recover(
     files: &[PathBuf],
     member_id: u64,
@@ -164,7 +164,7 @@ pub(super) fn recover_scope(
     }
 }
 
-/// Reads all segments, and accepts a log that has lost entries.
+/// Reads all segments, and accepts a WAL that has lost entries.
 pub(super) fn survey(
     files: &[PathBuf],
     member_id: u64,
@@ -357,7 +357,7 @@ impl<'a, 'v> LogScanner<'a, 'v> {
         }
     }
 
-    /// Passes over a segment whose entries are no longer needed. It may be damaged. It is kept for the checkpoint
+    /// Passes over a segment whose entries are no longer needed. It may be corrupt. It is kept for the checkpoint
     /// before the newest one.
     fn pass(&mut self, file: usize, head: Option<&SegmentHead>, next: &SegmentHead) {
         hit("log-passed-over");
@@ -371,8 +371,8 @@ impl<'a, 'v> LogScanner<'a, 'v> {
         self.run.push(RunSegment { file, seq, salt, max_index, rebuilt, ..RunSegment::default() });
     }
 
-    /// Reads one segment of the run. Ends at the first batch of the `next` segment, or at the end of
-    /// the log if this is the newest segment.
+    /// Reads one segment of the run. Ends at the first batch of the `next` segment, or at the end of the WAL if this is
+    /// the newest segment.
     fn segment(&mut self, file: usize, bytes: &mut [u8], next: Option<&SegmentHead>) -> Result<()> {
         let seal = next.map(|next| next.seal);
         let rebuilt = repair_segment(bytes, seal.map(|seal| seal.chain));
@@ -570,7 +570,7 @@ impl<'a, 'v> LogScanner<'a, 'v> {
         Ok(())
     }
 
-    /// Compares the log with what the tree file proves.
+    /// Compares the WAL with what the tree file proves.
     fn finish(self, evidence: Option<&Evidence>) -> Result<RecoveredLog> {
         let Some(mut index) = self.index else {
             let dir = self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("."));
@@ -631,7 +631,7 @@ impl<'a, 'v> LogScanner<'a, 'v> {
     }
 }
 
-/// Describes how the end of the log contradicts its own hard state or the tree file. Returns `None` if it does not.
+/// Describes how the end of the WAL contradicts its own hard state or the tree file. Returns `None` if it does not.
 fn end_mismatch(index: &LogOutline, evidence: Option<&Evidence>) -> Option<String> {
     let last = index.last();
     if let Some(Evidence { applied_index: applied, .. }) = evidence

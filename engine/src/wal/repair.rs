@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Rebuilds the damaged blocks of a segment in memory, from its parity.
+//! Rebuilds the corrupt blocks of a segment in memory, from its parity.
 //!
-//! Owns      the search for the one damaged block of a batch.
+//! Owns      the search for the one corrupt block of a batch.
 //! Holds     1. a block is replaced only if a checksum that the writer made confirms the result, or if the block
-//!              follows from a sound batch alone;
-//!           2. a torn last write is completed like a damaged one, because nothing tells the two apart. So one damaged
-//!              block never loses a vote or an entry. To keep a write that was never acknowledged is always safe;
+//!              follows from an intact batch alone;
+//!           2. a torn last write is completed like a corrupt one, because nothing distinguishes the two. So one
+//!              corrupt block never loses a vote or an entry. To keep a write that was never acknowledged is always
+//!              safe;
 //!           3. the work is bounded by the size of the input.
-//! Never     touches a file, or says what the remaining damage means: `recover.rs` does.
+//! Never     touches a file, or says what the remaining corruption means: `recover.rs` does.
 
 use std::collections::BTreeMap;
 
@@ -126,7 +127,7 @@ impl SegmentWindow<'_> {
         (RebuiltBlock { bytes, batch_no }, header)
     }
 
-    /// Repairs the parity blocks of the sound batch at `offset`. Returns the last header, and the offset after it.
+    /// Repairs the parity blocks of the intact batch at `offset`. Returns the last header, and the offset after it.
     fn repair_parity(&mut self, offset: u64, header: BatchHeader) -> (BatchHeader, u64) {
         let len = BATCH_HEADER_BYTES + header.payload_bytes as usize;
         let parts = if header.records == 0 { 0 } else { parity::blocks_for(len) };
@@ -152,7 +153,7 @@ impl SegmentWindow<'_> {
         (header.crc == chain).then_some((offset, block))
     }
 
-    /// Rebuilds the damaged block of the batch at `offset`, whose first parity block may be at `parity_at`.
+    /// Rebuilds the corrupt block of the batch at `offset`, whose first parity block may be at `parity_at`.
     fn rebuild_from_parity(&self, offset: u64, parity_at: u64) -> Option<(u64, RebuiltBlock)> {
         let part_at =
             |at| parity::decode(self.from(at), self.salt, at).filter(|part| part.batch_offset == offset);

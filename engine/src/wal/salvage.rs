@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Saves what a damaged log still has, for a store that holds everything up to some index.
+//! Saves what a corrupt WAL still has, for a store that holds everything up to some index.
 //!
-//! Owns      the search for whole batches after damaged ones, and the decision which entries still count.
+//! Owns      the search for whole batches after corrupt ones, and the decision which entries still count.
 //! Holds     1. an entry counts only if everything between the store's end and it was found. After a gap, entries
 //!              count again only if they restart at or below the store's end, because the lost ones may have voided
 //!              the rest;
@@ -22,16 +22,16 @@ use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, Vfs};
 use crate::schema::InstallId;
 
-/// The result of reading a damaged log.
+/// The result of reading a corrupt WAL.
 #[derive(Clone, Debug)]
 pub struct Salvage {
-    /// The entries that count. Its member id is 0 if no segment names the owner of the log.
+    /// The entries that count. Its member id is 0 if no segment names the owner of the WAL.
     pub part: LogPart,
     /// The places that cannot be read, oldest first.
     pub damage: Vec<Corruption>,
     /// The largest index that any readable record mentions, whether its entry counts or not.
     pub known_index: u64,
-    /// Everything up to the end of the log was read, except for damage before the store's end.
+    /// Everything up to the end of the WAL was read, except for corruption before the store's end.
     pub complete: bool,
 }
 
@@ -39,7 +39,7 @@ struct BatchSearch {
     salvage: Salvage,
     /// Number and checksum of the batch before; `None` at the start and after a gap.
     chain: Option<(u64, u32)>,
-    /// The install id of the log's entries, from its newest carry or base.
+    /// The install id of the WAL's entries, from its newest carry or base.
     install: Option<InstallId>,
     /// No entry came since the last gap.
     fresh: bool,
@@ -49,15 +49,15 @@ struct BatchSearch {
     cut: Option<Corruption>,
 }
 
-/// Reads the whole batches of the log in `dir`, for the store that ends at `base`.
+/// Reads the whole batches of the WAL in `dir`, for the store that ends at `base`.
 ///
 /// # Errors
-/// [`Error::Format`] for the log of a newer build; a directory or file that cannot be read at all.
+/// [`Error::Format`] for the WAL of a newer build; a directory or file that cannot be read at all.
 pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
     salvage_with_install(vfs, dir, base).map(|(salvage, _)| salvage)
 }
 
-/// Does the same as [`salvage`], and also returns the install id of the log, if that can be read.
+/// Does the same as [`salvage`], and also returns the install id of the WAL, if that can be read.
 ///
 /// # Errors
 /// As [`salvage`].

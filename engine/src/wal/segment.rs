@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The first block of a log segment, and the names of the files in the log's directory.
+//! The first block of a WAL segment, and the names of the files in the WAL's directory.
 //!
 //! Owns      the layout of the header block and of file names.
-//! Holds     1. the checksum covers the whole block and has the same place in every format, so a reader can tell
-//!              damage from a newer format;
+//! Holds     1. the checksum covers the whole block and has the same place in every format, so a reader can distinguish
+//!              corruption from a newer format;
 //!           2. a file got a valid header before it got a name that ends in `.wal`.
 //! Never     reads or writes a file.
 //!
@@ -17,7 +17,7 @@ use std::path::Path;
 
 use crate::error::{Corruption, FormatMismatch, Result};
 
-/// The size of the log's blocks. The header fills one block, and every batch starts on one.
+/// The size of the WAL's blocks. The header fills one block, and every batch starts on one.
 pub(super) const BLOCK_BYTES: usize = 4096;
 pub(super) const BLOCK: u64 = BLOCK_BYTES as u64;
 /// The bytes that are written before a segment gets its name: its header, and its first batch, which fits one block.
@@ -41,7 +41,7 @@ pub(super) struct SegmentHeader {
     pub(super) salt: u64,
     /// The salt of the batches that the file held before it was recycled; 0 if it was new.
     pub(super) former_salt: u64,
-    /// The length of the file. A segment is cut only after the next one is durable, so a newest segment that is
+    /// The length of the file. A segment is truncated only after the next one is durable, so a newest segment that is
     /// shorter than this has lost data.
     pub(super) file_bytes: u64,
 }
@@ -128,7 +128,7 @@ pub(crate) fn seq_of(path: &Path) -> Option<u64> {
     u64::from_str_radix(seq, 16).ok().filter(|seq| *seq <= SEQ_MAX)
 }
 
-/// Returns the name of a file that is not yet, or no longer, part of the log.
+/// Returns the name of a file that is not yet, or no longer, part of the WAL.
 pub(super) fn spare_name(n: u64) -> String {
     format!("spare-{n}")
 }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a member does for its open log besides writing it: the end marker, the scrub, and the erasure of old segments.
+//! What a member does for its open WAL besides writing it: the end marker, the scrub, and the erasure of old segments.
 //!
 //! Owns      one step of the scrub, and the change to a segment without any earlier content.
-//! Holds     a repair writes only the bytes that a block had before its damage, and syncs them.
+//! Holds     a repair writes only the bytes that a block had before its corruption, and syncs them.
 //! Never     sets its own pace.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::{Wal, batch};
 use crate::error::{Corruption, Error, Result};
 use crate::io::Budget;
 
-/// What one step of the scrub of a log did.
+/// What one step of the scrub of a WAL did.
 #[derive(Debug, Default)]
 pub struct WalScrubStep {
     pub bytes: u64,
@@ -25,28 +25,28 @@ pub struct WalScrubStep {
     pub next_index: Option<u64>,
 }
 
-/// What only Cairn's own member asks of a [`Wal`].
+/// The methods that only Cairn's own server uses on a [`Wal`].
 pub trait WalExt {
-    /// Returns the damaged blocks that the open has rebuilt.
+    /// Returns the corrupt blocks that the open has rebuilt.
     fn repaired_at_open(&self) -> &[Corruption];
 
-    /// Returns what the log lacks if it is a copy that ends before its original did.
+    /// Returns what the WAL lacks if it is a copy that ends before its original did.
     fn lost_end_of_copy(&self) -> Option<&LostEnd>;
 
-    /// Records in a file of its own how far the log is durable, with one small write and no sync. An open then
-    /// refuses a log that damage has cut before this point.
+    /// Records in a file of its own how far the WAL is durable, with one small write and no sync. An open then refuses
+    /// a WAL that corruption has truncated before this point.
     ///
     /// # Errors
-    /// A failure costs only that protection, and the call may be repeated.
+    /// A failure costs only that protection, and the call may be retried.
     fn mark_end(&self) -> Result<()>;
 
-    /// Reads about `budget` of the entries from `index` on from the disk, and repairs their damaged blocks.
+    /// Reads about `budget` of the entries from `index` on from the disk, and repairs their corrupt blocks.
     ///
     /// # Errors
-    /// A failed write is final.
+    /// A failed write is fatal.
     fn scrub(&self, index: u64, budget: Budget) -> Result<WalScrubStep>;
 
-    /// Continues the log in a new file. All older ones are removed at their release, and never recycled. The caller
+    /// Continues the WAL in a new file. All older ones are removed at their release, and never recycled. The caller
     /// must be the thread that releases segments.
     ///
     /// # Errors

@@ -53,11 +53,11 @@ pub(super) struct PendingBatch {
     max_index: u64,
     /// True if it has a base, which voids all entries before it.
     resets: bool,
-    /// The state of the log after this batch.
+    /// The state of the WAL after this batch.
     end: SegmentCarry,
 }
 
-/// The end of the log on disk.
+/// The end of the WAL on disk.
 #[derive(Debug)]
 pub(super) struct SegmentWriter {
     segment: Arc<SegmentFile>,
@@ -69,12 +69,12 @@ pub(super) struct SegmentWriter {
     chain: u32,
     /// The newest batch known durable.
     durable_no: u64,
-    /// The newest append that is written, and the state of the log after it.
+    /// The newest append that is written, and the state of the WAL after it.
     written: BatchNo,
     end: SegmentCarry,
     /// The newest batch with records that this process has written; 0 = none.
     records_no: u64,
-    /// That batch at the last sync, and the state of the log after it.
+    /// That batch at the last sync, and the state of the WAL after it.
     synced_records_no: u64,
     synced_index: u64,
     synced_election: ElectionState,
@@ -90,7 +90,7 @@ pub(super) struct SegmentWriter {
     syncs: u64,
 }
 
-/// The point where a log continues.
+/// The point where a WAL continues.
 pub(super) struct WritePosition {
     pub(super) seq: u64,
     pub(super) carry: SegmentCarry,
@@ -109,7 +109,7 @@ impl Wal {
     /// Nothing is queued then.
     ///
     /// # Panics
-    /// If an entry leaves a gap, or replaces one that the log no longer has.
+    /// If an entry leaves a gap, or replaces one that the WAL no longer has.
     pub fn append(&self, records: RecordBatch) -> Result<BatchNo> {
         let added: usize = records.iter().map(batch::record_bytes).sum();
         if added > APPEND_BYTES_MAX {
@@ -161,19 +161,19 @@ impl Wal {
         Ok(shared.appended)
     }
 
-    /// Makes everything appended so far durable, with one write and one sync.
+    /// Makes everything appended so far durable, with one write and one fsync.
     ///
     /// # Errors
     /// [`Error::NoSpace`] if the disk has no room for a new segment. Nothing is lost: the records stay queued, and a
-    /// later call can succeed. Any other error is final, and every later call returns [`Error::Poisoned`]. If a write
+    /// later call can succeed. Any other error is fatal, and every later call returns [`Error::Poisoned`]. If a write
     /// into an existing segment finds no room, this call already returns [`Error::Poisoned`].
     pub fn sync(&self) -> Result<DurablePoint> {
         self.write(true)
     }
 
-    /// Writes a block after the newest batch which says that this batch was durable. A later open can then tell
-    /// damage to it from a torn write. The caller seals the log when it has been idle for a moment. Writes the queued
-    /// records first, and syncs nothing.
+    /// Writes a block after the newest batch which says that this batch was durable. A later open can then distinguish
+    /// corruption of it from a torn write. The caller seals the WAL when it has been idle for a moment. Writes the
+    /// queued records first, and syncs nothing.
     ///
     /// # Errors
     /// As [`Wal::sync`].
@@ -309,7 +309,7 @@ impl WalShared {
 }
 
 impl SegmentWriter {
-    /// Begins a log, or the first segment of this process after the segments that it found.
+    /// Begins a WAL, or the first segment of this process after the segments that it found.
     pub(super) fn begin(
         options: &WalOptions,
         files: &LogFiles,

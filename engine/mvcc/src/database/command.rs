@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The log entries of a `Database`: a small part of etcd's `InternalRaftRequest`, which a member's code reads too.
+//! The WAL entries of a `Database`: a small part of etcd's `InternalRaftRequest`, which a member's code reads too.
 //!
 //! Owns      their bytes, which are written field by field so that the library needs no protobuf compiler.
 //! Holds     a write is applied as it decodes from its entry, so a replay does the same.
-//! Never     logs a condition: only a transaction whose conditions have held gets an entry.
+//! Never     writes a condition to the WAL: only a transaction whose conditions have held gets an entry.
 
 use bytes::Bytes;
 

@@ -3,7 +3,7 @@
 //!
 //! Owns      the open group, the turn to commit, and the first failure.
 //! Holds     1. one group is committed at a time, in the order of arrival. It has at most one write of each thread;
-//!           2. after a failure or a panic nothing more is committed, because the log may be ahead of the trees.
+//!           2. after a failure or a panic nothing more is committed, because the WAL may be ahead of the trees.
 //! Never     delays a write in the hope of a larger group, or hands a lone one to another thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -3,8 +3,8 @@
 //!
 //! Owns      how much may be written before the free space is measured again.
 //! Holds     1. it sees one group at a time, so two writes never count on the same space;
-//!           2. a group that it admits has its place in the log and in memory, so a full disk leaves no write in doubt.
-//! Never     refuses a small command without a put, unless another program or database has taken the reserve.
+//!           2. a group that it admits has its place in the WAL and in memory, so a full disk leaves no write in doubt.
+//! Never     refuses a small command without a put, unless another process or database has taken the reserve.
 
 use cairn_engine::internal::{StoreFiles, UpkeepThread};
 use cairn_engine::{Error, Result};
@@ -13,7 +13,7 @@ use super::command::{Command, Request};
 use crate::ops::Op;
 
 const UNMEASURED_PUT_BYTES_MAX: u64 = 256 << 10;
-/// On a full disk, the log is trimmed each time that deletions have added this much to it.
+/// On a full disk, the WAL is trimmed each time that deletions have added this much to it.
 const UNMEASURED_DELETE_BYTES_MAX: u64 = 1 << 20;
 /// A longer list of deletions must leave space for its checkpoints. Its keys need not exist, so no reserve covers it.
 const SMALL_DELETION_BYTES_MAX: u64 = 8 << 10;
@@ -21,7 +21,7 @@ const SMALL_DELETION_BYTES_MAX: u64 = 8 << 10;
 const WRITE_OVERHEAD_BYTES: usize = 64;
 /// What `idx` has for a key, besides the key.
 const INDEX_ENTRY_BYTES: usize = 32;
-/// A group begins on a new block of the log.
+/// A group begins on a new block of the WAL.
 const GROUP_OVERHEAD_BYTES: u64 = 4096;
 
 #[derive(Default)]
@@ -122,7 +122,7 @@ pub(super) fn had_space<T>(step: Result<T>) -> Result<bool> {
     }
 }
 
-/// Returns whether these commands now have room in memory and in the log.
+/// Returns whether these commands now have room in memory and in the WAL.
 fn take_room<'c>(
     commands: impl Iterator<Item = &'c Command> + Clone,
     files: &StoreFiles,

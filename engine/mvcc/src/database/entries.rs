@@ -31,7 +31,7 @@ const PART_KEYS_MAX: usize = 2048;
 /// A group ends with the record that reaches this size.
 const GROUP_BYTES_MAX: u64 = 256 << 10;
 
-/// The entries of a range at one revision, in byte order of their keys. It ends after an error.
+/// The entries of a range at one revision, in byte order of their keys. The iterator ends after an error.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The errors of a `Database`.
 //!
-//! Owns      their texts.
+//! Owns      their messages.
 //! Never     names a lease.
 
 use std::io::ErrorKind;
@@ -41,7 +41,7 @@ pub enum DatabaseError {
     /// A transaction puts this key twice, or both puts and deletes it.
     #[error("the transaction changes the key \"{}\" twice", .0.escape_ascii())]
     DuplicateKey(Vec<u8>),
-    /// A key has more than 64 KiB, or a transaction more than 256 MiB.
+    /// A key is larger than 64 KiB, or a transaction larger than 256 MiB.
     #[error("a key may have 64 KiB and a transaction 256 MiB: use a shorter key, or split the transaction")]
     TooLarge,
     /// The write would leave too little disk space for checkpoints. Reads still work, and so do small deletions and

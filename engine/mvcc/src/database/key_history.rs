@@ -18,7 +18,7 @@ use crate::read::Reader;
 use crate::revision::Revision;
 use crate::trees::{HIST, IDX, damaged};
 
-/// The changes of one key, the newest first. It ends after an error.
+/// The changes of one key, the newest first. The iterator ends after an error.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The key-value store for programs that embed the engine.
+//! The key-value store for applications that embed the engine.
 //!
 //! Owns      its offered calls, and the order of an open and a close.
-//! Holds     its tree file and its log entries are those of a member, so the tools read them, and a restore makes a
+//! Holds     its tree file and its WAL entries are those of a member, so the tools read them, and a restore creates a
 //!           cluster from them.
 //! Never     has leases or users.
 
@@ -42,7 +42,7 @@ use watcher::RevisionSignal;
 pub use watcher::Watcher;
 use writer::{Applied, Writer};
 
-/// A small database makes small checkpoints, so its log stays short.
+/// A small database makes small checkpoints, so its WAL stays short.
 const OVERLAY_BYTES_MIN: u64 = 16 << 20;
 /// With random writes to a large index, each checkpoint rewrites most of it, so they must be rare.
 const OVERLAY_BYTES_MAX: u64 = 128 << 20;
@@ -78,7 +78,7 @@ impl Database {
     /// Opens the database in `dir`, or creates it. It recovers from a crash by itself.
     ///
     /// # Errors
-    /// [`DatabaseError::Storage`] if the directory is in use, is corrupt, or has another kind of store.
+    /// [`DatabaseError::Storage`] if the directory is in use, is corrupt, or contains another kind of store.
     pub fn open(dir: impl AsRef<Path>) -> Result<Database> {
         Database::open_with(dir, Database::default_options())
     }
@@ -96,7 +96,7 @@ impl Database {
         options
     }
 
-    /// Opens or creates the database with other options. Begin with [`default_options`](Database::default_options):
+    /// Opens or creates the database with custom options. Start from [`default_options`](Database::default_options):
     /// `Options::default()` has no compression.
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Database> {
         let files = StoreFiles::open(dir.as_ref(), EmbeddedKind::Database, SCHEMA, options)?;
@@ -152,8 +152,9 @@ impl Database {
     /// Applies all writes of a transaction in one revision, if all its conditions hold. Returns the revision after it.
     ///
     /// # Errors
-    /// [`DatabaseError::ConditionFailed`], [`DatabaseError::DiskFull`], or a refusal of the keys. After
-    /// [`DatabaseError::Storage`] the transaction may or may not be on disk, and all writes fail until the next open.
+    /// [`DatabaseError::ConditionFailed`], [`DatabaseError::DiskFull`], or an error for an empty, duplicate or
+    /// oversized key. After [`DatabaseError::Storage`] the transaction may or may not be on disk, and all writes fail
+    /// until the next open.
     pub fn commit(&self, transaction: &Transaction) -> Result<i64> {
         Ok(self.submit(transaction.to_command()?)?.revision)
     }
@@ -231,8 +232,9 @@ impl Database {
     /// Creates a database in `dir` from a [backup](Database::backup), and opens it.
     ///
     /// # Errors
-    /// [`DatabaseError::Storage`] if `dir` already has a store, or the backup is corrupt. So that it never opens
-    /// empty, `dir` does not open after a failed restore until you repeat that, or delete the directory.
+    /// [`DatabaseError::Storage`] if `dir` already has a store, or the backup is corrupt. After a failed restore, `dir`
+    /// cannot be opened until you retry the restore or delete the directory. This keeps it from opening as an empty
+    /// database.
     pub fn restore(file: impl AsRef<Path>, dir: impl AsRef<Path>) -> Result<Database> {
         let options = Database::default_options();
         StoreFiles::restore(file.as_ref(), dir.as_ref(), EmbeddedKind::Database, SCHEMA, options)?;

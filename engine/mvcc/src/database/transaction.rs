@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Transactions as a program builds them.
+//! Transactions as an application builds them.
 //!
 //! Owns      their limits, and etcd's rule that a key is changed only once in a revision.
 //! Never     reads a store.
@@ -116,7 +116,7 @@ fn validate(writes: &[Op]) -> Result<()> {
     }
 }
 
-/// A requirement that a [`Transaction`] has of one key.
+/// A condition on one key in a [`Transaction`].
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;

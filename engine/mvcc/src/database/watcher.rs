@@ -23,7 +23,7 @@ use crate::read::Reader;
 
 const READ_AHEAD: HistoryBudget = HistoryBudget { entries: 4096, revisions: 256, bytes: 1 << 20 };
 
-/// Tells the watchers of new revisions.
+/// Notifies the watchers of new revisions.
 pub(super) struct RevisionSignal {
     state: Mutex<SignalState>,
     changed: Condvar,
@@ -65,7 +65,7 @@ impl RevisionSignal {
     }
 }
 
-/// The changes of a range as they happen. Each item has those of one revision.
+/// The changes of a range as they happen. Each item holds the changes of one revision.
 ///
 /// The iterator blocks until there is a change. It ends after an error, or after the last change of a database that was
 /// dropped. A watcher misses nothing, so compacted history stays on disk until it has read past it: drop an unused one.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Commits a group of writes: execute, log, sync, publish.
+//! Commits a group of writes: execute, append to the WAL, fsync, publish.
 //!
 //! Owns      that order, the replay, and the purge after a compaction.
 //! Holds     1. no reader sees a write before its entry is durable;
@@ -28,7 +28,7 @@ use crate::purge::{PurgeBudget, PurgeProgress};
 use crate::read::Reader;
 use crate::store::Store;
 
-/// The kind of a member's log entry that holds a request.
+/// The kind of a member's Raft log entry that holds a request.
 const REQUEST: u8 = 0;
 const BULK_WRITES_MIN: usize = 128;
 const PURGE_STEP: PurgeBudget = PurgeBudget { entries: 4096, break_holds: false };
@@ -63,7 +63,7 @@ struct LockedStore {
 }
 
 impl Writer {
-    /// Replays the log, and starts the background thread.
+    /// Replays the WAL, and starts the background thread.
     pub fn start(files: StoreFiles) -> Result<(Writer, Reader)> {
         // On a full disk, the next checkpoint makes that slot.
         had_space(files.db.ensure_fallback_slot())?;
@@ -147,7 +147,7 @@ impl Writer {
         })
     }
 
-    /// Makes these commands the durable end of the log, from index `first` on.
+    /// Makes these commands the durable end of the WAL, from index `first` on.
     fn log<'c>(&self, first: u64, commands: impl IntoIterator<Item = &'c Command>) -> Result<()> {
         // Each has an append of its own, because a group may be larger than one append.
         for (command, index) in commands.into_iter().zip(first..) {
