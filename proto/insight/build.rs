@@ -2,7 +2,7 @@
 //! Generates the messages, the client and the servers of Cairn's own services.
 //!
 //! Owns      the attributes that give the facts their form in JSON.
-//! Holds     each message can get new fields, and the server's trait new methods, without breaking a program.
+//! Holds     each message can get new fields, and the server's trait new methods, without breaking code that uses them.
 //! Never     runs `protoc`: `protox` compiles the file.
 
 const FILES: [&str; 4] = ["certificates.proto", "history.proto", "insight.proto", "settings.proto"];

@@ -54,7 +54,7 @@ pub enum ErrorKind {
     Transport,
     /// Made by the Go client. No server sends it.
     ClientOnly,
-    /// Texts that make the Go client repeat a write. A server sends one only if the repeat is safe.
+    /// Error messages that make the Go client retry a write. A server sends one only if the retry is safe.
     ClientRetry,
 }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The wire protocol of etcd v3: messages, services, error texts, and the table of methods.
+//! The wire protocol of etcd v3: messages, services, error messages, and the table of methods.
 //!
 //! Owns      the types of all messages between clients, servers and members, with the names and numbers of
 //!           `tests/rules/wire.md`; all texts and codes of `tests/rules/errors.tsv`; the list of all RPCs,
@@ -29,7 +29,7 @@ macro_rules! generated {
 }
 
 generated!(
-    /// KV, Watch, Lease, Cluster, Maintenance and Auth, and the requests that the log contains.
+    /// KV, Watch, Lease, Cluster, Maintenance and Auth, and the requests that the Raft log contains.
     etcdserverpb, "plain/etcdserverpb.rs"
 );
 generated!(
@@ -49,7 +49,7 @@ generated!(
     v3electionpb, "plain/v3electionpb.rs"
 );
 generated!(
-    /// Changes of the membership, as the log contains them.
+    /// Changes of the membership, as the Raft log contains them.
     membershippb, "plain/membershippb.rs"
 );
 generated!(

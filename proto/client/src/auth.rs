@@ -2,7 +2,7 @@
 //! Keeps the client's credentials and its current token.
 //!
 //! Owns      the token.
-//! Holds     calls that find the same token ended share one login.
+//! Holds     calls that find the same token expired share one login.
 //! Never     shows a password or a token in a debug text.
 
 use crate::single_flight::SingleFlight;
@@ -20,12 +20,12 @@ const AUTH_OFF_RECHECK: Duration = Duration::from_secs(2);
 /// A login goes on for this long without a caller, so that calls with a shorter deadline get a token too.
 const UNATTENDED_LOGIN_MAX: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The most logins for one call. The users may change again between a login and the next attempt.
+/// The maximum number of logins for one call. The users may change again between a login and the next attempt.
 pub(crate) const LOGINS_MAX: u32 = 20;
 /// The text of `AUTH_OLD_REVISION` in etcd 3.5.1.
 const EARLIER_OLD_REVISION: &str = "auth: revision in header is old";
 
-/// How a client proves who it is.
+/// How a client authenticates.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Credentials {
@@ -34,7 +34,7 @@ pub enum Credentials {
     None,
     /// A token that the client cannot renew.
     AuthToken(String),
-    /// The client logs in, and again whenever its token ends.
+    /// The client logs in, and again whenever its token expires.
     Password { user: String, password: String },
 }
 
@@ -136,7 +136,7 @@ impl TokenCache {
         Ok(state.token.insert(token).clone())
     }
 
-    /// Returns true if an attempt after [`TokenCache::forget`] may mend the error with this text.
+    /// Returns true if an attempt after [`TokenCache::forget`] may fix the error with this text.
     pub fn can_recover_from(&self, text: &str) -> bool {
         let text = if text.ends_with(EARLIER_OLD_REVISION) { AUTH_OLD_REVISION.text } else { text };
         let recoverable: &[_] = match self.credentials {
@@ -151,7 +151,7 @@ impl TokenCache {
     /// Returns whether a stream that was refused with this text should log in, after `logins` such attempts.
     ///
     /// A denial gets one login. Older releases of etcd deny a watch whose token has expired, and a call from before
-    /// `auth enable` has only the rights of its certificate.
+    /// `auth enable` has only the permissions of its certificate.
     pub fn should_log_in(&self, text: &str, logins: u32) -> bool {
         let is_first_denial = logins == 0 && self.has_password() && text.ends_with(PERMISSION_DENIED.text);
         is_first_denial || (logins < LOGINS_MAX && self.can_recover_from(text))

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The pauses between attempts.
+//! Backoff between retries.
 //!
 //! Owns      their length, and the time after which attempts end.
 //! Holds     pauses grow and have jitter, so clients that failed together do not come back together.
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// The pauses of one row of failures.
+/// The backoff for one series of consecutive failures.
 #[derive(Debug)]
 pub struct Backoff {
     pauses: ExponentialBackoff,

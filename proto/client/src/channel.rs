@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The way to a cluster: a service for tonic's generated clients.
+//! The transport to a cluster: a service for tonic's generated clients.
 //!
-//! A call makes rounds. In a round each endpoint gets one attempt, as long as the call is safe to repeat. Between
-//! rounds the call pauses.
+//! A call makes rounds. In a round each endpoint gets one attempt, as long as the call is safe to retry. Between rounds
+//! the call pauses.
 //!
 //! Owns      the attempts of a call, and the metadata that the client adds.
 //! Holds     1. a write goes to a second member only if the first has certainly not executed it;
@@ -47,7 +47,7 @@ const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const LOGIN_HEAD_START: Duration = Duration::from_millis(700);
 /// A small call that has no response after this time is suspected to hang.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
-/// A login is expensive for a member that may only be overloaded, so its repeats slow down, up to this factor.
+/// A login is expensive for a member that may only be overloaded, so its retries back off, up to this factor.
 const LOGIN_BACKOFF_MAX: u32 = 4;
 /// How often a call goes to a new connection of the same endpoint without a pause.
 const RECONNECTS_MAX: u32 = 2;
@@ -78,7 +78,7 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Makes a channel without credentials, whose calls make one round. The first call dials.
+    /// Creates a channel without credentials, whose calls make one round. The first call dials.
     pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: ConnectionOptions) -> Channel {
         Channel {
             pool: Arc::new(ConnectionPool::new(endpoints, dialer, options)),
@@ -106,7 +106,7 @@ impl Channel {
         Channel { requires_leader: true, ..self.clone() }
     }
 
-    /// Returns a channel for writes that do no harm when a member executes them twice.
+    /// Returns a channel for idempotent writes, which are safe for a member to execute twice.
     pub fn repeating_writes(&self) -> Channel {
         Channel { repeats_writes: true, ..self.clone() }
     }
@@ -121,7 +121,7 @@ impl Channel {
         self.pool.endpoints()
     }
 
-    /// Replaces the endpoints. Calls under way continue on their connections.
+    /// Replaces the endpoints. In-flight calls continue on their connections.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         if let Some(control) = &self.control {
             control.own.set_endpoints(endpoints.clone());
@@ -134,15 +134,15 @@ impl Channel {
         self.pool.last_failure()
     }
 
-    /// Returns `limit`, which suits a near cluster, and the time that the distance of the farthest endpoint adds.
+    /// Returns `limit`, which suits a nearby cluster, plus an allowance for the latency of the farthest endpoint.
     pub fn allow_for_distance(&self, limit: Duration) -> Duration {
         limit + self.pool.links().iter().map(LinkStats::distance_allowance).max().unwrap_or_default()
     }
 
     /// Waits for `future`, which calls through this channel, for as long as the channel makes progress.
     ///
-    /// `limit` suits a near cluster and small requests. It grows with the measured round trip, and with the size of
-    /// the requests on their way. It begins again whenever some kilobytes have arrived.
+    /// `limit` suits a nearby cluster and small requests. It grows with the measured round-trip time, and with the size
+    /// of the in-flight requests. It restarts whenever some kilobytes have arrived.
     ///
     /// # Errors
     /// If that time has passed without progress.
@@ -227,7 +227,7 @@ impl Channel {
         self.tokens.refresh(|| Box::pin(self.clone().authenticate()));
     }
 
-    /// Makes a small call that is safe to repeat, and makes it again if it hangs.
+    /// Makes a small call that is safe to retry, and retries it if it hangs.
     pub(crate) async fn repeat_if_hung<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
         let mut is_first = true;
         let attempt = || {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The client that most programs need: one line to connect, and a method for each common call.
+//! The high-level client: one line to connect, and a method for each common call.
 //!
-//! Owns      the defaults of its channel, and the time limit of a call.
+//! Owns      the defaults of its channel, and the timeout of a call.
 //! Holds     a client that was given TLS files, or one endpoint with TLS, never connects without TLS.
 //! Never     retries by itself: the channel does, where that is safe.
 
@@ -28,16 +28,16 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A longer one could overflow the clock.
 const TIMEOUT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 const SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
-/// A watch on a frozen member moves on after both of these.
+/// A watch on an unresponsive member fails over after both of these.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 
 /// A client of a Cairn or etcd cluster. Clones share their connections.
 ///
-/// A call moves to another member if its own fails. A write that fails with `Unavailable`, `DeadlineExceeded`,
-/// `Cancelled` or `Unknown` may have been applied, and is never sent twice.
-/// On etcd, a write that fills the quota may also have been applied.
+/// A call fails over to another member if its own fails. A write that fails with `Unavailable`, `DeadlineExceeded`,
+/// `Cancelled` or `Unknown` may have been applied, and is never sent twice. On etcd, a write that exhausts the storage
+/// quota may also have been applied.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -138,15 +138,15 @@ impl Client {
         Client::builder(endpoints).connect().await
     }
 
-    /// Begins a client that needs a CA, a certificate or a login.
+    /// Returns a builder for a client that needs a CA, a certificate or a login.
     pub fn builder(endpoints: &str) -> ClientBuilder {
         let (files, credentials) = Default::default();
         ClientBuilder { endpoints: Endpoint::list(endpoints), files, credentials, timeout: DEFAULT_TIMEOUT }
     }
 
     /// Returns the channel, on which the generated clients of `cairn-proto` make any other call. The client's timeout
-    /// does not end those calls, and only the member sees tonic's. So wrap each in `tokio::time::timeout`. A request
-    /// with a token of its own keeps it.
+    /// does not apply to those calls, and only the member enforces tonic's. So wrap each in `tokio::time::timeout`. A
+    /// request with a token of its own keeps it.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
@@ -170,7 +170,7 @@ impl Client {
         self.send_put(put_request(key, value, 0)).await
     }
 
-    /// Sets a key that is deleted when the lease ends.
+    /// Sets a key that is deleted when the lease expires or is revoked.
     pub async fn put_with_lease(
         &self,
         key: impl AsRef<[u8]>,
@@ -222,20 +222,20 @@ impl Client {
     /// Grants a lease, and keeps it alive until the session is ended or dropped. The TTL is rounded up to seconds,
     /// and to the cluster's minimum, which is 2 s by default.
     ///
-    /// The renewals end for good if the cluster is out of reach for two thirds of the TTL. Wait for
-    /// [`LeaseSession::lost`], and then take a new lease. The grant itself can fail as any write can.
+    /// Keep-alives stop permanently if the cluster is unreachable for two thirds of the TTL. Wait for
+    /// [`LeaseSession::lost`], and then grant a new lease. The grant itself can fail as any write can.
     pub async fn lease(&self, ttl: Duration) -> Result<LeaseSession, Status> {
         let control = Client { channel: self.channel.for_control_calls(), timeout: self.timeout };
         control.limit(LeaseSession::begin(&self.patient_channel(), ttl.as_secs_f64().ceil() as i64)).await
     }
 
-    /// Waits for a lock, without a time limit. If this program dies, the lock is free again after the TTL of its
+    /// Waits for a lock, without a timeout. If this process dies, the lock is free again after the TTL of its
     /// [`lease`](Client::lease).
     ///
     /// As in etcd, the lock owns all keys that begin with `name/`. Any other key there, or a lock `name/x`, blocks it.
     ///
     /// # Errors
-    /// "session is expired" if the cluster was out of reach for two thirds of `ttl` during the wait. Call it again.
+    /// "session is expired" if the cluster was unreachable for two thirds of `ttl` during the wait. Call it again.
     /// Before the wait, the grant of the lock's lease can fail as any write can.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, Status> {
         Lock::acquire(self.lease(ttl).await?, name.as_ref()).await
@@ -321,7 +321,7 @@ fn dialer_for(endpoints: &[Endpoint], files: TlsFiles) -> Result<TlsDialer, Stat
     Ok(TlsDialer { tls, requires_tls: true, tls_by_default: true, ..TlsDialer::default() })
 }
 
-/// A login in a URL would be ignored, and error messages would show its password.
+/// Credentials in a URL would be ignored, and error messages would show the password.
 fn check_no_login(endpoint: &Endpoint) -> Result<(), Status> {
     if matches!(endpoint.address(), EndpointAddress::Tcp(_)) && endpoint.name().contains('@') {
         return Err(Status::invalid_argument(

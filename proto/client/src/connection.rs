@@ -7,7 +7,7 @@
 //! Owns      the handshake, the task that drives the connection, the count of its streams, pings and probes.
 //! Holds     1. a connection exists only once the member has sent its SETTINGS;
 //!           2. a connection that has missed a probe takes no new call, and its writes may still end well for a while.
-//! Never     chooses a member, or repeats a call.
+//! Never     chooses a member, or retries a call.
 
 use crate::{
     Dialer, Endpoint, EndpointAddress, EndpointEvent,
@@ -50,21 +50,21 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// A connection that has missed a probe is closed once it has been silent this long, and for the time that its
 /// requests may need. Its writes then fail.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest window of HTTP/2. It reserves no memory.
+/// The largest HTTP/2 flow-control window. It reserves no memory.
 const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
 /// A connection whose window has room for fewer streams lets them share it.
 const INDEPENDENT_STREAMS_MIN: u32 = 32;
 const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
-/// An empty message of gRPC.
+/// An empty gRPC message.
 const PROBE_BODY: &[u8] = &[0; 5];
 
 /// The settings of connections.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct ConnectionOptions {
-    /// The time for the socket and for TLS.
+    /// The timeout for the socket connection and the TLS handshake.
     pub dial_timeout: Duration,
-    /// The time after that for the member's SETTINGS.
+    /// The timeout after that for the member's SETTINGS.
     pub handshake_timeout: Duration,
     /// A connection that is silent this long gets a ping. `None` for no pings.
     pub keep_alive_interval: Option<Duration>,
@@ -76,7 +76,7 @@ pub struct ConnectionOptions {
     /// If this is at least 32 windows of a stream, streams that are not read hold up no others: further calls then use
     /// another connection.
     pub connection_window_bytes: u32,
-    /// A unary call can be repeated until this much of its response has arrived. The channel holds that much.
+    /// A unary call can be retried until this much of its response has arrived. The channel holds that much.
     pub prefetch_bytes: usize,
     pub frame_bytes_max: u32,
     /// An endpoint may stand for several members, so a new connection to it may reach a better one.
@@ -423,7 +423,7 @@ impl ConnectionState {
     }
 }
 
-/// The right to one stream of a connection. It keeps the connection open.
+/// A permit for one stream of a connection. It keeps the connection open.
 pub(crate) struct StreamPermit(Arc<Connection>);
 
 impl StreamPermit {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the client needs from the program around it: sockets with TLS, and a hook for the state of endpoints.
+//! What the client needs from the application: sockets with TLS, and a hook for the state of endpoints.
 //!
-//! Owns      the trait, and the plain socket that most programs begin with.
+//! Owns      the trait, and the plain socket that a dialer can build on.
 //! Never     speaks TLS or HTTP.
 
 use crate::{Endpoint, EndpointAddress};
@@ -32,7 +32,7 @@ pub trait Dialer: Send + Sync {
         endpoint.uses_tls(false)
     }
 
-    /// The client calls this when the state of an endpoint changes. Each program words its own line about that.
+    /// The client calls this when the state of an endpoint changes. Each application writes its own log message.
     fn report(&self, _endpoint: &Endpoint, _event: EndpointEvent<'_>) {}
 }
 
@@ -41,7 +41,7 @@ pub trait Dialer: Send + Sync {
 #[non_exhaustive]
 pub enum EndpointEvent<'a> {
     Connected,
-    /// The first of a row of dials has failed, or a connection has stopped answering.
+    /// The first of a series of dials has failed, or a connection has stopped answering.
     Failed(&'a io::Error),
 }
 

@@ -2,7 +2,7 @@
 //! The address of a member, as people write it for etcd's tools.
 //!
 //! Owns      the syntax of an endpoint, and of a list of them.
-//! Holds     every text is an endpoint. As in etcd's client, one that names no address fails when it is dialled.
+//! Holds     every string is an endpoint. As in etcd's client, one that names no address fails when it is dialled.
 //! Never     resolves a name or opens a socket.
 
 use std::{fmt, path::PathBuf};
@@ -28,7 +28,7 @@ pub enum EndpointAddress {
 }
 
 impl Endpoint {
-    /// Reads one endpoint. Spaces and quotes around it do not count, nor do the user and the path of a URL.
+    /// Parses one endpoint. Spaces and quotes around it are ignored, as are the user and the path of a URL.
     pub fn new(text: &str) -> Endpoint {
         let name = text.trim().trim_matches('"').trim();
         let socket = name.split_once(':').filter(|(scheme, _)| matches!(*scheme, "unix" | "unixs"));
@@ -43,7 +43,7 @@ impl Endpoint {
         Endpoint { name: name.to_owned(), address, tls }
     }
 
-    /// Reads endpoints with commas between them, and leaves out the empty ones.
+    /// Parses a comma-separated list of endpoints, and skips empty ones.
     pub fn list(text: &str) -> Vec<Endpoint> {
         text.split(',').map(Endpoint::new).filter(|endpoint| !endpoint.name.is_empty()).collect()
     }
@@ -62,7 +62,7 @@ impl Endpoint {
         self.tls.unwrap_or(by_default)
     }
 
-    /// Returns the host and the port, as a request names them.
+    /// Returns the host and the port, for the `:authority` of a request.
     pub fn authority(&self) -> &str {
         match &self.address {
             EndpointAddress::Tcp(authority) => authority,
@@ -70,7 +70,7 @@ impl Endpoint {
         }
     }
 
-    /// Returns the host that the member's certificate must name.
+    /// Returns the host that the member's certificate must match.
     pub fn host(&self) -> &str {
         let authority = self.authority();
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Why a call got no answer from a member.
+//! Why a call got no response from a member.
 //!
 //! Owns      the status that stands for such a failure: Unavailable, with a [`TransportError`] as its source.
 //! Never     stands for an error that a member has sent.
@@ -8,7 +8,7 @@ use crate::Endpoint;
 use std::{error::Error as _, io, sync::Arc};
 use tonic::Status;
 
-/// A failure of the way to a member.
+/// A failure of the connection to a member.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {

@@ -192,7 +192,7 @@ struct ResponseReceiver {
 }
 
 impl ResponseReceiver {
-    /// Reads the response of a unary call as far as an error can still be mended by another attempt.
+    /// Reads the response of a unary call as far as an error can still be fixed by a retry.
     async fn prefetch(&mut self, mut bytes_left: usize) -> Result<(), Status> {
         while bytes_left > 0 {
             // etcd 3.5.1 with TLS ends responses like this when it stops.

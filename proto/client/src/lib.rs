@@ -4,8 +4,8 @@
 //! Start with [`Client`]. It has reads, writes, transactions, watches, leases and locks, over plain HTTP/2, TLS or mTLS.
 //! Errors are `tonic::Status` values with etcd's codes and messages. It needs a Tokio runtime, and no `protoc`.
 //! <!--
-//! Owns      connections, the choice of a member for each call, logins, and the decision to repeat a call.
-//! Holds     a write reaches at most one member that may execute it, unless the caller says that it may be repeated.
+//! Owns      connections, the choice of a member for each call, logins, and the decision to retry a call.
+//! Holds     a write reaches at most one member that may execute it, unless the caller says that it may be retried.
 //! Never     reads a flag, or logs.
 //! -->
 

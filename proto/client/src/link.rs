@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the client has measured on the way to one endpoint. Every timeout of the client grows with it.
+//! What the client has measured on the link to one endpoint. Every timeout of the client grows with it.
 //!
-//! Owns      the round trip, the time of the last progress, and the bytes of the requests without a response.
+//! Owns      the round-trip time, the time of the last progress, and the bytes of the in-flight requests.
 //! Holds     1. on a near and idle link, a timeout is as long as its caller has said;
 //!           2. pings and probes are too small to count as progress.
 //! Never     waits, or touches a socket.
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// A cluster may need this many round trips for a response: etcd advises an election timeout of ten, and an election
 /// begins after at most two of those.
 const RESPONSE_ROUND_TRIPS: u32 = 20;
-/// A longer measurement tells of a busy member, and not of the way to it.
+/// A longer measurement indicates a busy member, not network latency.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// A link makes progress each time it has delivered this much.
 const PROGRESS_BYTES: usize = 16 << 10;
@@ -56,7 +56,7 @@ impl LinkStats {
         }
     }
 
-    /// Counts a request as on its way, for as long as the result lives.
+    /// Counts a request as in flight, for as long as the result lives.
     pub fn begin_request(&self, bytes: usize) -> PendingRequest {
         self.0.lock().pending_request_bytes += bytes;
         PendingRequest { link: self.clone(), bytes, sent_at: Instant::now() }
@@ -66,12 +66,12 @@ impl LinkStats {
         self.0.lock().round_trip
     }
 
-    /// Returns what the distance adds to the time for a response of the cluster.
+    /// Returns what network latency adds to the cluster's response time.
     pub fn distance_allowance(&self) -> Duration {
         RESPONSE_ROUND_TRIPS * self.round_trip()
     }
 
-    /// Returns the time that the requests on their way may need.
+    /// Returns the time that the in-flight requests may need.
     pub fn sending_time(&self) -> Duration {
         sending_time(self.0.lock().pending_request_bytes)
     }

@@ -14,9 +14,9 @@ use tonic::Status;
 /// A lock is in doubt once the cluster has refused to show its key for this long.
 const UNREADABLE_MAX: Duration = Duration::from_secs(5);
 
-/// A lock that this program holds. It excludes `etcdctl lock` and the mutex of etcd's Go client too.
+/// A lock that this process holds. It is mutually exclusive with `etcdctl lock` and the mutex of etcd's Go client too.
 ///
-/// A program that is paused or partitioned loses the lock after its TTL. So does one that exits without
+/// A process that is paused or partitioned loses the lock after its TTL. So does one that exits without
 /// [`unlock`](Lock::unlock), because a drop only starts the release. Make writes conditional on the lock:
 ///
 /// ```
@@ -63,10 +63,10 @@ impl Lock {
         self.head.create_revision
     }
 
-    /// Waits until another program may have the lock: its key was deleted, the cluster refuses to show it, or its lease
-    /// was not renewed in time. A holder that is cut off learns of a deletion only then, so after up to one TTL.
+    /// Waits until another process may have the lock: its key was deleted, the cluster refuses to show it, or its lease
+    /// was not renewed in time. A partitioned holder learns of a deletion only then, so after up to one TTL.
     ///
-    /// It is safe to cancel, as in a loop with `select!`.
+    /// It is cancel-safe, as in a loop with `select!`.
     pub async fn lost(&mut self) {
         let session = self.session.0.as_mut().expect("it has not ended");
         if self.is_key_lost {

@@ -2,7 +2,7 @@
 //! Follows the leader of an election, through any member.
 //!
 //! Owns      the leader that was reported last.
-//! Holds     a change of the member reports no leader twice.
+//! Holds     a failover to another member reports no leader twice.
 //! Never     takes part in the election.
 
 use crate::{

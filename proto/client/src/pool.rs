@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// The most connections to one endpoint. When all are full, calls wait for a stream.
+/// The maximum number of connections to one endpoint. When all are full, calls wait for a stream.
 const CONNECTIONS_MAX: usize = 256;
 /// How often a call that waits looks for a free stream, and for an endpoint whose pause has ended.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -110,8 +110,8 @@ impl ConnectionPool {
         self.options.is_balanced || self.state.lock().slots.len() > 1
     }
 
-    /// Follows a sign that a member is sick. If the only endpoint is balanced, a new connection replaces the present
-    /// ones once it is open. Calls under way continue on theirs.
+    /// Called when a member seems unhealthy. If the only endpoint is balanced, a new connection replaces the present
+    /// ones once it is open. In-flight calls continue on theirs.
     pub fn redial(self: &Arc<Self>) {
         let mut state = self.state.lock();
         let [only] = &mut state.slots[..] else { return };
@@ -123,7 +123,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Replaces the endpoints. Calls under way continue on their connections.
+    /// Replaces the endpoints. In-flight calls continue on their connections.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         let mut state = self.state.lock();
         let mut old = std::mem::take(&mut state.slots);
@@ -134,7 +134,7 @@ impl ConnectionPool {
         state.slots = endpoints.into_iter().map(slot).collect();
     }
 
-    /// Returns the most telling reason for which an endpoint is not connected.
+    /// Returns the most informative reason why an endpoint is not connected.
     pub fn last_failure(&self) -> Option<TransportError> {
         self.state.lock().last_failure()
     }

@@ -16,7 +16,7 @@ use tokio::{
 pub const HEAD_START: Duration = Duration::from_millis(250);
 /// When an address has refused, the others get this many times the time that the refusal took.
 const RESPONSE_TIME_FACTOR: u32 = 4;
-/// Most addresses of one name that are tried.
+/// The maximum number of addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
 const HUNG_ATTEMPTS_MAX: usize = 8;
 
@@ -31,7 +31,7 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
 pub(crate) mod resolved {
     use super::{SocketAddr, TcpStream, connect_first, interleave_families, io};
 
-    /// Like [`connect`](super::connect), for a caller that has resolved the name, and makes its own sockets.
+    /// Like [`connect`](super::connect), for a caller that has resolved the name, and creates its own sockets.
     ///
     /// # Errors
     /// If no address answers: the error of the address that failed last.

@@ -15,7 +15,7 @@ use cairn_proto::{
 use prost::Message;
 use tonic::{Code, Status};
 
-/// The flag and the length in front of each message of gRPC.
+/// The flag and the length in front of each gRPC message.
 const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// What the path of a call says about it.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A lease that lives as long as a value: what locks and elections hold on to.
 //!
-//! Owns      the renewals, three in each time to live.
-//! Holds     if a member does not answer a renewal, the session asks the next one before the lease ends.
+//! Owns      the renewals, three in each TTL.
+//! Holds     if a member does not answer a renewal, the session asks the next one before the lease expires.
 //! Never     revokes a lease unasked. The lease of a dropped session expires.
 
 use crate::{Backoff, Channel, TransportError, channel::HANG_TIMEOUT, retry};
@@ -28,7 +28,7 @@ const FIRST_HEAD_START: Duration = Duration::from_secs(2);
 const ATTEMPTS_MIN: u32 = 8;
 /// With more unanswered attempts the client logs in again, because a restored etcd never answers an older token.
 const UNANSWERED_ATTEMPTS_MAX: usize = 2;
-/// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
+/// A session tries to revoke its lease for at least this long, so that it outlasts a leader election.
 const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 /// How a session has ended.
@@ -120,7 +120,7 @@ impl LeaseSession {
     /// Revokes the lease, which deletes its keys.
     ///
     /// # Errors
-    /// If no member answers within the lease's time to live, or within 20 s if the cluster is near.
+    /// If no member answers within the lease's TTL, or within 20 s if the cluster is nearby.
     pub async fn end(self) -> Result<SessionEnd, Status> {
         self.keeper.abort();
         let request = pb::LeaseRevokeRequest { id: self.lease };
@@ -199,7 +199,7 @@ pub async fn wait_for_renewal(ttl_s: i64) -> Duration {
 /// Renews a lease once, through any member that answers within `time_left`.
 ///
 /// # Errors
-/// If a member refuses, or none answers. A lease that is gone has a response without a time to live.
+/// If a member refuses, or none answers. A lease that is gone has a response without a TTL.
 pub async fn renew_lease(
     channel: &Channel,
     id: i64,

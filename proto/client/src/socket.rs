@@ -21,7 +21,7 @@ use tokio::{
     time::Instant,
 };
 
-/// How an alert of TLS begins. The first frame of HTTP/2 is far too short to begin so.
+/// How an TLS alert begins. The first frame of HTTP/2 is far too short to begin so.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
 /// When a socket last received bytes.

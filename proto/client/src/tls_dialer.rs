@@ -23,7 +23,7 @@ pub struct TlsDialer {
     pub tls_by_default: bool,
     /// The name that every certificate must have, in place of its endpoint's host.
     pub server_name: Option<String>,
-    /// The time for the socket, and again for TLS.
+    /// The timeout for the socket connection, and again for the TLS handshake.
     pub step_timeout: Option<Duration>,
     pub reporter: Option<fn(&Endpoint, EndpointEvent<'_>)>,
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The PEM files of a `Client`.
 //!
-//! Owns      the way from them to a TLS configuration, and the last one that worked.
+//! Owns      their conversion to a TLS configuration, and the last one that worked.
 //! Never     accepts a server without verifying it.
 
 use cairn_tls::{TrustStore, certified_key};

@@ -50,7 +50,7 @@ impl Transaction {
         self.then(Request::RequestPut(put_request(key, value, 0)))
     }
 
-    /// Sets a key that is deleted when the lease ends.
+    /// Sets a key that is deleted when the lease expires or is revoked.
     pub fn put_with_lease(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -84,7 +84,7 @@ impl Transaction {
     }
 }
 
-/// A requirement that a [`Transaction`] has of one key.
+/// A condition on one key in a [`Transaction`].
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

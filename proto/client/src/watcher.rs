@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A watch that outlives its member and its token.
+//! A watch that survives member failover and token expiry.
 //!
 //! Owns      the revision at which the watch continues.
-//! Holds     each event comes once and in order, from whichever member answers.
-//! Never     continues after a member has cancelled the watch for a lasting reason.
+//! Holds     each event is delivered exactly once and in order, from whichever member answers.
+//! Never     continues after a member has cancelled the watch for a permanent reason.
 
 use crate::{Backoff, Channel, TransportError, retry};
 use cairn_proto::{
@@ -61,7 +61,7 @@ impl fmt::Debug for ResumingWatcher {
 }
 
 impl ResumingWatcher {
-    /// Makes a watcher. It gives up when it has failed for the channel's retry timeout.
+    /// Creates a watcher. It gives up when it has failed for the channel's retry timeout.
     pub fn new(channel: &Channel, create: pb::WatchCreateRequest) -> ResumingWatcher {
         ResumingWatcher {
             channel: channel.clone(),
@@ -82,7 +82,7 @@ impl ResumingWatcher {
         ResumingWatcher { response_bytes_max, ..self }
     }
 
-    /// Returns a handle. Each notification asks the member for its progress.
+    /// Returns a handle. Each notification asks the member for a progress notification.
     pub fn progress_requests(&self) -> Arc<Notify> {
         self.progress.clone()
     }
@@ -125,7 +125,7 @@ impl ResumingWatcher {
         }
     }
 
-    /// Returns the next response that has events. A call that is cancelled, as by `select!`, loses none.
+    /// Returns the next response that has events. It is cancel-safe: a call that `select!` cancels loses no event.
     ///
     /// # Errors
     /// Those of [`ResumingWatcher::next`], and the reason of a cancellation.

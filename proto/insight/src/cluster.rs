@@ -161,8 +161,8 @@ impl ClusterFacts {
         self.settings.get(NAME_SETTING).map(String::as_str)
     }
 
-    /// Returns the events with their age in milliseconds, the newest first. All members notice most events, so only
-    /// the one that remembers the most tells those.
+    /// Returns the events with their age in milliseconds, the newest first. All members notice most events, so only the
+    /// one that remembers the most of them reports them.
     pub fn events(&self) -> Vec<(i64, &ClusterEvent)> {
         let witness = self.members.iter().max_by_key(|member| member.events.len()).map(|member| &member.id);
         let mut events = Vec::new();
@@ -194,7 +194,7 @@ impl ClusterFacts {
             .collect()
     }
 
-    /// Returns the requests a second of all members in each period, the oldest first.
+    /// Returns the requests per second of all members in each period, the oldest first.
     pub fn request_rates(&self) -> Vec<f64> {
         self.series(|sum, sample| sum + sample.requests as f64 / sample.seconds)
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Cairn's own facts about a cluster, for the daemon, `cairnctl` and the console alike.
+//! Cairn's own diagnostic data ("facts") about a cluster, for the daemon, `cairnctl` and the console alike.
 //!
 //! Owns      the services `Insight`, `History`, `Certificates` and `Settings` of `cairnpb`, the diagnosis of the facts,
 //!           and the lines of the audit log.

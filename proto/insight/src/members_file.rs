@@ -2,7 +2,7 @@
 //! What a member of `cairn init` writes down about its cluster, for the commands on its machine.
 //!
 //! Owns      the form of that file, and which lists of endpoints follow it.
-//! Holds     a list with an endpoint that was never a member's, such as a balancer, stays as it is.
+//! Holds     a list with an endpoint that was never a member's, such as a load balancer, stays as it is.
 //! Never     opens the file.
 
 use serde::{Deserialize, Serialize};

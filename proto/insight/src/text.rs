@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Figures in words, so that the terminal and the console show them alike.
+//! Human-readable formatting of numbers, so that the terminal and the console show them alike.
 //!
 //! Owns      the units and the rounding.
 //! Never     lays out a table.

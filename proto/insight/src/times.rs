@@ -3,14 +3,14 @@
 //!
 //! Owns      the meaning of a time: `12:00:05` is the moment at which that second began.
 //! Holds     the revision of a time has no write from after that time.
-//! Never     guesses where the marks tell nothing.
+//! Never     guesses where the marks have no information.
 
 use crate::{ClockStep, TimeMark};
 
 /// The clocks of two leaders may differ by this much without making "ago" doubtful.
 const STEP_TOLERANCE_S: i64 = 1;
 
-/// Why the marks do not tell the revision of a time.
+/// Why the marks do not determine the revision of a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum UnknownTime {
@@ -24,7 +24,7 @@ pub enum UnknownTime {
 /// Returns the revision that was current when `second` began. `newest` is the revision that the last mark leads to.
 ///
 /// # Errors
-/// If the marks do not tell.
+/// If the marks do not determine it.
 pub fn revision_at(marks: &[TimeMark], second: i64, newest: i64) -> Result<i64, UnknownTime> {
     let (earlier, later) = marks.split_at(marks.partition_point(|mark| mark.second < second));
     let revision = later.first().map_or(newest, |next| next.revision.min(newest));
@@ -51,7 +51,7 @@ pub fn step_since(steps: &[ClockStep], second: i64, now: i64) -> Option<ClockSte
     steps.iter().copied().find(|step| is_between(step) && is_large(step))
 }
 
-/// Returns the second in which a revision was written, if the marks tell it.
+/// Returns the second in which a revision was written, if the marks determine it.
 pub fn second_of(marks: &[TimeMark], revision: i64) -> Option<i64> {
     let mark = marks[..marks.partition_point(|mark| mark.revision < revision)].last()?;
     mark.is_exact.then_some(mark.second)

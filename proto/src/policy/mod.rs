@@ -28,18 +28,18 @@ pub struct RpcPolicy {
     pub wait: Wait,
 }
 
-/// How new the rights of the caller must be. A member that is cut off has old ones.
+/// How fresh the caller's permissions must be. A partitioned member has stale ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Freshness {
-    /// As this member has applied them. The call must give no access that outlasts the caller's rights.
+    /// As this member has applied them. The call must give no access that outlasts the caller's permissions.
     Local,
-    /// The handler catches up with the cluster. The member checks the rights again before it responds.
+    /// The handler catches up with the cluster. The member checks the permissions again before it responds.
     Rechecked,
-    /// The member catches up before it checks the rights. Without a quorum it refuses the call.
+    /// The member catches up before it checks the permissions. Without a quorum it refuses the call.
     Quorum,
-    /// The code that executes the call checks them again: apply, or a handler that has caught up. A serializable
-    /// read does not catch up, so its rights are as old as its data.
+    /// The code that executes the call checks them again: apply, or a handler that has caught up. A serializable read
+    /// does not catch up, so its permissions are as stale as its data.
     Executed,
 }
 
@@ -63,14 +63,14 @@ pub enum Audit {
     Dump,
     /// Like [`Audit::All`]. The response is computed from all values, so the call is also a read of all keys.
     Digest,
-    /// A wrong password at every level, and a right one from `writes` on. The call never waits for the log.
+    /// A wrong password at every level, and a correct one from `writes` on. The call never waits for the audit log.
     Login,
-    /// Like [`Audit::All`], but the call never waits for the log. So leases stay alive, and probes
-    /// can report a log that hangs.
+    /// Like [`Audit::All`], but the call never waits for the audit log. So leases stay alive, and probes can report an
+    /// audit log that hangs.
     Probe,
 }
 
-/// Whether a call counts against the rate of its user.
+/// Whether a call counts against its user's rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Rate {

@@ -2,8 +2,8 @@
 //! The policy of each route that is no RPC.
 //!
 //! Owns      [`Route`], whose variants are the rows of the table.
-//! Holds     a route reaches keys only through RPCs, whose own policies then apply. By itself it counts against no
-//!           rate, uses the rights that its member has applied, and is served by learners too.
+//! Holds     a route reaches keys only through RPCs, whose own policies then apply. By itself it counts against no rate
+//!           limit, uses the permissions that its member has applied, and is served by learners too.
 //! Never     lists the paths that only members may call.
 
 use super::{Audit, Memory};

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A field of a log event that is an array or an object, for which `tracing` has no type.
 //!
-//! Owns      the form in which such a value travels from the daemon or the proxy to the daemon's log.
+//! Owns      the form in which such a value travels from the daemon or the proxy to the daemon's log output.
 //! Holds     it travels as an error, because that is the only kind of field whose type a subscriber can recognise. Any
 //!           other subscriber prints its text.
 //! Never     logs.

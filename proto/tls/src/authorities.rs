@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The trusted certificates: those in a file, and those that the authorities in the file have signed.
+//! The trust store: the certificates in a CA file, and those that its CAs have signed.
 //!
-//! Owns      the check of a chain, and of the host that a certificate is for.
+//! Owns      chain verification and hostname verification.
 //! Holds     1. webpki checks first, and its "yes" is final. If it refuses, the chain is checked again as Go would do
 //!              it (`chain`);
-//!           2. an authority only counts while it is valid, and only for the purposes that it may sign for. webpki
-//!              alone would let every authority in the file sign everything for ever.
+//!           2. a CA only counts while it is valid, and only for the key usages that it may sign for. webpki alone
+//!              would let every CA in the file sign everything for ever.
 //! Never     reads a file or a clock.
 
 use super::{
@@ -39,10 +39,10 @@ struct TrustedCertificate {
 }
 
 impl TrustStore {
-    /// Takes the certificates of a file.
+    /// Creates a trust store from the certificates of a CA file.
     ///
     /// # Errors
-    /// If one of them cannot be read.
+    /// If one of them cannot be parsed.
     pub fn new(
         file: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
@@ -59,18 +59,18 @@ impl TrustStore {
         Ok(TrustStore { anchors, links: links.into_iter().flatten().collect(), subjects, provider })
     }
 
-    /// Takes the certificates of the system's store. As in Go, one that cannot be read does not count.
+    /// Creates a trust store from the system's certificates. As in Go, one that cannot be parsed is skipped.
     pub fn from_system(mut store: Vec<CertificateDer<'static>>, provider: Arc<CryptoProvider>) -> TrustStore {
         store.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
         TrustStore::new(store, provider).expect("each certificate was read before")
     }
 
-    /// Their names. A client with several certificates chooses by them.
+    /// Returns the subject names of the trusted certificates. A client with several certificates chooses by them.
     pub fn subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
 
-    /// Checks that a certificate is valid now for this end of the connection. `others` are the certificates that came
+    /// Checks that a certificate is valid now for this side of the connection. `others` are the intermediates that came
     /// with it.
     ///
     /// # Errors
@@ -148,10 +148,10 @@ fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Checks that a certificate is for this host.
+/// Checks that a certificate is valid for this hostname or IP address.
 ///
 /// # Errors
-/// Lists the hosts that the certificate is for.
+/// If no SAN matches. The error lists the certificate's SANs.
 pub fn check_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
     if let Ok(parsed) = ParsedCertificate::try_from(certificate) {
         return verify_server_name(&parsed, host);

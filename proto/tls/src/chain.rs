@@ -1,15 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chains of certificates that Go accepts and webpki refuses, checked as Go's `crypto/x509` does.
 //!
-//! Such a chain has a certificate of version 1 or 2, one for any usage, or one with critical policies. Or its first
-//! certificate is itself in the file of authorities, or may sign others.
+//! Such a chain has a certificate of version 1 or 2, one for any usage, or one with critical policies. Or its leaf
+//! certificate is itself in the CA file, or may sign others.
 //!
-//! Owns      the search for a chain from a certificate to one in the file of authorities, and the reasons in Go's
-//!           words.
-//! Holds     1. this check is never more lenient than Go. If an authority limits names or asks for policies, it
-//!              refuses, and webpki's answer counts;
+//! Owns      the search for a chain from a certificate to one in the CA file, and the error messages, which match Go's.
+//! Holds     1. this check is never more lenient than Go. If a CA has name or policy constraints, it refuses, and
+//!              webpki's answer counts;
 //!           2. the work is limited for any certificates.
-//! Never     checks the name of a host, reads a file or a clock.
+//! Never     verifies a hostname, reads a file or a clock.
 
 use super::{
     keys::{bits, explain_unusable_public_key, public},
@@ -29,7 +28,7 @@ use x509_parser::{
 /// At most this many signatures are checked for one certificate.
 const CHECKS_MAX: usize = 32;
 
-/// The end of the connection that a certificate belongs to.
+/// The side of the connection that a certificate belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionSide {
     Server,
@@ -46,10 +45,10 @@ pub enum ChainError {
     AuthorityNotInForce(String),
     #[error("certificate signed by unknown authority")]
     Unknown,
-    /// The file has an authority with the right name, but another key.
+    /// The file has a CA with the right name, but another key.
     #[error("certificate signed by unknown authority")]
     OtherKey,
-    /// The same, for a certificate that signed itself.
+    /// The same, for a self-signed certificate.
     #[error("certificate signed by unknown authority")]
     SelfMade,
     #[error("certificate specifies an incompatible key usage")]
@@ -72,7 +71,7 @@ pub enum ChainError {
     Key(String),
 }
 
-/// rustls shows this form to people, so it is the sentence too.
+/// rustls shows this form to users, so it is the same as the error message.
 impl fmt::Debug for ChainError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, formatter)
@@ -101,7 +100,7 @@ pub struct ChainCertificate {
     issuer: Vec<u8>,
     key: Vec<u8>,
     in_force_s: RangeInclusive<i64>,
-    /// As its basic constraints say.
+    /// Whether its basic constraints mark it as a CA.
     is_authority: bool,
     /// True if its key may sign certificates, according to its constraints, version and key usage.
     pub signs: bool,
@@ -112,7 +111,7 @@ pub struct ChainCertificate {
 }
 
 impl ChainCertificate {
-    /// Reads a certificate. Returns `None` if that fails.
+    /// Parses a certificate. Returns `None` if that fails.
     pub fn read(der: &[u8]) -> Option<ChainCertificate> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         // This fails if an extension appears twice.
@@ -169,7 +168,7 @@ impl ChainCertificate {
         self.in_force_s.contains(&now_s)
     }
 
-    /// Says which of its dates `now_s` is beyond.
+    /// Reports whether the certificate has expired or is not yet valid at `now_s`.
     pub(crate) fn date_error(&self, now_s: i64) -> CertificateError {
         let unix = |at_s: i64| UnixTime::since_unix_epoch(Duration::from_secs(at_s.try_into().unwrap_or(0)));
         let time = unix(now_s);
@@ -189,7 +188,7 @@ impl ChainCertificate {
         }
     }
 
-    /// Returns true if it may now sign certificates for this end.
+    /// Returns true if it may now sign certificates for this side of the connection.
     pub fn may_sign(&self, end: ConnectionSide, now_s: i64) -> bool {
         self.signs && self.is_in_force(now_s) && self.is_for(end) && !self.has_unknown
     }
@@ -211,9 +210,9 @@ impl ChainCertificate {
 pub struct ChainSearch<'a> {
     pub end: ConnectionSide,
     pub now_s: i64,
-    /// The certificates in the file of authorities.
+    /// The certificates in the CA file.
     pub authorities: &'a [ChainCertificate],
-    /// The certificates that came with the one to check.
+    /// The intermediates that came with the one to check.
     pub others: &'a [ChainCertificate],
     pub algorithms: &'a [&'a dyn SignatureVerificationAlgorithm],
 }
@@ -241,7 +240,7 @@ impl ChainSearch<'_> {
         }
     }
 
-    /// Looks for the signer of the last certificate in a chain, in the file first, as Go does.
+    /// Looks for the issuer of the last certificate in a chain, in the file first, as Go does.
     fn extend<'l>(
         &'l self,
         chain: &mut Vec<&'l ChainCertificate>,
@@ -333,7 +332,7 @@ fn check_signature(
     if is_signed(&fitting, key, signed, signature) { Ok(()) } else { Err(ChainError::OtherKey) }
 }
 
-/// Returns true if the signature was made with the key's private half, by any of these algorithms.
+/// Returns true if the signature was made with the matching private key, by any of these algorithms.
 pub fn is_signed(
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     key: &[u8],

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The certificate that one end shows, with its key.
+//! The certificate that one side of a connection presents, with its private key.
 //!
-//! Owns      the check that the two belong together. rustls's own check refuses certificates of version 1.
+//! Owns      the check that the two match. rustls's own check refuses certificates of version 1.
 //! Never     puts a part of a private key into an error.
 
 use super::{keys::explain_unusable_private_key, x509};
@@ -11,7 +11,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-/// Why a certificate and a key cannot be shown.
+/// Why a certificate and a key cannot be used as a TLS identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("{0}")]
@@ -22,10 +22,10 @@ pub enum IdentityError {
     Mismatch,
 }
 
-/// Joins a chain with the private key of its first certificate, which is in PEM.
+/// Joins a chain with the private key of its leaf certificate. The key is in PEM.
 ///
 /// # Errors
-/// If one of them cannot be used, or the key is another certificate's.
+/// If one of them cannot be used, or the key does not match the certificate.
 pub fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key_pem: &[u8],

@@ -2,7 +2,7 @@
 //! Explains why a key cannot be used.
 //!
 //! Owns      the names of key types and curves, and the reasons: encrypted, too short, or of an unknown type.
-//! Never     puts a part of a private key into a text.
+//! Never     puts a part of a private key into a message.
 
 use rustls::pki_types::{PrivateKeyDer, SignatureVerificationAlgorithm, pem::PemObject as _};
 use x509_parser::{asn1_rs::Any, prelude::FromDer as _};
@@ -13,7 +13,7 @@ const RSA_BITS_MIN: usize = 2048;
 const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 const EC: &str = "1.2.840.10045.2.1";
 
-/// The names of types and curves by their object ids.
+/// The names of types and curves by their OIDs.
 const NAMES: [(&str, &str); 12] = [
     ("1.2.840.113549.1.1.1", "RSA"),
     ("1.2.840.113549.1.1.10", "RSA-PSS"),

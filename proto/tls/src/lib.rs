@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The checks of certificates that the daemon and the tools share.
+//! Certificate verification that Cairn's server, client and tools share.
 //!
-//! Owns      which chains are trusted, which keys can be used, and the reasons in Go's words.
+//! Owns      which chains are trusted, which keys can be used, and the error messages, which match Go's.
 //! Holds     a chain gets the verdict of Go's `crypto/x509`. The tests in `server/host/src/security/tls/table.rs` list the
 //!           exceptions.
 //! Never     reads a file, opens a socket, or knows a flag.

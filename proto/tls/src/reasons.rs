@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Why a certificate is refused, in the words of Go's `crypto/x509`.
 //!
-//! Owns      the texts. Operators and test suites search for Go's words (TL-7).
-//! Never     gives advice: that depends on the flags of a program.
+//! Owns      the error messages. Operators and test suites search for Go's words (TL-7).
+//! Never     gives advice: that depends on the flags of each binary.
 
 use rustls::CertificateError;
 use std::net::IpAddr;
@@ -31,7 +31,7 @@ pub fn describe_error(error: &CertificateError) -> String {
     }
 }
 
-/// Explains that a certificate is for other hosts. Each of `presented` is a kind with a name in brackets.
+/// Explains that a certificate has no SAN for the host. Each of `presented` is a SAN type with a name in brackets.
 fn describe_host_mismatch(expected: &str, presented: &[String]) -> String {
     let is_address = expected.parse::<IpAddr>().is_ok();
     let name = |text: &String| {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks the certificate of a dialled server.
+//! Verifies the certificate of a dialled server.
 //!
-//! Owns      the check of chain and host. Without authorities, only the check remains that the other end has the
-//!           certificate's key.
+//! Owns      chain and hostname verification. Without CAs, it only checks that the server has the certificate's private
+//!           key.
 //! Never     reads a file.
 
 use super::{
@@ -17,7 +17,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
-/// Accepts a certificate for the dialled host that is trusted itself, or comes from a trusted authority.
+/// Accepts a certificate for the dialled host that is trusted itself, or comes from a trusted CA.
 impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
@@ -55,7 +55,7 @@ impl ServerCertVerifier for TrustStore {
     }
 }
 
-/// Accepts any certificate: for members that make their own (TL-8), and for `--insecure-skip-tls-verify`.
+/// Accepts any certificate: for members with self-signed certificates (TL-8), and for `--insecure-skip-tls-verify`.
 #[derive(Debug)]
 pub struct AcceptAnyServer(pub WebPkiSupportedAlgorithms);
 

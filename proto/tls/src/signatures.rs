@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The proof in a handshake that the other end has the key of its certificate.
+//! The proof in a handshake that the peer has the private key of its certificate.
 //!
 //! Owns      the check of that signature, also for certificates that webpki cannot read, such as those of version 1.
 //! Never     decides whether a certificate is trusted.
@@ -16,7 +16,7 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-/// Checks in a TLS 1.2 handshake that the other end has the certificate's key.
+/// Checks in a TLS 1.2 handshake that the peer has the certificate's private key.
 ///
 /// # Errors
 /// If it does not.
@@ -41,7 +41,7 @@ pub fn check_tls12(
 /// Does the same in a TLS 1.3 handshake.
 ///
 /// # Errors
-/// If the other end does not have the key.
+/// If the peer does not have the private key.
 pub fn check_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,

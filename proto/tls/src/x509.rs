@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The parts of a certificate that Cairn itself uses, and of a list of revoked certificates.
+//! The parts of a certificate that Cairn itself uses, and of a certificate revocation list (CRL).
 //!
-//! Owns      the reading of names, serial numbers and dates.
+//! Owns      the parsing of names, serial numbers and dates.
 //! Never     verifies a certificate: it is already verified, or is our own.
 
 use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject as _};
@@ -17,7 +17,7 @@ use x509_parser::{
 
 pub const DAY_S: u64 = 24 * 60 * 60;
 
-/// The names, uses and end of a certificate.
+/// The names, key usages and expiry of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CertificateInfo {
     /// The common name of its subject; empty if it has none.
@@ -41,14 +41,14 @@ impl CertificateInfo {
     }
 }
 
-/// The ends of a connection that may show the certificate, if it says so.
+/// The extended key usage: whether the certificate is for servers or clients, if it says so.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct KeyPurposes {
     pub server: bool,
     pub client: bool,
 }
 
-/// Reads the facts of a certificate. Returns `None` if that fails.
+/// Parses a certificate. Returns `None` if that fails.
 pub fn read(der: &[u8]) -> Option<CertificateInfo> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let mut info = CertificateInfo {
@@ -98,7 +98,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Returns the serial numbers in all lists of revoked certificates in a file, or `None` if one cannot be read.
+/// Returns the serial numbers in all CRLs in a file, or `None` if one cannot be read.
 pub fn revoked(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
     let mut serials = BTreeSet::new();
     for der in revocation_lists(file)? {
@@ -108,8 +108,8 @@ pub fn revoked(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
     Some(serials)
 }
 
-/// Splits a file into its lists of revoked certificates, each in DER or PEM. Returns them in DER. Returns `None` if the
-/// file has no list, or if it has anything else, which may be a list that was cut.
+/// Splits a file into its CRLs, each in DER or PEM. Returns them in DER. Returns `None` if the file has no CRL, or if
+/// it has anything else, which may be a truncated CRL.
 pub fn revocation_lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut lists = Vec::new();
     let mut rest = file.trim_ascii_start();
@@ -124,7 +124,7 @@ pub fn revocation_lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
     (!lists.is_empty()).then_some(lists)
 }
 
-/// Decodes the first list in PEM, and returns the bytes after it. Only text may come before it.
+/// Decodes the first CRL in PEM, and returns the bytes after it. Only text may come before it.
 fn first_pem_list(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     const END: &[u8] = b"-----END X509 CRL-----";
     let (pem, after) = bytes.split_at(bytes.windows(END.len()).position(|at| at == END)? + END.len());

@@ -4,7 +4,7 @@
 //! Owns      the order of the marks, and the causes of gaps.
 //! Holds     1. two stretches join only if their marks prove that no line lies between them;
 //!           2. clocks give a gap its times, and never decide whether there is one.
-//! Never     reads a line, or compares the logs of two members.
+//! Never     reads a line, or compares the audit logs of two members.
 
 use super::{AuditMark, MarkEvent};
 use crate::{AuditCoverage, AuditGap, AuditQuery, AuditedMember, text::counted};
@@ -14,7 +14,7 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
-/// A result names this many gaps of a log. The oldest of them stands for all earlier ones.
+/// A result names this many gaps of an audit log. The oldest of them stands for all earlier ones.
 const GAPS_MAX: usize = 10;
 const LEVELS_WITH_DELETIONS: [&str; 3] = ["deletes", "writes", "all"];
 

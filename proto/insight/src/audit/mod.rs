@@ -77,7 +77,7 @@ pub struct AuditLine<'a> {
     pub mark: Option<Box<AuditMark>>,
 }
 
-/// Tells a reader where in a member's log it is, and what the lines up to the next mark record.
+/// Tells a reader where in a member's audit log it is, and what the lines up to the next mark record.
 ///
 /// `series`, `run` and `line` order the lines without a clock. A reader that counts the lines after each mark finds
 /// every line that is missing.
@@ -99,7 +99,7 @@ pub struct AuditMark {
     pub level: String,
     /// The value of `--audit-log-prefix-levels`.
     pub prefix_levels: Vec<String>,
-    /// The members of the cluster. Each has a log of its own.
+    /// The members of the cluster. Each has an audit log of its own.
     pub members: Vec<MarkedMember>,
 }
 
@@ -109,11 +109,11 @@ pub struct AuditMark {
 #[non_exhaustive]
 pub enum MarkEvent {
     Start,
-    /// The run has ended, and the log has all its lines.
+    /// The run has ended, and the audit log has all its lines.
     Stop,
     /// The member has rotated the file.
     Rotate,
-    /// Another program has renamed, removed or truncated the file.
+    /// Another process has renamed, removed or truncated the file.
     Reopen,
     /// The members of the cluster have changed.
     Members,

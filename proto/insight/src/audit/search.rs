@@ -24,7 +24,7 @@ use std::{
 const LINE_BYTES_MAX: u64 = 1 << 20;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
-/// The first bytes of other compressed files, and the programs that make them.
+/// The first bytes of other compressed files, and the tools that create them.
 const UNREAD_COMPRESSIONS: [(&[u8], &str); 3] =
     [(b"\xfd7zXZ\0", "xz"), (b"BZh", "bzip2"), (b"\x04\x22\x4d\x18", "lz4")];
 
@@ -38,7 +38,7 @@ pub enum AuditFileError {
     Compression(&'static str),
     #[error("it has no line that can be read: {0}")]
     Unreadable(io::Error),
-    /// The search has the lines before the damage.
+    /// The search has the lines before the corruption.
     #[error("only its first part can be read: {0}")]
     Damaged(io::Error),
 }
@@ -125,9 +125,9 @@ impl AuditSearch {
         }
     }
 
-    /// Tells the search how far a running member has written its log, after all its files were read. `position` is the
-    /// mark that the member would have written at `time_ms`, before the first file was opened. `has_backlog` says that
-    /// earlier lines still waited for the disk.
+    /// Tells the search how far a running member has written its audit log, after all its files were read. `position`
+    /// is the mark that the member would have written at `time_ms`, before the first file was opened. `has_backlog`
+    /// says that earlier lines still waited for the disk.
     pub fn end_at(&mut self, position: AuditMark, time_ms: i64, has_backlog: bool) {
         let is_later =
             |stretch: &Stretch| stretch.is_of_run(&position) && stretch.first_line() >= position.line;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Findings about certificates: those of members, those of clients, and the authority.
+//! Findings about certificates: those of members, those of clients, and the CA.
 //!
 //! Owns      their limits and their words.
 //! Holds     a certificate that renews itself raises nothing while that works.
@@ -15,16 +15,17 @@ use std::collections::BTreeMap;
 const DAY_S: i64 = 86_400;
 /// A certificate needs attention with fewer days left.
 pub const CERTIFICATE_DAYS_MIN: i64 = 30;
-/// A certificate that has ended this long ago, and that no client uses, is taken for given up.
+/// A certificate that expired this long ago, and that no client uses, is considered abandoned.
 pub const ENDED_DAYS_MAX: i64 = 7;
-/// Another authority may renew short certificates by itself. They need attention with this part of their time left.
+/// Another CA may renew short-lived certificates by itself. They need attention with this fraction of their lifetime
+/// left.
 const LIFETIME_PARTS: i64 = 10;
 const CLIENTS_NAMED_MAX: usize = 8;
 
 // finding: authority-ends | Warning; critical once expired | A CA expires in less than 30 days.
 // finding: certificate-ends | Warning; critical once expired | A member certificate that is not renewed automatically
 //     expires in less than 30 days.
-/// Returns at most one finding about authorities and one about the members' own certificates.
+/// Returns at most one finding about CAs and one about the members' own certificates.
 pub(super) fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
     let ending = |is_authority: bool| {
         let members = facts.members.iter().filter(move |member| is_authority || !member.renews_certificates);
@@ -72,7 +73,7 @@ pub(super) fn failed_renewal(member: &MemberFacts) -> Option<Finding> {
     Some(finding)
 }
 
-/// The end of the certificate that a user has, and where that is known from.
+/// The expiry of a user's certificate, and the source of that information.
 struct ClientEnd<'a> {
     user: &'a str,
     days_left: i64,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Findings about members: other clusters, the quorum, absence, links, starts, lag, elections and clocks.
+//! Findings about members: other clusters, the quorum, absence, links, starts, lag, elections and clock skew.
 //!
 //! Owns      their limits and their words.
 //! Never     looks at a disk or a client.
@@ -254,7 +254,7 @@ pub(super) fn frequent_elections(facts: &ClusterFacts) -> Option<Finding> {
 
 // finding: clock-off | Warning | Clock skew exceeds 5 s from the median. The machine that runs `cairnctl` is checked
 //     too.
-/// The median of the clocks counts as right. The client's clock takes part, so that it decides between two members.
+/// The median of the clocks counts as correct. The client's clock takes part, so that it decides between two members.
 pub(super) fn wrong_clocks(facts: &ClusterFacts) -> Vec<Finding> {
     let members = facts.members.iter().filter(|member| member.time_ms != 0);
     let mut clocks: Vec<_> = members.map(|member| (member.name.as_str(), member.clock_offset_ms)).collect();

@@ -2,7 +2,7 @@
 //! Findings about protections that cannot work on a member's machine.
 //!
 //! Owns      which of them need an operator.
-//! Holds     a name that this version does not know is a notice, so a newer member changes no exit status.
+//! Holds     a name that this version does not know is a notice, so a newer member changes no exit code.
 //! Never     has words for a protection: the member sends them.
 
 use super::{Finding, Severity};

@@ -12,7 +12,7 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the members that tell their settings, and have the newest registry.
+/// Returns the members that report their settings, and have the newest registry.
 fn up_to_date(facts: &ClusterFacts) -> Vec<&MemberFacts> {
     let newest = facts.members.iter().filter_map(|member| member.registry_version).max();
     facts.members.iter().filter(|member| newest.is_some() && member.registry_version == newest).collect()

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Findings about disks and the store: room, speed, the quota, limits, damage, a migration and the backup.
+//! Findings about disks and the store: room, speed, the quota, limits, corruption, a migration and the backup.
 //!
 //! Owns      their limits and their words.
 //! Holds     the alarm NOSPACE is blamed on a full disk if a member has one, and otherwise on the quota.
@@ -18,7 +18,7 @@ const QUOTA: &str = "quota-backend-bytes";
 const QUOTA_PERCENT_MAX: u32 = 80;
 /// Fewer syncs say nothing about a disk.
 const SYNCS_MIN: u64 = 5;
-/// A disk counts as slow if this many syncs each took over half a second.
+/// A disk counts as slow if this many fsyncs each took over half a second.
 const STALLED_SYNCS_MIN: u64 = 3;
 /// A continuous backup is behind if its newest point is older than this.
 const BACKUP_AGE_MS_MAX: i64 = 30_000;

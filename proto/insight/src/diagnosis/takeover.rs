@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The findings about a takeover from etcd.
 //!
-//! Owns      their words, which the members' logs use too.
-//! Never     counts voters: the member that tells the facts does.
+//! Owns      their messages, which the members' log output uses too.
+//! Never     counts voters: the member that reports the facts does.
 
 use super::{Finding, Severity};
 use crate::{
