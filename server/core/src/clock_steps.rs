@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The times that the leader's clock has shown twice.
 //!
-//! The marks of the timeline never fall, so they tell only what happened when a time came first.
+//! The marks of the timeline never decrease, so they record only what happened when a time came first.
 //!
 //! Owns      the steps back of the clock, and their record in the tree of single values.
 //! Holds     1. a time that two revisions may share lies within a step;
@@ -17,7 +17,7 @@ const RECORD_KEY: &[u8] = b"clock_steps";
 const STEPS_MAX: usize = 256;
 /// A clock that falls further was set ahead before, or will be again. So it does not show all the seconds in between.
 pub(crate) const STEP_S_MAX: i64 = 3600;
-/// The length of a step that only tells where a clock has landed. A shorter one counts as the skew of two clocks.
+/// The length of a step that only records where a clock has landed. A shorter one counts as clock skew.
 const LANDING_S: i64 = 2;
 
 /// The clock has shown the seconds after `after_second` and up to `until_second` twice, or will.

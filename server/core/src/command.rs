@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The requests that go through the log, and their bytes.
+//! The requests that go through the Raft log, and their bytes.
 //!
 //! Owns      the choice of the fields of `InternalRaftRequest` that this version proposes, and their encoding under
 //!           etcd's field numbers.
-//! Holds     the bytes are the same as those that prost writes for the whole message (tested). They are made once,
-//!           and serve as the entry, as the record in the log, and as the message to peers.
+//! Holds     the bytes are the same as those that prost writes for the whole message (tested). They are made once, and
+//!           serve as the entry, as the record in the WAL, and as the message to peers.
 //! Never     decides anything: the proposer put everything that depends on a clock, a limit or a random number into
 //!           the request.
 
@@ -27,23 +27,23 @@ pub enum Command {
     DeleteRange(pb::DeleteRangeRequest),
     Txn(pb::TxnRequest),
     Compact(pb::CompactionRequest),
-    /// Skips revisions after a restore, and compacts at the last skipped one. In the log it is a compaction with one
-    /// extra field.
+    /// Skips revisions after a restore, and compacts at the last skipped one. In the Raft log it is a compaction with
+    /// one extra field.
     Skip {
         by: u64,
     },
     LeaseGrant(pb::LeaseGrantRequest),
     LeaseRevoke(pb::LeaseRevokeRequest),
-    /// The leader's revoke of an expired lease. It names the entry that granted the lease. In the log it is a revoke
-    /// with one extra field, which etcd ignores.
+    /// The leader's revoke of an expired lease. It names the entry that granted the lease. In the Raft log it is a
+    /// revoke with one extra field, which etcd ignores.
     LeaseEnd {
         id: i64,
         granted_index: u64,
     },
     LeaseCheckpoint(pb::LeaseCheckpointRequest),
     Alarm(pb::AlarmRequest),
-    /// Raises the alarm NOSPACE of a member that has no room. The alarm ends once the member has room. In the log it
-    /// is an alarm with one extra field. Without that field only an operator could end it.
+    /// Raises the alarm NOSPACE of a member that has no room. The alarm ends once the member has room. In the Raft log
+    /// it is an alarm with one extra field. Without that field only an operator could end it.
     NoRoom {
         member_id: u64,
     },
@@ -67,8 +67,8 @@ pub enum Command {
     Mirror(Box<StepRequest>),
 }
 
-/// Bytes in the log that this version cannot apply. The member stops, because its state would differ from that of its
-/// peers.
+/// Bytes in the Raft log that this version cannot apply. The member stops, because its state would differ from that of
+/// its peers.
 #[derive(Debug, thiserror::Error)]
 pub enum BadCommand {
     #[error("an entry that is not a request: {0}")]
@@ -77,7 +77,7 @@ pub enum BadCommand {
     Unknown,
 }
 
-/// A revoke in the log.
+/// A revoke in the Raft log.
 #[derive(Clone, PartialEq, Message)]
 struct RevokeEntry {
     #[prost(int64, tag = "1")]
@@ -86,7 +86,7 @@ struct RevokeEntry {
     granted_index: u64,
 }
 
-/// A compaction in the log.
+/// A compaction in the Raft log.
 #[derive(Clone, PartialEq, Message)]
 struct CompactionEntry {
     #[prost(int64, tag = "1")]
@@ -97,7 +97,7 @@ struct CompactionEntry {
     skip: u64,
 }
 
-/// An alarm in the log.
+/// An alarm in the Raft log.
 #[derive(Clone, PartialEq, Message)]
 struct AlarmEntry {
     #[prost(enumeration = "pb::alarm_request::AlarmAction", tag = "1")]
@@ -125,7 +125,7 @@ struct ExtendedRequest {
     mirror: Option<StepRequest>,
 }
 
-/// A request that a later version added, as it is in the log. The version comes first, so that members that do not
+/// A request that a later version added, as it is in the Raft log. The version comes first, so that members that do not
 /// know the request can read it.
 #[derive(Clone, PartialEq, Message)]
 struct VersionedRequest {
@@ -238,7 +238,7 @@ impl Command {
         }
     }
 
-    /// Decodes a request from the log.
+    /// Decodes a request from the Raft log.
     ///
     /// # Errors
     /// If the bytes are no request, or a kind of request that this version never proposes.

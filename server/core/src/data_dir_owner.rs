@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds out whose data a directory holds, before a member starts in it.
 //!
-//! Owns      the reading of the member and cluster in a store and its log. Also empties a directory in which a member
+//! Owns      the reading of the member and cluster in a store and its WAL. Also empties a directory in which a member
 //!           was only started by mistake.
-//! Holds     1. a look takes no lock and writes nothing. It reads the log only if the store does not say enough;
+//! Holds     1. a look takes no lock and writes nothing. It reads the WAL only if the store does not say enough;
 //!           2. if the process crashes while it empties a directory, the directory is still whole or has a mark. The
 //!              next start then finishes the work.
 //! Never     decides whether a member starts: its host does, and may ask other members first.
@@ -38,7 +38,7 @@ pub use crate::compat::aliases::data_dir_owner::*;
 pub const UNFINISHED_DIR: &str = "member.partial";
 /// The file in that directory that has the command line.
 pub const UNFINISHED_COMMAND: &str = "COMMAND";
-/// The file that marks a separate log directory while such a command fills it. It has the path of the data directory.
+/// The file that marks a separate WAL directory while such a command fills it. It has the path of the data directory.
 pub const UNFINISHED_LOG: &str = "PARTIAL";
 
 /// The name of the old store until its directory is empty.
@@ -79,10 +79,10 @@ impl OwnerClaim {
 }
 
 impl DataDirOwner {
-    /// Looks at the store in `dir` and the log in `wal_dir`. Returns `None` if one of them does not exist.
+    /// Looks at the store in `dir` and the WAL in `wal_dir`. Returns `None` if one of them does not exist.
     ///
     /// # Errors
-    /// If the files are damaged. A start would report the same damage.
+    /// If the files are corrupt. A start would report the same corruption.
     pub fn inspect(vfs: &Arc<dyn Vfs>, dir: &Path, wal_dir: &Path) -> Result<Option<DataDirOwner>> {
         let exists = |path: &Path| vfs.exists(path).map_err(|e| Error::io("look for", path, None, e));
         if !exists(&store_file(dir))? || !exists(wal_dir)? {
@@ -115,7 +115,7 @@ impl DataDirOwner {
         found.map(Some)
     }
 
-    /// Adds what the log contains after the store's checkpoint.
+    /// Adds what the WAL contains after the store's checkpoint.
     ///
     /// # Errors
     /// As [`DataDirOwner::inspect`].

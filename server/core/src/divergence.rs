@@ -156,7 +156,7 @@ mod tests {
         })
     }
 
-    /// Parses a row of members, numbered from 1. The first is the member that judges.
+    /// Parses a row of members, numbered from 1. The first is the member that runs the comparison.
     fn members(row: &str) -> (HashDone, Vec<(u64, Option<HashDone>)>) {
         let mut all = row.split_whitespace().zip(1..).map(|(text, id)| (id, reported(text)));
         let own = all.next().and_then(|(_, own)| own).expect("a hash of its own");

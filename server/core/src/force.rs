@@ -2,9 +2,9 @@
 //! Turns one member into a cluster of its own, because the others are lost for good (`--force-new-cluster`).
 //!
 //! Owns      the entries and the promise that make a member the only one of its cluster.
-//! Holds     1. the ids of the member and of the cluster stay (FN-3). All writes in the log stay too, because the log
+//! Holds     1. the ids of the member and of the cluster stay (FN-3). All writes in the WAL stay too, because the WAL
 //!              does not say which of them were acknowledged;
-//!           2. afterwards everything in the log is committed, including changes of the membership. A change that
+//!           2. afterwards everything in the WAL is committed, including changes of the membership. A change that
 //!              needed the lost members would otherwise wait forever;
 //!           3. the new entries, and the promise that they are committed, are one batch. A crash leaves all of it or
 //!              nothing, and a member that is already alone stays unchanged (FN-5).
@@ -25,7 +25,7 @@ use cairn_proto::membershippb::{Member as MemberRecord, RaftAttributes};
 #[doc(hidden)]
 pub use crate::compat::aliases::force::*;
 
-/// The bytes of entries in one read of the log.
+/// The bytes of entries in one read of the WAL.
 const READ_BYTES: usize = 4 << 20;
 
 /// Why a member cannot become the only one of its cluster.
@@ -52,19 +52,19 @@ pub enum ForceError {
 /// The entries and the promise that make the member the only one.
 #[derive(Debug)]
 pub(crate) struct ForcePlan {
-    /// The entries follow the log, or replace its end. The list may be empty.
+    /// The entries follow the WAL, or replace its end. The list may be empty.
     pub entries: Vec<LogEntry>,
-    /// This promise commits the whole log.
+    /// This promise commits the whole WAL.
     pub promise: Promise,
 }
 
-/// Returns what to append to the log so that `own` becomes the only member. Returns `None` if it already is the only
-/// member. Also returns `None` if the log does not fit the applied state, because the replica then reports that.
+/// Returns what to append to the WAL so that `own` becomes the only member. Returns `None` if it already is the only
+/// member. Also returns `None` if the WAL does not fit the applied state, because the replica then reports that.
 ///
 /// `members` are the members as of entry `applied`.
 ///
 /// # Errors
-/// If the cluster is known to have removed the member, or if the log is empty or unreadable.
+/// If the cluster is known to have removed the member, or if the WAL is empty or unreadable.
 pub(crate) fn forcing(
     log: &dyn RaftLog,
     mut members: Members,
@@ -102,7 +102,7 @@ pub(crate) fn forcing(
     Ok(Some(ForcePlan { entries, promise: Promise { term, commit, ..promise } }))
 }
 
-/// Changes of the membership in the log that may not be committed.
+/// Changes of the membership in the WAL that may not be committed.
 #[derive(Default)]
 struct UncommittedChanges {
     has_pending: bool,
@@ -111,7 +111,7 @@ struct UncommittedChanges {
     own_removals: Vec<u64>,
 }
 
-/// Applies the changes in the log after `applied` to the members, as the state will do. Skips removals of `own` that
+/// Applies the changes in the WAL after `applied` to the members, as the state will do. Skips removals of `own` that
 /// may not be committed.
 fn catch_up(
     log: &dyn RaftLog,
@@ -145,7 +145,7 @@ fn catch_up(
     Ok(tail)
 }
 
-/// Returns the end of the log from the first index in `voided` on. Replaces the entries in `voided` with empty ones.
+/// Returns the end of the WAL from the first index in `voided` on. Replaces the entries in `voided` with empty ones.
 fn without(log: &dyn RaftLog, voided: &[u64]) -> Result<Vec<LogEntry>, ForceError> {
     let mut entries = Vec::new();
     let Some(first) = voided.first() else { return Ok(entries) };
@@ -248,8 +248,8 @@ mod tests {
         }
     }
 
-    /// Forces member 1 on a log with these changes. The first `applied` are applied, and the first `commit` are known
-    /// to be committed. Returns the changes that this adds to the log.
+    /// Forces member 1 on a WAL with these changes. The first `applied` are applied, and the first `commit` are known
+    /// to be committed. Returns the changes that this adds to the WAL.
     fn force(changes: &Changes, applied: usize, commit: u64) -> Result<Vec<(ChangeKind, u64)>, ForceError> {
         let mut members = Members::default();
         let mut entries = Vec::new();
@@ -276,7 +276,7 @@ mod tests {
         Ok(new.iter().map(read).map(|change| (change.kind, change.member_id)).collect())
     }
 
-    /// Returns the members after member 1 was forced and the whole log was applied.
+    /// Returns the members after member 1 was forced and the whole WAL was applied.
     fn left(changes: &Changes, commit: u64) -> Members {
         let entries = (1..).zip(changes).map(|(index, (kind, id))| {
             let data = change(*kind, *id).encode();

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Ids of members, of the cluster, of log entries and of requests.
+//! Ids of members, of the cluster, of Raft log entries and of requests.
 //!
 //! Owns      the derivation of ids from peer URLs, and the numbering of requests.
 //! Holds     1. the same URLs and token give the same ids as in etcd (ID-1, ID-3);
@@ -29,7 +29,7 @@ pub struct LogIndex(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Term(pub u64);
 
-/// Names one entry: two logs that have an entry with this index and term agree up to it.
+/// Names one entry: two Raft logs that have an entry with this index and term agree up to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EntryId {
     pub index: LogIndex,

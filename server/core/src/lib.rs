@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One member of Cairn as pure state machines, without sockets, files, threads, clocks or unseeded random numbers.
 //!
-//! Owns      a member's decisions: the order of writes, the permissions of a request, the end of leases, and the
-//!           events for each watcher.
+//! Owns      a member's decisions: the order of writes, the permissions of a request, lease expiry, and the events for
+//!           each watcher.
 //! Holds     the same inputs have the same effects, so a seed replays a simulated run exactly.
 //! Never     waits. The daemon's threads and the simulator drive the same machines.
 
@@ -66,7 +66,7 @@ pub use version::Version;
 pub use crate::compat::aliases::root::*;
 
 /// Refuses a request because this member stops or restarts. Its code and text are the only ones after which etcd's Go
-/// client repeats a write. So a write that may have been executed must never get it.
+/// client retries a write. So a write that may have been executed must never get it.
 pub const RETRY_ELSEWHERE: RpcError = RpcError {
     symbol: "retry elsewhere",
     code: cairn_proto::errors::STOPPED.code,

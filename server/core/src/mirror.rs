@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The messages by which a cluster mirrors another one during a live migration.
 //!
-//! Owns      the steps of a migration, as they are on the wire and in the log, and their refusals.
+//! Owns      the steps of a migration, as they are on the wire and in the Raft log, and their refusals.
 //! Holds     the mirror's own revision says how far the migration is. So the sender keeps no state, and a step that
 //!           arrives twice changes no key twice.
 //! Never     applies a step: `state::mirroring` does.
@@ -17,7 +17,7 @@ pub use crate::compat::aliases::mirror::*;
 
 /// The size of a part of a large step.
 pub const PART_BYTES: usize = 512 << 10;
-/// The most parts of one step.
+/// The maximum number of parts of one step.
 pub const PARTS_MAX: u32 = 1024;
 
 /// The id of a lease that marks a mirror whose first copy is not complete. The sender grants it before the first key,
@@ -117,7 +117,7 @@ pub struct StepRequest {
     /// The revision that the mirror must have before the step.
     #[prost(int64, tag = "2")]
     pub after: i64,
-    /// Without a step the request only asks for the standing, and does not go through the log.
+    /// Without a step the request only asks for the standing, and does not go through the Raft log.
     #[prost(oneof = "Step", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
     pub step: Option<MirrorStep>,
 }
@@ -204,7 +204,7 @@ pub struct RepeatStep {
     pub changes: Vec<MirrorChange>,
 }
 
-/// Leases that began or ended at the source. The deletions of their keys arrive as changes.
+/// Leases that were granted, or expired or were revoked, at the source. The deletions of their keys arrive as changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct LeasesStep {
     /// The granted TTL in seconds, by id.
@@ -227,8 +227,8 @@ pub struct UsersStep {
     pub roles: Vec<authpb::Role>,
 }
 
-/// A part of an encoded [`StepRequest`] that is too large for one entry of the log. One revision may delete millions
-/// of keys. The mirror stores the parts, and applies the step with the last one.
+/// A part of an encoded [`StepRequest`] that is too large for one entry of the Raft log. One revision may delete
+/// millions of keys. The mirror stores the parts, and applies the step with the last one.
 #[derive(Clone, PartialEq, Message)]
 pub struct StepPart {
     /// Counts from 0.

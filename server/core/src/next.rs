@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A request of the next version, for tests of upgrades and downgrades. Only builds with the feature `next` have it.
 //!
-//! Owns      this request, and its bytes in the log.
+//! Owns      this request, and its bytes in the Raft log.
 //! Holds     1. the request has the same envelope as every request of a later version, so members of this version
 //!              skip it;
 //!           2. members apply it only while the cluster has the next version.
@@ -13,7 +13,7 @@ use prost::Message;
 /// The version that adds the request.
 pub const SINCE: Version = Version::OWN;
 
-/// The request in the log, inside the envelope.
+/// The request in the Raft log, inside the envelope.
 #[derive(Clone, PartialEq, Message)]
 pub struct NextRequest {
     #[prost(uint32, tag = "1")]

@@ -21,7 +21,7 @@ use cairn_mvcc::{LoadError, Loader, Revision, SmallTree};
 use prost::Message as _;
 use std::collections::BTreeMap;
 
-/// The most leases in one transaction.
+/// The maximum number of leases in one transaction.
 pub(crate) const TXN_RECORDS: usize = 10_000;
 /// The index of the entry that granted a loaded lease. No entry did, so this names the first entry, which never
 /// grants a lease.

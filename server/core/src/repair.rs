@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Replaces a store with the store of a peer, because it is damaged or because the log has lost entries after it.
+//! Replaces a store with the store of a peer, because it is corrupt or because the WAL has lost entries after it.
 //!
-//! Owns      the place for a damaged store, the content of the log next to it, and the check that the log continues
+//! Owns      the place for a corrupt store, the content of the WAL next to it, and the check that the WAL continues
 //!           from another store.
-//! Holds     1. the log stays, with everything that this member promised and acknowledged. So the member never votes
+//! Holds     1. the WAL stays, with everything that this member promised and acknowledged. So the member never votes
 //!              twice, and no entry that it helped to commit is lost;
-//!           2. a new store is accepted only if the log continues from it, or if it contains everything in the log;
-//!           3. the damaged file keeps another name until the next damage. The member never serves data from it.
+//!           2. a new store is accepted only if the WAL continues from it, or if it contains everything in the WAL;
+//!           3. the corrupt file keeps another name until the next corruption. The member never serves data from it.
 //! Never     asks a peer, or checks that a received store is whole: the receiver of a snapshot does.
 
 use crate::{LogIndex, Term, marks::hit, mutants::planted, state::members::REMOVED};
@@ -30,13 +30,13 @@ pub fn store_file(dir: &Path) -> PathBuf {
     dir.join(STORE)
 }
 
-/// Returns the path where a damaged store is kept.
+/// Returns the path where a corrupt store is kept.
 pub fn quarantine_file(dir: &Path) -> PathBuf {
     dir.join(QUARANTINE_FILE)
 }
 
-/// Returns whether the error reports damage of the store itself. Damage of the log, or of a file that will become a
-/// store, does not count.
+/// Returns whether the error reports corruption of the store itself. Corruption of the WAL, or of a file that will
+/// become a store, does not count.
 pub fn is_of_store(error: &Error) -> bool {
     matches!(error, Error::Corrupt(damage) if damage.file.file_name().is_some_and(|name| name == STORE))
 }
@@ -63,7 +63,7 @@ pub fn quarantine(vfs: &dyn Vfs, dir: &Path) -> Result<PathBuf> {
     Ok(quarantined)
 }
 
-/// Returns the members that the store in `dir` still names, even if it is damaged or set aside. The list is empty if
+/// Returns the members that the store in `dir` still names, even if it is corrupt or set aside. The list is empty if
 /// the store cannot be read.
 pub fn recorded_members(vfs: &Arc<dyn Vfs>, dir: &Path) -> Vec<Member> {
     let read = |path: PathBuf| {
@@ -75,13 +75,13 @@ pub fn recorded_members(vfs: &Arc<dyn Vfs>, dir: &Path) -> Vec<Member> {
     living.filter_map(|(_, value)| Member::decode(value).ok()).collect()
 }
 
-/// Facts about the log of a member without a store.
+/// Facts about the WAL of a member without a store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KnownLog {
     pub member_id: u64,
     /// The id of the store that the entries belong to.
     install: InstallId,
-    /// The index of the first entry, or `last + 1` for an empty log. It is higher if the log has lost its end.
+    /// The index of the first entry, or `last + 1` for an empty WAL. It is higher if the WAL has lost its end.
     first: u64,
     last: u64,
     commit: u64,
@@ -89,23 +89,23 @@ pub struct KnownLog {
     terms: Vec<(LogIndex, Term)>,
 }
 
-/// How a peer's store fits this member's log.
+/// How a peer's store fits this member's WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreFit {
-    /// Install the store under this id. If it is the id in the log, the entries after the store count. With another
-    /// id the log restarts after the store, and keeps its term and vote.
+    /// Install the store under this id. If it is the id in the WAL, the entries after the store count. With another id
+    /// the WAL restarts after the store, and keeps its term and vote.
     Install(InstallId),
-    /// The log begins later. The member needs a store that contains this entry.
+    /// The WAL begins later. The member needs a store that contains this entry.
     TooOld { wanted: u64 },
     /// This member knows that another entry is committed at the end of that store.
     Foreign,
 }
 
 impl KnownLog {
-    /// Reads the whole log in `wal_dir`.
+    /// Reads the whole WAL in `wal_dir`.
     ///
     /// # Errors
-    /// If damage hides the end of the log: this member then cannot know what it promised.
+    /// If corruption hides the end of the WAL: this member then cannot know what it promised.
     pub fn read(vfs: &dyn Vfs, wal_dir: &Path) -> Result<KnownLog> {
         let LogSurvey { member_id, end, first_index, terms, lost_end, .. } =
             LogSurvey::read_own(vfs, wal_dir)?;
@@ -121,7 +121,7 @@ impl KnownLog {
         })
     }
 
-    /// Returns the entry that a store must contain so that the log continues from it.
+    /// Returns the entry that a store must contain so that the WAL continues from it.
     pub fn wanted(&self) -> u64 {
         self.first - 1
     }

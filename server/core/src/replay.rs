@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Rebuilds the state of a member from its files, without running the member: a checkpoint, and the log after it.
+//! Rebuilds the state of a member from its files, without running the member: a checkpoint, and the WAL after it.
 //!
-//! Owns      the way from the entries of a log to the state after them.
+//! Owns      the replay from the entries of a WAL to the state after them.
 //! Holds     1. the same code applies entries here and in a running member;
-//!           2. all entries count. A log does not record which of its entries are committed, so the other members may
+//!           2. all entries count. A WAL does not record which of its entries are committed, so the other members may
 //!              have acknowledged any of them. An entry that was never committed was never refused either.
 //! Never     reads a clock: a lease keeps its last recorded remaining time.
 
@@ -20,16 +20,16 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// The most bytes of entries in one transaction. It has at least one entry.
+/// The maximum number of bytes of entries in one transaction. It has at least one entry.
 const BATCH_BYTES: usize = 4 << 20;
-/// The most entries in one transaction.
+/// The maximum number of entries in one transaction.
 const BATCH_ENTRIES: usize = 1_000;
 
 /// Returns the state of `db` after `entries`, which directly follow its newest commit. Calls `applied` after each
 /// transaction with the number of entries in it.
 ///
 /// # Errors
-/// If stored data or the log cannot be read, or belongs to a newer version. Also returns the errors of `applied`.
+/// If stored data or the WAL cannot be read, or belongs to a newer version. Also returns the errors of `applied`.
 pub fn replay(
     db: &Db,
     entries: Vec<Entry>,
@@ -120,7 +120,7 @@ mod tests {
         Command::Put(pb::PutRequest { key, value, lease, ..Default::default() })
     }
 
-    /// Returns a log that changes keys and every other kind of data.
+    /// Returns a WAL that changes keys and every other kind of data.
     fn log() -> Vec<Entry> {
         let request = |command: Command| (0, command.encode(1));
         let alarm = |member_id, alarm: AlarmType| {

@@ -20,7 +20,7 @@ use cairn_mvcc::{Batch, OpError, SmallTree};
 use prost::Message;
 use std::collections::VecDeque;
 
-/// The most marks. A second without a new revision needs none. They take about 1 MB in the store.
+/// The maximum number of marks. A second without a new revision needs none. They take about 1 MB in the store.
 pub const MARKS_MAX: usize = 1 << 18;
 const MARKS_PER_RECORD: usize = 64;
 const KEY_PREFIX: &[u8] = b"times/";
@@ -136,7 +136,7 @@ impl Timeline {
         self.store((self.marks.len() - 1) / MARKS_PER_RECORD, batch)
     }
 
-    /// Returns the marks in order, from the one that tells the time of `revision`, or else from the first.
+    /// Returns the marks in order, from the one that gives the time of `revision`, or else from the first.
     pub fn from_revision(&self, revision: i64) -> impl Iterator<Item = TimeMark> {
         self.marks
             .range(self.marks.partition_point(|mark| mark.revision < revision).saturating_sub(1)..)

@@ -72,7 +72,7 @@ pub fn printed(text: &str) -> String {
     }
 }
 
-/// Splits an authority into host and port. The host of an IPv6 address has no brackets in the result.
+/// Splits a URL's authority into host and port. The host of an IPv6 address has no brackets in the result.
 pub fn split_port(authority: &str) -> Option<(&str, u16)> {
     let (host, port) = authority.rsplit_once(':')?;
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));

@@ -3,7 +3,7 @@
 //!
 //! Owns      the form of KV and Txn requests (TXN-2 to TXN-5, TXN-20 to TXN-26), the quota cost of a request, and
 //!           which transactions only read.
-//! Holds     1. a request that passes these checks can always be decoded from its log form;
+//! Holds     1. a request that passes these checks can always be decoded from its Raft log form;
 //!           2. the work is proportional to the size of the request, even with deep nesting.
 //! Never     looks at the store: checks that depend on it happen when the request is applied.
 
@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 /// Deeper requests get the error for too many operations.
 pub const TXN_DEPTH_MAX: usize = 32;
 
-/// The most operations and compares of a transaction on all levels together, as a multiple of `--max-txn-ops`. That
-/// flag bounds each level separately, as in etcd.
+/// The maximum number of operations and compares of a transaction on all levels together, as a multiple of
+/// `--max-txn-ops`. That flag bounds each level separately, as in etcd.
 pub const TXN_TOTAL_FACTOR: usize = 32;
 
 /// The quota cost of a put in addition to its bytes (ALARM-1).
@@ -154,11 +154,11 @@ fn check_overlaps(ops: &[pb::RequestOp]) -> Result<WriteSet, RpcError> {
 /// How a transaction is processed (TXN-29 to TXN-31).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TxnPath {
-    /// Through the log.
+    /// Through the Raft log.
     Propose,
     /// From a view, after a read index. This includes transactions with only compares, which etcd answers without a
     /// quorum (TXN-30). It also includes transactions that only read in nested transactions, which etcd sends through
-    /// the log (TXN-31): here a reader never makes members apply an entry.
+    /// the Raft log (TXN-31): here a reader never makes members apply an entry.
     Linearizable,
     /// From a view at once, because every range in the transaction accepts old data.
     Serializable,

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides when the write of a client enters the log.
+//! Decides when the write of a client enters the Raft log.
 //!
-//! A write that has entered the log waits behind all earlier ones, whoever sent them. So only a few milliseconds of
-//! work may be on the way, and the rest waits here, where clients take turns. There are two lanes:
+//! A write that has entered the Raft log waits behind all earlier ones, whoever sent them. So only a few milliseconds
+//! of work may be on the way, and the rest waits here, where clients take turns. There are two lanes:
 //!
 //! - The **main lane** has a [`FairQueue`]. A window bounds its backlog in time, and it slows down while checkpoints
 //!   are behind.
@@ -30,8 +30,8 @@ const ENTRY_COST: u64 = 1 << 10;
 const EXPRESS_WRITE_MAX: u64 = 64 << 10;
 const EXPRESS_CLIENT_MAX: u64 = 256 << 10;
 const EXPRESS_LANE_MAX: u64 = 512 << 10;
-/// While checkpoints are behind, the express lane takes this much in a second. The load of 10,000 nodes of
-/// Kubernetes costs three quarters of it.
+/// While checkpoints are behind, the express lane takes this much per second. The load of 10,000 Kubernetes nodes costs
+/// three quarters of it.
 const EXPRESS_RATE: u64 = 4 << 20;
 /// A paced lane saves up this much, or the cost of the write that waits for it.
 const PACE_BURST_BYTES: u64 = 512 << 10;
@@ -60,7 +60,7 @@ struct ClientLoad {
     queued: u64,
 }
 
-/// The figures of a scheduler. Sizes are costs.
+/// The statistics of a scheduler. Sizes are costs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct AdmissionStats {
@@ -72,7 +72,7 @@ pub struct AdmissionStats {
     pub is_paced: bool,
 }
 
-/// Admits the writes of clients to the log. `T` stands for the caller of a write that waits.
+/// Admits the writes of clients to the Raft log. `T` stands for the caller of a write that waits.
 pub struct WriteScheduler<T> {
     queue: FairQueue<T>,
     loads: BTreeMap<ClientId, ClientLoad>,

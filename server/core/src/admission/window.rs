@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How many bytes of writes may be between admission and apply.
 //!
-//! The base is the time that a write takes without a backlog. The window grows while writes take less than a target
-//! that follows from the base, and shrinks while they take more. So a slow disk or a long link gets a large window, and
-//! a slow apply a small one.
+//! The base is the latency of a write without a backlog. The window grows while writes take less than a target that
+//! follows from the base, and shrinks while they take more. So a slow disk or a long link gets a large window, and a
+//! slow apply a small one.
 //!
 //! Owns      the size of the window, and the base.
 //! Holds     the base comes from writes that met little backlog, of this member or of any other. Otherwise each

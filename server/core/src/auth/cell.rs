@@ -2,9 +2,9 @@
 //! The users and tokens that the state has applied, shared with the threads that take requests.
 //!
 //! Owns      the newest [`Auth`], and the simple tokens.
-//! Holds     the state publishes a change of rights here before anyone can read what was applied with it. So no
-//!           request reads data under rights that had already ended when the data was written.
-//! Never     changes users or rights: the state does, and publishes the result here.
+//! Holds     the state publishes a change of permissions here before anyone can read what was applied with it. So no
+//!           request reads data under permissions that had already been revoked when the data was written.
+//! Never     changes users or permissions: the state does, and publishes the result here.
 
 use super::{Auth, EndedTokens, tokens::Tokens};
 use crate::scanned;
@@ -33,7 +33,7 @@ impl AuthCell {
         self.auth.read().clone()
     }
 
-    /// Replaces the published users and rights.
+    /// Replaces the published users and permissions.
     pub fn publish(&self, auth: Auth) {
         scanned::add(auth.len());
         let enabled = auth.enabled();

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Changes of users, roles and tokens as they travel in the log.
+//! Changes of users, roles and tokens as they travel in the Raft log.
 //!
 //! Owns      the fields 1000 to 1204 of `InternalRaftRequest` that this version proposes, and the base64 of the
 //!           password hashes in them.
@@ -16,7 +16,7 @@ use cairn_proto::etcdserverpb as pb;
 
 macro_rules! commands {
     ($($name:ident($request:ident) = $tag:literal in $field:ident as $kind:ident;)*) => {
-        /// A change of users, roles or tokens in the log.
+        /// A change of users, roles or tokens in the Raft log.
         #[derive(Clone, PartialEq, Debug)]
         pub enum AuthCommand {
             $($name(pb::$request),)*

@@ -5,7 +5,7 @@
 //! Holds     1. a refused change changes nothing. An accepted change returns the records to store in the transaction
 //!              of its entry;
 //!           2. the auth revision only grows, by one for each change of AU-4;
-//!           3. rights follow from the records alone, so all members agree on them.
+//!           3. permissions follow from the records alone, so all members agree on them.
 //! Never     hashes or compares a password: the proposer does. Here a hash is only bytes.
 
 pub mod cell;
@@ -33,7 +33,7 @@ use std::{
 #[doc(hidden)]
 pub use crate::compat::aliases::auth::*;
 
-/// The name of the user, and of the role, with all rights.
+/// The name of the user, and of the role, with all permissions.
 pub const ROOT: &str = "root";
 
 /// The sender of a request, and the auth revision at which the member identified the sender.
@@ -52,7 +52,7 @@ pub struct Auth {
     roles: BTreeMap<String, Arc<Role>>,
 }
 
-/// A user, and the rights that follow from the records.
+/// A user, and the permissions that follow from the records.
 #[derive(Debug)]
 struct Account {
     user: User,
@@ -78,7 +78,7 @@ pub struct RecordWrite {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AuthChange {
     pub writes: Vec<RecordWrite>,
-    /// The tokens that this change ends (AU-25).
+    /// The tokens that this change invalidates (AU-25).
     pub tokens: EndedTokens,
 }
 
@@ -476,7 +476,7 @@ impl Auth {
         users.filter(|user| user.roles.iter().any(|held| held == role)).cloned().collect()
     }
 
-    /// Drops the cached rights of all users that have a role. The next use computes them again.
+    /// Drops the cached permissions of all users that have a role. The next use computes them again.
     fn forget_rights(&mut self, role: &str) {
         for user in self.holders(role) {
             self.put_user(user);

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The rights that each request needs (AU-21), and the check that its sender has them.
+//! The permissions that each request needs (AU-21), and the check that its sender has them.
 //!
 //! Owns      the walk over a request: every operation at every depth, both branches, the compares, and the keys on
 //!           the leases that it names.
 //! Holds     1. one missing right refuses the whole request before any part of it runs;
-//!           2. a request that needs no rights needs no known sender (AUTH-6);
-//!           3. the cost grows with the request and with the sender's rights, not with the number of keys on a lease.
-//! Never     changes a request: it judges ranges as the client sent them.
+//!           2. a request that needs no permissions needs no known sender (AUTH-6);
+//!           3. the cost grows with the request and with the sender's permissions, not with the number of keys on a
+//!              lease.
+//! Never     changes a request: it checks ranges as the client sent them.
 
 use super::rights::{Coverage, Rights};
 use crate::RpcError;
@@ -61,7 +62,7 @@ pub type NextAttached<'a, E> = &'a mut dyn FnMut(i64, &[u8]) -> Result<Option<By
 /// Returns all keys of a lease.
 pub type Attached<'a, E> = &'a mut dyn FnMut(i64) -> Result<Vec<Bytes>, E>;
 
-/// Judges one request. Checks the keys of each lease once, even if the request names it often. Skips all keys that
+/// Authorizes one request. Checks the keys of each lease once, even if the request names it often. Skips all keys that
 /// the same granted interval covers.
 pub struct AccessChecker<'a, 'g, E> {
     grants: &'a Grants<'g>,
@@ -133,7 +134,7 @@ impl<'a, 'g, E: From<RpcError>> AccessChecker<'a, 'g, E> {
         if self.grants.everything() { Ok(()) } else { self.all_attached(lease, Rights::read_coverage) }
     }
 
-    /// Checks that the rights cover all keys of a lease. Looks at one key for each granted interval.
+    /// Checks that the permissions cover all keys of a lease. Looks at one key for each granted interval.
     fn all_attached(&mut self, lease: i64, coverage: fn(&Rights, &[u8]) -> Coverage) -> Result<(), E> {
         let mut from = Bytes::new();
         while let Some(key) = (self.next)(lease, &from)? {
@@ -211,7 +212,7 @@ mod tests {
     use super::*;
     use cairn_proto::authpb::{Permission, permission::Type};
 
-    /// Returns rights with READ on `r*`, WRITE on `w*`, and both on `b*`.
+    /// Returns permissions with READ on `r*`, WRITE on `w*`, and both on `b*`.
     fn rights() -> Rights {
         let permission = |perm_type: Type, key: &'static str, end: &'static str| Permission {
             perm_type: perm_type as i32,

@@ -3,7 +3,7 @@
 //!
 //! Owns      the merging of granted ranges, and the check that they cover a requested range (AU-17).
 //! Holds     1. the intervals of a set are sorted, and at least one key lies between two neighbours;
-//!           2. requested ranges are judged in their wire form: only an open end covers an open end.
+//!           2. requested ranges are checked in their wire form: only an open end covers an open end.
 //! Never     knows a user or a role.
 
 use bytes::Bytes;
@@ -82,18 +82,18 @@ impl Intervals {
     }
 }
 
-/// How far rights reach from a given key.
+/// How far permissions reach from a given key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Coverage {
-    /// The rights do not cover the key itself.
+    /// The permissions do not cover the key itself.
     Nowhere,
-    /// The rights cover all keys up to this one, which is excluded.
+    /// The permissions cover all keys up to this one, which is excluded.
     Before(Bytes),
-    /// The rights cover all later keys.
+    /// The permissions cover all later keys.
     Everywhere,
 }
 
-/// The rights of one user.
+/// The permissions of one user.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rights {
     /// The user has role root, and may do everything (AU-18).

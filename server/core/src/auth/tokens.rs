@@ -2,7 +2,7 @@
 //! Simple tokens: the user of each, and its last use (AU-25).
 //!
 //! Owns      the tokens that this member knows. They are only in memory, and a restart forgets them.
-//! Holds     1. a token expires once it was unused for its time to live, even if no sweep has removed it yet;
+//! Holds     1. a token expires once it was unused for its TTL, even if no sweep has removed it yet;
 //!           2. each use restarts that time;
 //!           3. the number of tokens is bounded, in total and for each user. At a bound, a new token replaces the one
 //!              that was unused for longest among a few neighbours;
@@ -22,14 +22,15 @@ use std::{
 
 /// The number of letters before the point of a token.
 pub const LETTERS: usize = 16;
-/// The most tokens that a member keeps. With etcd's time to live of 300 seconds, this allows 3,000 logins a second.
+/// The maximum number of tokens that a member keeps. With etcd's TTL of 300 seconds, this allows 3,000 logins per
+/// second.
 const TOKENS_MAX: usize = 1 << 20;
-/// The most tokens of one user. Many programs may share a name, and one user must not push out the tokens of all
-/// others.
+/// The maximum number of tokens of one user. Many clients may share a user name, and one user must not evict the tokens
+/// of all others.
 const TOKENS_PER_USER_MAX: usize = 1 << 16;
 /// How many tokens are compared to find the one to remove.
 const NEIGHBOURS: usize = 8;
-/// The most tokens in one sweep. The next sweep continues after them.
+/// The maximum number of tokens in one sweep. The next sweep continues after them.
 const SWEPT_MAX: usize = 4096;
 
 struct TokenEntry {

@@ -34,14 +34,14 @@ pub enum BootError {
         aside.display()
     )]
     StoreAside { dir: PathBuf, aside: PathBuf },
-    /// The newest checkpoints are damaged, and the log no longer reaches back to the older, whole one.
+    /// The newest checkpoints are corrupt, and the WAL no longer reaches back to the older, intact one.
     #[error(
         "the store in {} is damaged: its last whole checkpoint ends at index {applied}, and its log begins at {first}: bring it \
          back, or restore from a backup",
         dir.display()
     )]
     StoreBehind { dir: PathBuf, applied: u64, first: u64 },
-    /// Entries after the checkpoint are lost. The term, the vote and the end of the log are proven.
+    /// Entries after the checkpoint are lost. The term, the vote and the end of the WAL are proven.
     #[error(
         "{}; the store ends at entry {applied}, and the WAL can be read again from entry {first}",
         without_advice(damage)
@@ -76,7 +76,7 @@ pub enum BootError {
 }
 
 impl BootError {
-    /// Returns whether only the store is damaged or set aside. A store from a peer can then replace it.
+    /// Returns whether only the store is corrupt or set aside. A store from a peer can then replace it.
     pub fn is_of_store(&self) -> bool {
         match self {
             BootError::StoreAside { .. } | BootError::StoreBehind { .. } => true,

@@ -32,11 +32,11 @@ pub use crate::compat::boot::{BootError, boot, first_log};
 pub struct BootConfig {
     /// The directory of the store.
     pub dir: PathBuf,
-    /// The directory of the log.
+    /// The directory of the WAL.
     pub wal_dir: PathBuf,
     pub peer_urls: Vec<String>,
     pub cluster_token: String,
-    /// How a member without a log joins its cluster.
+    /// How a member without a WAL joins its cluster.
     pub start: StartMode,
     /// Makes this member the only one of its cluster, because the others are lost for good.
     pub force_new_cluster: bool,
@@ -44,10 +44,10 @@ pub struct BootConfig {
     pub election_ms: u64,
     pub pre_vote: bool,
     pub lease_checkpoints: bool,
-    /// A fresh seed for each start. Election timeouts, read contexts and the salt of the log come from it.
+    /// A fresh seed for each start. Election timeouts, read contexts and the salt of the WAL come from it.
     pub seed: u64,
     pub options: Options,
-    /// Sizes of the log. The boot sets the member's id and the salt.
+    /// Sizes of the WAL. The boot sets the member's id and the salt.
     pub wal_options: WalOptions,
 }
 
@@ -58,7 +58,7 @@ impl PartialEq for BootConfig {
     }
 }
 
-/// How a member joins its cluster. A member with a log has joined already.
+/// How a member joins its cluster. A member with a WAL has joined already.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StartMode {
     /// The member begins a new cluster with these others, each given by its peer URLs. All of them write the same

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Opens the WAL and the store of a member, or creates them.
 //!
-//! Owns      the order in which the log and the store are made and opened, and the first entries of a cluster.
-//! Holds     1. a new member makes its log, and its first entries are durable, before it makes its store: a
-//!              store without a log would say nothing of what its member promised to others;
+//! Owns      the order in which the WAL and the store are created and opened, and the first entries of a cluster.
+//! Holds     1. a new member creates its WAL, and its first entries are durable, before it creates its store: a store
+//!              without a WAL would say nothing of what its member promised to others;
 //!           2. after a crash anywhere in between, the next start continues;
-//!           3. a member keeps the id in its log, even if its configuration changes later.
+//!           3. a member keeps the id in its WAL, even if its configuration changes later.
 //! Never     starts a thread, or touches a file except through the engine.
 
 use super::{
@@ -96,7 +96,7 @@ pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
     Ok(BootedMember { member_id, cluster_id, forced, db, wal, state, lessor, replica })
 }
 
-/// Returns the id in the log, or else the one that follows from the configuration (invariant 3).
+/// Returns the id in the WAL, or else the one that follows from the configuration (invariant 3).
 fn own_id(config: &BootConfig) -> Result<MemberId, BootError> {
     let configured = match &config.start {
         StartMode::New { .. } => MemberId::at_bootstrap(&config.peer_urls, &config.cluster_token),
@@ -183,7 +183,7 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles
     Ok(MemberFiles { db, wal, applied: EntryId::from(&recovered.meta) })
 }
 
-/// Leaves the damaged, newer checkpoints to a salvage if the log no longer has their entries.
+/// Leaves the corrupt, newer checkpoints to a salvage if the WAL no longer has their entries.
 fn refuse_fallback_beyond_log(config: &BootConfig, found: &RecoveryReport) -> Result<(), BootError> {
     let applied = found.meta.applied_index;
     match found.fell_back.then(|| LogSurvey::read_own(&*config.options.vfs, &config.wal_dir)) {
@@ -223,7 +223,7 @@ fn judge_copy(
     Err(BootError::LogGap { damage, applied, first: lost.last_index + 1 })
 }
 
-/// Returns true if the cluster has another voter, by the store and by the changes in the log after it.
+/// Returns true if the cluster has another voter, by the store and by the changes in the WAL after it.
 fn has_other_voter(config: &BootConfig, member_id: u64, applied: u64) -> Result<bool, EngineError> {
     let is_voter =
         |member: &&MemberRecord| member.raft_attributes.as_ref().is_none_or(|raft| !raft.is_learner);
@@ -242,8 +242,8 @@ fn has_other_voter(config: &BootConfig, member_id: u64, applied: u64) -> Result<
     Ok(voters.iter().any(|id| *id != member_id))
 }
 
-/// Decides what is wrong when log and store do not fit. If the log is whole, no entry is lost, and the fault is in
-/// the store.
+/// Decides what is wrong when WAL and store do not fit. If the WAL is intact, no entry is lost, and the fault is in the
+/// store.
 fn classify_damage(config: &BootConfig, applied: u64, damage: EngineError) -> BootError {
     match LogSurvey::read_own(&*config.options.vfs, &config.wal_dir) {
         Ok(LogSurvey { first_index: first, gap, .. }) if applied + 1 < first => match gap {
@@ -303,11 +303,11 @@ fn begins_late(config: &BootConfig) -> bool {
     survey.is_ok_and(|log| log.first_index > 1 && log.gap.is_none())
 }
 
-/// Makes the log of a member that is its own cluster and has applied nothing. Its store was filled by other means,
+/// Creates the WAL of a member that is its own cluster and has applied nothing. Its store was filled by other means,
 /// and has the number `install`.
 ///
 /// # Errors
-/// If a log exists, or it cannot be written.
+/// If a WAL exists, or it cannot be written.
 pub fn first_log(
     wal_dir: &Path,
     mut wal_options: WalOptions,

@@ -2,7 +2,7 @@
 //! The released error of a boot.
 //!
 //! Owns      `boot::BootError`, the functions that return it, and its conversion from the internal type.
-//! Never     gains a variant: programs match on it exhaustively.
+//! Never     gains a variant: downstream crates match on it exhaustively.
 
 use crate::{
     boot::{BootConfig, BootedMember},
@@ -35,7 +35,7 @@ pub enum BootError {
         aside.display()
     )]
     StoreAside { dir: PathBuf, aside: PathBuf },
-    /// The newest checkpoints are damaged, and the log no longer reaches back to the older, whole one.
+    /// The newest checkpoints are corrupt, and the WAL no longer reaches back to the older, intact one.
     #[error(
         "the store in {} is damaged: its last whole checkpoint ends at index {applied}, and its log begins at {first}: bring it \
          back, or restore from a backup",
@@ -71,7 +71,7 @@ pub enum BootError {
 }
 
 impl BootError {
-    /// Returns whether only the store is damaged or set aside. A store from a peer can then replace it.
+    /// Returns whether only the store is corrupt or set aside. A store from a peer can then replace it.
     pub fn is_of_store(&self) -> bool {
         match self {
             BootError::StoreAside { .. } | BootError::StoreBehind { .. } => true,
@@ -115,11 +115,11 @@ pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
     Ok(internal::boot(config)?)
 }
 
-/// Makes the log of a member that is its own cluster and has applied nothing. Its store was filled by other means,
+/// Creates the WAL of a member that is its own cluster and has applied nothing. Its store was filled by other means,
 /// and has the number `install`.
 ///
 /// # Errors
-/// If a log exists, or it cannot be written.
+/// If a WAL exists, or it cannot be written.
 pub fn first_log(
     wal_dir: &Path,
     wal_options: WalOptions,

@@ -2,7 +2,7 @@
 //! The released inputs of a replica.
 //!
 //! Owns      `replica::Input`, the methods that take it, and its conversion to the internal type.
-//! Never     gains a variant: programs match on it exhaustively.
+//! Never     gains a variant: downstream crates match on it exhaustively.
 
 use crate::internal::{self, ReplicaExt};
 use crate::replica::{Effects, Proposal, Replica, conf::ConfChange, message::PeerMessage};
@@ -13,7 +13,7 @@ pub enum Input<W, R> {
     Propose(Vec<Proposal<W>>),
     /// Reads that must see everything that was committed before now.
     Read(Vec<R>),
-    /// The log is durable up to this batch.
+    /// The WAL is durable up to this batch.
     Durable {
         batch: u64,
     },
@@ -52,7 +52,7 @@ pub enum Input<W, R> {
     FastForward {
         ticks: usize,
     },
-    /// A write to our own log has taken longer than an election timeout.
+    /// A write to our own WAL has taken longer than an election timeout.
     LogHangs,
 }
 
@@ -83,8 +83,8 @@ impl<W, R> Replica<W, R> {
         self.handle_and_settle(now_ms, input.into_internal(), effects);
     }
 
-    /// Processes one of several inputs that arrived together. Then [`Replica::settle`] makes one append to the log,
-    /// and one message to each peer, for all of them.
+    /// Processes one of several inputs that arrived together. Then [`Replica::settle`] makes one append to the WAL, and
+    /// one message to each peer, for all of them.
     pub fn take_in(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>) {
         self.handle_input(now_ms, input.into_internal(), effects);
     }

@@ -87,7 +87,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
     /// Opens a database, and reads what it says about itself.
     ///
     /// # Errors
-    /// If the database is damaged, or not from etcd.
+    /// If the database is corrupt, or not from etcd.
     pub fn open(source: R) -> Result<EtcdDatabase<R>> {
         let database = Database::open(source)?;
         if database.bucket(KEY)?.is_none() {
@@ -301,7 +301,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
         Ok(members)
     }
 
-    /// Returns the index of the last entry of etcd's log that the database contains (BM-1).
+    /// Returns the index of the last entry of etcd's WAL that the database contains (BM-1).
     ///
     /// # Errors
     /// If it cannot be read.

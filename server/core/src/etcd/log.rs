@@ -2,8 +2,8 @@
 //! Reads etcd's write-ahead log, and begins a new one (WA-1 to WA-6).
 //!
 //! Owns      frames, records, their running checksum, and the entries after a given index.
-//! Holds     1. only a torn end of the last segment is forgiven (WD-1). Other damage is an error with its offset;
-//!           2. the result has every entry from the given index to the end of the log, or there is no result;
+//! Holds     1. only a torn end of the last segment is forgiven (WD-1). Other corruption is an error with its offset;
+//!           2. the result has every entry from the given index to the end of the WAL, or there is no result;
 //!           3. memory is bounded by [`RECORD_BYTES_MAX`] and [`TAIL_BYTES_MAX`], and by the bytes that are there.
 //! Never     opens a file, or interprets the data of an entry.
 
@@ -17,7 +17,7 @@ pub use crate::compat::aliases::etcd_log::*;
 
 /// The largest record. etcd's requests have 1.5 MiB by default.
 pub const RECORD_BYTES_MAX: u64 = 128 << 20;
-/// The most bytes of entries after the database. etcd writes its database ten times a second.
+/// The maximum number of bytes of entries after the database. etcd writes its database ten times per second.
 pub const TAIL_BYTES_MAX: usize = 1 << 30;
 
 const WORD_BYTES: u64 = 8;
@@ -56,7 +56,7 @@ pub(super) struct WalRecord {
     pub data: Bytes,
 }
 
-/// The member that wrote a log.
+/// The member that wrote a WAL.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct LogOwner {
     #[prost(uint64, tag = "1")]
@@ -111,14 +111,14 @@ pub(super) struct VoterLists {
     pub learners: Vec<u64>,
 }
 
-/// The end of a log.
+/// The end of a WAL.
 #[derive(Debug, Default)]
 pub struct LogTail {
     pub owner: LogOwner,
     pub hard_state: HardState,
     /// The entries after the database, without gaps.
     pub entries: Vec<EtcdEntry>,
-    /// Whether the log ends in a record that a crash has torn.
+    /// Whether the WAL ends in a record that a crash has torn.
     pub torn: bool,
 }
 
@@ -128,7 +128,7 @@ pub fn sequence_of(name: &str) -> Option<u64> {
     u64::from_str_radix(index, 16).and(u64::from_str_radix(sequence, 16)).ok()
 }
 
-/// Takes the segments of a log in order.
+/// Takes the segments of a WAL in order.
 #[derive(Debug, Default)]
 pub struct LogReader {
     after: u64,
@@ -136,7 +136,7 @@ pub struct LogReader {
     checksum: Option<u32>,
     snapshot_index: u64,
     snapshot_term: u64,
-    /// The term of the last entry record. Each such record ends the log, because it replaces all later entries.
+    /// The term of the last entry record. Each such record ends the WAL, because it replaces all later entries.
     entry_term: u64,
     tail: LogTail,
     tail_bytes: usize,
@@ -151,7 +151,7 @@ impl LogReader {
     /// Reads the next segment.
     ///
     /// # Errors
-    /// If it is damaged, or does not follow the one before.
+    /// If it is corrupt, or does not follow the one before.
     pub fn segment(&mut self, mut segment: impl Read, is_last: bool) -> Result<(), LogError> {
         let mut offset = 0;
         loop {
@@ -199,7 +199,7 @@ impl LogReader {
         fits.then_some(record)
     }
 
-    /// Returns whether a frame begins with a whole record. Then its length is damaged, and it hides later records.
+    /// Returns whether a frame begins with a whole record. Then its length is corrupt, and it hides later records.
     fn begins_with_record(&self, frame: &[u8]) -> bool {
         // A record is three keys, each with a number. The last number is the length of the data.
         let mut rest = frame;
@@ -245,13 +245,13 @@ impl LogReader {
         }
     }
 
-    /// Returns the index of the newest snapshot that the log names.
+    /// Returns the index of the newest snapshot that the WAL names.
     pub fn snapshot_index(&self) -> u64 {
         self.snapshot_index
     }
 
-    /// Returns the last entry that the database and the log have together. Its term is not the member's current
-    /// term, which a member raises alone when it campaigns.
+    /// Returns the last entry that the database and the WAL have together. Its term is not the member's current term,
+    /// which a member raises alone when it campaigns.
     pub fn last_entry(&self) -> EntryId {
         let (index, term) = match self.tail.entries.last() {
             Some(entry) => (entry.index, entry.term),
@@ -266,7 +266,7 @@ impl LogReader {
     /// Ends the reading.
     ///
     /// # Errors
-    /// If an entry is missing between the database and the end of the log.
+    /// If an entry is missing between the database and the end of the WAL.
     pub fn finish(self) -> Result<LogTail, LogError> {
         if self.tail.owner.member_id == 0 {
             return Err(LogError::NoMember);
@@ -285,7 +285,7 @@ impl LogReader {
     }
 }
 
-/// Returns a log that has no entry, and begins after a snapshot.
+/// Returns a WAL that has no entry, and begins after a snapshot.
 pub(super) fn first_segment(owner: LogOwner, snapshot: &SnapshotRecord, hard_state: HardState) -> Vec<u8> {
     let records = [
         (CHECKSUM, Vec::new()),

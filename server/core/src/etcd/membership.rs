@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads the members of an etcd cluster from the entries of its log.
+//! Reads the members of an etcd cluster from the entries of its WAL.
 //!
-//! Owns      the form of a change of the membership in etcd's log.
+//! Owns      the form of a change of the membership in etcd's WAL.
 //! Holds     an unreadable change is an error. It is never skipped.
 //! Never     checks a quorum.
 
@@ -46,7 +46,7 @@ struct ConfChange {
     context: Bytes,
 }
 
-/// The part of that record that tells a promotion from an addition.
+/// The part of that record that distinguishes a promotion from an addition.
 #[derive(serde::Deserialize)]
 struct ChangeContext {
     #[serde(default, rename = "isPromote")]
@@ -95,7 +95,7 @@ pub(super) fn parse_change(entry: &EtcdEntry) -> Option<conf::ConfChange> {
     Some(conf::ConfChange { request_id: 0, kind, member_id, cluster_id: 0, member, learners_max: 0 })
 }
 
-/// Returns the members that a restore wrote into a new log, sorted by id (EX-4).
+/// Returns the members that a restore wrote into a new WAL, sorted by id (EX-4).
 ///
 /// # Errors
 /// If an entry does not add a voter.
@@ -112,9 +112,8 @@ pub fn founders(entries: &[EtcdEntry]) -> Result<Vec<Member>, MembershipError> {
     Ok(members)
 }
 
-/// Returns each set of voters that may have committed an entry after this log's commit index: the voters at that
-/// index, and those after each later change. `members` are those of the database. A change that etcd has refused
-/// counts too.
+/// Returns each set of voters that may have committed an entry after this WAL's commit index: the voters at that index,
+/// and those after each later change. `members` are those of the database. A change that etcd has refused counts too.
 ///
 /// # Errors
 /// If a change cannot be read.

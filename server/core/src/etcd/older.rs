@@ -28,7 +28,7 @@ pub enum ConvertError {
 /// Writes a copy of a database that etcd of `version` starts on.
 ///
 /// # Errors
-/// If the database is damaged, or `out` fails.
+/// If the database is corrupt, or `out` fails.
 pub fn convert(source: impl ReadAt, version: Version, out: &mut dyn Write) -> Result<(), ConvertError> {
     let database = Database::open(source)?;
     let is_newer =

@@ -45,7 +45,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
     /// Returns a copy of the database whose bucket of keys is empty.
     ///
     /// # Errors
-    /// If the database is damaged.
+    /// If the database is corrupt.
     pub fn without_history(&self) -> Result<Vec<u8>, ConvertError> {
         let fill = |pairs: &mut PairSink<'_>| {
             for name in self.database.buckets()? {
@@ -69,7 +69,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
     /// Returns the revision of the database.
     ///
     /// # Errors
-    /// If the database is damaged.
+    /// If the database is corrupt.
     pub fn revision(&self) -> Result<i64, LoadError> {
         let bucket = self.database.bucket(KEY)?.ok_or(LoadError::NoBucket("key"))?;
         let least = self.compact_revision().max(1);

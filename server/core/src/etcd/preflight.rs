@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks etcd's small tables and its log without a store, so that the time does not grow with the history.
+//! Checks etcd's small tables and its WAL without a store, so that the time does not grow with the history.
 //!
 //! Owns      the cases in which a replay cannot fail.
 //! Holds     in doubt it asks for a trial.

@@ -37,7 +37,7 @@ pub(super) enum ApplyRule {
     InnerPutsNeedSpace,
     /// A permission needs a key, and a range that is not empty.
     GrantableRanges,
-    /// A change of users or roles advances the database's index, so the log does not repeat it.
+    /// A change of users or roles advances the database's index, so the WAL does not repeat it.
     AuthAdvancesIndex,
     /// So does a change of leases or alarms.
     TablesAdvanceIndex,

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Applies the entries of etcd's log to a store that was loaded from etcd's database.
+//! Applies the entries of etcd's WAL to a store that was loaded from etcd's database.
 //!
 //! Owns      the choice of the entries that change data, and the forms that only old versions of etcd wrote.
 //! Holds     1. the code of a running member applies them;
 //!           2. an entry of an unknown kind is an error. It is never skipped;
-//!           3. a request is refused only if the etcd that wrote the log refused it too. If that is uncertain, the
+//!           3. a request is refused only if the etcd that wrote the WAL refused it too. If that is uncertain, the
 //!              replay fails.
 //! Never     takes over members, versions, tokens or data of the v2 API.
 
@@ -94,7 +94,7 @@ pub fn replay(
     Ok(replay.finish())
 }
 
-/// Applies the entries of etcd's log by the rules of the release that wrote them.
+/// Applies the entries of etcd's WAL by the rules of the release that wrote them.
 pub struct LogReplayer {
     state: State,
     /// The release that the operator named, or else the one with the fewest checks that the database allows.
@@ -102,7 +102,7 @@ pub struct LogReplayer {
     is_release_known: bool,
     /// Whether NOSPACE and CORRUPT have been on together.
     had_both_alarms: bool,
-    /// Whether the log has had a change of users or roles.
+    /// Whether the WAL has had a change of users or roles.
     had_auth_change: bool,
     lagging_index: Option<LaggingIndex>,
     replayed: ReplaySummary,
@@ -128,7 +128,7 @@ impl From<RpcError> for CheckError {
 }
 
 impl LogReplayer {
-    /// Begins on a newly loaded store. `release` is the etcd that wrote the log, if the operator has named it.
+    /// Begins on a newly loaded store. `release` is the etcd that wrote the WAL, if the operator has named it.
     ///
     /// # Errors
     /// If the store cannot be read, or the release does not fit the version of the cluster.
@@ -154,7 +154,8 @@ impl LogReplayer {
         })
     }
 
-    /// Applies the next entry as one transaction. `hash` hashes a password, because etcd 3.4 logs them in the clear.
+    /// Applies the next entry as one transaction. `hash` hashes a password, because etcd 3.4 writes them to its WAL in
+    /// plain text.
     ///
     /// # Errors
     /// If the entry cannot be read, its outcome is uncertain, or the store fails. The store is then unusable.
@@ -395,7 +396,7 @@ pub(super) fn request(
     Ok(Some((command, by)))
 }
 
-/// etcd sends some reads through its log (AU-21).
+/// etcd sends some reads through its Raft log (AU-21).
 fn only_reads(entry: &EtcdEntry) -> bool {
     pb::InternalRaftRequest::decode(entry.data.clone()).is_ok_and(|r| {
         r.range.is_some()

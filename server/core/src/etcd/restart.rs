@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Makes the files on which the members of etcd go on with a cluster of Cairn.
 //!
-//! Each member gets what it would have after a snapshot from its leader: the database, a `.snap` file, and a log that
+//! Each member gets what it would have after a snapshot from its leader: the database, a `.snap` file, and a WAL that
 //! names that snapshot and has no entry.
 //!
 //! Owns      the content of those three files.
-//! Holds     1. the ids of the cluster and of its members stay, and the log continues at Cairn's index and term;
+//! Holds     1. the ids of the cluster and of its members stay, and the WAL continues at Cairn's index and term;
 //!           2. no file names a version, so each etcd from 3.4 to 3.7 takes them for its own.
 //! Never     opens a file.
 
@@ -31,13 +31,13 @@ pub struct RestartFiles<R> {
 }
 
 impl<R: ReadAt> RestartFiles<R> {
-    /// The name of the only segment of each log.
+    /// The name of the only segment of each WAL.
     pub const LOG_NAME: &str = "0000000000000000-0000000000000000.wal";
 
     /// Reads a snapshot of the cluster with this id.
     ///
     /// # Errors
-    /// If the snapshot is damaged, or does not tell its place in the log.
+    /// If the snapshot is corrupt, or does not state its position in the Raft log.
     pub fn new(source: EtcdDatabase<R>, cluster_id: u64) -> Result<RestartFiles<R>, LoadError> {
         let mut members = Members::default();
         for member in source.members()? {
@@ -63,7 +63,7 @@ impl<R: ReadAt> RestartFiles<R> {
     /// keeps Cairn from taking further writes.
     ///
     /// # Errors
-    /// If the snapshot is damaged, or `out` fails.
+    /// If the snapshot is corrupt, or `out` fails.
     pub fn write_database(&self, out: &mut dyn Write) -> Result<(), ConvertError> {
         let database = &self.source.database;
         let fill = |pairs: &mut PairSink<'_>| {
@@ -91,7 +91,7 @@ impl<R: ReadAt> RestartFiles<R> {
         v2::snap_file(&self.members, &self.snapshot)
     }
 
-    /// Returns the log of one member.
+    /// Returns the WAL of one member.
     pub fn log(&self, member_id: u64) -> Vec<u8> {
         assert!(self.members.get(member_id).is_some(), "only a member has a log");
         let owner = LogOwner { member_id, cluster_id: self.cluster_id };

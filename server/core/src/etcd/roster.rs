@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Follows who is a member of an etcd cluster, and who votes in it.
 //!
-//! Owns      where each release keeps its members, and which changes in its log it has refused.
+//! Owns      where each release keeps its members, and which changes in its WAL it has refused.
 //! Holds     the member records do not decide who votes. They may lack a promotion, and early releases
 //!           record a learner as a voter when its URLs are updated.
 //! Never     opens a file.
@@ -30,7 +30,7 @@ pub struct Roster {
     pub members: Members,
     /// Raft has counted these as voters, and etcd never demotes a voter.
     known_voters: Vec<u64>,
-    /// etcd may have recorded these learners as voters. It then logs their promotion, but refuses it.
+    /// etcd may have recorded these learners as voters. It then writes their promotion to its WAL, but refuses it.
     misrecorded: BTreeSet<u64>,
     /// With a limit of one learner: the members that a later entry shows to have been accepted.
     accepted: Option<BTreeSet<u64>>,
@@ -61,7 +61,7 @@ fn stored_configuration<R: ReadAt>(database: &EtcdDatabase<R>) -> Result<ConfSta
 }
 
 impl Roster {
-    /// Returns the members that the database lists, or `None` if etcd reads them from its snapshot and its log.
+    /// Returns the members that the database lists, or `None` if etcd reads them from its snapshot and its WAL.
     ///
     /// # Errors
     /// If a record cannot be read.
@@ -77,7 +77,7 @@ impl Roster {
         Ok(Some(Roster { members, ..Roster::default() }))
     }
 
-    /// Corrects a list by what the snapshot and the log show. A listed voter that they have as a learner stays in
+    /// Corrects a list by what the snapshot and the WAL show. A listed voter that they have as a learner stays in
     /// doubt, because etcd 3.7 builds Raft's configuration from the list, but only when it starts.
     #[must_use]
     pub fn checked_against(mut self, replayed: &Roster) -> Roster {
@@ -115,7 +115,7 @@ impl Roster {
         })
     }
 
-    /// Applies the next entry of the log.
+    /// Applies the next entry of the WAL.
     ///
     /// # Errors
     /// If a change cannot be read.

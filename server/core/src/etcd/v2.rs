@@ -102,7 +102,7 @@ struct AttributesRecord {
 }
 
 impl V2Snapshot {
-    /// Parses a `.snap` file. Returns `None` if it is damaged.
+    /// Parses a `.snap` file. Returns `None` if it is corrupt.
     pub fn parse(file: Bytes) -> Option<V2Snapshot> {
         let file =
             SnapFile::decode(file).ok().filter(|file| crc32c::crc32c(&file.snapshot) == file.checksum)?;
@@ -225,7 +225,7 @@ fn leading_numbers(bytes: &mut &[u8]) -> [u64; 4] {
 }
 
 /// Adds the changes of the membership and the requests of version 2 in a segment to `found`, and takes back those that
-/// the segment replaces. It stops at a record that is not whole: the reader of the log's end judges that.
+/// the segment replaces. It stops at a record that is incomplete or corrupt: the reader of the WAL's end checks that.
 ///
 /// # Errors
 /// If the segment cannot be read.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The entries of the log that change the record of a history.
+//! The entries of the Raft log that change the record of a history.
 //!
 //! Owns      their bytes: one field that only Cairn has, before a request that changes nothing.
 //! Holds     an older build skips the field, and gets the same keys, leases and users.

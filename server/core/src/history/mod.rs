@@ -58,7 +58,7 @@ pub struct History {
 }
 
 impl History {
-    /// Nobody holds this lock for a whole batch, so a member that is stuck in one still tells its facts.
+    /// Nobody holds this lock for a whole batch, so a member that is stuck in one still reports its facts.
     pub fn lock(history: &Mutex<History>) -> MutexGuard<'_, History> {
         history.lock().expect("no one panics while holding the history")
     }

@@ -7,7 +7,7 @@
 //! Owns      the newest of those changes, in memory.
 //! Holds     1. it has every change after some index, or says that it does not;
 //!           2. it costs nothing until a backup asks this member.
-//! Never     outlives the process.
+//! Never     survives a restart.
 
 use crate::{auth::Auth, limits::Limit, registry::Registry};
 use std::{collections::VecDeque, sync::Arc};

@@ -3,7 +3,7 @@
 //!
 //! Owns      what counts as a pause.
 //! Holds     1. once it notices pauses, it never goes back, not even for a caller that read the time before one;
-//!           2. it advances by one scan interval in each pause, so the lease of a dead holder still ends.
+//!           2. it advances by one scan interval in each pause, so the lease of a dead holder still expires.
 //! Never     reads a clock.
 
 use super::SCAN_INTERVAL_MS;

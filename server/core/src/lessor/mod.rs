@@ -4,11 +4,11 @@
 //! Owns      the leases and their deadlines. The store knows the keys of each lease.
 //! Holds     1. only the leader has deadlines (LEASE-5). A keep-alive never renews a lease after its deadline
 //!              (LEASE-13);
-//!           2. a change of leader never makes a lease expire earlier (LEASE-8);
+//!           2. a leader change never makes a lease expire earlier (LEASE-8);
 //!           3. `grant`, `revoke` and `checkpoint` change the same things on every member, no matter what the clock
 //!              says. The clock only moves deadlines;
 //!           4. in the daemon, leases do not run down during a pause of the leader, and no such pause revives one;
-//!           5. no checkpoint takes a renewal back, also not one that was still on its way into the log.
+//!           5. no checkpoint takes a renewal back, also not one that was still on its way into the Raft log.
 //! Never     proposes a revoke: it lists the expired leases, and the member proposes to revoke them.
 
 mod clock;
@@ -23,12 +23,12 @@ pub const MAX_TTL_S: i64 = 9_000_000_000;
 pub const SCAN_INTERVAL_MS: u64 = 500;
 /// The most expired leases in the result of one scan (LEASE-6).
 pub const REVOKES_PER_SCAN: usize = 500;
-/// The most leases that may expire in one second after a change of leader (LEASE-9).
+/// The maximum number of leases that may expire in one second after a leader change (LEASE-9).
 const EXPIRIES_PER_SECOND: usize = 750;
 /// The time between two checkpoints of a lease. A lease that has no more than this left gets no checkpoint
 /// (LEASE-26).
 const CHECKPOINT_INTERVAL_MS: u64 = 300_000;
-/// The most leases in one checkpoint entry (LEASE-26).
+/// The maximum number of leases in one checkpoint entry (LEASE-26).
 pub const CHECKPOINTS_PER_ENTRY: usize = 1000;
 /// How many grants and revokes [`Lessor::changes_since`] remembers.
 const RECENT_CHANGES_MAX: usize = 16_384;
@@ -54,7 +54,7 @@ pub enum KeepAlive {
     NotFound,
     /// The lease has expired, but is not revoked yet. The caller asks again after the revoke was applied (LEASE-13).
     Expiring,
-    /// The caller must first clear the lease's checkpoint through the log (LEASE-27), and then ask again.
+    /// The caller must first clear the lease's checkpoint through the Raft log (LEASE-27), and then ask again.
     ClearCheckpoint,
     /// This member is not the leader, or does not know whether it is (LEASE-25).
     NotPrimary,
@@ -387,7 +387,7 @@ impl Lessor {
     }
 
     /// Returns true if the next scan should not wait for its time: the last one left expired leases behind, and the
-    /// revokes before them are applied. So leases end as fast as the cluster deletes, one group at a time.
+    /// revokes before them are applied. So leases expire as fast as the cluster deletes, one group at a time.
     pub fn has_backlog(&self, now_ms: u64) -> bool {
         let now_ms = self.clock.read(now_ms);
         let waits = |&(deadline_ms, _, id): &(u64, u64, i64)| {
@@ -732,7 +732,7 @@ mod tests {
         assert_eq!(next.keep_alive(0, 1), KeepAlive::Renewed { ttl_s: 1_000 });
     }
 
-    /// Returns when a lease of 60 s without a holder ends, if a new leader is elected after each `term_ms`.
+    /// Returns when a lease of 60 s without a holder expires, if a new leader is elected after each `term_ms`.
     fn end_ms_of_dead_lease(term_ms: u64) -> Option<u64> {
         let mut lessor = Lessor::new(2, true);
         lessor.grant(0, 1, 7, 60);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The entries of the log that change limits.
+//! The entries of the Raft log that change limits.
 //!
 //! Owns      their bytes: an `InternalRaftRequest` with one field that only Cairn has.
 //! Holds     1. the first bytes show whether an entry is one of them, so a leader can keep them from older members;

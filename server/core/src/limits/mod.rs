@@ -20,7 +20,7 @@ use prost::{Enumeration, Message};
 pub const LIMITS_MAX: usize = 1000;
 /// The longest prefix or name of a user that can have a limit.
 pub const NAME_BYTES_MAX: usize = 256;
-/// The most keys that one entry of the log counts for a new limit.
+/// The maximum number of keys that one entry of the Raft log counts for a new limit.
 pub const KEYS_PER_COUNT: i64 = 16_384;
 
 const INVALID_ARGUMENT: u32 = 3;
@@ -94,10 +94,10 @@ impl Subject {
 pub struct Limit {
     #[prost(message, required, tag = "1")]
     pub subject: Subject,
-    /// The keys under a prefix, or the requests of a user in a second.
+    /// The keys under a prefix, or the requests of a user per second.
     #[prost(uint64, tag = "2")]
     pub count_max: u64,
-    /// The bytes under a prefix, or the bytes of a user in a second.
+    /// The bytes under a prefix, or the bytes of a user per second.
     #[prost(uint64, tag = "3")]
     pub bytes_max: u64,
     /// The limit counts what exceeds it, and lets it pass.

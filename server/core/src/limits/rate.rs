@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The rate of one user on one member: a token bucket for requests, and one for bytes.
+//! The rate limit of one user on one member: a token bucket for requests, and one for bytes.
 //!
 //! Owns      the buckets, the decision to pass, delay or refuse a request, and the counts of these decisions.
 //! Holds     1. a bucket holds the tokens of one second;
@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 /// The longest wait of a request. A request that would wait longer is refused at once.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The most requests and streams of one user that wait before a further request is refused.
+/// The maximum number of requests and streams of one user that wait before a further request is refused.
 pub const WAITING_MAX: u64 = 4096;
 /// A stream that waits asks again after this time, because its limit may have changed.
 const STREAM_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -73,7 +73,7 @@ struct RateUsage {
     bytes: u64,
 }
 
-/// A bound on the requests or the bytes in a second.
+/// A limit on requests or bytes per second.
 #[derive(Clone, Copy, Debug)]
 struct UserRate {
     /// 0 means no bound.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The cluster's authority, and the phases in which another one takes its place.
+//! The cluster's CA, and the phases of a CA rotation.
 //!
-//! First every member gets the key of the next authority, and trusts it. Then the next one signs, and every member
-//! takes certificates from it. Then an operator drops the old one.
+//! First every member gets the key of the next CA, and trusts it. Then the next one signs, and every member takes
+//! certificates from it. Then an operator drops the old one.
 //!
 //! Owns      the record of these phases.
 //! Holds     no member shows a certificate that another member does not trust yet, or no longer.
@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 const CHAIN_MAX: usize = 3;
 const DROPPED_MAX: usize = 64;
 
-/// Returns the id of the authority with this encoded name.
+/// Returns the id of the CA with this encoded name.
 pub fn authority_id(name: &[u8]) -> String {
     format!("{:.8x}", Sha256::digest(name))
 }
@@ -33,15 +33,15 @@ pub struct AuthorityRecord {
     /// It has signed certificates before the cluster recorded them, so one without a record may be genuine.
     #[prost(bool, tag = "3")]
     pub admits_unrecorded: bool,
-    /// The certificates by which earlier authorities vouch for this one, the newest first.
+    /// The certificates by which earlier CAs cross-sign this one, the newest first.
     #[prost(string, repeated, tag = "4")]
     pub chain: Vec<String>,
-    /// The ids of earlier authorities, the newest first.
+    /// The ids of earlier CAs, the newest first.
     #[prost(string, repeated, tag = "5")]
     pub dropped: Vec<String>,
     #[prost(message, optional, tag = "6")]
     pub next: Option<NextAuthority>,
-    /// How often an operator has asked the clients of this authority to connect again.
+    /// How often an operator has asked the clients of this CA to reconnect.
     #[prost(uint64, tag = "7")]
     pub reconnects: u64,
 }
@@ -53,7 +53,7 @@ pub struct NextAuthority {
     pub id: String,
     #[prost(string, tag = "2")]
     pub certificate: String,
-    /// The same authority as certified by the present one. Empty if that one may not certify an authority.
+    /// The same CA, cross-signed by the present one. Empty if that one may not sign CA certificates.
     #[prost(string, tag = "3")]
     pub cross_certificate: String,
     /// The members that have its key, and trust it.
@@ -71,7 +71,7 @@ pub struct NextAuthority {
 }
 
 impl AuthorityRecord {
-    /// Returns the id of the authority that signs new certificates.
+    /// Returns the id of the CA that signs new certificates.
     pub fn signer(&self) -> &str {
         match &self.next {
             Some(next) if next.is_signing => &next.id,
@@ -89,7 +89,7 @@ impl AuthorityRecord {
 }
 
 impl Registry {
-    /// Records the authority that the members have. Only a single member may bring another one, as after a restore.
+    /// Records the CA that the members have. Only a single member may bring another one, as after a restore.
     pub(crate) fn adopt_authority(&mut self, new: AuthorityRecord, member_ids: &[u64]) {
         match &mut self.authority {
             None => self.authority = Some(new),
@@ -118,7 +118,7 @@ impl Registry {
         }
     }
 
-    /// Lets the next authority sign once all members hold it.
+    /// Lets the next CA sign once all members hold it.
     pub(crate) fn advance_rotation(&mut self, member_ids: &[u64]) {
         let Some(next) = self.authority.as_mut().and_then(|authority| authority.next.as_mut()) else {
             return;
@@ -134,7 +134,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Ends the rotation to the authority `id`.
+    /// Ends the rotation to the CA `id`.
     pub(crate) fn finish_rotation(&mut self, id: &str, member_ids: &[u64]) -> Result<(), RpcError> {
         let authority = self.authority.as_mut().ok_or(NO_AUTHORITY)?;
         if authority.id == id {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The entries of the log that change the registry.
+//! The entries of the Raft log that change the registry.
 //!
 //! Owns      their bytes: one field that only Cairn has, before a request that changes nothing.
 //! Holds     an older build skips the field.
@@ -32,7 +32,7 @@ pub enum RegistryChange {
     Progress(MemberProgress),
     #[prost(message, tag = "7")]
     Reconnect(()),
-    /// Has the id of the next authority.
+    /// Has the id of the next CA.
     #[prost(string, tag = "8")]
     FinishRotation(String),
     /// Makes a cluster that has only users a mirror of the cluster with this id. It keeps its users.
@@ -67,7 +67,7 @@ pub struct KeysChange {
     pub now_s: i64,
 }
 
-/// A member has the key of the next authority.
+/// A member has the key of the next CA.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct MemberProgress {
@@ -75,7 +75,7 @@ pub struct MemberProgress {
     pub member_id: u64,
     #[prost(string, tag = "2")]
     pub authority: String,
-    /// It also has its certificates from that authority.
+    /// It also has its certificates from that CA.
     #[prost(bool, tag = "3")]
     pub has_switched: bool,
 }

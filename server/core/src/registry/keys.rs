@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The keys that the cluster's authority has certified.
+//! The keys that the cluster's CA has certified.
 //!
 //! Owns      their records, and when one is revoked.
 //! Holds     1. a key belongs to one name, and a revoked key stays revoked;
@@ -14,7 +14,7 @@ use prost::{Enumeration, Message};
 
 pub(super) const KEYS_MAX: usize = 10_000;
 
-/// Why a key has no rights.
+/// Why a key has no permissions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
 #[repr(i32)]
 #[non_exhaustive]
@@ -33,10 +33,10 @@ pub struct KeyRecord {
     /// The common name of its certificates.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The id of the authority that has signed it last.
+    /// The id of the CA that has signed it last.
     #[prost(string, tag = "2")]
     pub authority: String,
-    /// The end of its longest certificate in Unix time. 0 for a key of a machine, which renews itself.
+    /// The latest expiry of its certificates, in Unix time. 0 for a key of a machine, which renews itself.
     #[prost(int64, tag = "3")]
     pub not_after_s: i64,
     /// The peer URL of the machine that has the key. Empty for the key of a user.

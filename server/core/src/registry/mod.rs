@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a cluster records about itself: its settings, its authority, and the keys that the authority has certified.
+//! What a cluster records about itself: its settings, its CA, and the keys that the CA has certified.
 //!
 //! Owns      these records, and their pairs in the tree of single values.
 //! Holds     1. the same entries give the same registry on every member;

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Bounds the committed entries that wait for the host to apply them.
 //!
-//! A member whose store hangs can still sync its log, so it goes on receiving entries. Beyond the bound they wait in
-//! that log, and are read again once the host has caught up.
+//! A member whose store hangs can still sync its WAL, so it goes on receiving entries. Beyond the bound they wait in
+//! that WAL, and are read again once the host has caught up.
 //!
 //! Owns      the count of released bytes, the range of withheld entries, and what the host has kept with those.
 //! Holds     the host gets each committed entry once, and in order.
-//! Never     decides what is committed, or slows the log down.
+//! Never     decides what is committed, or slows the WAL down.
 
 use super::{
     COMMITTED_BYTES_MAX, CommittedEntry,

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Changes of the membership as they travel in the log.
+//! Changes of the membership as they travel in the Raft log.
 //!
 //! Owns      the bytes of raft's `ConfChangeV2`, written and read with our own messages, and the member's record
 //!           inside a change.
-//! Holds     decoding never panics: bad bytes from the log or a peer give an error.
+//! Holds     decoding never panics: bad bytes from the Raft log or a peer give an error.
 //! Never     decides whether a change is allowed: the state does, when it applies the change.
 
 use crate::mutants::planted;
@@ -76,7 +76,8 @@ pub struct ConfChange {
     pub cluster_id: u64,
     /// The new record of the member. `None` leaves the known record as it is.
     pub member: Option<membershippb::Member>,
-    /// The most learners that the cluster may then have, from the proposer's configuration. 0 means no limit (LR-1).
+    /// The maximum number of learners that the cluster may then have, from the proposer's configuration. 0 means no
+    /// limit (LR-1).
     pub learners_max: u32,
 }
 

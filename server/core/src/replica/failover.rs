@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Replaces a leader that is dead or sick, without waiting for an election timeout.
 //!
-//! Owns      the early pre-votes after a leader's death or a failed handover, and the handover that the health
-//!           monitor asks for.
+//! Owns      the early pre-votes after a leader's death or a failed leadership transfer, and the transfer that the
+//!           health monitor asks for.
 //! Holds     a voter only forgets a leader that seems dead. It keeps its term and vote, and an ordinary pre-vote decides.
 //!           So wrong evidence at a minority deposes no leader.
 //! Never     takes silence for evidence.
@@ -46,7 +46,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Follows a successor's request for a vote in `term`. The former leader may have missed acknowledgements, and
-    /// chosen a voter whose log is too short. One that has refused for that reason can win in its place.
+    /// chosen a voter whose Raft log is too short. One that has refused for that reason can win in its place.
     pub(super) fn on_vote_after_handover(&mut self, now_ms: u64, successor: u64, term: u64) {
         let raft = &self.node.raft;
         let has_refused = raft.term == term && raft.vote == 0 && raft.leader_id == 0;

@@ -3,7 +3,8 @@
 //!
 //! Owns      the runs of entries that are being read or sent.
 //! Holds     1. at most [`RUNS_MAX`] runs exist, each of about [`RUN_BYTES`];
-//!           2. an entry is handed out only if the log still has its term at its index, which makes it the same entry.
+//!           2. an entry is handed out only if the Raft log still has its term at its index, which makes it the same
+//!              entry.
 //! Never     starts a thread or waits for one: the host runs the reads.
 
 use super::log::{LogEntry, LogError, RaftLog};
@@ -14,7 +15,7 @@ const RUN_BYTES: usize = 2 << 20;
 /// Each follower that is far behind needs one run at a time.
 const RUNS_MAX: usize = 4;
 
-/// A read of the log that may wait for the disk.
+/// A read of the WAL that may wait for the disk.
 pub type LogRead = Box<dyn FnOnce() + Send>;
 
 pub(super) struct EntryFetcher {

@@ -20,7 +20,7 @@ pub enum Input<W, R> {
     Propose(Vec<Proposal<W>>),
     /// Reads that must see everything that was committed before now.
     Read(Vec<R>),
-    /// The log is durable up to this batch.
+    /// The WAL is durable up to this batch.
     Durable {
         batch: u64,
     },
@@ -68,15 +68,15 @@ pub enum Input<W, R> {
     FastForward {
         ticks: usize,
     },
-    /// A write to our own log has taken longer than an election timeout. Only hosts on the released API report this: the
-    /// replica compares its disk with the others by itself.
+    /// A write to our own WAL has taken longer than an election timeout. Only hosts on the released API report this:
+    /// the replica compares its disk with the others by itself.
     LogHangs,
 }
 
 /// How Cairn's own crates drive a [`Replica`]. This is a trait because an inherent method would be public API.
 pub trait ReplicaExt<W, R> {
-    /// Processes one of several inputs that arrived together. Then [`Replica::settle`] makes one append to the log,
-    /// and one message to each peer, for all of them.
+    /// Processes one of several inputs that arrived together. Then [`Replica::settle`] makes one append to the WAL, and
+    /// one message to each peer, for all of them.
     fn handle_input(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>);
 
     /// Processes one input as a turn of its own. The caller performs the effects.
@@ -91,10 +91,10 @@ pub trait ReplicaExt<W, R> {
     /// Returns whether this member has just forgotten a dead leader, and expects a new one soon.
     fn is_failing_over(&self) -> bool;
 
-    /// Returns the reason if this member has begun a handover by itself since the last call.
+    /// Returns the reason if this member has begun a leadership transfer by itself since the last call.
     fn take_handover(&mut self) -> Option<HandoverReason>;
 
-    /// Returns the peers to which this leader should not hand over if it has a choice.
+    /// Returns the peers to which this leader should not transfer leadership if it has a choice.
     fn poor_successors(&self) -> Vec<u64>;
 }
 

@@ -12,7 +12,7 @@ use super::{
 use crate::RpcError;
 use bytes::Bytes;
 
-/// A request to the member that goes through the log. `W` is what the host keeps with it.
+/// A request to the member that goes through the Raft log. `W` is what the host keeps with it.
 pub struct Proposal<W> {
     /// A unique id. It is part of the data.
     pub id: u64,
@@ -44,7 +44,7 @@ pub struct Leadership {
 
 /// What the host must do, in this order: sync, send, apply, answer.
 pub struct Effects<W, R> {
-    /// The log has new records to sync.
+    /// The WAL has new records to sync.
     pub sync: bool,
     pub messages: Vec<PeerMessage>,
     pub committed: Vec<CommittedEntry<W>>,
@@ -52,7 +52,7 @@ pub struct Effects<W, R> {
     pub reads: Vec<(u64, Vec<R>)>,
     pub refused: Vec<(W, RpcError)>,
     pub refused_reads: Vec<(R, RpcError)>,
-    /// How many rounds of reads got no answer in time and were repeated.
+    /// How many rounds of reads got no response in time and were retried.
     pub slow_reads: u64,
     /// The new leadership, if it changed.
     pub leadership: Option<Leadership>,
@@ -72,7 +72,7 @@ pub struct Effects<W, R> {
 /// Why a replica cannot continue.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// The log accepts no more records, or cannot be read.
+    /// The WAL accepts no more records, or cannot be read.
     #[error("{0}")]
     Log(#[from] LogError),
     #[error(

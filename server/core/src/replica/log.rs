@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The log as Raft sees it.
+//! The Raft log as Raft sees it.
 //!
-//! Owns      the translation between records of the log and entries of raft-rs.
+//! Owns      the translation between records of the WAL and entries of raft-rs.
 //! Holds     1. an appended entry is readable at once, before it is durable;
 //!           2. the index before the first entry has a known term. The commit index is never above the last entry nor
 //!              below the applied index. Otherwise raft-rs panics.
@@ -19,7 +19,7 @@ use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 #[doc(hidden)]
 pub use crate::compat::aliases::replica_log::*;
 
-/// One entry of the log.
+/// One entry of the Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEntry {
     pub index: u64,
@@ -67,7 +67,7 @@ pub struct Promise {
     pub commit: u64,
 }
 
-/// Why the log could not be read: damage, or a failed disk.
+/// Why the WAL could not be read: corruption, or a failed disk.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogError {
     #[error("{0}")]
@@ -76,20 +76,20 @@ pub enum LogError {
     UnknownKind { index: u64, kind: u8 },
 }
 
-/// The log under a replica. The replica shares it with the thread that syncs it.
+/// The Raft log under a replica. The replica shares it with the thread that syncs it.
 pub trait RaftLog: Send + Sync {
     /// Appends records, which are readable at once. Returns the number of their batch. They are durable after a sync
     /// that covers this batch. An entry with index i replaces all earlier entries with index i and above.
     ///
     /// # Errors
-    /// If the log accepts no more records.
+    /// If the WAL accepts no more records.
     fn append(&self, entries: &[LogEntry], promise: Option<Promise>) -> Result<u64, LogError>;
     /// Returns entries from `low` on, below `high`: at least one, then up to `bytes_max`.
     ///
     /// # Errors
     /// If they cannot be read.
     fn entries(&self, low: u64, high: u64, bytes_max: usize) -> Result<Vec<LogEntry>, LogError>;
-    /// Returns entries from `low` on, up to about `bytes_max`. Another thread may change the log meanwhile.
+    /// Returns entries from `low` on, up to about `bytes_max`. Another thread may change the Raft log meanwhile.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -163,24 +163,24 @@ fn promised(Promise { term, vote, commit }: Promise) -> Record {
 /// Appends all entries and the promise in one batch of any size. A crash leaves all of it or nothing.
 ///
 /// # Errors
-/// If the log accepts no more records, or the batch is too large for one write.
+/// If the WAL accepts no more records, or the batch is too large for one write.
 pub(crate) fn append_whole(wal: &Wal, entries: &[LogEntry], promise: Promise) -> Result<(), LogError> {
     let records = entries.iter().map(record_of).chain([promised(promise)]).collect();
     wal.append(records)?;
     Ok(())
 }
 
-/// The most bytes of entries in one append. It has at least one entry.
+/// The maximum number of bytes of entries in one append. It has at least one entry.
 const APPEND_BYTES: usize = 4 << 20;
 
-/// The log as raft-rs uses it.
+/// The Raft log as raft-rs uses it.
 pub(super) struct LogStorage {
     log: Arc<dyn RaftLog>,
     initial: RaftState,
     /// Why entries could not be read. If raft-rs got this error, it would end the process. It continues if it gets
     /// fewer entries than it asked for, so the replica checks this field after each step.
     failed: RefCell<Option<LogError>>,
-    /// Members that need entries from before the start of the log.
+    /// Members that need entries from before the start of the Raft log.
     behind: RefCell<BTreeSet<u64>>,
     /// Without it, old entries are read on the spot.
     pub fetcher: Option<RefCell<EntryFetcher>>,

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Changes of the membership, and transfers of leadership.
 //!
-//! Owns      when a change enters the log, what an applied change does here, and which member leads after this one.
+//! Owns      when a change enters the Raft log, what an applied change does here, and which member leads after this
+//!           one.
 //! Holds     1. a change is proposed only after the previous one is applied (CL-11);
 //!           2. a removed member stops only once a leader says that the removal is committed.
-//! Never     judges whether a change is allowed: the state did.
+//! Never     decides whether a change is allowed: the state did.
 
 use super::{
     Effects, Replica,
@@ -133,7 +134,7 @@ impl<W, R> Replica<W, R> {
         self.successors().first().copied()
     }
 
-    /// Returns the other voters: first the healthy ones, and among equals those that have the most of the log.
+    /// Returns the other voters: first the healthy ones, and among equals those that have the most of the Raft log.
     pub(super) fn successors(&self) -> Vec<u64> {
         let raft = &self.node.raft;
         let mut others = Vec::from_iter(raft.prs().conf().voters().ids().iter().filter(|id| *id != raft.id));

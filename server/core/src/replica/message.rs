@@ -16,9 +16,9 @@ use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::{self, MessageType};
 
-/// The most bytes of entries in one message. A single entry may be larger.
+/// The maximum number of bytes of entries in one message. A single entry may be larger.
 pub const BYTES_PER_MESSAGE: usize = 1 << 20;
-/// The most times that a proposal is forwarded to another member.
+/// The maximum number of times that a proposal is forwarded to another member.
 pub(super) const HOPS_MAX: usize = 3;
 /// The length of a read index's context: the boot nonce and a counter.
 pub(super) const CONTEXT_BYTES: usize = 16;
@@ -27,7 +27,7 @@ const TRANSFER: &[u8] = b"CampaignTransfer";
 /// No election leads to a term above this. With an election every millisecond since 1970, a cluster would reach it in
 /// the year 2100.
 const TERM_MAX: u64 = 1 << 42;
-/// No log reaches an index above this. With a million entries a second, it would take two thousand years.
+/// No Raft log reaches an index above this. With a million entries per second, it would take two thousand years.
 const INDEX_MAX: u64 = 1 << 56;
 
 /// An entry in a message.
@@ -187,7 +187,7 @@ impl PeerEntry {
         u8::try_from(self.kind).ok().and_then(EntryKind::from_number)
     }
 
-    /// Converts the entry for the log. [`validate`] has checked its kind.
+    /// Converts the entry for the Raft log. [`validate`] has checked its kind.
     pub(super) fn into_log(self) -> LogEntry {
         let kind = self.log_kind().expect("a message that was judged has known kinds");
         LogEntry { index: self.index, term: self.term, kind, data: self.data }
@@ -328,7 +328,8 @@ fn append(m: &PeerMessage) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Checks a proposal from another member against the rules of the log. An unreadable entry would stop every member.
+/// Checks a proposal from another member against the rules of the Raft log. An unreadable entry would stop every
+/// member.
 fn propose(m: &PeerMessage) -> Result<(), &'static str> {
     let must = |holds: bool, why| if holds { Ok(()) } else { Err(why) };
     must(!m.entries.is_empty(), "a proposal of nothing")?;

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The replica: Raft and the log as a state machine with inputs and effects.
+//! The replica: Raft and the Raft log as a state machine with inputs and effects.
 //!
 //! Owns      raft-rs's node, the proposals that are not committed yet, and the reads that wait for an index.
 //! Holds     1. the replica releases an entry as committed only after it is durable here (I1 of the engine);
 //!           2. a message leaves before our own sync only if its term is durable here;
 //!           3. raft-rs never sees a message from a peer that could end the process;
-//!           4. a member does not campaign while its own log is being written;
+//!           4. a member does not campaign while its own WAL is being written;
 //!           5. other members learn that a change of the membership is committed only after this is recorded here;
 //!           6. Raft's applied index never passes a change of the membership that the host has not reported.
 //! Never     applies entries, reads a clock, uses unseeded random numbers, or waits for a disk.
@@ -66,12 +66,12 @@ pub mod peer {
     pub use super::message::*;
 }
 
-/// The most appends on their way to one follower (RT-1).
+/// The maximum number of appends on their way to one follower (RT-1).
 const MESSAGES_IN_FLIGHT: usize = 512;
-/// The most bytes of entries in each append, which has at least one entry. Appends from the same turn still leave as
-/// one message (see `message::gather`).
+/// The maximum number of bytes of entries in each append, which has at least one entry. Appends from the same turn
+/// still leave as one message (see `message::gather`).
 const BYTES_PER_APPEND: usize = 32 << 10;
-/// The most bytes of committed entries that are released at once.
+/// The maximum number of bytes of committed entries that are released at once.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
 /// The settings and the recovered state for a new replica.
@@ -98,7 +98,7 @@ pub struct ReplicaConfig {
     pub promise: Promise,
 }
 
-/// Why a replica cannot start. Raft would panic or damage data.
+/// Why a replica cannot start. Raft would panic or corrupt data.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaStartError {
     #[error("the log ends at entry {last}, but entry {known} is known to be committed: entries were lost")]
@@ -134,7 +134,7 @@ pub struct Replica<W, R> {
     backoff: ElectionBackoff,
     failover: Option<Failover>,
     health: HealthMonitor,
-    /// Why this member has begun a handover, until the host has taken the reason.
+    /// Why this member has begun a leadership transfer, until the host has taken the reason.
     handover: Option<HandoverReason>,
     proposals: PendingProposals<W>,
     gathered: ProposalBuffer<W>,
@@ -143,7 +143,7 @@ pub struct Replica<W, R> {
     /// Memory for the entries of the next Ready.
     spare_entries: Vec<LogEntry>,
     durable_term: u64,
-    /// The newest promise in the log, which may not be durable yet.
+    /// The newest promise in the WAL, which may not be durable yet.
     recorded: Promise,
     /// The commit index in the newest durable record.
     durable_commit: u64,
@@ -157,8 +157,8 @@ pub struct Replica<W, R> {
     /// The newest term in which this member has seen the leader commit an entry.
     readable_term: u64,
     leadership: Leadership,
-    /// The last index of the log when this member became the only one in this run. Until then, lost members may have
-    /// shown clients entries up to there.
+    /// The last index of the Raft log when this member became the only one in this run. Until then, lost members may
+    /// have shown clients entries up to there.
     alone_after: u64,
     was_alone: bool,
     /// The last known leader, and its term.
@@ -172,7 +172,7 @@ pub struct Replica<W, R> {
     unreported_changes: VecDeque<u64>,
     /// A sole voter campaigns as soon as this index is applied.
     campaign_at: Option<u64>,
-    /// The leader may not know how far our log reaches, for example after a snapshot. This member then reports it
+    /// The leader may not know how far our Raft log reaches, for example after a snapshot. This member then reports it
     /// with each heartbeat until the leader sends entries.
     announcing: bool,
     /// The index of the last acknowledgement of an append, and the term in which it was made.
@@ -184,18 +184,18 @@ pub struct Replica<W, R> {
     windows: BTreeMap<u64, SendWindow>,
     /// A snapshot is being installed. This replica does nothing more.
     installing: bool,
-    /// The host's Unix time, and the time and the term of the last stamp in the log.
+    /// The host's Unix time, and the time and the term of the last stamp in the Raft log.
     second: Option<i64>,
     stamped: Option<(i64, Term)>,
-    /// What the clock said before it went back, until the log has that.
+    /// What the clock said before it went back, until the Raft log has that.
     second_before_step: Option<i64>,
 }
 
 impl<W, R> Replica<W, R> {
-    /// Starts Raft over a newly opened log.
+    /// Starts Raft over a newly opened WAL.
     ///
     /// # Errors
-    /// If the log does not fit the state.
+    /// If the WAL does not fit the state.
     pub fn new(config: ReplicaConfig, log: Arc<dyn RaftLog>) -> Result<Replica<W, R>, ReplicaStartError> {
         let mut promise = config.promise;
         // A new commit index alone causes no write, so the store may be ahead of the recorded one. What it has applied
@@ -282,7 +282,7 @@ impl<W, R> Replica<W, R> {
         self.node.mut_store().fetcher = Some(EntryFetcher::new(Box::new(spawn)).into());
     }
 
-    /// Sets the Unix time that this member writes into the log while it leads. See [`crate::timeline`].
+    /// Sets the Unix time that this member writes into the Raft log while it leads. See [`crate::timeline`].
     pub fn set_time(&mut self, second: i64) {
         let before = self.second.replace(second);
         if self.leads() && before.is_some_and(|before| before > second) {
@@ -305,7 +305,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Returns the last entry that the state has applied, as far as the replica knows. It still reads later entries
-    /// from the log.
+    /// from the WAL.
     pub fn applied(&self) -> u64 {
         self.applied
     }
@@ -521,8 +521,7 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// Appends entries, with the current term, vote and commit index. Returns false if the log accepts no more
-    /// records.
+    /// Appends entries, with the current term, vote and commit index. Returns false if the WAL accepts no more records.
     fn record(
         &mut self,
         entries: &[LogEntry],
@@ -547,7 +546,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Appends the records of a Ready. Its messages leave now, or once the records are durable. Returns false if the
-    /// log accepts no more records.
+    /// WAL accepts no more records.
     fn persist(&mut self, mut ready: raft::Ready, effects: &mut Effects<W, R>) -> bool {
         let of_peers = |messages: Vec<Message>| messages.into_iter().map(PeerMessage::from_raft);
         let mut at_once: Vec<_> = of_peers(ready.take_messages()).collect();
@@ -666,7 +665,8 @@ impl<W, R> Replica<W, R> {
         proposes
     }
 
-    /// Returns the leadership as Raft has it now. Notes where the log ends if this member has just become the only one.
+    /// Returns the leadership as Raft has it now. Notes where the Raft log ends if this member has just become the only
+    /// one.
     fn observe_leadership(&mut self) -> Leadership {
         let raft = &self.node.raft;
         let is_only_member = self.alone() && raft.prs().conf().learners().is_empty();

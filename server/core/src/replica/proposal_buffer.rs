@@ -4,7 +4,7 @@
 //! Owns      proposals that arrived while entries were on their way, and the time that they may wait.
 //! Holds     1. no proposal waits longer than [`HELD_MS`] for a commit, and none waits while every entry is
 //!              committed. During a transfer of leadership, proposals wait for at most an election timeout;
-//!           2. a waiting proposal is in no log yet. A member that does not lead forwards it like a new one;
+//!           2. a waiting proposal is in no Raft log yet. A member that does not lead forwards it like a new one;
 //!           3. the size is bounded: the member that received each proposal counted it against its own limit.
 //! Never     looks at Raft: the caller says whether entries are on their way.
 
@@ -17,7 +17,7 @@ pub(super) const HELD_MS: u64 = 2;
 /// Proposals with this many bytes get their own append at once.
 const HELD_BYTES: usize = 256 << 10;
 
-/// Proposals that wait before they enter the log.
+/// Proposals that wait before they enter the Raft log.
 pub(super) struct ProposalBuffer<W> {
     /// Proposals from this member.
     pub own: Vec<Proposal<W>>,

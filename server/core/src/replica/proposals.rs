@@ -40,7 +40,7 @@ pub(super) struct PendingProposals<W> {
     changes: VecDeque<(Bytes, Option<(u64, W)>)>,
     /// The highest term of a committed entry.
     decided_term: u64,
-    /// The ticks in which a proposal that may be lost can still appear in the log.
+    /// The ticks in which a proposal that may be lost can still appear in the Raft log.
     doubted_ticks_max: usize,
 }
 
@@ -59,11 +59,11 @@ struct ForwardedProposal<W> {
     term: u64,
     /// Ticks since this member learned that the proposal may be lost.
     doubted: Option<usize>,
-    /// The ticks that its leader still has to pass it on, after a handover.
+    /// The ticks that its leader still has to pass it on, after a leadership transfer.
     grace_ticks: usize,
 }
 
-/// A proposal that may be lost has this part of an election timeout to appear in the log. That is two round trips
+/// A proposal that may be lost has this part of an election timeout to appear in the Raft log. That is two round trips
 /// with etcd's advised settings. It may still be on its way to a quorum, or from the old leader to the new one.
 const DOUBTED_ELECTION_PART: usize = 5;
 const DOUBTED_TICKS_MIN: usize = 2;
@@ -158,7 +158,8 @@ impl<W> PendingProposals<W> {
         }
     }
 
-    /// Notes that the leader hands over. It will pass its proposals on, but late if it leaves because it is slow.
+    /// Notes that the leader is transferring leadership. It will pass its proposals on, but late if it leaves because
+    /// it is slow.
     pub fn await_handover(&mut self, ticks: usize) {
         self.forwarded.values_mut().for_each(|forwarded| forwarded.grace_ticks = ticks);
     }
@@ -215,7 +216,7 @@ impl<W> PendingProposals<W> {
         taken
     }
 
-    /// Notes that this member no longer leads. Returns its own changes that are not in the log yet, for the next
+    /// Notes that this member no longer leads. Returns its own changes that are not in the Raft log yet, for the next
     /// leader.
     pub fn deposed(&mut self, now_ms: u64) -> Vec<Proposal<W>> {
         self.deposed_ms = Some(now_ms);
@@ -231,7 +232,7 @@ impl<W> PendingProposals<W> {
         .collect()
     }
 
-    /// Notes that this member leads again, with a log that ends at `last`. Entries that it appended after that are
+    /// Notes that this member leads again, with a Raft log that ends at `last`. Entries that it appended after that are
     /// lost.
     pub fn elected(&mut self, last: u64, refused: &mut Vec<(W, RpcError)>) {
         self.deposed_ms = None;
@@ -241,7 +242,7 @@ impl<W> PendingProposals<W> {
     }
 
     /// Returns what the host kept with a committed entry, if this member proposed it. Refuses this member's older
-    /// proposals that are still not committed. They never will be, because terms never decrease along the log.
+    /// proposals that are still not committed. They never will be, because terms never decrease along the Raft log.
     pub fn committed(&mut self, entry: &LogEntry, refused: &mut Vec<(W, RpcError)>) -> Option<W> {
         self.decided_term = self.decided_term.max(entry.term);
         let is_decided =
@@ -293,7 +294,7 @@ impl<W> PendingProposals<W> {
         }
     }
 
-    /// Refuses everything, because the member stops. Clients may repeat only what reached no log and no leader.
+    /// Refuses everything, because the member stops. Clients may retry only what reached no Raft log and no leader.
     pub fn drain(&mut self, refused: &mut Vec<(W, RpcError)>) {
         refused.extend(self.leaderless.drain(..).map(|(_, proposal)| (proposal.carried, RETRY_ELSEWHERE)));
         refused.extend(self.proposed.drain(..).map(|proposal| (proposal.context, errors::STOPPED)));

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Proposals on their way: into this member's log if it leads, otherwise to the leader.
+//! Proposals on their way: into this member's Raft log if it leads, otherwise to the leader.
 //!
 //! Owns      which proposals enter Raft's log together, and which leave for the leader.
-//! Holds     1. a proposal reaches the log at most once;
+//! Holds     1. a proposal reaches the Raft log at most once;
 //!           2. a request that only a leader may make is never forwarded;
 //!           3. a member sends nothing to a leader that it cannot reach, or has not heard from for half an election
 //!              timeout. Proposals then wait until it hears from this leader or another one.
@@ -123,8 +123,8 @@ impl<W, R> Replica<W, R> {
         self.gathered.reuse(due.own);
     }
 
-    /// Puts the time into the log, once in each second: into the `first` of this member's own proposals, or else into
-    /// an entry of its own. Another member would not recognise its proposal with a stamp in it.
+    /// Puts the time into the Raft log, once in each second: into the `first` of this member's own proposals, or else
+    /// into an entry of its own. Another member would not recognise its proposal with a stamp in it.
     fn stamp(&mut self, first: Option<&mut Bytes>, effects: &mut Effects<W, R>) {
         let Some(second) = self.second else { return };
         let stamp = Some((second, Term(self.node.raft.term)));

@@ -11,7 +11,7 @@ use super::message::CONTEXT_BYTES;
 use crate::mutants::planted;
 use std::collections::VecDeque;
 
-/// A request without a response is repeated after this time, because raft-rs drops some silently (RT-3). The first
+/// A request without a response is retried after this time, because raft-rs drops some silently (RT-3). The first
 /// request stays valid, so a longer round trip only costs a message.
 const RETRY_MS: u64 = 500;
 /// The most running rounds. Later reads share the next one, or the next repetition.
@@ -57,7 +57,7 @@ impl<R> PendingReads<R> {
         self.must_repeat = true;
     }
 
-    /// Begins a round for all waiting reads, if one may begin or a request must be repeated. Returns its context.
+    /// Begins a round for all waiting reads, if one may begin or a request must be retried. Returns its context.
     pub fn begin(&mut self, now_ms: u64) -> Option<Vec<u8>> {
         let repeats = self.must_repeat && !self.rounds.is_empty();
         self.must_repeat = false;
@@ -98,7 +98,7 @@ impl<R> PendingReads<R> {
     }
 
     /// Puts reads that have waited longer than `timeout_ms` into `late`. Returns whether the newest request has had no
-    /// response for so long that it will be repeated.
+    /// response for so long that it will be retried.
     pub fn tick(&mut self, now_ms: u64, timeout_ms: u64, late: &mut Vec<R>) -> bool {
         let is_late = |(since_ms, _): &mut (u64, R)| now_ms >= since_ms.saturating_add(timeout_ms);
         let in_rounds = self.rounds.iter_mut().map(|round| &mut round.waiting);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Processes what peers send: Raft messages, forwarded proposals, and snapshots.
 //!
-//! Owns      which messages raft-rs gets, what a follower reports about its log, and which peers get a snapshot.
+//! Owns      which messages raft-rs gets, what a follower reports about its Raft log, and which peers get a snapshot.
 //! Holds     1. no message from a peer ends the process;
-//!           2. a follower that reports the end of its log repeats this until its leader sends entries that fit.
+//!           2. a follower that reports the end of its Raft log repeats this until its leader sends entries that fit.
 //! Never     sends: outgoing messages are effects.
 
 use super::{
@@ -125,8 +125,8 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// Tells the leader up to which index our log surely agrees with its own. Otherwise the leader may believe that
-    /// this member needs entries from before the start of the leader's log, and would never send any.
+    /// Tells the leader up to which index our Raft log surely agrees with its own. Otherwise the leader may believe
+    /// that this member needs entries from before the start of the leader's log, and would never send any.
     fn announce(&self, leader: u64, effects: &mut Effects<W, R>) {
         let raft = &self.node.raft;
         // This message does not wait for a sync, so it may name only a durable term.
@@ -153,7 +153,7 @@ impl<W, R> Replica<W, R> {
         });
     }
 
-    /// Installs a received snapshot, unless the log already reaches that far.
+    /// Installs a received snapshot, unless the Raft log already reaches that far.
     pub(super) fn on_snapshot(
         &mut self,
         LogIndex(index): LogIndex,

@@ -8,7 +8,7 @@
 //! Holds     1. a follower has at most [`WINDOW_BYTES`] and one append on their way;
 //!           2. a repeated probe has no entries. They follow once the follower has accepted it;
 //!           3. if a full window is lost, the next heartbeat finds that out.
-//! Never     keeps an entry: Raft reads it from the log again.
+//! Never     keeps an entry: Raft reads it from the WAL again.
 
 use super::{MESSAGES_IN_FLIGHT, Replica};
 use crate::EntryId;
@@ -18,7 +18,7 @@ use raft::{
 };
 use std::collections::VecDeque;
 
-/// Half of what the host queues for a connection. With round trips of 500 ms this allows 32 MiB a second.
+/// Half of what the host queues for a connection. With round trips of 500 ms this allows 32 MiB per second.
 const WINDOW_BYTES: usize = 16 << 20;
 
 /// The appends that one follower has not acknowledged.
@@ -117,7 +117,7 @@ impl<W, R> Replica<W, R> {
         raft.msgs = messages;
     }
 
-    /// Goes on after a follower has accepted a probe without entries. raft-rs ignores an acknowledgement that tells of
+    /// Goes on after a follower has accepted a probe without entries. raft-rs ignores an acknowledgement that reports
     /// no new entry, and would probe for ever.
     pub(super) fn on_acknowledgement(&mut self, peer: u64, index: u64) {
         let raft = &mut self.node.raft;

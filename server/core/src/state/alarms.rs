@@ -2,8 +2,8 @@
 //! The active alarms, and which requests they forbid.
 //!
 //! Owns      the set of (member, type) pairs, and the way in which each alarm ends.
-//! Holds     1. an alarm ends only through an entry of the log, so all members agree (ALARM-7). A member that raised
-//!              NOSPACE because it was full ends that alarm itself. An operator ends all others;
+//! Holds     1. an alarm ends only through an entry of the Raft log, so all members agree (ALARM-7). A member that
+//!              raised NOSPACE because it was full ends that alarm itself. An operator ends all others;
 //!           2. CORRUPT takes precedence over NOSPACE (ALARM-6).
 //! Never     raises or ends an alarm on its own: the member that finds a reason proposes it.
 

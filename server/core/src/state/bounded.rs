@@ -14,7 +14,7 @@ const TXN_BYTES: u64 = 16 << 20;
 
 /// What only Cairn's own crates ask of a [`State`].
 pub trait StateExt {
-    /// Exempts the entries of later terms from [`State::issue_tokens_after`]. The old log had none of them.
+    /// Exempts the entries of later terms from [`State::issue_tokens_after`]. The old Raft log had none of them.
     fn issue_tokens_after_term(&mut self, term: u64);
 
     /// Does what [`State::apply`] does, for the first of `entries`: at least one, and as many as fit a transaction.

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Applies changes of limits, and judges writes by the limits of their prefixes.
+//! Applies changes of limits, and checks writes against the quotas of their prefixes.
 //!
 //! Owns      the limits, and the meters of their prefixes between two batches.
 //! Holds     1. a meter is stored in the same transaction as the writes that moved it. So a restart counts nothing;
-//!           2. the first count of a prefix advances only through entries of the log, so all members agree on it. The
-//!              limit applies from the entry that ends the count;
+//!           2. the first count of a prefix advances only through entries of the Raft log, so all members agree on it.
+//!              The limit applies from the entry that ends the count;
 //!           3. with authentication on, a change needs the role root.
 //! Never     refuses a step of a migration, the end of a lease, or any write that does not grow a prefix.
 

@@ -158,7 +158,7 @@ impl BatchApplier<'_, '_> {
         })?)
     }
 
-    /// Replaces all users and roles. All tokens end, because any password may have changed.
+    /// Replaces all users and roles. All tokens become invalid, because any password may have changed.
     fn replace_users(&mut self, users: &UsersStep) -> Result<(), ApplyError> {
         let pairs = records::all(users.enabled, users.revision, &users.users, &users.roles);
         let auth = stored_auth(pairs.clone()).map_err(|_| MISFIT)?;

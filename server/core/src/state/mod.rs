@@ -191,7 +191,7 @@ pub struct LeaseChanges {
     pub expired: usize,
 }
 
-/// A lease whose end has deleted keys.
+/// A lease whose expiry or revocation has deleted keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct EndedLease {
@@ -327,7 +327,7 @@ pub struct State {
     history: Arc<Mutex<History>>,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
-    /// Entries of a later term belong to this run at any index: they have replaced the end of the old log.
+    /// Entries of a later term belong to this run at any index: they have replaced the end of the old Raft log.
     earlier_run_term: u64,
     applied: EntryId,
     ended_leases: Vec<EndedLease>,
@@ -447,13 +447,14 @@ impl State {
         self.history.clone()
     }
 
-    /// Marks entries up to `index` as older than this run. Replaying them issues no tokens, because the tokens ended
-    /// with the earlier run (AU-25).
+    /// Marks entries up to `index` as older than this run. Replaying them issues no tokens, because the tokens became
+    /// invalid with the earlier run (AU-25).
     pub fn issue_tokens_after(&mut self, index: u64) {
         self.token_index_min = index + 1;
     }
 
-    /// Returns the leases whose ends have deleted keys in the last batch, in the order of their revisions.
+    /// Returns the leases whose expiry or revocation has deleted keys in the last batch, in the order of their
+    /// revisions.
     pub fn ended_leases(&self) -> &[EndedLease] {
         &self.ended_leases
     }

@@ -2,8 +2,8 @@
 //! Checks whether a change of the membership would endanger the quorum (`--strict-reconfig-check`).
 //!
 //! Owns      the count of voters that have started, and the count of voters that are connected.
-//! Holds     the member that receives the request decides, based on what it sees now (SR-8). The log contains nothing
-//!           of this.
+//! Holds     the member that receives the request decides, based on what it sees now (SR-8). The Raft log contains
+//!           nothing of this.
 //! Never     checks a change against the records: every member does that when it applies the change.
 
 use super::members::{Members, is_learner};

@@ -4,7 +4,7 @@
 //! Owns      everything that belongs to a cluster and not to its data.
 //! Holds     1. keys, revisions, leases, users, limits and settings stay as they are;
 //!           2. the same state and the same founders give the same new state on every member.
-//! Never     touches the log: the code that makes the new members makes their logs.
+//! Never     touches the WAL: the code that creates the new members creates their WALs.
 
 use super::{CLUSTER_ID, FatalError, State, alarms::Alarms, members::Members, registering};
 use crate::{EntryId, LogIndex, Term, founders::Founders, history::History, registry::Registry};
@@ -15,8 +15,8 @@ use prost::Message;
 
 impl State {
     /// Replaces the cluster's id, the members and the removed members, and ends the history. Alarms for lack of space
-    /// end, because the new members raise their own. Alarms for damage stay, because the data is the same. Limits from
-    /// a snapshot of etcd's format count their keys here, so that they apply from the first request.
+    /// end, because the new members raise their own. Alarms for corruption stay, because the data is the same. Limits
+    /// from a snapshot of etcd's format count their keys here, so that they apply from the first request.
     ///
     /// # Errors
     /// As for a batch of entries.

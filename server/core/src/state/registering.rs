@@ -3,7 +3,8 @@
 //!
 //! Owns      the step from one registry to the next, in memory and in the store.
 //! Holds     a refused change has changed nothing.
-//! Never     checks a right: the member that proposes a change does, with rights that are as new as the request.
+//! Never     checks a permission: the member that proposes a change does, with permissions that are as fresh as the
+//!           request.
 
 use super::{
     ApplyResult, FatalError,

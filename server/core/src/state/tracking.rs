@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells the history what an applied entry has changed beside the keys.
+//! Records in the history what an applied entry has changed beside the keys.
 //!
 //! Owns      the comparison of the state before and after an entry.
 //! Holds     the result does not depend on which entries share a batch.

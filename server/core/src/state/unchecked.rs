@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Applies requests from etcd's log that an early release of etcd accepted, and that Cairn's checks would refuse.
+//! Applies requests from etcd's WAL that an early release of etcd accepted, and that Cairn's checks would refuse.
 //!
 //! Owns      the only ways around those checks.
 //! Holds     each request takes one index, like any other entry.

@@ -31,13 +31,14 @@ use std::{
 #[doc(hidden)]
 pub use crate::compat::aliases::watch_catchup::*;
 
-/// The most revisions in one response (WATCH-24).
+/// The maximum number of revisions in one response (WATCH-24).
 pub const REVISIONS_PER_RESPONSE: usize = 1000;
-/// The most bytes of events in one response, unless one revision has more. Clients accept 4 MiB by default.
+/// The maximum number of bytes of events in one response, unless one revision has more. Clients accept 4 MiB by
+/// default.
 pub const BYTES_PER_RESPONSE: usize = 4_100_000;
 /// The same when no room is left for large responses. Waiting clients then get one small response at a time.
 const BYTES_PER_SMALL_RESPONSE: usize = 64 << 10;
-/// The most watchers in one plan (WATCH-41).
+/// The maximum number of watchers in one plan (WATCH-41).
 pub const WATCHERS_PER_PLAN: usize = 512;
 /// Bytes of events in one plan, for all its watchers.
 pub const BYTES_PER_PLAN: usize = 4 << 20;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What only Cairn's own member asks of the hub: how watchers end that it cannot serve.
 //!
-//! Owns      the limit on the old values of one revision, and the end of watchers whose history is damaged.
+//! Owns      the limit on the old values of one revision, and the end of watchers whose history is corrupt.
 //! Never     lets a watcher miss an event without telling it.
 
 use super::hub::{Hub, WatcherState};
@@ -16,7 +16,8 @@ pub trait HubExt {
     fn with_old_bytes_max(self, bytes: usize) -> Self;
 
     /// Follows a plan that could not be read, and ends the watcher that is furthest behind. The others may not need the
-    /// damaged part, so they get another plan. Without a `reason` the whole stream ends, and its client resumes elsewhere.
+    /// corrupt part, so they get another plan. Without a `reason` the whole stream ends, and its client resumes
+    /// elsewhere.
     fn fail_plan(&mut self, reason: Option<&'static str>);
 }
 

@@ -73,9 +73,9 @@ pub trait History {
 #[derive(Clone)]
 pub struct ReaderHistory {
     pub reader: Reader,
-    /// The most changes in one read.
+    /// The maximum number of changes in one read.
     pub entries_max: usize,
-    /// The most revisions in the result of one read.
+    /// The maximum number of revisions in the result of one read.
     pub revisions_max: usize,
 }
 

@@ -53,7 +53,7 @@ impl Default for HubOptions {
     }
 }
 
-/// The most watchers that a call handles under one hold of the hub's lock.
+/// The maximum number of watchers that a call handles under one hold of the hub's lock.
 pub const WATCHERS_PER_STEP: usize = 1000;
 /// The shortest progress interval (WATCH-35).
 const PROGRESS_INTERVAL_MIN_MS: u64 = 100;
@@ -215,7 +215,7 @@ pub struct Hub {
     pub(super) outboxes: Arc<OutboxTotals>,
     /// Whether the last plan read the history.
     pub(super) read_history: bool,
-    /// The most bytes of events with old values that one revision may have for a watcher.
+    /// The maximum number of bytes of events with old values that one revision may have for a watcher.
     pub(super) old_bytes_max: usize,
     slow: usize,
     pub(super) events_delivered: u64,

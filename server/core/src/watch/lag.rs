@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells an operator which watchers lag.
+//! Reports to an operator which watchers lag.
 //!
 //! Owns      the choice of the watchers that are reported: the one of each stream that is farthest behind.
 //! Never     changes a watcher.

@@ -35,20 +35,21 @@ use std::{
 #[doc(hidden)]
 pub use crate::compat::aliases::watch_outbox::*;
 
-/// The most responses with events that wait in one stream. A stream with many watchers may have two for each
-/// (WATCH-42).
+/// The maximum number of responses with events that wait in one stream. A stream with many watchers may have two for
+/// each (WATCH-42).
 pub const RESPONSES_MAX: usize = 128;
 /// A full stream gets events again once at most this many responses wait. New events pile up until then, and come in
 /// larger responses.
 const RESPONSES_LOW: usize = RESPONSES_MAX / 8;
-/// The most bytes that wait in one stream.
+/// The maximum number of bytes that wait in one stream.
 pub const BYTES_MAX: usize = 8 << 20;
-/// The most bytes that wait in all streams together. An event that waits in several streams counts for each.
+/// The maximum number of bytes that wait in all streams together. An event that waits in several streams counts for
+/// each.
 pub const ALL_BYTES_MAX: usize = 128 << 20;
 /// The responses and the bytes that may gather in a pause.
 const PAUSED_RESPONSES_MAX: usize = 2048;
 const PAUSED_BYTES_MAX: usize = BYTES_MAX / 4;
-/// The most answers to client requests that wait. Above this, the stream reads no more requests.
+/// The maximum number of answers to client requests that wait. Above this, the stream reads no more requests.
 pub const ANSWERS_MAX: usize = 128;
 
 /// The totals of all outboxes of a hub, and the streams that have room again.

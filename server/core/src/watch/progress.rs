@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells quiet watchers that they have everything up to a revision.
+//! Progress notifications: tells idle watchers that they have everything up to a revision.
 //!
 //! Owns      the answers to progress requests, and the periodic notifications.
 //! Holds     1. a progress request costs the same for any number of watchers;

@@ -29,10 +29,10 @@ use std::{
 #[doc(hidden)]
 pub use crate::compat::aliases::watch_publish::*;
 
-/// The most pairs of an event and a matching range for one revision.
+/// The maximum number of pairs of an event and a matching range for one revision.
 pub const HITS_MAX: usize = 10_000;
-/// The most revisions, and bytes of their pairs, that are announced under one hold of the hub's lock. A single
-/// revision may have more bytes.
+/// The maximum number of revisions, and bytes of their pairs, that are announced under one hold of the hub's lock. A
+/// single revision may have more bytes.
 const REVISIONS_PER_PART: usize = 500;
 const BYTES_PER_PART: usize = 1 << 20;
 /// No more old values are read for a part once they have this size. A watcher that lacks one catches up later.

@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 const NO_WATCHER: i64 = -1;
 
 impl OutboxItem {
-    /// Returns the messages for this entry, usually one. `header` has no revision yet. Responses above
-    /// `fragment_bytes` are cut (WATCH-32).
+    /// Returns the messages for this entry, usually one. `header` has no revision yet. Responses above `fragment_bytes`
+    /// are fragmented (WATCH-32).
     pub fn into_responses(self, header: ResponseHeader, fragment_bytes: usize) -> Vec<WatchResponse> {
         let mut responses = VecDeque::new();
         self.respond(header, fragment_bytes, &mut responses);

@@ -11,7 +11,7 @@ use super::LogPosition;
 const SLOWER_TIMES: u64 = 5;
 /// It is also behind this many election timeouts after the quorum, however long that has taken.
 const TOLERANCE_MAX: u64 = 3;
-/// The quorum counts as slow for this many election timeouts after its last slow sync.
+/// The quorum counts as slow for this many election timeouts after its last slow fsync.
 const SLOW_QUORUM_MEMORY: u64 = 3;
 const SAMPLES_MAX: usize = 64;
 
@@ -25,7 +25,7 @@ struct SyncSample {
 #[derive(Default)]
 pub(super) struct DiskEvidence {
     election_ticks: u64,
-    /// In the order of the log.
+    /// In the order of the Raft log.
     samples: Vec<SyncSample>,
     /// For this many ticks more, the quorum is taken to need at least one tick. A sync of about that length falls
     /// between two ticks at times, and would then count as instant.

@@ -16,7 +16,7 @@ const DISK_HUNG_AFTER: u64 = 2;
 /// A voter that has missed more heartbeats than this gets the lead only if no other can.
 const SILENT_TICKS: u64 = 4;
 
-/// Why a leader hands over.
+/// Why a leader transfers leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HandoverReason {
     #[error("its disk is much slower than those of the other voters")]
@@ -48,7 +48,7 @@ pub(super) struct OwnSymptoms {
     pub ticks_behind: u64,
     /// The oldest entry that is not synced has waited for this many ticks.
     pub unsynced_ticks: u64,
-    /// A sound disk may stall for this many ticks.
+    /// A healthy disk may stall for this many ticks.
     pub stall_ticks_max: u64,
     pub is_starved: bool,
     pub late_ticks: usize,
@@ -76,7 +76,7 @@ pub(super) struct LeaderEvidence {
     /// For this many ticks, a follower has reached more voters.
     outreached_ticks: u64,
     committed: u64,
-    /// For this many ticks, no entry after `committed` was committed although the log has one.
+    /// For this many ticks, no entry after `committed` was committed although the Raft log has one.
     stalled_ticks: u64,
 }
 
@@ -170,7 +170,7 @@ impl LeaderEvidence {
         Some(Handover { to: to?, reason })
     }
 
-    /// A member that reports nothing is judged only by its silence.
+    /// A member that reports nothing is assessed only by its silence.
     pub fn is_poor_successor(&self, peer: u64, own_connected_voters: usize) -> bool {
         let FollowerEvidence { heard_at, report, .. } = self.follower(peer);
         let is_silent = self.now - heard_at.unwrap_or(0) > SILENT_TICKS;

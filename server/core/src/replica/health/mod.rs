@@ -22,11 +22,11 @@ use leader::{LeaderEvidence, OwnSymptoms};
 const PARTITIONED_AFTER: u64 = 2;
 const ENTRIES_MISSING_AFTER: u64 = 2;
 const APPLY_STALLED_AFTER: u64 = 2;
-/// A disk that has stalled tends to stall again, so it must keep up for this long before it counts as sound.
+/// A disk that has stalled tends to stall again, so it must keep up for this long before it counts as healthy.
 const RECOVERED_AFTER: u64 = 5;
 /// A voter without a leader requests a pre-vote at least this often.
 const PRE_VOTE_INTERVAL: u64 = 2;
-/// The pause after a handover doubles with each one, until twice the longest has passed without any.
+/// The pause after a leadership transfer doubles with each one, until twice the longest has passed without any.
 const HANDOVER_PAUSE_MIN: u64 = 4;
 const HANDOVER_PAUSE_MAX: u64 = 64;
 /// A connection for entries counts as blocked for this long. It is soon replaced, and blocks again with a large one.
@@ -37,8 +37,8 @@ const PROBATION_AFTER_LOST_ENTRIES: u64 = 300;
 /// In half election timeouts. Within two whole ones, each voter that has lost its leader requests a pre-vote.
 const ISOLATED_AFTER_HALVES: u64 = 5;
 
-/// A sound disk on an overloaded machine stalls for over a second now and then, whatever the timers are. A leader renews
-/// no lease meanwhile, and etcd's Go client waits 3 s for the renewal of a lease of 5 s.
+/// A healthy disk on an overloaded machine stalls for over a second now and then, whatever the timers are. A leader
+/// renews no lease meanwhile, and etcd's Go client waits 3 s for the renewal of a lease of 5 s.
 const STALL_MAX_MS: u64 = 2_000;
 /// etcd's default heartbeat interval.
 const DEFAULT_TICK_MS: u64 = 100;
@@ -150,27 +150,29 @@ pub(super) struct HealthMonitor {
     /// Until this tick, the connection for entries to that leader counts as blocked.
     uplink_blocked_until: u64,
     disk: DiskEvidence,
-    /// From this tick on, the disk counts as sound again.
+    /// From this tick on, the disk counts as healthy again.
     recovered_at: u64,
     cpu: CpuEvidence,
     applied: u64,
     /// For this many ticks, the entry after `applied` has been ready to apply.
     unapplied_ticks: u64,
-    /// The last entry of the log, the one that the leader expects there, and the ticks for which no entry has come.
+    /// The last entry of the Raft log, the one that the leader expects there, and the ticks for which no entry has
+    /// come.
     last: u64,
     expected: u64,
     missing_ticks: u64,
     /// Until this tick, a snapshot counts as arriving.
     snapshot_until: u64,
-    /// A leader that has handed over for lost entries expects none before this tick.
+    /// A leader that has transferred leadership because of lost entries expects none before this tick.
     distrusts_links_until: u64,
     /// The tick at which another voter last requested a pre-vote although this member had a leader.
     pre_vote_at: Option<u64>,
     leading: Option<LeaderEvidence>,
-    /// The tick of the last handover, and the pause after it in election timeouts.
+    /// The tick of the last leadership transfer, and the pause after it in election timeouts.
     handover_at: u64,
     handover_pause: u64,
-    /// Until this tick, the member asks not to get the lead back. It could not hand over again during the pause.
+    /// Until this tick, the member asks not to become leader again. It could not transfer leadership again during the
+    /// pause.
     probation_until: u64,
 }
 
@@ -226,7 +228,7 @@ impl HealthMonitor {
             || (self.host.awaits_checkpoint && log.last == log.applied)
     }
 
-    /// Returns what a follower tells its leader.
+    /// Returns what a follower reports to its leader.
     pub fn report(&self, persisted: u64) -> HealthReport {
         let is_recent = |at| self.now - at <= PRE_VOTE_INTERVAL * self.election_ticks;
         // A connection outlives a partition by seconds. Only a pre-vote shows that the voter is really there.

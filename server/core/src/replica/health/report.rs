@@ -9,7 +9,7 @@
 pub(in crate::replica) struct HealthReport {
     /// The follower syncs, applies and gets CPU time without delay.
     pub is_fit: bool,
-    /// It has recently handed over the lead, for a fault that a follower may not notice.
+    /// It has recently transferred leadership, for a fault that a follower may not notice.
     pub is_on_probation: bool,
     /// It hears the leader, but the writes that it forwards do not get through.
     pub is_uplink_blocked: bool,
