@@ -41,7 +41,7 @@ pub struct TokenBucket<T> {
 }
 
 impl<T: Timestamp> TokenBucket<T> {
-    /// Makes a bucket that has `burst` tokens. With a rate of 0 it never earns another.
+    /// Creates a bucket that has `burst` tokens. With a rate of 0 it never earns another.
     pub fn full(per_second: u64, burst: u64, now: T) -> TokenBucket<T> {
         TokenBucket { per_second, burst, level: parts(burst), counted_at: now }
     }

@@ -20,13 +20,13 @@ use std::{
 #[doc(hidden)]
 pub use crate::compat::aliases::budget::*;
 
-/// A connection with at most `UNNOTICED` units of debt is left alone. `FrameBudget::noticed` drops by `FORGOTTEN` in a
+/// A connection with at most `UNNOTICED` units of debt is left alone. `FrameBudget::noticed` drops by `FORGOTTEN` per
 /// second.
 const UNNOTICED: f64 = 64.0;
 const FORGOTTEN: f64 = 8.0;
 /// With more debt than this, the connection is not read.
 const BURST: f64 = 512.0;
-/// `FrameBudget::debt` drops by this in a second.
+/// `FrameBudget::debt` drops by this per second.
 const FORGIVEN: f64 = 4_000.0;
 /// `FORGIVEN` and `BURST` for the summed debt of all connections of a listener.
 const FORGIVEN_ALL: f64 = 8_000.0;

@@ -2,7 +2,7 @@
 //! Why a stream or a connection ends.
 //!
 //! Owns      the codes that this server sends (RFC 9113, section 7).
-//! Holds     a reason is a fixed text, so no byte of a client reaches a log through it.
+//! Holds     a reason is a fixed text, so no byte of a client reaches the log output through it.
 //! Never     ends anything itself.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,7 +4,7 @@
 //! Owns      the rules for a well-formed request (RFC 9113, sections 8.2 and 8.3). A gRPC call follows the looser
 //!           rules of grpc-go: it needs no `:scheme`, its `content-length` is ignored, and of the headers of HTTP/1
 //!           only `connection` is refused.
-//! Holds     no field has a control character other than a tab, so none can forge a line in a log.
+//! Holds     no field has a control character other than a tab, so none can forge a log line.
 //! Never     parses `:authority`. Clients put paths of sockets and whole lists of members there.
 
 use crate::hpack::HeaderFields;

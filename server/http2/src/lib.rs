@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The server side of HTTP/2 (RFC 9113) as a pure machine: bytes and time go in, requests come out, responses go in,
-//! bytes come out. Begin with [`Connection`].
+//! The server side of HTTP/2 (RFC 9113) as a pure state machine: bytes and time go in, requests come out, responses go
+//! in, bytes come out. Begin with [`Connection`].
 //!
 //! Owns      frames, header compression, streams, flow control, settings, shutdown, and the limits on a client.
 //! Holds     no input makes it panic, or keep more memory than [`limits`] allows.

@@ -2,7 +2,7 @@
 //! What a connection allows its client.
 //!
 //! Owns      the bounds on sizes, counts and times. `budget` has those on unanswered work.
-//! Holds     SECURITY.md names the same figures.
+//! Holds     SECURITY.md names the same limits.
 //! Never     enforces one.
 
 use std::time::Duration;

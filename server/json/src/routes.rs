@@ -2,7 +2,7 @@
 //! The paths of the gateway, and its errors.
 //!
 //! Owns      the RPC behind each path (`tests/rules/gateway.tsv`), and the HTTP status of each gRPC code.
-//! Holds     a route names a row of `cairn_proto::methods`, so JSON and gRPC need the same rights.
+//! Holds     a route names a row of `cairn_proto::methods`, so JSON and gRPC need the same permissions.
 //! Never     serves a path.
 
 use crate::MessageType;

@@ -36,7 +36,7 @@ pub enum EndReason {
     /// A snapshot has to replace the store: the caller runs [`super::Member::install`], and then starts the member
     /// again.
     Replaced,
-    /// The store is damaged, and the member cannot continue on it but has peers. The caller has to quarantine the
+    /// The store is corrupt, and the member cannot continue on it but has peers. The caller has to quarantine the
     /// store. The next start then gets one from a peer.
     Damaged(MemberFailure),
     Failed(MemberFailure),
@@ -55,9 +55,9 @@ pub struct MemberFailure {
 pub enum FailureKind {
     /// There was no room for a write.
     DiskFull,
-    /// A file is damaged.
+    /// A file is corrupt.
     Damaged,
-    /// The store is damaged. As far as is known, the log is not.
+    /// The store is corrupt. As far as is known, the WAL is not.
     StoreDamaged,
     /// The files were removed while the member ran.
     FilesGone,
@@ -122,14 +122,14 @@ impl From<HistoryError> for MemberFailure {
 
 /// Receives measurements from the member's threads, for the daemon.
 pub trait Observer: Send + Sync + 'static {
-    /// Receives the member's log lines in place of the log. All values are text.
+    /// Receives the member's log lines in place of the usual log output. All values are text.
     #[doc(hidden)]
     #[deprecated = "subscribe to `tracing`, or call `Log::install`"]
     #[expect(deprecated, reason = "released")]
     fn log(&self, _: &Location<'_>, _: Level, _message: &str, _fields: &[(&'static str, String)]) {
         HAS_DECLINED.set(true);
     }
-    /// A group commit of the log was synced in this time.
+    /// Reports the fsync latency of one group commit of the WAL.
     fn wal_synced(&self, _seconds: f64) {}
     /// A committed batch was applied.
     fn applied(&self, _entries: usize, _seconds: f64) {}
@@ -242,7 +242,7 @@ pub struct MemberStatus {
     pub pending_proposals: usize,
     /// Proposals that Raft refused, or that were not applied in time.
     pub failed_proposals: u64,
-    /// Reads that no leader answered. `slow_read_indexes` counts the rounds that had to be repeated.
+    /// Reads that no leader answered. `slow_read_indexes` counts the rounds that had to be retried.
     pub failed_read_indexes: u64,
     pub slow_read_indexes: u64,
     pub leader_changes: u64,
@@ -257,7 +257,7 @@ pub struct MemberStatus {
     /// The number of live keys.
     pub keys: i64,
     pub counts: Counts,
-    /// Bytes that were written to the log since the start.
+    /// Bytes that were written to the WAL since the start.
     pub wal_written_bytes: u64,
     /// The storage engine's statistics.
     pub store: Stats,

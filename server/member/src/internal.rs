@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Items that are shared between Cairn's crates. They are not offered to other programs, and may change in any release.
+//! Items that are shared between Cairn's crates. They are not public API, and may change in any release.
 //!
 //! Owns      the list of these items.
 //! Never     has code.

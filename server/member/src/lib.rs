@@ -3,7 +3,7 @@
 //!
 //! Owns      the order of the layers, and the public names.
 //! Holds     1. a write is answered only after it is durable and applied;
-//!           2. a read without [`Member::linearize`] may be old, but is never inconsistent;
+//!           2. a read without [`Member::linearize`] may be stale, but is never inconsistent;
 //!           3. a member that fails reports the reason once, and answers no later request as done.
 //! Never     decides what a request means: `cairn-core` does.
 //!

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Opens the files of a member, before anything runs.
 //!
-//! Owns      the options of the store and the log, as they follow from the quota and the size of the disk.
+//! Owns      the options of the store and the WAL, as they follow from the quota and the size of the disk.
 //! Holds     the data directory is locked before a file in it changes.
 //! Never     starts a thread.
 

@@ -38,7 +38,7 @@ pub struct MemberOptions {
     pub flags: FlagValues,
     /// The names of the cluster settings that these options overrule.
     pub own_settings: BTreeSet<&'static str>,
-    /// The member's store has no data yet. It votes and keeps the log, and neither applies an entry nor campaigns.
+    /// The member's store has no data yet. It votes and keeps the Raft log, and neither applies an entry nor campaigns.
     /// This needs `pre_vote`, so that it never raises its term.
     pub is_witness: bool,
     /// Identifies the takeover that has made this member's store. Two takeovers of one cluster have the same ids, and
@@ -47,7 +47,7 @@ pub struct MemberOptions {
     pub name: String,
     /// The data directory. The member's own files are below `member/` in it.
     pub data_dir: PathBuf,
-    /// `--wal-dir`: another directory for the log.
+    /// `--wal-dir`: another directory for the WAL.
     pub wal_dir: Option<PathBuf>,
     /// `--advertise-client-urls`.
     pub advertise_client: Vec<String>,

@@ -3,7 +3,7 @@
 //!
 //! Owns      the stages, and a stopwatch that goes with a request from thread to thread.
 //! Holds     each moment of a request belongs to exactly one stage, so the stages add up to its time.
-//! Never     reports a time: metrics, the log and traces do.
+//! Never     reports a latency: metrics, log output and traces do.
 
 use parking_lot::Mutex;
 use std::{
@@ -17,7 +17,7 @@ use std::{
 #[doc(hidden)]
 pub use crate::compat::aliases::stages::*;
 
-/// The log remembers this many syncs for entries that are not committed yet.
+/// The WAL remembers this many fsyncs for entries that are not committed yet.
 const SYNCS_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,7 +131,7 @@ impl StopwatchState {
     }
 }
 
-/// The newest syncs of the log, each with the last index that it made durable.
+/// The newest fsyncs of the WAL, each with the last index that it made durable.
 #[derive(Default)]
 pub struct RecentSyncs(VecDeque<(u64, Range<Instant>)>);
 

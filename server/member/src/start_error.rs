@@ -15,7 +15,7 @@ use std::path::PathBuf;
 pub enum StartError {
     #[error("{} was made by etcd and is left untouched: start without --take-over-etcd=false, or copy it with `cairnctl migrate from-data-dir`", .0.display())]
     MadeByEtcd(PathBuf),
-    /// The segments of both programs have the same kind of name, so the WAL may be of either.
+    /// The segments of Cairn and etcd have the same kind of name, so the WAL may be of either.
     #[error(
         "there is a WAL, but neither a store nor a database of etcd in {}: check that all volumes are mounted, and \
          that --data-dir and --wal-dir are right",

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How the swapped members agree on the log of etcd from which Cairn begins. It is one decision of Paxos.
+//! How the swapped members agree on the WAL of etcd from which Cairn begins. It is one decision of Paxos.
 //!
 //! Owns      the rules of the member that proposes, and of the members that accept. `model.rs` checks them.
-//! Holds     1. only a sealed member promises, so its log never changes again;
+//! Holds     1. only a sealed member promises, so its WAL never changes again;
 //!           2. a quorum has a majority of every set of voters that etcd may have. So etcd can commit nothing more, two
-//!              quorums meet, and the newest log of a quorum has every committed entry;
+//!              quorums meet, and the newest WAL of a quorum has every committed entry;
 //!           3. all decisions name the same [`Origin`].
 //! Never     sends or stores anything.
 
@@ -44,7 +44,7 @@ pub struct LogSummary {
     pub removed_ids: Vec<u64>,
 }
 
-/// Where Cairn's history begins: after the last entry of one member's log.
+/// Where Cairn's history begins: after the last entry of one member's WAL.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Origin {
     #[prost(message, required, tag = "1")]
@@ -115,7 +115,7 @@ impl LogSummary {
 }
 
 impl Origin {
-    /// Begins from one log, and gives up all other members, as `--force-new-cluster` does.
+    /// Begins from one WAL, and gives up all other members, as `--force-new-cluster` does.
     pub fn forced(log: &LogSummary) -> Origin {
         let mut source = log.clone();
         let others = source.members.extract_if(.., |member| member.id != log.member_id);
@@ -133,7 +133,7 @@ impl Origin {
     }
 }
 
-/// Returns the log that Raft would elect, if the logs are a quorum by that log's own account.
+/// Returns the WAL that Raft would elect, if the WALs are a quorum by that WAL's own account.
 pub fn newest_of_quorum<'a>(logs: impl Iterator<Item = &'a LogSummary> + Clone) -> Option<&'a LogSummary> {
     // A database can be ahead of its own log, and then its last term is too low.
     let committed = logs.clone().map(|log| log.committed).max()?;
@@ -143,7 +143,7 @@ pub fn newest_of_quorum<'a>(logs: impl Iterator<Item = &'a LogSummary> + Clone) 
     newest.has_quorum(&members).then_some(newest)
 }
 
-/// Returns what to propose after these promises, and the log whose quorum must accept it. Returns `None` while the
+/// Returns what to propose after these promises, and the WAL whose quorum must accept it. Returns `None` while the
 /// promises are too few.
 pub fn propose(ballot: Ballot, promises: &[(LogSummary, Acceptor)]) -> Option<(Proposal, &LogSummary)> {
     let logs = promises.iter().map(|(log, _)| log);

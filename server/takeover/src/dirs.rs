@@ -127,7 +127,7 @@ impl DataDirs {
         rename(&staging, &self.member())
     }
 
-    /// Empties the directory. Both programs give their segments the same kind of name, so etcd's all leave first.
+    /// Empties the directory. Cairn and etcd give their segments the same kind of name, so etcd's all leave first.
     fn move_etcd_log(&self, log: &SharedLogDir) -> Result<()> {
         if log.etcd.exists() {
             // These are of a log that an earlier try has begun.
@@ -149,7 +149,7 @@ impl DataDirs {
         Ok(())
     }
 
-    /// Gives a stopped witness its data. Its log continues from either store.
+    /// Gives a stopped witness its data. Its WAL continues from either store.
     ///
     /// # Errors
     /// If the disk fails.

@@ -2,7 +2,7 @@
 //! Why a takeover cannot go on.
 //!
 //! Owns      the texts, each with its cause and the next step.
-//! Never     chooses an exit status.
+//! Never     chooses an exit code.
 
 use cairn_core::{
     etcd::{LoadError, ReplayError},
@@ -97,7 +97,7 @@ pub enum TakeoverError {
          put these in their place, and remove the empty directory"
     )]
     WalOnVolume(PathBuf, PathBuf),
-    /// The size of the store and the quota, in bytes.
+    /// The store size and the quota, in bytes.
     #[error(
         "the data take {0} bytes in Cairn, which is more than in etcd, and over 90 % of the quota of {1}: raise \
          --quota-backend-bytes on all members"

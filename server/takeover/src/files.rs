@@ -3,7 +3,7 @@
 //!
 //! Owns      the lock on them, the choice of the database (DD-7), and the members that they name.
 //! Holds     1. etcd cannot run on a database that is open here;
-//!           2. opening reads the end of the log, and only searches the rest. The cluster may be waiting.
+//!           2. opening reads the end of the WAL, and only searches the rest. The cluster may be waiting.
 //! Never     writes to them.
 
 use crate::{
@@ -50,7 +50,7 @@ pub struct EtcdFiles {
     _lock: Option<File>,
 }
 
-/// A part of what a copy lacks of the newest log.
+/// A part of what a copy lacks of the newest WAL.
 #[derive(Clone, PartialEq, Message)]
 pub struct SourcePage {
     /// Those of the source's database.
@@ -70,10 +70,10 @@ pub struct SourcePage {
 }
 
 impl EtcdFiles {
-    /// Opens etcd's directory `member`. Its log is in `log_dirs`, of which some may not exist.
+    /// Opens etcd's directory `member`. Its WAL is in `log_dirs`, of which some may not exist.
     ///
     /// # Errors
-    /// If etcd runs there, or the files are damaged.
+    /// If etcd runs there, or the files are corrupt.
     pub fn open(member: &Path, log_dirs: &[PathBuf]) -> Result<EtcdFiles> {
         let snap = member.join("snap");
         let lock = lock(&snap.join("db"))?;
@@ -142,7 +142,7 @@ impl EtcdFiles {
     /// Returns what follows for a copy that has `revision`, and `entry_count` of the entries after the database.
     ///
     /// # Errors
-    /// If the database is damaged.
+    /// If the database is corrupt.
     pub fn page(&self, revision: i64, entry_count: usize) -> Result<SourcePage> {
         let mut page = SourcePage {
             revision: self.database.revision()?,
@@ -174,10 +174,10 @@ impl EtcdFiles {
     }
 }
 
-/// Reads the log of a running etcd. A snapshot stands in for its database, which keeps changing.
+/// Reads the WAL of a running etcd. A snapshot stands in for its database, which keeps changing.
 ///
 /// # Errors
-/// If the files are damaged. A write of etcd during the reading can look like that.
+/// If the files are corrupt. A write of etcd during the reading can look like that.
 pub fn open_with_snapshot(dirs: &DataDirs, snapshot: &Path) -> Result<EtcdFiles> {
     let member = dirs.original_member();
     EtcdFiles::read(&member.join("snap"), snapshot, &Layout::of(dirs).etcd_log_dirs(&member), None)
@@ -189,12 +189,12 @@ pub trait EtcdFilesExt {
     /// Returns the last committed index, with the highest revision that a replay can have there.
     fn committed_bound(&self) -> DatabasePosition;
     fn tables(&self) -> EtcdTables;
-    /// Returns whether only a trial shows that the log can be replayed.
+    /// Returns whether only a trial shows that the WAL can be replayed.
     fn needs_trial_replay(&self, release: Option<Release>) -> bool;
     /// Returns `None` unless the database covers the scope.
     ///
     /// # Errors
-    /// If the database is damaged.
+    /// If the database is corrupt.
     fn hash(&self, scope: HashScope) -> Result<Option<DatabaseHashes>>;
 }
 
@@ -241,7 +241,7 @@ fn lock(database: &Path) -> Result<File> {
     }
 }
 
-/// Lists the segments of a log in order.
+/// Lists the segments of a WAL in order.
 ///
 /// # Errors
 /// If one is missing between two others.
@@ -267,7 +267,7 @@ fn segments_from(segments: &[PathBuf], index: u64) -> &[PathBuf] {
     &segments[start.unwrap_or(0)..]
 }
 
-/// Opens a database, and reads the entries of the log after it.
+/// Opens a database, and reads the entries of the WAL after it.
 fn read_after(path: &Path, segments: &[PathBuf]) -> Result<(EtcdDatabase<File>, LogReader)> {
     let file = File::open(path).map_err(TakeoverError::io(path))?;
     let database = EtcdDatabase::open(file).map_err(|error| TakeoverError::damaged(path, error))?;
@@ -298,7 +298,7 @@ pub struct FoundMembers {
 /// Finds the members where the etcd that wrote the files looks for them.
 ///
 /// # Errors
-/// If the files are damaged.
+/// If the files are corrupt.
 pub fn members_at(
     snap: &Path,
     segments: &[PathBuf],
@@ -333,7 +333,7 @@ struct ReplayedMembers {
     has_v2_keys: bool,
 }
 
-/// Reads the members from the newest snapshot, and from the log up to the database's index.
+/// Reads the members from the newest snapshot, and from the WAL up to the database's index.
 fn replay_members(
     snap: &Path,
     segments: &[PathBuf],
@@ -357,7 +357,7 @@ fn replay_members(
     Ok(ReplayedMembers { roster, index, has_v2_keys })
 }
 
-/// Returns the newest whole `.snap` file that is committed. A young cluster has none, and its log has all changes.
+/// Returns the newest whole `.snap` file that is committed. A young cluster has none, and its WAL has all changes.
 fn newest_snapshot(snap: &Path, committed: u64) -> Result<V2Snapshot> {
     let mut files = list_files(snap)?;
     files.retain(|path| path.extension().is_some_and(|extension| extension == "snap"));

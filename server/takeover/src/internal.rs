@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Shared between Cairn's crates, not offered to other programs, and may change in any release.
+//! Shared between Cairn's crates, but not public API: it may change in any release.
 //!
 //! Owns      only re-exports.
 //! Never     appears in the signature of an offered item.

@@ -35,7 +35,7 @@ struct Member {
     /// The seal. Ballots count from 1.
     promised: u8,
     accepted: u8,
-    /// The messages that it has sent for each ballot: its promise with its log and what it had accepted, and its vote.
+    /// The messages that it has sent for each ballot: its promise with its WAL and what it had accepted, and its vote.
     promises: [Option<(Log, u8)>; BALLOTS],
     votes: [bool; BALLOTS],
 }
@@ -99,7 +99,7 @@ impl Cluster {
         self.members.iter().filter(|member| counts(member)).count() > self.members.len() / 2
     }
 
-    /// Returns the logs from which some member may open.
+    /// Returns the WALs from which some member may open.
     fn decisions(&self) -> Vec<Log> {
         let is_chosen = |at: &usize| self.is_majority(|member| member.votes[*at]);
         (0..BALLOTS).filter(is_chosen).filter_map(|at| self.proposals[at]).collect()
@@ -140,7 +140,7 @@ impl Cluster {
 }
 
 impl TakeoverModel {
-    /// The log itself travels as the id of the cluster, so that it can be read from an origin.
+    /// The WAL itself travels as the id of the cluster, so that it can be read from an origin.
     fn summary(&self, place: usize, log: Log) -> LogSummary {
         let (last_term, last_index) = last_entry(log);
         LogSummary {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The names in a data directory that tell whose it is.
+//! The names in a data directory that show whether Cairn or etcd owns it.
 //!
 //! Owns      only those names.
 //! Never     changes one: releases have stored them.

@@ -20,7 +20,7 @@ pub struct DatabasePosition {
     pub commit: u64,
     #[prost(uint64, tag = "5")]
     pub term: u64,
-    /// The term of the last entry in its member's log, and the earliest index that is known to have it.
+    /// The term of the last entry in its member's WAL, and the earliest index that is known to have it.
     #[prost(uint64, tag = "6")]
     pub last_term: u64,
     #[prost(uint64, tag = "7")]

@@ -27,13 +27,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The only segment of a log that a restore made (EX-4).
+/// The only segment of a WAL that a restore made (EX-4).
 const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
 /// Converts the directory if a restore made it, and calls `begins` before. Does nothing to any other directory.
 ///
 /// # Errors
-/// If the files are damaged, or the disk fails.
+/// If the files are corrupt, or the disk fails.
 pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) -> Result<()> {
     if !dirs.is_of_etcd() {
         return Ok(());

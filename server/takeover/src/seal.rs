@@ -48,10 +48,10 @@ pub struct TakeoverRecord {
 /// Further fields of the seal. Their tags follow those of [`TakeoverRecord`], which is released.
 #[derive(Clone, PartialEq, Message)]
 pub struct Attempt {
-    /// A random number that tells this seal from any other of the member. It is zero in a seal of 0.3.0.
+    /// A random number that distinguishes this seal from any other of the member. It is zero in a seal of 0.3.0.
     #[prost(uint64, tag = "20")]
     pub id: u64,
-    /// The release of etcd by whose rules all members replay this member's log. It is empty if unknown.
+    /// The release of etcd by whose rules all members replay this member's WAL. It is empty if unknown.
     #[prost(string, tag = "21")]
     pub release: String,
     /// This member's store has had the hash of the origin's database.

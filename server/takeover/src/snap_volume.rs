@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A data directory whose `member/snap` is a volume of its own, as a link or a mount point.
 //!
-//! A store in `member` would leave that volume, and the directories around it may not outlive a container. So the
+//! A store in `member` would leave that volume, and the directories around it may not survive a container. So the
 //! volume is the member's data directory, with a `member` inside, and the WAL stays where etcd had it.
 //!
 //! Owns      the way from the directory that the operator names to that volume, and back.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes the first store of a member: a copy of etcd's history, brought to the end of the newest log.
+//! Creates the first store of a member: a copy of etcd's history, brought to the end of the newest WAL.
 //!
 //! Owns      the copy, the checks that it continues into the source's database, and the store of a witness.
 //! Holds     1. a copy has only committed revisions, so any member's copy can lead to the same store;
@@ -69,7 +69,7 @@ pub struct HistoryCopy {
 /// Refuses a conversion for which the disk is too small.
 ///
 /// # Errors
-/// [`TakeoverError::NoSpace`], or if the database is damaged.
+/// [`TakeoverError::NoSpace`], or if the database is corrupt.
 pub fn check_space(dir: &Path, database: &EtcdDatabase<File>, options: &Options) -> Result<()> {
     let Some(space) = options.vfs.room(dir).map_err(TakeoverError::io(dir))? else { return Ok(()) };
     let needed_for = |bytes: u64| bytes / 100 * SPACE_PERCENT + headroom_bytes(space.total_bytes);
@@ -171,7 +171,7 @@ pub(crate) fn for_witness(
     found(db, dir, origin)
 }
 
-/// Returns whether a store is that of a witness. It looks like a sound store without keys and without authentication.
+/// Returns whether a store is that of a witness. It looks like a valid store without keys and without authentication.
 ///
 /// # Errors
 /// If it cannot be read.
@@ -181,10 +181,10 @@ pub fn is_witness_store(view: View) -> cairn_engine::Result<bool> {
 }
 
 impl HistoryCopy {
-    /// Converts the history of a database into a new `dir`. Tells `progress` the bytes of each step.
+    /// Converts the history of a database into a new `dir`. Calls `progress` with the bytes of each step.
     ///
     /// # Errors
-    /// If the database is damaged, or the disk fails.
+    /// If the database is corrupt, or the disk fails.
     pub fn load(
         dir: &Path,
         member_id: u64,
@@ -333,7 +333,7 @@ pub trait HistoryCopyExt {
     /// Returns the hash of the changes since the last proof.
     fn unproven(&self) -> Option<ScopedHash>;
     fn unproven_bytes(&self) -> usize;
-    /// Makes the copy prove itself once it has the source's database, and replay the log by the rules of a release.
+    /// Makes the copy prove itself once it has the source's database, and replay the WAL by the rules of a release.
     fn expect_source(&mut self, hash: Option<ScopedHash>, release: Option<Release>);
     /// Returns the bytes that count against the quota.
     fn held_bytes(&self) -> u64;

@@ -4,7 +4,7 @@
 //! Owns      the rule of the two phases, which `undo_model.rs` checks, and the reverse of the swap.
 //! Holds     1. a member aborts only if its WAL has no client write, and it has seen that all others could abort too;
 //!           2. a seal goes only after a moment at which no member had one that was not aborted;
-//!           3. the seal goes last, and each step before can be repeated.
+//!           3. the seal goes last, and each step before can be retried.
 //! Never     sends a message, or changes a byte of etcd's files.
 
 use crate::{

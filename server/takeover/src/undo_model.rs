@@ -23,7 +23,7 @@ enum Mistake {
     SilenceIsConsent,
 }
 
-/// Which program runs is no state, because the operator may change it before each event.
+/// Which binary runs is not part of the state, because the operator may change it before each event.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Member {
     /// The attempt of its seal, or zero.

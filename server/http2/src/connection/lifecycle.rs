@@ -2,7 +2,7 @@
 //! The beginning and the end of a connection.
 //!
 //! Owns      the time for the preface, the round trip, the server's pings, and the two steps of a shutdown.
-//! Holds     the last GOAWAY names the last stream that may have been served. A client can safely repeat later ones.
+//! Holds     the last GOAWAY names the last stream that may have been served. A client can safely retry later ones.
 //! Never     reads a clock: the owner calls `tick`.
 
 use super::Connection;

@@ -17,7 +17,7 @@ use crate::{
 };
 use std::time::{Duration, Instant};
 
-/// The payload by which grpc-go tells a probe from a ping that tests the connection.
+/// The payload by which grpc-go distinguishes a probe from a ping that tests the connection.
 const PROBE_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
 const PROBE_DELAY_MAX: Duration = Duration::from_secs(1);
 

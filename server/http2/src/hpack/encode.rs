@@ -3,7 +3,7 @@
 //!
 //! Owns      the server's dynamic table. It only ever gets the two fields that every good gRPC response has.
 //! Holds     such a response has three bytes of headers and trailers, from the second one on.
-//! Never     stores another field, so the size of a response tells nothing about earlier ones.
+//! Never     stores another field, so the size of a response reveals nothing about earlier ones.
 
 use super::TABLE_BYTES;
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What released programs still use, under its released name. `tests/released-api` uses all of it.
+//! Items that users of earlier releases still need, under their released names. `tests/released-api` uses all of them.
 //!
 //! Owns      hidden, deprecated aliases and wrappers.
 //! Never     serves the rest of this crate.

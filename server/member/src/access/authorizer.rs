@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The identity of callers, and their rights.
+//! The identity of callers, and their permissions.
 //!
 //! Owns      the path from a token to an identity, and the checks before a request is proposed or read.
 //! Holds     1. with authentication off a check costs one load;
@@ -39,7 +39,7 @@ impl AuthContext {
         self.auth.grants(self.by.as_ref())
     }
 
-    /// Returns the rights of the same user in a newer state.
+    /// Returns the permissions of the same user in a newer state.
     pub fn grants_in<'a>(&self, newer: &'a Auth) -> Grants<'a> {
         newer.grants_now(self.by.as_ref().map(|by| &*by.user))
     }
@@ -49,10 +49,10 @@ impl AuthContext {
     }
 }
 
-/// How often a read is repeated because rights changed meanwhile (AU-20).
+/// How often a read is retried because permissions changed meanwhile (AU-20).
 const READ_ATTEMPTS: usize = 4;
 
-/// Identifies callers, and checks their rights.
+/// Authenticates callers, and checks their permissions.
 pub(crate) struct Authorizer {
     pub options: Arc<MemberOptions>,
     pub clock: MemberClock,
@@ -149,7 +149,7 @@ impl Authorizer {
         self.users.with_tokens(|tokens| tokens.user_of(&known, self.clock.now_ms(), ttl_ms))
     }
 
-    /// Returns the caller with its rights, or `None` if there is nothing to check.
+    /// Returns the caller with its permissions, or `None` if there is nothing to check.
     pub async fn auth_context(&self, client: &ClientContext) -> Result<Option<AuthContext>, RpcError> {
         if !self.users.enabled() || matches!(client.caller, Caller::Itself) {
             return Ok(None);
@@ -191,8 +191,8 @@ impl Authorizer {
         Box::pin(self.check_rights(client, |auth, by| auth.check_root(by))).await
     }
 
-    /// Checks that the caller has the role root, by rights that are as new as the request. This is for changes that
-    /// apply does not check again, because members of earlier builds would not.
+    /// Checks that the caller has the role root, by permissions that are as fresh as the request. This is for changes
+    /// that apply does not check again, because members of earlier builds would not.
     pub async fn check_root_now(&self, client: &ClientContext) -> Result<(), RpcError> {
         if !self.users.enabled() {
             return Ok(());
@@ -226,9 +226,9 @@ impl Authorizer {
         }
     }
 
-    /// Refuses a write that the caller may not make, before it goes into the log. Two checks are left to apply: those
-    /// of the keys of a lease and, while an alarm is on, all checks of known users, because the refusal of the alarm
-    /// comes first (AL-7). A caller without an identity puts nothing into the log.
+    /// Refuses a write that the caller may not make, before it goes into the Raft log. Two checks are left to apply:
+    /// those of the keys of a lease and, while an alarm is on, all checks of known users, because the refusal of the
+    /// alarm comes first (AL-7). A caller without an identity puts nothing into the Raft log.
     pub async fn check_write(
         &self,
         client: &ClientContext,
@@ -264,7 +264,7 @@ impl Authorizer {
         }
     }
 
-    /// Reads what `check` allows. Checks and reads again if rights changed meanwhile (AU-20).
+    /// Reads what `check` allows. Checks and reads again if permissions changed meanwhile (AU-20).
     pub async fn guarded<R: Clone, T, F>(
         &self,
         client: &ClientContext,

@@ -2,7 +2,7 @@
 //! Makes reads linearizable, and keeps requests going while this member or its leader restarts.
 //!
 //! Owns      which requests wait for a new leader, and which are sent to another member.
-//! Holds     1. a change of the leader fails no read;
+//! Holds     1. a leader change fails no read;
 //!           2. a member that needs a snapshot proposes no write of a client, because it could never answer it.
 //! Never     refuses a write with [`RETRY_ELSEWHERE`] once it is proposed.
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Takes requests to the log, and waits until they are applied.
+//! Takes requests to the Raft log, and waits until they are applied.
 //!
 //! Owns      the ids of requests, and their way through admission into the replica's queue.
 //! Holds     a request is proposed at most once, and stays proposed if its caller stops waiting (LIMIT-8).
@@ -62,7 +62,7 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    /// Sends a request through the log and waits until it is applied here.
+    /// Sends a request through the Raft log and waits until it is applied here.
     pub async fn propose(&self, client: &ClientContext, command: Command) -> Result<ApplyResult, RpcError> {
         self.linearizer.check_can_respond().await?;
         let by = self.auth.identity(client).await?;
@@ -129,12 +129,12 @@ impl Proposer {
         self.explain(receiver.await.ok(), started)
     }
 
-    /// Sends a request of the member itself through the log.
+    /// Sends a request of the member itself through the Raft log.
     pub fn propose_own(&self, command: Command, reply_to: ReplyTo) {
         self.propose_together([(command, reply_to)]);
     }
 
-    /// Proposes commands of this member as one group: they share a write of the log and a message to each peer.
+    /// Proposes commands of this member as one group: they share a write of the WAL and a message to each peer.
     pub fn propose_together(&self, commands: impl IntoIterator<Item = (Command, ReplyTo)>) {
         let proposals = commands.into_iter().map(|(command, reply_to)| {
             let id = self.ids.draw();

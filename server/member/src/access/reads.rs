@@ -28,7 +28,7 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use std::{sync::Arc, time::Instant};
 use tokio::sync::watch;
 
-/// The response to a read of damaged data. Clients retry a read with this code at another member.
+/// The response to a read of corrupt data. Clients retry a read with this code at another member.
 pub(super) const STORE_DAMAGED: RpcError = RpcError {
     symbol: "",
     code: errors::STOPPED.code,
@@ -259,7 +259,7 @@ impl StoreReader {
         self.hashing.request(HashRequest { revision, anew }, make).await
     }
 
-    /// Returns the refusal for a snapshot or a base that could not be made, and reports damage that is the cause.
+    /// Returns the refusal for a snapshot or a base that could not be made, and reports corruption that is the cause.
     pub fn backup_error(&self, error: SaveError) -> RpcError {
         match error {
             SaveError::Store(OpError::Engine(damage)) | SaveError::State(FatalError::Engine(damage))
@@ -271,7 +271,7 @@ impl StoreReader {
         }
     }
 
-    /// Returns the refusal for a failed read. Damaged data are never served: the read fails, and a repair begins.
+    /// Returns the refusal for a failed read. Corrupt data are never served: the read fails, and a repair begins.
     pub fn rpc_error(&self, error: OpError) -> RpcError {
         match convert::rpc_error(error) {
             Ok(error) => error,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A member's configuration as release 0.1.0 had it, for programs that were written then.
+//! A member's configuration as release 0.1.0 had it, for code that was written then.
 //!
 //! Owns      the old type and its conversion.
 //! Holds     settings that came later have their defaults.

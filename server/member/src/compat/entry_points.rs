@@ -57,7 +57,7 @@ impl Member {
         Ok(open_member(options, observer).await?)
     }
 
-    /// Returns when the member is ready to serve: it has a leader, has applied its log and has published its name
+    /// Returns when the member is ready to serve: it has a leader, has applied its Raft log and has published its name
     /// (CL-13).
     ///
     /// # Errors
@@ -102,7 +102,7 @@ impl Member {
         Ok(offline::quarantine_store(&to_options(config))?)
     }
 
-    /// Returns the peer URLs of the other members, as far as the damaged store can still tell.
+    /// Returns the peer URLs of the other members, as far as the corrupt store still has them.
     pub fn peer_urls_in_store(config: &(impl Clone + Into<MemberConfig>)) -> Vec<String> {
         offline::peer_urls_in_store(&to_options(config))
     }
@@ -111,7 +111,7 @@ impl Member {
     /// that was quarantined. Gives `on_ready` the [`StoreReceiver`] that answers peers meanwhile.
     ///
     /// # Errors
-    /// If this member's log or disk fails. If no peer answers, this waits and does not fail.
+    /// If this member's WAL or disk fails. If no peer answers, this waits and does not fail.
     pub async fn repair(
         config: &(impl Clone + Into<MemberConfig>),
         urls: &[String],

@@ -30,7 +30,7 @@ pub struct MemberConfig {
     pub name: String,
     /// The data directory. The member's own files are below `member/` in it.
     pub data_dir: PathBuf,
-    /// `--wal-dir`: another directory for the log.
+    /// `--wal-dir`: another directory for the WAL.
     pub wal_dir: Option<PathBuf>,
     /// `--advertise-client-urls`.
     pub advertise_client: Vec<String>,
@@ -50,10 +50,10 @@ pub struct MemberConfig {
     pub quota_auto_disarm: bool,
     pub max_request_bytes: usize,
     pub max_txn_ops: usize,
-    /// `--scrub-rate`: the bytes that the scrub reads in a second. 0 turns it off.
+    /// `--scrub-rate`: the bytes that the scrub reads per second. 0 turns it off.
     pub scrub_bytes_s: u64,
     pub compare: CompareConfig,
-    /// `--snapshot-catchup-entries`: applied entries that the log keeps for followers that are a little behind.
+    /// `--snapshot-catchup-entries`: applied entries that the Raft log keeps for followers that are a little behind.
     pub catch_up_entries: u64,
     pub auto_compaction: AutoCompaction,
     pub progress_interval: Duration,
@@ -192,7 +192,7 @@ pub struct MemberRoles {
     pub own_settings: OwnSettings,
     /// `--unsafe-no-fsync`.
     pub skips_syncs: bool,
-    /// The member's store has no data yet. It votes and keeps the log, and neither applies an entry nor campaigns.
+    /// The member's store has no data yet. It votes and keeps the Raft log, and neither applies an entry nor campaigns.
     /// This needs `pre_vote`, so that it never raises its term.
     pub is_witness: bool,
 }

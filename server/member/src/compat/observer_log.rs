@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The released method `Observer::log`, by which a program takes the log output of its member.
+//! The released method `Observer::log`, by which an application receives the log output of its member.
 //!
 //! Owns      the list of these observers, and the choice of the one that gets a line.
 //! Holds     a line goes to the observers of the runtime that it comes from, or to all if that runtime has none.
-//! Never     touches the subscriber of a program whose observers do not implement that method.
+//! Never     touches the subscriber of an application whose observers do not implement that method.
 
 #![expect(deprecated, reason = "this file implements a released method")]
 
@@ -57,7 +57,7 @@ pub(super) async fn with_lines<T>(observer: &dyn Observer, work: impl Future<Out
     polling.await
 }
 
-/// Offers `observer` a first line. If it takes the line, hooks into the log and returns true.
+/// Offers `observer` a first line. If it takes the line, hooks into the log output and returns true.
 fn hook_if_wanted(observer: &dyn Observer) -> bool {
     if !offer_line(observer) {
         return false;

@@ -2,7 +2,7 @@
 //! The released error of a member's start.
 //!
 //! Owns      `StartError`, which contains the released `BootError`, and its conversion from the internal type.
-//! Never     gains a variant: programs match on it exhaustively.
+//! Never     gains a variant: downstream crates match on it exhaustively.
 
 use crate::config::{EndReason, MemberFailure};
 use crate::start_error::StartError as Internal;

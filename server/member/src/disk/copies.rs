@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets another program copy the data directory of a running member, as `kubeadm upgrade` does with `cp -r`.
+//! Lets another process copy the data directory of a running member, as `kubeadm upgrade` does with `cp -r`.
 //!
-//! inotify shows such a copy: the program lists the directory, and then reads each file. Until it has closed the last
+//! inotify shows such a copy: the process lists the directory, and then reads each file. Until it has closed the last
 //! one, checkpoints wait and no listed name disappears. So the copy is what a crash would have left.
 //!
 //! Owns      whether a copy is under way, and the old names that are kept for it.
@@ -24,13 +24,13 @@ use std::{
 };
 use tracing::debug;
 
-/// A program that has listed the directory and then does nothing for this long makes no copy, as `ls` and `du` do.
+/// A process that has listed the directory and then does nothing for this long makes no copy, as `ls` and `du` do.
 const QUIET: Duration = Duration::from_millis(500);
 /// A file that is open for longer than it takes at this rate is not being copied. The member keeps its own files open.
 const COPY_BYTES_PER_S_MIN: u64 = 16 << 20;
 /// The longest time that one copy holds up checkpoints.
 const HOLD_MAX: Duration = Duration::from_secs(60);
-/// The longest wait before a segment loses its name, for a copy that has begun during the release of the log.
+/// The longest wait before a segment loses its name, for a copy that has begun during the release of the WAL.
 const RETIRE_WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(1);
 const EVENT_BUFFER_BYTES: usize = 4 << 10;
@@ -44,10 +44,10 @@ struct DirWatcher {
     inotify: OwnedFd,
     /// The directories, by the numbers of their watches.
     dirs: BTreeMap<i32, PathBuf>,
-    /// A copy begins by listing this one. The member itself lists only that of its log.
+    /// A copy begins by listing this one. The member itself lists only that of its WAL.
     top: PathBuf,
     files: BTreeSet<PathBuf>,
-    /// The files that a program has listed and not yet read, and those of them that are open.
+    /// The files that a process has listed and not yet read, and those of them that are open.
     unread: BTreeSet<PathBuf>,
     open: BTreeSet<PathBuf>,
     listed_at: Instant,
@@ -57,7 +57,7 @@ struct DirWatcher {
 }
 
 impl CopyDetector {
-    /// Watches the directory `member`, and that of the log.
+    /// Watches the directory `member`, and that of the WAL.
     pub fn new(dirs: [&PathBuf; 2]) -> CopyDetector {
         let watcher = DirWatcher::new(dirs);
         let watcher =
@@ -195,7 +195,7 @@ impl DirWatcher {
     }
 }
 
-/// The file system of the log. A new segment cannot wait for its name, so its spare file keeps the old one too.
+/// The file system of the WAL. A new segment cannot wait for its name, so its spare file keeps the old one too.
 #[derive(Debug)]
 pub(crate) struct CopiedVfs {
     pub inner: Arc<dyn Vfs>,

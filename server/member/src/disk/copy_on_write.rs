@@ -25,7 +25,7 @@ const REWRITE_BYTES_MAX: u64 = 4 << 30;
 /// A rewrite needs this many times the size of its file free, so that a snapshot may keep the old one.
 const FREE_TIMES: u64 = 2;
 
-/// Returns the store, and the segments and spares of the log.
+/// Returns the store, and the segments and spares of the WAL.
 pub(crate) fn overwritten_files(dir: &DataDir) -> Vec<PathBuf> {
     let is_of_log = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -36,7 +36,7 @@ pub(crate) fn overwritten_files(dir: &DataDir) -> Vec<PathBuf> {
     [store_file(&dir.member)].into_iter().chain(in_log_dir.into_iter().filter(is_of_log)).collect()
 }
 
-/// Rewrites the files that btrfs would copy at each write. The store and the log must not be open.
+/// Rewrites the files that btrfs would copy at each write. The store and the WAL must not be open.
 pub(crate) fn rewrite_old_files(dir: &DataDir) {
     for dir in [&dir.member, &dir.wal] {
         if FileSystemKind::of(dir) == FileSystemKind::Btrfs

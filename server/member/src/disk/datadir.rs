@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The data directory: where a member's files are, and which program owns it.
+//! The data directory: where a member's files are, and whether Cairn or etcd owns it.
 //!
 //! Owns      the names below the data directory, and the lock on it.
 //! Holds     1. a directory that etcd made is refused before anything in it is touched;
 //!           2. one process uses a directory at a time, and a second one is refused at once. etcd's waits for ever
 //!              (DD-4);
 //!           3. no member begins where a restore or a similar command has not finished.
-//! Never     opens a store or a log.
+//! Never     opens a store or a WAL.
 
 use super::copies::CopyDetector;
 use crate::{options::MemberOptions, start_error::StartError};
@@ -24,8 +24,8 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// A file that marks the directory as Cairn's. It is locked while a member runs there. The store has its own lock,
-/// but the log is made before the store.
+/// A file that marks the directory as Cairn's. It is locked while a member runs there. The store has its own lock, but
+/// the WAL is created before the store.
 const MARK: &str = "CAIRN";
 
 /// A note of an unfinished command is read up to this length.
@@ -82,7 +82,7 @@ impl DataDir {
         self.member.join(MARK)
     }
 
-    /// Returns a file of the running member that no longer exists: its store, or `segment`, which its log is writing.
+    /// Returns a file of the running member that no longer exists: its store, or `segment`, which its WAL is writing.
     pub fn missing(&self, vfs: &dyn Vfs, segment: &Path) -> Option<PathBuf> {
         let files = [store_file(&self.member), segment.to_path_buf()];
         // A disk that does not answer does not mean that the file is gone.
@@ -128,7 +128,7 @@ fn read_note(vfs: &dyn Vfs, path: &Path) -> io::Result<Option<OsString>> {
     Ok(Some(OsString::from_vec(bytes)))
 }
 
-/// Removes the mark that a finished command has left. A later command would take the log for a leftover.
+/// Removes the mark that a finished command has left. A later command would take the WAL for a leftover.
 fn remove_log_mark(vfs: &dyn Vfs, wal: &Path) -> io::Result<()> {
     let mark = wal.join(UNFINISHED_LOG);
     if vfs.exists(&mark)? {
@@ -138,8 +138,8 @@ fn remove_log_mark(vfs: &dyn Vfs, wal: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses a directory that etcd made. etcd has `member/snap/db`, and log files with names like ours. Only our
-/// directories have the mark, which is durable before the first log file is made.
+/// Refuses a directory that etcd created. etcd has `member/snap/db`, and WAL files with names like ours. Only our
+/// directories have the mark, which is durable before the first WAL file is created.
 fn refuse_etcd(vfs: &dyn Vfs, data_dir: &Path, member: &Path, wal: &Path) -> Result<(), StartError> {
     let access = |dir: &Path, source| StartError::Access { dir: dir.to_path_buf(), source };
     let exists = |path: &Path| vfs.exists(path).map_err(|e| access(path, e));

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The files of a running member.
 //!
-//! Owns      the handles of the store and the log, and a received store until it is installed.
+//! Owns      the handles of the store and the WAL, and a received store until it is installed.
 //! Holds     the data directory stays locked while any part of the member is in use.
 //! Never     decides when to write.
 
@@ -40,9 +40,9 @@ const OVERLAY_BYTES: u64 = 64 << 10;
 
 /// A store that will take the place of the member's own.
 pub(crate) enum StoreReplacement {
-    /// The member is far behind. Its log begins again after this store.
+    /// The member is far behind. Its WAL begins again after this store.
     Snapshot(ReceivedStore),
-    /// The member's store has this damage. Its log stays.
+    /// The member's store has this corruption. Its WAL stays.
     Repair(ReceivedStore, Error),
 }
 
@@ -96,7 +96,7 @@ impl MemberDisk {
         }
     }
 
-    /// Logs a write of the log that hangs.
+    /// Logs a WAL write that hangs.
     pub fn detect_hung_write(&self) {
         let limit = Duration::from_millis(self.options.election_ms);
         if let Some(hung) = self.log_write.detect_hang(Instant::now(), limit, || self.wal.segment_path()) {
@@ -116,7 +116,7 @@ impl MemberDisk {
         self.dir.member.join(SNAPSHOT_FILE)
     }
 
-    /// Runs a call of the log that waits for the disk, and measures its time. Also returns when it has ended.
+    /// Runs a call of the WAL that waits for the disk, and measures its latency. Also returns when it has ended.
     pub fn time_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> (T, Instant) {
         let done = self.watch_log_write(began, write);
         let ended = Instant::now();
@@ -124,7 +124,7 @@ impl MemberDisk {
         (done, ended)
     }
 
-    /// Makes a write of the log so that a hang is noticed. Every write of the log's stage must go through here.
+    /// Makes a write of the WAL so that a hang is noticed. Every write of the WAL's stage must go through here.
     pub fn watch_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> T {
         self.log_write.begin(began);
         let done = write(&self.wal);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The current write of the log, and whether it hangs.
+//! The current WAL write, and whether it hangs.
 //!
-//! Owns      the time since which the log's stage has waited for the disk.
+//! Owns      the time since which the WAL's stage has waited for the disk.
 //! Holds     a write that waits longer than its limit is reported once, with its file, and so is its end.
 //! Never     ends the member: it still answers reads, and nothing is lost if the disk comes back.
 
@@ -13,7 +13,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// A write of the log that has waited longer than an election timeout.
+/// A WAL write that has waited longer than an election timeout.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HungWrite {
     /// The segment that is being written. If a new segment is being made, the one before it.

@@ -111,7 +111,7 @@ impl MemberDisk {
         }
     }
 
-    /// Lowers the count of old holes by those that the engine has filled, cut off or punched again. The count never
+    /// Lowers the count of old holes by those that the engine has filled, truncated or punched again. The count never
     /// rises, because a file system that compresses reports its savings like holes.
     pub fn recount_old_holes(&self) {
         let old = &self.space.old_hole_bytes;
@@ -133,8 +133,8 @@ impl MemberDisk {
         store.file_bytes > counted_bytes + self.options.boot.options.growth.first_bytes
     }
 
-    /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that
-    /// the store needs. Otherwise it follows the size of the store, so that a small store holds little.
+    /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that the
+    /// store needs. Otherwise it follows the store size, so that a small store holds little.
     pub fn store_reserve(&self, needs: &SpaceNeeds, tight: bool) -> StoreReserve {
         let space = &self.space;
         let store = self.db.stats();

@@ -3,7 +3,7 @@
 //!
 //! Owns      the data directory, the reserve, and the measurements of free space and fsync latency.
 //! Holds     the promises at the top of each file.
-//! Never     writes the store or the log, or raises an alarm: higher layers do.
+//! Never     writes the store or the WAL, or raises an alarm: higher layers do.
 
 /// Implements the methods of `Vfs` that a wrapper passes on to one of its fields.
 macro_rules! forward_vfs {

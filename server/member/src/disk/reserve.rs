@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The reserve files: disk space that a member holds, so that it can start and free space on a full disk.
 //!
-//! Owns      one file beside the store and one beside the log, and the rules for who may take room from them.
-//! Holds     1. only the log takes from the log's file, and only a start takes from its lower half. A loan
-//!              is taken back at once;
-//!           2. the log takes from the store's file only what the next checkpoint does not need;
-//!           3. a file gives up room only for a call that found the disk full, and that call is repeated at once. So
-//!              another program has hardly any time to take the room;
+//! Owns      one file beside the store and one beside the WAL, and the rules for who may take room from them.
+//! Holds     1. only the WAL takes from the WAL's file, and only a start takes from its lower half. A loan is taken
+//!              back at once;
+//!           2. the WAL takes from the store's file only what the next checkpoint does not need;
+//!           3. a file gives up room only for a call that found the disk full, and that call is retried at once. So
+//!              another process has hardly any time to take the room;
 //!           4. the files have no content. A member works without them.
 //! Never     decides the size of the store's file: `space` does.
 
@@ -29,11 +29,11 @@ use std::{
 };
 
 const NAME: &str = "reserve";
-/// The log's file has half the size of the member's reserve, and at most this.
+/// The WAL's file has half the size of the member's reserve, and at most this.
 const LOG_BYTES_MAX: u64 = 2 << 20;
-/// The room that a start may take from the lower half of the log's file. An election and a few requests fit in it.
+/// The room that a start may take from the lower half of the WAL's file. An election and a few requests fit in it.
 const START_BYTES: u64 = 64 << 10;
-/// The log may take twice `START_BYTES` at first. Each further failure of the same write doubles that, this often.
+/// The WAL may take twice `START_BYTES` at first. Each further failure of the same write doubles that, this often.
 const DOUBLINGS_MAX: u32 = 10;
 /// The least room that is given up at a time. A file system needs some for its own records.
 const STEP_BYTES: u64 = 16 << 10;
@@ -42,7 +42,7 @@ const LOAN_BYTES: u64 = 1 << 20;
 /// Room moves from the store's file to the store in at most this many pieces, each a multiple of `PIECE_BYTES`.
 const PIECES_MAX: u64 = 16;
 const PIECE_BYTES: u64 = 64 << 10;
-/// How often a call is repeated with more room.
+/// How often a call is retried with more room.
 const TRIES_MAX: u32 = 4;
 /// The store's file shrinks once it has been too large for this long. A load that comes in waves then moves no space.
 const SHRINK_AFTER: Duration = Duration::from_secs(30);
@@ -72,10 +72,10 @@ pub(crate) enum SurplusPolicy {
 pub(crate) struct ReserveFiles {
     log: ReserveFile,
     store: ReserveFile,
-    /// The wanted size of the log's file.
+    /// The wanted size of the WAL's file.
     log_bytes: u64,
     starting: AtomicBool,
-    /// How often the present write of the log has found no room.
+    /// How often the present write of the WAL has found no room.
     log_failures: AtomicU32,
     /// Locked while a file changes its size.
     sizing: Mutex<SizingState>,
@@ -83,7 +83,7 @@ pub(crate) struct ReserveFiles {
 
 #[derive(Debug)]
 struct SizingState {
-    /// The part of the store's file that the log may not take.
+    /// The part of the store's file that the WAL may not take.
     checkpoint_bytes: u64,
     /// When the store's file was last needed at its present size.
     needed: Instant,
@@ -108,13 +108,13 @@ impl ReserveFiles {
         }
     }
 
-    /// Notes that the log and the store are open.
+    /// Notes that the WAL and the store are open.
     pub fn started(&self) {
         self.starting.store(false, Ordering::Release);
     }
 
-    /// Notes how often the present write of the log has found no room. At 0 the log takes nothing, so spare segments
-    /// do not use the reserve.
+    /// Notes how often the present write of the WAL has found no room. At 0 the WAL takes nothing, so spare segments do
+    /// not use the reserve.
     pub fn log_failed(&self, failures: u32) {
         self.log_failures.store(failures, Ordering::Release);
     }
@@ -123,13 +123,13 @@ impl ReserveFiles {
         self.store.held_bytes()
     }
 
-    /// Returns how much the log's file lacks.
+    /// Returns how much the WAL's file lacks.
     pub fn log_missing_bytes(&self) -> u64 {
         self.log_bytes.saturating_sub(self.log.held_bytes())
     }
 
-    /// Brings the files to their sizes as far as the disk has room, the log's first. Returns an error other than a
-    /// full disk, but only the first of a series.
+    /// Brings the files to their sizes as far as the disk has room, the WAL's first. Returns an error other than a full
+    /// disk, but only the first of a series.
     pub fn fit(&self, store: StoreReserve, surplus: SurplusPolicy) -> Option<Error> {
         let mut sizing = self.sizing.lock();
         sizing.checkpoint_bytes = store.checkpoint_bytes;
@@ -146,7 +146,7 @@ impl ReserveFiles {
         if failed_before { None } else { fitted.err() }
     }
 
-    /// Gives the store's file `store_bytes`, of which it has `held_bytes`, and the log's file its size.
+    /// Gives the store's file `store_bytes`, of which it has `held_bytes`, and the WAL's file its size.
     fn resize_both(&self, store_bytes: u64, held_bytes: u64, sizing: &SizingState) -> Result<(), Error> {
         // The log's file may need the room that the store's file frees.
         self.store.resize(store_bytes.min(held_bytes))?;
@@ -155,7 +155,7 @@ impl ReserveFiles {
         self.restore_start_space(sizing)
     }
 
-    /// Fills the lower half of the log's file from the store's, as far as the next checkpoint can do without it.
+    /// Fills the lower half of the WAL's file from the store's, as far as the next checkpoint can do without it.
     fn restore_start_space(&self, sizing: &SizingState) -> Result<(), Error> {
         let missing = (self.log_bytes / 2).saturating_sub(self.log.held_bytes());
         let moved = whole_pages(missing.min(self.store.held_bytes().saturating_sub(sizing.checkpoint_bytes)));
@@ -166,7 +166,7 @@ impl ReserveFiles {
         self.log.resize(self.log.held_bytes() + moved)
     }
 
-    /// Lets the log's file take the room that the log has just freed, before another program does.
+    /// Lets the WAL's file take the room that the WAL has just freed, before another process does.
     pub fn refill_log(&self) {
         if self.log_missing_bytes() > 0 {
             let _sizing = self.sizing.lock();
@@ -207,7 +207,7 @@ impl ReserveFiles {
     }
 
     /// Allocates a range of the store. If the disk is full, moves the room from the store's file piece by piece. Each
-    /// piece is free for a moment, and another program may take it if the member is killed just then.
+    /// piece is free for a moment, and another process may take it if the member is killed just then.
     pub fn allocate_for_store(&self, file: &dyn VFile, offset: u64, bytes: u64) -> io::Result<()> {
         let whole = file.allocate(offset, bytes);
         if !is_full(&whole) || bytes > self.store.measure() + self.store.free_bytes() {
@@ -254,7 +254,7 @@ impl ReserveFiles {
         if user == SpaceUser::Log { &self.log } else { &self.store }
     }
 
-    /// Returns how much `user` may take now: from the log's file, and from the store's.
+    /// Returns how much `user` may take now: from the WAL's file, and from the store's.
     fn available_bytes(&self, user: SpaceUser, sizing: &SizingState) -> (u64, u64) {
         let log = self.log.measure();
         let store = self.store.measure();
@@ -408,6 +408,6 @@ impl ReserveFile {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreReserve {
     pub bytes: u64,
-    /// The part that the next checkpoint needs. A log that waits may take the rest.
+    /// The part that the next checkpoint needs. A WAL that waits may take the rest.
     pub checkpoint_bytes: u64,
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The file system that the log and the store see: a call that finds the disk full may take room from the reserve.
+//! The file system that the WAL and the store see: a call that finds the disk full may take room from the reserve.
 //!
 //! Owns      which files and calls may do that: making, naming and allocating segments, and allocating the tree file.
 //! Holds     every call reaches the disk unchanged, and room that a cut segment frees goes to the reserve first.
-//! Never     repeats a write or a sync: after their failure it is unknown what is durable.
+//! Never     retries a write or a sync: after their failure it is unknown what is durable.
 
 use super::{
     datadir::DataDir,

@@ -2,7 +2,7 @@
 //! The file that tells a restarted member where its scrub was.
 //!
 //! Owns      the file's name.
-//! Holds     the file is only a hint. It is never synced, and a member does without one that is lost or damaged.
+//! Holds     the file is only a hint. It is never synced, and a member does without one that is lost or corrupt.
 //! Never     fails: it logs what goes wrong.
 
 use cairn_engine::{
@@ -17,7 +17,7 @@ use std::{
 use tracing::debug;
 
 const FILE_NAME: &str = "scrub.position";
-/// A position has one key, so a longer file is damaged.
+/// A position has one key, so a longer file is corrupt.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) struct ScrubPositionFile {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the copies of a member's data that lie beside its own files.
 //!
-//! Owns      what their names look like: a damaged store, a partial snapshot, etcd's files after a takeover, the
-//!           store that `init` or `join` has replaced, and the stores, snapshots and archives that an operator has left.
+//! Owns      what their names look like: a corrupt store, a partial snapshot, etcd's files after a takeover, the store
+//!           that `init` or `join` has replaced, and the stores, snapshots and archives that an operator has left.
 //! Holds     no reported path leads to the live store or WAL, because the operator deletes what is reported.
 //! Never     opens or removes one.
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Logs slow calls of the disk, with the file and the kind of call.
 //!
-//! Owns      the time of each call that waits for the disk.
+//! Owns      the latency of each call that waits for the disk.
 //! Holds     a call that takes longer than a second leaves one line, with etcd's message if it is a sync (WA-7).
 //! Never     changes what a call does or returns.
 
@@ -17,7 +17,7 @@ use std::{
 };
 use tracing::warn;
 
-/// The time after which etcd reports a slow sync.
+/// The latency above which etcd reports a slow fsync.
 const SLOW: Duration = Duration::from_secs(1);
 
 /// A file system whose slow calls are logged.

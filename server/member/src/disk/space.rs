@@ -3,7 +3,7 @@
 //!
 //! Owns      the size of the reserve for requests that make room, and the number of bytes that other writes may
 //!           still take.
-//! Holds     1. a write that takes room is admitted only while there is room for the log, the next checkpoint, the
+//! Holds     1. a write that takes room is admitted only while there is room for the WAL, the next checkpoint, the
 //!              deletion of all keys and the reserve. So an admitted write never waits for the disk;
 //!           2. deletions, compactions, alarms and changes of the membership are not checked, and use the reserve;
 //!           3. writes continue without an operator once there is room.
@@ -38,7 +38,7 @@ const TIGHT_TIMES: u64 = 4;
 /// The pages that a checkpoint replaces are free three checkpoints later. So the reserve must last for this many
 /// checkpoints that purge or move pages.
 const CHECKPOINTS_A_RESERVE: u64 = 4;
-/// A write takes its bytes twice: in the log and in the tree file. In the log it also takes whole blocks.
+/// A write takes its bytes twice: in the WAL and in the tree file. In the WAL it also takes whole blocks.
 pub(super) const COPIES: u64 = 2;
 
 /// Returns the reserve of a member in `dir`.
@@ -62,7 +62,7 @@ pub(crate) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mut WalOption
     options.growth.step_bytes_max = options.growth.step_bytes_max.min(RESERVE_PART * reserve_bytes);
 }
 
-/// Returns the part of the store's length that has no space on the disk, if the file system tells.
+/// Returns the part of the store's length that has no space on the disk, if the file system reports it.
 pub(super) fn unallocated_bytes(dir: &DataDir) -> Option<u64> {
     let found = metadata(store_file(&dir.member)).ok()?;
     // Some network file systems report no blocks at all.
@@ -77,15 +77,15 @@ pub(crate) struct SpaceTracker {
     /// The last index of the WAL when the member started.
     replay_end: u64,
     pub(super) reserve_bytes: u64,
-    /// The log and the store are on the same file system.
+    /// The WAL and the store are on the same file system.
     pub(super) one_disk: bool,
     /// Bytes that writes may take before the room is measured again.
     pub(super) left: AtomicI64,
-    /// A write of the log waits for room, whatever the file system says.
+    /// A write of the WAL waits for room, whatever the file system says.
     log_waits: AtomicBool,
     /// The last checkpoint found no room.
     fold_waits: AtomicBool,
-    /// The log's last spare segment found no room. If the file system does not report its free space, nothing else is
+    /// The WAL's last spare segment found no room. If the file system does not report its free space, nothing else is
     /// known about it.
     pub(super) spare_refused: AtomicBool,
     /// Bytes that recent checkpoints have written.
@@ -147,7 +147,7 @@ impl SpaceTracker {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Notes whether a write of the log waits for room.
+    /// Notes whether a write of the WAL waits for room.
     pub fn set_log_waits(&self, waits: bool) {
         self.log_waits.store(waits, Ordering::Release);
     }
@@ -157,7 +157,7 @@ impl SpaceTracker {
         self.fold_waits.store(waits, Ordering::Release);
     }
 
-    /// Notes whether the log's last spare segment found no room.
+    /// Notes whether the WAL's last spare segment found no room.
     pub fn set_spare_refused(&self, refused: bool) {
         self.spare_refused.store(refused, Ordering::Release);
     }
@@ -173,8 +173,8 @@ impl SpaceTracker {
         self.deletion_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns how large the log of a cluster's member may stay on a nearly full disk. A follower that needs a
-    /// snapshot must find room for a second store, so the log keeps what it can.
+    /// Returns how large the WAL of a cluster's member may stay on a nearly full disk. A follower that needs a snapshot
+    /// must find room for a second store, so the WAL keeps what it can.
     pub fn log_bytes_max(&self) -> u64 {
         if self.waits() { 0 } else { 2 * self.reserve_bytes }
     }
@@ -185,7 +185,7 @@ impl SpaceTracker {
         applied_index < self.replay_end.min(last_index)
     }
 
-    /// Returns whether the log or a checkpoint waits for room.
+    /// Returns whether the WAL or a checkpoint waits for room.
     pub fn waits(&self) -> bool {
         self.log_waits.load(Ordering::Acquire) || self.fold_waits.load(Ordering::Acquire)
     }
@@ -200,7 +200,7 @@ pub(crate) struct SpaceNeeds {
     pub one_disk: bool,
     /// The file systems report their free space.
     pub reports_free: bool,
-    /// Bytes that are left in the segment that the log writes.
+    /// Bytes that are left in the segment that the WAL writes.
     pub segment_has: u64,
     pub reserve_bytes: u64,
 }
@@ -233,7 +233,7 @@ pub(super) fn signed(bytes: u64) -> i64 {
 }
 
 impl SpaceNeeds {
-    /// Returns the disk with the least room. The second value is true if only the log is on it.
+    /// Returns the disk with the least room. The second value is true if only the WAL is on it.
     pub(super) fn worst(&self) -> (FileSpace, bool) {
         if self.one_disk {
             let both = FileSpace {
@@ -260,14 +260,14 @@ impl SpaceNeeds {
         self.left_bytes() < signed(self.reserve_bytes * TIGHT_TIMES)
     }
 
-    /// Returns how many bytes the log may take before the room is measured again. That happens before the log needs
-    /// its next segment, which may find no room. A request that is too large for the rest of a segment begins a new one.
+    /// Returns how many bytes the WAL may take before the room is measured again. That happens before the WAL needs its
+    /// next segment, which may find no room. A request that is too large for the rest of a segment begins a new one.
     pub(super) fn sure_bytes(&self, request_bytes_max: u64) -> u64 {
         let margin = if self.reports_free && !self.is_tight() { 0 } else { request_bytes_max };
         self.segment_has.saturating_sub(margin)
     }
 
-    /// Returns whether the log may make another spare segment. On a disk that is nearly full it makes no more than it
+    /// Returns whether the WAL may make another spare segment. On a disk that is nearly full it makes no more than it
     /// needs, and only with room that the next checkpoint does not need.
     pub fn admits_spare(&self) -> bool {
         let for_checkpoint = if self.one_disk { self.tree.lacks_bytes } else { 0 };
@@ -283,7 +283,7 @@ impl SpaceNeeds {
         self.tree.free_bytes.saturating_sub(log_lacks + self.reserve_bytes * TIGHT_TIMES)
     }
 
-    /// Returns whether the next checkpoint needs the room of the log's spare segments.
+    /// Returns whether the next checkpoint needs the room of the WAL's spare segments.
     pub fn wants_spares(&self) -> bool {
         self.one_disk && self.tree.left_bytes() < 0
     }

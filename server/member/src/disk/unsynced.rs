@@ -2,7 +2,7 @@
 //! A file system that makes nothing durable, for `--unsafe-no-fsync`.
 //!
 //! Owns      the calls that are left out: syncs, and writes that wait for the disk.
-//! Holds     the system's cache has every write, so only a crash of the machine loses or damages data.
+//! Holds     the system's cache has every write, so only a crash of the machine loses or corrupts data.
 //! Never     is used without that flag.
 
 use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};

@@ -4,8 +4,8 @@
 //! Each member lets a simple token expire by its last use there. So the peer may have forgotten a token that is in use here.
 //!
 //! Owns      when the peer takes this member's word for the user of such a token.
-//! Holds     it does so only while both have the same users and roles. So no token outlives a change of its password.
-//! Never     passes on the member's own rights.
+//! Holds     it does so only while both have the same users and roles. So no token survives a password change.
+//! Never     passes on the member's own permissions.
 
 use crate::{
     access::Authorizer,

@@ -2,7 +2,7 @@
 //! Lets a healthy peer serve the clients of this member while its disk or its link to the leader fails.
 //!
 //! Owns      the sending side. `peers::forwarded` is the other one.
-//! Holds     the peer judges each request by the client's own credentials, and never forwards it again.
+//! Holds     the peer authorizes each request by the client's own credentials, and never forwards it again.
 //! Never     sends a write that this member has begun to execute.
 
 pub(crate) mod caller;

@@ -256,7 +256,7 @@ impl Member {
         self.parts.membership.move_leader(MemberId(to))
     }
 
-    /// Hands leadership over before a stop (SD-6). If it does not, returns the reason as a sentence.
+    /// Transfers leadership before a stop (SD-6). If it does not, returns the reason as a sentence.
     pub fn hand_over(&self) -> impl Future<Output = Result<(), &'static str>> {
         self.parts.membership.hand_over()
     }
@@ -378,7 +378,8 @@ impl Member {
     }
 
     /// Returns whether a call that requires a leader must be refused, which ends a watcher for good (LIMIT-11). The
-    /// election after a hand-over does not count. A member that has ended sends its callers elsewhere instead.
+    /// election after a leadership transfer does not count. A member that has ended sends its callers elsewhere
+    /// instead.
     pub fn lacks_leader(&self) -> bool {
         let shared = self.shared();
         shared.raft.leader.load(Ordering::Acquire) == 0
@@ -386,7 +387,7 @@ impl Member {
             && !self.has_ended()
     }
 
-    /// Returns a receiver of the log's hanging write, which has waited longer than an election timeout. It gets the
+    /// Returns a receiver of the WAL's hanging write, which has waited longer than an election timeout. It gets the
     /// current value and each change. Meanwhile a member that is alone still answers reads, but is not ready.
     pub fn hung_write(&self) -> watch::Receiver<Option<HungWrite>> {
         self.shared().disk.log_write.hung()

@@ -63,7 +63,7 @@ impl Member {
         facts
     }
 
-    /// Returns what the file systems of the store and the log cannot promise now. It may wait for the disk.
+    /// Returns what the file systems of the store and the WAL cannot promise now. It may wait for the disk.
     pub fn inspect_files(&self) -> Vec<(Fallback, String)> {
         io::inspect_files(&copy_on_write::overwritten_files(&self.shared().disk.dir))
     }
@@ -97,7 +97,7 @@ impl Member {
         assert!(self.shared().journal.lease_listener.set(listener).is_ok(), "a member has one listener");
     }
 
-    /// Runs a long read, which gets the present rights of the caller.
+    /// Runs a long read, which gets the caller's current permissions.
     pub async fn read_with_grants<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Reader, &Grants<'_>) -> Result<T, OpError> + Send + 'static,

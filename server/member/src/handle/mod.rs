@@ -48,7 +48,7 @@ use tracing::{info, warn};
 
 /// How long a stop waits for requests under way. The SD rules bound the whole stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The part of a stop that is kept for the end of the log and the last checkpoint.
+/// The part of a stop that is kept for the end of the WAL and the last checkpoint.
 const FOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running member. Clones share it. `calls.rs` has the methods for requests.
@@ -89,7 +89,7 @@ pub async fn open_member(
     Ok(Member { parts, client: ClientContext::default() })
 }
 
-/// Returns when the member is ready to serve: it has a leader, has applied its log and has published its name
+/// Returns when the member is ready to serve: it has a leader, has applied its Raft log and has published its name
 /// (CL-13).
 ///
 /// # Errors
@@ -226,7 +226,7 @@ impl Member {
     }
 
     /// Stops the member. It takes no new requests, and answers those under way as far as a few seconds allow. Then it
-    /// seals the log, and makes a last checkpoint with everything.
+    /// seals the WAL, and makes a last checkpoint with everything.
     pub async fn stop(&self) {
         self.stop_by(Instant::now() + STOP_TIMEOUT + FOLD_TIMEOUT).await;
     }

@@ -2,7 +2,7 @@
 //! What the daemon and the services can request of a [`Member`] about the registry of its cluster.
 //!
 //! Owns      these calls.
-//! Never     checks a right, or judges a certificate.
+//! Never     checks a permission, or validates a certificate.
 
 use super::Member;
 use crate::{

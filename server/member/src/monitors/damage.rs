@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Repairs the store of a member while it runs.
 //!
-//! Owns      the rounds over the peers, and the alarm CORRUPT for damage.
+//! Owns      the rounds over the peers, and the alarm CORRUPT for corruption.
 //! Holds     1. the member serves and votes until a verified store of a peer is on its disk. So it never has to guess
 //!              whether the others can do without it, unless they run 0.3.0;
-//!           2. the alarm stops the writes of the whole cluster. So it is raised only if the voters that are not known to
-//!              be damaged are no majority. The first start on a peer's store clears it.
-//! Never     gives up, or ends a member that is alone: its clients may never read the damaged part.
+//!           2. the alarm stops the writes of the whole cluster. So it is raised only if the voters that are not known
+//!              to be corrupt are no majority. The first start on a peer's store clears it.
+//! Never     gives up, or ends a member that is alone: its clients may never read the corrupt part.
 
 use crate::{
     config::EndReason,
@@ -32,7 +32,8 @@ use tracing::{debug, warn};
 
 const REPLAY_POLL: Duration = Duration::from_millis(50);
 
-/// Returns a task that runs until the member has ended. While there is no damage, it keeps no file of the member open.
+/// Returns a task that runs until the member has ended. While there is not corruption, it keeps no file of the member
+/// open.
 pub(crate) fn monitor(
     shared: &Arc<SharedState>,
     membership: &Arc<MembershipHandler>,
@@ -77,7 +78,8 @@ struct StoreRepair<'a> {
     shared: &'a SharedState,
     membership: &'a MembershipHandler,
     fetcher: StoreFetcher<'a>,
-    /// It has changed if damage was found since the alarm was last on. An operator's `alarm disarm` lasts until then.
+    /// It has changed if corruption was found since the alarm was last on. An operator's `alarm disarm` lasts until
+    /// then.
     reports: watch::Receiver<Option<Error>>,
 }
 
@@ -176,7 +178,7 @@ impl<'a> StoreRepair<'a> {
         voters.iter().filter(|id| !is_damaged(**id)).count() > voters.len() / 2
     }
 
-    /// A write that reaches the damage stops a member. Without a sound majority, that would also end all reads.
+    /// A write that reaches the corruption stops a member. Without an intact majority, that would also end all reads.
     async fn alarm_if_needed(&mut self) {
         let cluster = &self.shared.cluster;
         let has_new_report = self.reports.has_changed().unwrap_or(false);

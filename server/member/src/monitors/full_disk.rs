@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A member of a cluster whose disk is full. It hands over to members with space, or raises an alarm.
+//! A member of a cluster whose disk is full. It transfers leadership to members with space, or raises an alarm.
 //!
 //! Owns      the question whether the others can do without this member, and what follows.
-//! Holds     1. while most voters have room, writes continue through them: a leader without room hands over, and a
-//!              follower without room falls behind and catches up later;
+//! Holds     1. while most voters have room, writes continue through them: a leader without room transfers leadership,
+//!              and a follower without room falls behind and catches up later;
 //!           2. if the others need this member, or it is alone, it raises the alarm NOSPACE. Then all members refuse
-//!              writes that take room, and the log's reserve is left for requests that make room.
+//!              writes that take room, and the WAL's reserve is left for requests that make room.
 //! Never     ends the alarm: `quota` does.
 
 use crate::{
@@ -24,7 +24,7 @@ use tracing::debug;
 /// How often this member asks the others while it has no room.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Hands leadership over or raises the alarm while the disk is full.
+/// Transfers leadership or raises the alarm while the disk is full.
 pub(crate) struct FullDiskMonitor {
     pub options: Arc<MemberOptions>,
     pub cluster: Arc<ClusterState>,

@@ -2,7 +2,7 @@
 //! `--leader-priority`: a leader hands the lead to a voter with a higher number.
 //!
 //! Owns      the choice of that voter, and the pause between two attempts.
-//! Holds     the voter has been connected for a while, is healthy, has the log, and has room on its disk.
+//! Holds     the voter has been connected for a while, is healthy, has the Raft log, and has room on its disk.
 //! Never     takes part in an election, so any voter can still win one.
 
 use super::full_disk::voters_with_space;
@@ -39,7 +39,7 @@ pub(crate) async fn run(membership: &MembershipHandler) {
     }
 }
 
-/// Returns the best of the voters that have the log up to `committed`, if this member leads and it outranks it.
+/// Returns the best of the voters that have the Raft log up to `committed`, if this member leads and it outranks it.
 async fn better_leader(membership: &MembershipHandler, committed: u64) -> Option<MemberId> {
     let MembershipHandler { cluster, options, .. } = membership;
     if !cluster.leads() {

@@ -138,7 +138,7 @@ pub(super) fn check_response(response: &PeerResponse, cluster: ClusterId) -> Res
     Ok(())
 }
 
-/// Most bytes that an error quotes of a refusal.
+/// The maximum number of bytes that an error quotes of a refusal.
 const QUOTED_BYTES_MAX: usize = 200;
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub(crate) struct SliceClient {
     pub cluster: ClusterId,
     /// The member that asks.
     pub own: MemberId,
-    /// What a leader tells its peers. `None` for a member that starts.
+    /// What a leader reports to its peers. `None` for a member that starts.
     pub progress: Option<ComparisonProgress>,
     pub timeout: Duration,
 }

@@ -7,7 +7,7 @@
 //!           2. every message is from the member that opened the connection;
 //!           3. reading stops while too many received bytes wait for the replica;
 //!           4. a message that no member sends ends its connection, and has no other effect.
-//! Never     judges what a message says: the replica does.
+//! Never     validates what a message says: the replica does.
 
 use super::unknown_callers::admit_unknown;
 use crate::{

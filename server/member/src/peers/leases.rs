@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Questions about leases that a member passes on to the leader. Only the leader knows when a lease ends (RT-11).
+//! Lease requests that a member forwards to the leader. Only the leader knows when a lease expires (RT-11).
 //!
 //! Owns      the leader's responses, and their status codes.
 //! Holds     the leader answers only after it has made sure that it still leads.

@@ -51,7 +51,7 @@ pub mod http {
     pub use crate::transport::http::{PeerResponse, reply, request_peer};
 }
 
-/// Receives a peer's store in place of a damaged one.
+/// Receives a peer's store in place of a corrupt one.
 pub mod repair {
     #[doc(hidden)]
     pub use crate::compat::aliases::peers_repair::*;

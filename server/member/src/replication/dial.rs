@@ -263,7 +263,7 @@ async fn send_until_replaced(
     }
 }
 
-/// Lets a leader whose entries do not arrive hand over before the connection times out.
+/// Lets a leader whose entries do not arrive transfer leadership before the connection times out.
 async fn report_blockages(shared: &SharedState, peer: &Peer, connection: &PeerConnection) -> Infallible {
     loop {
         connection.wait_until_blocked().await;

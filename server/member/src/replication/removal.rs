@@ -2,7 +2,7 @@
 //! Checks the claim of a peer that this member was removed.
 //!
 //! Owns      the question to the other members, and the time after which their silence counts as an answer.
-//! Holds     1. the claim of one address does not end a member: another program could have taken the address of a
+//! Holds     1. the claim of one address does not end a member: another process could have taken the address of a
 //!              stopped member;
 //!           2. a peer that has shown a member's certificate is believed;
 //!           3. a removed member ends even if only the peer that makes the claim is left to ask.
@@ -68,7 +68,7 @@ pub(super) async fn is_confirmed(shared: &SharedState, peer: MemberId, url: &str
     false
 }
 
-/// Judges the answers. `own` is the answer of the peer that makes the claim. `is_late` says that the others had
+/// Evaluates the answers. `own` is the answer of the peer that makes the claim. `is_late` says that the others had
 /// enough time.
 fn decide(others: &[RemovalLookup], own: RemovalLookup, is_late: bool) -> bool {
     if others.contains(&RemovalLookup::Removed) {

@@ -41,7 +41,7 @@ const MEMBER_TOO_OLD: RpcError = RpcError {
 };
 
 pub(crate) struct BackupTracker {
-    /// Tells the cursors of this process from those of others.
+    /// Distinguishes the cursors of this process from those of others.
     pub process: u64,
     started_ms: i64,
     started_at: Instant,

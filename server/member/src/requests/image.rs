@@ -48,9 +48,9 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// The threads hand over this many messages at once, because each hand-over wakes a thread.
 const BLOCK_CHUNKS: usize = 16;
 const BLOCK_BYTES: usize = BLOCK_CHUNKS * CHUNK_BYTES;
-/// Most blocks that wait for their hash, and most that wait for the connection.
+/// The maximum number of blocks that wait for their hash, and of those that wait for the connection.
 const BLOCKS_WAITING_MAX: usize = 2;
-/// Most images that are made at a time. More callers wait.
+/// The maximum number of images that are made at a time. More callers wait.
 const IMAGES_MAX: usize = 4;
 /// An image is slow if it takes longer than this, and longer than its size needs at this rate. A slow one is logged.
 const SLOW: Duration = Duration::from_secs(30);
@@ -222,7 +222,7 @@ struct ChunkStream<'a> {
     version: &'a str,
     remaining: u64,
     hash: Context,
-    /// When the log reports that the transfer is slow. `None` after that.
+    /// When a log line reports that the transfer is slow. `None` after that.
     slow_at: Option<Instant>,
 }
 

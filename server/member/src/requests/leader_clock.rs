@@ -2,10 +2,10 @@
 //! The present time by the leader's clock, on any member.
 //!
 //! The times of revisions are the leader's. "Ten minutes ago" and the names of a backup must use the same clock. A
-//! follower reads it by an entry that changes nothing, because the leader stamps the log.
+//! follower reads it by an entry that changes nothing, because the leader stamps the Raft log.
 //!
 //! Owns      the offset of the leader's clock from this member's, and when it is measured again.
-//! Holds     1. a leader proposes nothing, and a follower at most one entry in a second;
+//! Holds     1. a leader proposes nothing, and a follower at most one entry per second;
 //!           2. clocks that agree within [`TOLERANCE_MS`] have the offset 0.
 //! Never     sets a clock.
 

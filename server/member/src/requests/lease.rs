@@ -49,7 +49,8 @@ impl From<OpError> for KeyCheckError {
 
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
-/// Most lists of a lease's keys that are made at a time. As many more may begin for clients that have none.
+/// The maximum number of lists of a lease's keys that are made at a time. As many more may begin for clients that have
+/// none.
 const KEY_LISTS_MAX: usize = 4;
 
 /// Bounds the lists of a lease's keys. The memory budget covers a list only once its size is known.

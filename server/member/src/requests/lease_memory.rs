@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Refuses more keys for a lease whose end would take too much memory. Nothing can refuse an expiry.
+//! Refuses more keys for a lease whose expiry or revocation would take too much memory. Nothing can refuse an expiry.
 //!
 //! Owns      the sampling of puts at which a lease is measured, and the list of the leases that were found full.
 //! Holds     1. measuring reads at most `SAMPLES` index entries for each put on average, and a lease outgrows the

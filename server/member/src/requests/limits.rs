@@ -3,8 +3,8 @@
 //!
 //! Owns      the path of a change through the member, and the entries that drive the first count of a prefix.
 //! Holds     1. the first limit is proposed only if every member is connected, and has said that it knows limits;
-//!           2. a change that cannot succeed puts nothing into the log.
-//! Never     judges a write: the state does, when it applies it.
+//!           2. a change that cannot succeed puts nothing into the Raft log.
+//! Never     checks a write against the limits: the state does, when it applies it.
 
 use crate::{
     access::{Authorizer, Linearizer, Proposer},

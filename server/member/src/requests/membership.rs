@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The list of members, changes of it that operators request, and transfers of leadership.
 //!
-//! Owns      the checks before a change is proposed, and the way to the leader for promotions, which only a leader
-//!           can judge.
+//! Owns      the checks before a change is proposed, and the forwarding to the leader for promotions, which only a
+//!           leader can decide.
 //! Holds     1. a change is answered when it is applied here, and Raft takes the next change after that (CL-11);
 //!           2. apply checks whether a change fits the records, in the same way on every member (CL-2);
 //!           3. responses of the Cluster service have no revision (HDR-7).
@@ -40,12 +40,12 @@ use tracing::{debug, error, info, warn};
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
-/// Time for the leader to apply what is committed before it judges a learner (CL-8).
+/// Time for the leader to apply what is committed before it assesses a learner (CL-8).
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const APPLY_POLL: Duration = Duration::from_millis(5);
-/// A learner with less than this share of the leader's log is not in sync (CL-8).
+/// A learner with less than this share of the leader's Raft log is not in sync (CL-8).
 const READY_PERCENT: u64 = 90;
-/// Nor is one that lacks more entries than this. A tenth of an old cluster's log can be the writes of weeks.
+/// Nor is one that lacks more entries than this. A tenth of an old cluster's Raft log can be the writes of weeks.
 const LAG_ENTRIES_MAX: u64 = 20_000;
 /// A voter that lacks at most this many entries gets them in about one round trip.
 const SUCCESSOR_LAG_MAX: u64 = 5_000;
@@ -119,7 +119,7 @@ impl MembershipHandler {
         Ok(pb::MemberUpdateResponse { header: Some(self.cluster.header_at(0)), members })
     }
 
-    /// Promotes a learner. The leader judges whether the learner is in sync (CL-7).
+    /// Promotes a learner. The leader decides whether the learner is in sync (CL-7).
     pub async fn member_promote(
         &self,
         client: &ClientContext,
@@ -245,7 +245,7 @@ impl MembershipHandler {
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| errors::TIMEOUT_WAIT_APPLIED_INDEX)
     }
 
-    /// Returns how much of the log each member is known to have. The list is empty if this member does not lead.
+    /// Returns how much of the Raft log each member is known to have. The list is empty if this member does not lead.
     pub async fn progress(&self) -> Result<Vec<(u64, u64)>, RpcError> {
         let (to, response) = oneshot::channel();
         if self.queues.replica.push(ReplicaMessage::GetProgress(to)).is_err() {
@@ -375,7 +375,7 @@ impl MembershipHandler {
         known.is_some_and(|known| known.name == options.name && known.client_urls == options.advertise_client)
     }
 
-    /// Publishes the member's name and client URLs through the log (CL-13).
+    /// Publishes the member's name and client URLs through the Raft log (CL-13).
     pub async fn publish(&self) -> Result<(), RpcError> {
         let options = &self.options;
         let attributes = membershippb::Attributes {

@@ -3,7 +3,7 @@
 //!
 //! Owns      the path of a step through the member, and the status in its response.
 //! Holds     steps that bring keys count against the quota like any write.
-//! Never     judges a step: the state does, when it applies it.
+//! Never     validates a step: the state does, when it applies it.
 
 use super::kv::KvHandler;
 use crate::types::ClientContext;

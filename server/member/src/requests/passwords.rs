@@ -25,8 +25,8 @@ use std::{
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
-/// Most callers that wait for bcrypt. More are refused at once. Logins of clients have a lower limit, and each
-/// address has a share of it (`api::grpc::logins`).
+/// The maximum number of callers that wait for bcrypt. More are refused at once. Logins of clients have a lower limit,
+/// and each address has a share of it (`api::grpc::logins`).
 const WAITING_MAX: usize = 4096;
 /// Most good credentials that are remembered.
 const REMEMBERED_MAX: usize = 4096;

@@ -46,7 +46,7 @@ impl RateAccount {
     }
 }
 
-/// Holds one direction of a stream to the rate of its user.
+/// Throttles one direction of a stream to its user's rate limit.
 pub struct StreamPacer {
     account: RateAccount,
     wait: Option<(Pin<Box<Sleep>>, Delay)>,
@@ -123,7 +123,7 @@ impl LimitHandler {
     }
 }
 
-/// Passes on the responses of a stream at the rate of its user.
+/// Passes on the responses of a stream within its user's rate limit.
 pub fn paced<M: Message, E>(
     account: Option<RateAccount>,
     responses: impl Stream<Item = Result<M, E>>,

@@ -3,8 +3,8 @@
 //!
 //! Owns      the newest progress that this member has heard of, and the permit to hash a slice.
 //! Holds     1. one slice of bounded cost is hashed at a time, however many peers ask;
-//!           2. damage ends the member only if the others can do without it, as in the scrub.
-//! Never     asks a peer, or judges a hash.
+//!           2. corruption ends the member only if the others can do without it, as in the scrub.
+//! Never     asks a peer, or evaluates a hash.
 
 use crate::{
     access::StoreReader,

@@ -2,8 +2,8 @@
 //! Users, roles and logins, as clients use them.
 //!
 //! Owns      the path of an Auth request through the member.
-//! Holds     a clear password is hashed or compared here, and goes no further. The log and the other members get only
-//!           a fingerprint of a token.
+//! Holds     a plain-text password is hashed or compared here, and goes no further. The Raft log and the other members
+//!           get only a fingerprint of a token.
 //! Never     decides whether a change is allowed: the core does, when it applies it.
 
 use super::passwords::{PasswordHasher, letters};
@@ -26,7 +26,7 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// How often a login is repeated because users changed meanwhile (AU-24).
+/// How often a login is retried because users changed meanwhile (AU-24).
 const LOGIN_ATTEMPTS: usize = 8;
 /// The longest password that bcrypt uses in full.
 const PASSWORD_BYTES_MAX: usize = 72;

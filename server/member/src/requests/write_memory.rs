@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Refuses a write that would take too much memory, before it enters the log.
+//! Refuses a write that would take too much memory, before it enters the Raft log.
 //!
 //! A committed entry applies on every member, whatever it costs, and again after each crash.
 //!

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets the writes of clients wait for their turn to enter the log.
+//! Lets the writes of clients wait for their turn to enter the Raft log.
 //!
 //! Owns      the core's scheduler with its clock, and the waking of callers.
 //! Holds     1. a request is refused at once while more than [`GAP_MAX`] entries are committed and not applied
@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Most entries that may be committed and not applied (LIMIT-4).
+/// The maximum number of entries that may be committed and not applied (LIMIT-4).
 const GAP_MAX: u64 = 5000;
 /// After this many writes in a row that met no other, the next one is expected to come alone too.
 const LONE_WRITES_MIN: u32 = 8;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The Tokio runtime that a thread works for, also if the runtime has not started that thread.
 //!
-//! Owns      the runtime id of each of the member's own threads. It tells the members of one process apart.
+//! Owns      the runtime id of each of the member's own threads. It distinguishes the members of one process.
 //! Never     enters a runtime, or keeps one alive.
 
 use std::cell::Cell;

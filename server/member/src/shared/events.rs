@@ -63,7 +63,7 @@ impl SharedState {
         parts.iter().filter(|part| !part.is_empty()).map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 
-    /// Returns after how many milliseconds without a leader the log says so.
+    /// Returns after how many milliseconds without a leader a log line reports it.
     pub fn leaderless_timeout_ms(&self) -> u64 {
         (LEADERLESS_ELECTIONS * self.options.election_ms).clamp(1, LEADERLESS_MAX.as_millis() as u64)
     }

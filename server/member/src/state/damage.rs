@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Damage to the store that the member has found, and with which it keeps running.
+//! Corruption of the store that the member has found, and with which it keeps running.
 //!
 //! Owns      the newest report.
 //! Never     acts on it: `monitors::damage` does.
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 #[derive(Default)]
 pub(crate) struct StoreDamage {
     newest: watch::Sender<Option<Error>>,
-    /// The alarm CORRUPT of this member is for this damage, and not for data that differ.
+    /// The alarm CORRUPT of this member is for this corruption, and not for data that differ.
     pub has_raised_alarm: AtomicBool,
 }
 

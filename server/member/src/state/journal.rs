@@ -3,8 +3,8 @@
 //!
 //! Owns      the newest events of each kind, and the listener for the ends of leases.
 //! Holds     1. frequent events of one kind do not push out those of another;
-//!           2. what a start replays from the log is no recent event.
-//! Never     outlives the process: the log has everything.
+//!           2. what a start replays from the WAL is no recent event.
+//! Never     survives a restart: the log output has everything.
 
 use cairn_core::state::EndedLease;
 use cairn_insight::{ClusterEvent, EventKind, message};
@@ -70,7 +70,7 @@ impl EventJournal {
         self.events.lock().iter().cloned().collect()
     }
 
-    /// Tells the listener about leases that have ended. `revisions` are those of the same batch.
+    /// Notifies the listener about leases that have expired or were revoked. `revisions` are those of the same batch.
     pub fn report_leases(&self, leases: &[EndedLease], revisions: &[Arc<RevisionEvents>]) {
         let Some(listener) = self.lease_listener.get() else { return };
         for lease in leases {

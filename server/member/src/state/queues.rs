@@ -60,7 +60,7 @@ pub(crate) enum ReplyTo {
     },
     /// To auto-compaction, which learns whether its request succeeded.
     Compaction(i64),
-    /// Nowhere. The member made the request itself, and repeats it if necessary.
+    /// Nowhere. The member made the request itself, and retries it if necessary.
     Nobody,
 }
 
@@ -92,7 +92,7 @@ pub(crate) enum ReplicaMessage {
         last: EntryId,
         to: oneshot::Sender<bool>,
     },
-    /// Asks how much of the log each member is known to have, if this one leads.
+    /// Asks how much of the Raft log each member is known to have, if this one leads.
     GetProgress(oneshot::Sender<Vec<(u64, u64)>>),
 }
 

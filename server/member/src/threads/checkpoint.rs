@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Makes one checkpoint.
 //!
-//! Owns      its steps and rests, the release of log segments after it, and the space that is given back on a disk
-//!           that is nearly full.
-//! Holds     the log keeps what the tree file needs (`Db::log_floor`). While there is room, it also keeps the entries
+//! Owns      its steps and rests, the release of WAL segments after it, and the space that is given back on a disk that
+//!           is nearly full.
+//! Holds     the WAL keeps what the tree file needs (`Db::log_floor`). While there is room, it also keeps the entries
 //!           that Raft would read for a follower that is a little behind.
 //! Never     decides when a checkpoint is due.
 
@@ -25,7 +25,7 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// The work of one step. It takes about a millisecond, and then the disk is free for a sync of the log.
+/// The work of one step. It takes about a millisecond, and then the disk is free for a sync of the WAL.
 pub(super) const STEP: Budget = Budget::bytes(512 << 10);
 /// A rest is this many times as long as the step before it.
 const REST_TIMES: u32 = 7;
@@ -34,12 +34,12 @@ pub(super) const REST_MAX: Duration = Duration::from_millis(50);
 /// If an overlay finds no room, at most this many checkpoints are made without it before the next try. They free
 /// what the checkpoints before them replaced.
 const REPEATS_MAX: u32 = 4;
-/// Most bytes of the tree file's free space that are given back at a time.
+/// The maximum number of bytes of the tree file's free space that are given back at a time.
 const RELEASED_BYTES_MAX: u64 = 256 << 20;
-/// Up to this size, the log of a cluster's only member keeps entries for members that may be added.
+/// Up to this size, the WAL of a cluster's only member keeps entries for members that may be added.
 const LONE_LOG_BYTES: u64 = 64 << 20;
 
-/// Brings the reserve files to their sizes. On a nearly full disk, the log and the tree file first give back what they
+/// Brings the reserve files to their sizes. On a nearly full disk, the WAL and the tree file first give back what they
 /// do not use, so that the room serves whichever needs it next.
 pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Result<(), Error> {
     let space = &shared.disk.space;
@@ -123,7 +123,7 @@ pub(super) struct CheckpointRun<'a> {
 }
 
 impl CheckpointRun<'_> {
-    /// Makes the whole checkpoint, and releases the log segments that are no longer needed. If there is no room for it,
+    /// Makes the whole checkpoint, and releases the WAL segments that are no longer needed. If there is no room for it,
     /// frees what can be freed and tries once more.
     pub fn checkpoint(&mut self) -> Result<(), Error> {
         let shared = self.shared;
@@ -215,13 +215,13 @@ impl CheckpointRun<'_> {
     }
 }
 
-/// Waits while another program copies the data directory, as long as no client notices. Returns whether none does.
+/// Waits while another process copies the data directory, as long as no client notices. Returns whether none does.
 fn wait_for_copy(shared: &SharedState) -> bool {
     let may_wait = || OverlayBacklog::measure(shared).is_unnoticed() && !shared.life.is_ended();
     shared.disk.dir.copies.get().is_none_or(|copies| copies.wait(may_wait))
 }
 
-/// Frees all the space that the log and the tree file can do without, after a checkpoint found no room.
+/// Frees all the space that the WAL and the tree file can do without, after a checkpoint found no room.
 fn free_for_fold(shared: &SharedState) -> Result<(), Error> {
     let db = &shared.disk.db;
     shared.disk.space.set_fold_waits(true);
@@ -240,7 +240,7 @@ fn free_for_fold(shared: &SharedState) -> Result<(), Error> {
     keep_reserves(shared, SurplusPolicy::Free)
 }
 
-/// Makes the newest checkpoint durable, releases the log behind it, and wakes the thread that waits for it.
+/// Makes the newest checkpoint durable, releases the WAL behind it, and wakes the thread that waits for it.
 pub(super) fn confirm(shared: &SharedState, tight: bool) -> Result<(), Error> {
     // The log may release what the previous checkpoint has only when this one is durable.
     shared.disk.db.confirm()?;
@@ -268,15 +268,15 @@ fn log_checkpoint_result(shared: &SharedState, error: Option<&Error>) {
     }
 }
 
-/// Lets the log of a cluster's only member drop applied entries from its memory. Only followers would read them.
+/// Lets the WAL of a cluster's only member drop applied entries from its memory. Only followers would read them.
 pub(super) fn uncache_log(shared: &SharedState) {
     if shared.cluster.view().members.iter().count() == 1 {
         shared.disk.wal.uncache_through(shared.raft.applied_index.load(Ordering::Acquire));
     }
 }
 
-/// Releases log segments. On a disk that is nearly full it keeps few for followers that are a little behind. A member
-/// without followers keeps none then, nor if its log is large.
+/// Releases WAL segments. On a disk that is nearly full it keeps few for followers that are a little behind. A member
+/// without followers keeps none then, nor if its WAL is large.
 fn release(shared: &SharedState, tight: bool) -> Result<(), Error> {
     let applied = shared.raft.applied_index.load(Ordering::Acquire);
     let wal = &shared.disk.wal;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The checkpointer's thread: folds the overlay (the changes in memory) into the tree file, and looks after the log's
+//! The checkpointer's thread: folds the overlay (the changes in memory) into the tree file, and looks after the WAL's
 //! files.
 //!
 //! Owns      when a checkpoint begins, the pace at which the tree file shrinks, and the turns of the purge.
@@ -290,7 +290,7 @@ impl CheckpointScheduler {
     }
 }
 
-/// Prepares the log's next segment, unless the disk has other needs.
+/// Prepares the WAL's next segment, unless the disk has other needs.
 fn prepare_spare(shared: &SharedState, needs: &SpaceNeeds) -> Result<Progress, Error> {
     if !needs.admits_spare() {
         return Ok(Progress::Done);
@@ -301,7 +301,7 @@ fn prepare_spare(shared: &SharedState, needs: &SpaceNeeds) -> Result<Progress, E
 }
 
 /// Makes the last checkpoint of a clean stop. With it the next start has nothing to replay, and the tree file has
-/// everything that was acknowledged. Gives up when the time of the stop is over, because the log has everything too.
+/// everything that was acknowledged. Gives up when the time of the stop is over, because the WAL has everything too.
 fn last_checkpoint(shared: &SharedState) -> Result<(), Error> {
     let until = shared.life.stop_by.get().map_or_else(Instant::now, |until| *until - LAST_STEP);
     shared.disk.db.log_durable(shared.disk.wal.durable().last_index);

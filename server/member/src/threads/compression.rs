@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Whether this member's checkpoints compress values.
 //!
-//! Owns      that decision, the size of a step that compresses values again, and the log's lines about dictionaries.
+//! Owns      that decision, the size of a step that compresses values again, and the log lines about dictionaries.
 //! Holds     a store becomes format 2 only after every member has said that it knows the format, because any member
 //!           may need this store as a snapshot.
 //! Never     takes compression back: a store with compressed values stays format 2 until they are purged, or until
@@ -29,7 +29,7 @@ pub(super) fn step_within_quota(shared: &SharedState) -> Option<Budget> {
 }
 
 pub(super) struct CompressionSwitch {
-    /// The member that was last named in the log for its older build.
+    /// The member that was last named in the log output for its older build.
     older_member: Option<u64>,
     dictionaries: u64,
     repairs: u64,

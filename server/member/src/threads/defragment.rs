@@ -172,8 +172,8 @@ impl Defragmentation {
     }
 }
 
-/// Makes one checkpoint, also in a store without new commits. Only further checkpoints free the pages and the log
-/// that the newest one replaced.
+/// Makes one checkpoint, also in a store without new commits. Only further checkpoints free the pages and the WAL that
+/// the newest one replaced.
 fn fold(shared: &SharedState) -> Result<(), Error> {
     let db = &shared.disk.db;
     let before = db.stats().checkpoints;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides when a leader lets writes wait, so that they share a sync and a message to each follower.
 //!
-//! A steady stream from independent writers gains by that: a sync costs several times the CPU time of a write. Writers
-//! that wait for their answers gain nothing, because nobody is left to send. Their writes come right after the last
-//! answers, and the rest of the wait stays empty. That is how this file tells the two apart.
+//! A steady stream from independent writers gains by that: an fsync costs several times the CPU time of a write.
+//! Writers that wait for their answers gain nothing, because nobody is left to send. Their writes come right after the
+//! last answers, and the rest of the wait stays empty. That is how this file distinguishes the two.
 //!
 //! Owns      the end of the current wait, and how well recent waits have paid.
 //! Holds     1. a write waits at most until [`INTERVAL`] after the last batch, so a rare write never waits;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The log's stage: makes one write and one sync for everything that was appended since the last one.
+//! The WAL's stage: makes one write and one fsync for everything that was appended since the last one.
 //!
 //! Owns      the calls of `Wal::sync` and `Wal::seal`, and the pace of the WAL's end marker.
 //! Holds     an entry is reported as durable only after a sync that covers it.
-//! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
+//! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the WAL.
 
 use super::{IDLE, guard::GuardedStage};
 use crate::{
@@ -20,14 +20,14 @@ use std::{
 };
 use tracing::warn;
 
-/// After this time without an append the newest batch is sealed. Then damage to it can be proven.
+/// After this time without an append the newest batch is sealed. Then corruption of it can be proven.
 const QUIET: Duration = Duration::from_millis(100);
 /// Under load the end marker is written this often. Otherwise each sync would cost a further system call.
 const MARK_EVERY: Duration = Duration::from_millis(10);
 /// The pause before the next try on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
-/// The parts of the member that the log's stage uses.
+/// The parts of the member that the WAL's stage uses.
 pub(crate) struct LogParts {
     pub observer: Arc<dyn Observer>,
     pub raft: Arc<RaftStatus>,

@@ -7,10 +7,10 @@
 //!
 //! | name | does | never |
 //! |---|---|---|
-//! | replica | runs Raft and its ticks, gathers writes, appends to the log | applies, or waits for a disk |
+//! | replica | runs Raft and its ticks, gathers writes, appends to the WAL | applies, or waits for a disk |
 //! | log | writes and syncs what was appended | delays a batch: the next one forms during the sync |
-//! | state | applies committed entries, revokes leases, begins purges | holds Raft or the log back |
-//! | checkpointer | folds the overlay, purges, prepares and releases log segments, scrubs | holds up other threads |
+//! | state | applies committed entries, revokes leases, begins purges | holds Raft or the WAL back |
+//! | checkpointer | folds the overlay, purges, prepares and releases WAL segments, scrubs | holds up other threads |
 //! | catchup | reads the history for watchers that lag | holds the hub's lock while it reads |
 
 mod backlog;

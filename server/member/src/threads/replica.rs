@@ -44,7 +44,7 @@ use tracing::{info, warn};
 type MemberReplica = Replica<LocalProposal, ReadWaiter>;
 type MemberEffects = Effects<LocalProposal, ReadWaiter>;
 
-/// A member that is at most this many entries behind needs only entries that the log has in memory.
+/// A member that is at most this many entries behind needs only entries that the WAL has in memory.
 const RECENT_ENTRIES: u64 = 64;
 /// A tick that comes this late shows that the process gets too little CPU time.
 const LATE_TICK: Duration = Duration::from_millis(200);
@@ -396,8 +396,8 @@ fn time_commits(parts: &ReplicaParts, effects: &MemberEffects) {
     }
 }
 
-/// Notes when an election should be over, if it began while this member still had a leader. A hand-over makes such
-/// an election, and so does a leader's death. A member that is cut off loses its leader within the same term.
+/// Notes when an election should be over, if it began while this member still had a leader. A leadership transfer
+/// causes such an election, and so does a leader's death. A partitioned member loses its leader within the same term.
 fn time_election(parts: &ReplicaParts, now: Leadership, is_failover: bool) {
     let raft = &parts.raft;
     if now.leader == 0 && raft.leader.load(Ordering::Relaxed) != 0 {

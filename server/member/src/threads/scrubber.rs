@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The scrub, which reads a member's store and then its WAL in the background to find damage.
+//! The scrub, which reads a member's store and then its WAL in the background to find corruption.
 //!
 //! Owns      the position and the pace of the scrub.
 //! Holds     1. in any second the scrub reads no more than its rate and the steps that it owes;
-//!           2. damage is logged, counted and reported. So is a page that the disk refuses to read;
+//!           2. corruption is logged, counted and reported. So is a page that the disk refuses to read;
 //!           3. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
 //!              reaches the end of a store of any size, however often it restarts;
-//!           4. damage in the WAL ends no member. Parity repairs it, or a checkpoint makes its entries unnecessary.
+//!           4. corruption in the WAL ends no member. Parity repairs it, or a checkpoint makes its entries unnecessary.
 //! Never     repairs the store, or raises an alarm: `monitors::damage` does.
 
 use crate::{disk::scrub_position::ScrubPositionFile, shared::SharedState, state::CheckpointMessage};
@@ -20,14 +20,14 @@ use tracing::{error, warn};
 
 /// A pass begins at least this long after the previous one began.
 const PASS_EVERY_MS: u64 = 3_600_000;
-/// Steps in a second, if the thread looks for work that often.
+/// Steps per second, if the thread looks for work that often.
 const STEPS_S: u64 = 10;
 /// A step that is late makes up for at most this many, because checkpoints keep the thread busy for long.
 const STEPS_OWED_MAX: u64 = 8;
 const STEP_BYTES_MAX: u64 = 16 << 20;
 /// A pass that lasts this long saves its position, and again after each such time.
 const SAVE_EVERY_MS: u64 = 2_000;
-/// Most bytes of a key in a line of the log.
+/// The maximum number of bytes of a key in a log line.
 const LOGGED_KEY_BYTES_MAX: usize = 128;
 
 pub(super) struct Scrubber {

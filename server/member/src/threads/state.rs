@@ -51,7 +51,7 @@ use std::{
 use tokio::runtime::Handle;
 use tracing::info;
 
-/// Most entries that are applied as one transaction. The rest waits for the next one.
+/// The maximum number of entries that are applied as one transaction. The rest waits for the next one.
 const ENTRIES_PER_BATCH: usize = 4096;
 /// The time that one slice of a purge should take. New requests wait until it ends.
 const PURGE_SLICE: Duration = Duration::from_micros(200);

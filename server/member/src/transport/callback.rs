@@ -20,7 +20,7 @@ use tokio::{
 
 /// Neither TLS nor HTTP begins with its first byte.
 pub const CALLBACK_PREFACE: &[u8; 16] = b"\xcacairn-callback1";
-/// The most callbacks that wait at each step. Further ones wait for their turn.
+/// The maximum number of callbacks that wait at each step. Further ones wait for their turn.
 pub(crate) const CALLBACKS_MAX: usize = 16;
 
 pub(crate) type CallbackToken = [u8; 16];

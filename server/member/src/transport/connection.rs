@@ -36,7 +36,7 @@ use tokio::{
 /// The time for the response to a ping. It is never reached, because the connection has a limit of silence.
 const PING_TIMEOUT: Duration = Duration::from_hours(24);
 const WINDOW_BYTES: u32 = 8 << 20;
-/// Most bytes of a refusal's text, and of a frame in an answer.
+/// The maximum number of bytes of a refusal's text, and of a frame in an answer.
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
 
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, Infallible>;

@@ -36,7 +36,7 @@ use tokio::{
 /// How this member reaches others.
 #[derive(Clone, Default)]
 pub struct PeerDialer {
-    /// `None` if no trusted authorities are configured.
+    /// `None` if no trusted CAs are configured.
     pub tls: Option<Arc<DialTls>>,
 }
 

@@ -23,7 +23,7 @@ use tokio::{sync::mpsc, time::timeout};
 pub const TALK: &str = "/cairn.peer.v1.Peers/Talk";
 /// The path for snapshots.
 pub const SNAPSHOT: &str = "/cairn.peer.v1.Peers/Snapshot";
-/// The path at which a member with a damaged store asks for another.
+/// The path at which a member with a corrupt store asks for another.
 pub const RESEND: &str = "/cairn.peer.v1.Peers/Resend";
 /// The versions of this protocol that this build speaks.
 pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=if cfg!(feature = "next") { 2 } else { 1 };
@@ -124,10 +124,10 @@ pub struct MessageBatch {
     pub messages: Vec<PeerMessage>,
 }
 
-/// Most messages in one frame.
+/// The maximum number of messages in one frame.
 pub const MESSAGES_MAX: usize = 4096;
-/// Most entries in all messages of a frame. A frame has about a mebibyte of entries, and each has at least four
-/// bytes.
+/// The maximum number of entries in all messages of a frame. A frame has about a mebibyte of entries, and each has at
+/// least four bytes.
 const ENTRIES_MAX: usize = 256 << 10;
 /// The tag of the messages in a batch. `ENTRIES_TAG` is the tag of the entries in a message.
 const MESSAGES_TAG: u64 = 1;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How far the comparison in slices is. The leader tells it to all members, so the next leader continues there.
+//! How far the comparison in slices is. The leader reports it to all members, so the next leader continues there.
 //!
 //! Owns      when a round begins, how long it hurries, and the rest after a slice.
-//! Holds     1. a round never goes back, so no restart and no change of leaders keeps it from its end;
+//! Holds     1. a round never goes back, so no restart and no leader change keeps it from its end;
 //!           2. after a member has started, the comparison hurries over every revision once, and then no longer.
 //! Never     reads a clock or a store, or decides whether members differ.
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 const PERIODS_A_ROUND: u64 = 5;
 /// The most that a round reads in a period, in bytes of cost. Each minute, that takes about 2 % of a core.
 const COST_A_PERIOD: u64 = 768 << 20;
-/// The most that it reads in a second. A comparison that hurries is only bound by this.
+/// The most that it reads per second. A comparison that hurries is only bound by this.
 const COST_A_SECOND_MAX: u64 = 128 << 20;
 
 /// A place in the series of all rounds.

@@ -6,7 +6,7 @@
 //!              CO-4);
 //!           2. the hashes of a compaction are acted on once: if an operator ends the alarm, they do not raise it
 //!              again.
-//! Never     judges the hashes, which `cairn_core::divergence` does, and never repairs data.
+//! Never     evaluates the hashes, which `cairn_core::divergence` does, and never repairs data.
 
 use crate::{
     access::{Linearizer, Proposer, StoreReader},

@@ -6,7 +6,7 @@
 //!           2. a member gets the blame only if its hash differs twice in a row;
 //!           3. a member that is silent or far behind delays a period once, and the others are compared without it;
 //!           4. nothing is held between two slices, so a round outlasts any number of compactions.
-//! Never     judges the hashes, which `cairn_core::divergence` does, and never sets the pace, which `progress` does.
+//! Never     evaluates the hashes, which `cairn_core::divergence` does, and never sets the pace, which `progress` does.
 
 use super::checker::{CorruptionChecker, every};
 use crate::{

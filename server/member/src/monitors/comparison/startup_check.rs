@@ -4,7 +4,7 @@
 //! Owns      what is compared at a start, and the refusal of the start (CO-1).
 //! Holds     1. a member that starts waits a bounded time for its peers, and starts if they do not answer;
 //!           2. by default it reads a bounded part of its store. The leader's next round compares the rest.
-//! Never     judges the hashes, which `cairn_core::divergence` does, and never repairs data.
+//! Never     evaluates the hashes, which `cairn_core::divergence` does, and never repairs data.
 
 use crate::{
     open::OpenMember,
@@ -37,7 +37,7 @@ pub(crate) struct StartupCheck {
     at_start: AtStart,
     timeout: Duration,
     reader: Reader,
-    /// The size of the store with its history.
+    /// The store size, including its history.
     stored_bytes: u64,
     dialer: PeerDialer,
     peers: Vec<PeerAddress>,

@@ -85,7 +85,7 @@ pub fn quarantine_store(options: &MemberOptions) -> Result<PathBuf, StartError> 
     rename().map_err(|error| StartError::Boot(error.into()))
 }
 
-/// Reads the peer URLs of the other members from a damaged store.
+/// Reads the peer URLs of the other members from a corrupt store.
 pub fn peer_urls_in_store(options: &MemberOptions) -> Vec<String> {
     let members = repair::recorded_members(&options.boot.options.vfs, &options.data_dir.join("member"));
     let urls = |member: cairn_proto::membershippb::Member| {

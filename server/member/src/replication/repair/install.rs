@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Puts the store of a peer in the place of a damaged one.
+//! Puts the store of a peer in the place of a corrupt one.
 //!
 //! Owns      the order of the steps: check that the WAL continues from it, set the old file aside, rename the new one.
 //! Holds     a store that does not fit changes nothing. After a crash between the renames, the start fetches another.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Gives a member whose store is damaged the store of a peer.
+//! Gives a member whose store is corrupt the store of a peer.
 //!
 //! Owns      both ends of that exchange, and the swap of the two files.
 //! Never     decides that a running member needs a repair: `monitors::damage` does.
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The pause between two rounds over all peers.
 pub(crate) const ROUND: Duration = Duration::from_secs(1);
-/// Once in this many rounds the log says what the member waits for.
+/// Once in this many rounds a log line reports what the member waits for.
 pub(crate) const ROUNDS_SILENT: u32 = 10;
 pub(crate) const RECOVER_ADVICE: &str = "start the other members; if they are damaged too, stop all of them and run \
     `cairnctl recover` with all their data directories, which joins what each can read; if they are gone, \

@@ -98,7 +98,7 @@ impl Drop for TransferGuard {
     }
 }
 
-/// Checksums keep damage from spreading. They cannot show data that differ, which are the alarm's other cause.
+/// Checksums keep corruption from spreading. They cannot show data that differ, which are the alarm's other cause.
 fn may_differ(shared: &SharedState) -> bool {
     // A comparison without a majority names no member.
     let blames_any = shared.cluster.view().alarms.is_on(0, AlarmType::Corrupt);

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a member keeps for the receiver of a snapshot: the pages of the checkpoint, and the log after it. Also the log
+//! What a member keeps for the receiver of a snapshot: the pages of the checkpoint, and the WAL after it. Also the WAL
 //! that spares a follower the snapshot.
 //!
-//! Owns      how long a hold on the log lasts, the log for followers that lag, and the limits on pinned pages.
+//! Owns      how long a hold on the WAL lasts, the WAL for followers that lag, and the limits on pinned pages.
 //! Holds     1. a hold lasts through the transfer, the receiver's restart and its catch-up, and follows its progress;
-//!           2. on a disk that is nearly full, a hold keeps no more than the log may keep there for any follower.
+//!           2. on a disk that is nearly full, a hold keeps no more than the WAL may keep there for any follower.
 //! Never     releases a segment or a page: the checkpointer does, by the numbers from here.
 
 use crate::{
@@ -26,7 +26,7 @@ use tracing::{info, warn};
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// For a follower that lags, the leader's log may have this part of the store's size, up to `LAG_BYTES_MAX`.
+/// For a follower that lags, the leader's WAL may have this part of the store's size, up to `LAG_BYTES_MAX`.
 const LAG_PART: u64 = 16;
 const LAG_BYTES_MAX: u64 = 2 << 30;
 
@@ -53,13 +53,13 @@ fn pinned_bytes_max(held_bytes: u64, quota_bytes: Option<u64>, tight: bool) -> u
     }
 }
 
-/// Returns the index after which the log must keep every entry for the receivers of snapshots.
+/// Returns the index after which the WAL must keep every entry for the receivers of snapshots.
 pub(crate) fn held_log_floor(shared: &SharedState, tight: bool) -> u64 {
     let log_bytes_max = if tight { shared.disk.space.log_bytes_max() } else { u64::MAX };
     shared.peers.holds.floor(|bytes| shared.disk.wal.floor_within(bytes.min(log_bytes_max)))
 }
 
-/// Returns the index after which the log keeps every entry for followers that lag, so that a short absence does not
+/// Returns the index after which the WAL keeps every entry for followers that lag, so that a short absence does not
 /// cost the snapshot of a large store.
 pub(crate) fn lagging_log_floor(shared: &SharedState) -> u64 {
     let bytes = lag_bytes_max(shared.disk.db.held_bytes(), shared.options.flags.catch_up_entries);
@@ -67,7 +67,7 @@ pub(crate) fn lagging_log_floor(shared: &SharedState) -> u64 {
     bytes.map_or(u64::MAX, |bytes| slowest.max(shared.disk.wal.floor_within(bytes)))
 }
 
-/// Returns `None` if the operator has asked for a short log.
+/// Returns `None` if the operator has asked for a short WAL.
 fn lag_bytes_max(store_bytes: u64, catch_up_entries: u64) -> Option<u64> {
     static ENTRIES_DEFAULT: LazyLock<u64> = LazyLock::new(|| FlagValues::default().catch_up_entries);
     (catch_up_entries >= *ENTRIES_DEFAULT).then(|| (store_bytes / LAG_PART).min(LAG_BYTES_MAX))
@@ -113,7 +113,7 @@ pub(super) async fn follow_receiver(hold: &LogHold, shared: &SharedState, peer: 
     }
 }
 
-/// Returns how much of the log a peer has. `None` if this member does not lead, or the peer was removed.
+/// Returns how much of the Raft log a peer has. `None` if this member does not lead, or the peer was removed.
 async fn matched(shared: &SharedState, peer: MemberId) -> Option<u64> {
     let (to, progress) = oneshot::channel();
     shared.queues.replica.push(ReplicaMessage::GetProgress(to)).ok()?;

@@ -45,7 +45,7 @@ use tracing::{info, warn};
 /// A transfer ends after this many tries in a row that brought the receiver no further.
 const TRIES: u32 = 5;
 const RETRY: Duration = Duration::from_millis(500);
-/// A transfer that has come this far, or has moved for this long, is expensive to repeat. It is tried for
+/// A transfer that has come this far, or has moved for this long, is expensive to retry. It is tried for
 /// `RESUME_TIMEOUT`, which outlasts the receiver's wait for the broken connection.
 const LARGE_BYTES: u64 = 64 << 20;
 const LONG_TRANSFER: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(600);
 const VERIFY_BYTES_PER_S: u64 = 10 << 20;
 const FRAMES_AHEAD: usize = 2;
 
-/// Sends a peer the newest checkpoint. A task then tells the replica whether the peer has it, and keeps the log until
+/// Sends a peer the newest checkpoint. A task then tells the replica whether the peer has it, and keeps the WAL until
 /// the peer has caught up. `wanted` is set if the peer has requested the checkpoint for a repair.
 pub(crate) async fn send(
     shared: Arc<SharedState>,

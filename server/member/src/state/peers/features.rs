@@ -2,7 +2,7 @@
 //! What each peer's build supports.
 //!
 //! Owns      the features and the leader priority from the last handshake of each peer.
-//! Never     outlives the process: a peer states them in every handshake.
+//! Never     survives a restart: a peer states them in every handshake.
 
 use cairn_core::state::members::Members;
 use parking_lot::Mutex;

@@ -11,25 +11,25 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-/// A hold keeps this many times the size of its snapshot, within the bounds `HOLD_BYTES`. Beyond that, another
-/// snapshot is quicker than the log.
+/// A hold keeps this many times the size of its snapshot, within the bounds `HOLD_BYTES`. Beyond that, another snapshot
+/// is quicker than the WAL.
 const HOLD_TIMES: u64 = 2;
 const HOLD_BYTES: (u64, u64) = (1 << 30, 16 << 30);
 
-/// All holds on a member's log.
+/// All holds on a member's WAL.
 #[derive(Default)]
 pub(crate) struct LogHolds(Mutex<Vec<Weak<LogHold>>>);
 
 impl LogHolds {
-    /// Holds the log as it is now, until the hold is dropped.
+    /// Holds the WAL as it is now, until the hold is dropped.
     pub fn hold(&self) -> Arc<LogHold> {
         let hold = Arc::new(LogHold { index: AtomicU64::new(0), bytes_max: AtomicU64::new(HOLD_BYTES.0) });
         self.live().push(Arc::downgrade(&hold));
         hold
     }
 
-    /// Returns the index after which entries are held. `floor_within` returns the index after which the log has no
-    /// more than the given number of bytes.
+    /// Returns the index after which entries are held. `floor_within` returns the index after which the WAL has no more
+    /// than the given number of bytes.
     pub fn floor(&self, floor_within: impl Fn(u64) -> u64) -> u64 {
         let holds: Vec<Arc<LogHold>> = self.live().iter().filter_map(Weak::upgrade).collect();
         let floor =

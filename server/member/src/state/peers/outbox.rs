@@ -12,9 +12,9 @@ use prost::Message as _;
 use std::{collections::VecDeque, sync::Weak, time::Instant};
 use tokio::sync::Notify;
 
-/// Most bytes that wait for one connection. Messages beyond that are dropped.
+/// The maximum number of bytes that wait for one connection. Messages beyond that are dropped.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
-/// Most bytes of messages in one frame. A frame holds at least one message, however large.
+/// The maximum number of bytes of messages in one frame. A frame holds at least one message, however large.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// The two connections to a peer. `Urgent` carries heartbeats and votes.

@@ -13,9 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Most callers of each kind that are remembered.
+/// The maximum number of callers of each kind that are remembered.
 const CALLERS_MAX: usize = 64;
-/// Most callers that members are asked about at a time. One address has at most `LOOKUPS_OF_ADDRESS_MAX` of them.
+/// The maximum number of callers that members are asked about at a time. One address has at most
+/// `LOOKUPS_OF_ADDRESS_MAX` of them.
 const LOOKUPS_MAX: usize = 4;
 const LOOKUPS_OF_ADDRESS_MAX: usize = 2;
 /// A caller that no member confirmed is not asked about again for this long. The time is short, because the others

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counts for each peer, and for refused callers and messages.
 //!
-//! Owns      the counts, which outlive a peer's connections and its membership, and how often a refusal is logged.
+//! Owns      the counts, which survive a peer's connections and its membership, and how often a refusal is logged.
 //! Never     knows the name of a metric.
 
 use crate::types::PeerStats;

@@ -37,7 +37,7 @@ use std::{
 use tokio::{runtime::Handle, sync::Semaphore};
 use tracing::{info, warn};
 
-/// Most bytes of messages that have arrived and that the replica has not taken in yet.
+/// The maximum number of bytes of messages that have arrived and that the replica has not taken in yet.
 pub(crate) const RECEIVED_BYTES_MAX: usize = 64 << 20;
 
 /// The peers of this member.

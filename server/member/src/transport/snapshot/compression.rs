@@ -36,8 +36,8 @@ pub(crate) struct SpeedSample {
     pub waited: Duration,
 }
 
-/// Finds out by trial whether the link is the limit. A sender that waits cannot tell a slow link from a slow disk at
-/// the other end, but compression only helps against the first.
+/// Finds out by trial whether the link is the limit. A sender that waits cannot distinguish a slow link from a slow
+/// disk at the other end, but compression only helps against the first.
 pub(crate) struct CompressionTuner {
     compresses: bool,
     settle_bytes: u64,
@@ -150,8 +150,8 @@ mod tests {
 
     const PIECES: u32 = 10_000;
 
-    /// Sends pieces of 1 MiB, at these speeds in MiB a second. The sender reads 1,500 and compresses 400. Returns
-    /// the percentage that it compressed.
+    /// Sends pieces of 1 MiB, at these speeds in MiB per second. The sender reads 1,500 and compresses 400. Returns the
+    /// percentage that it compressed.
     fn percent_compressed(tuner: &mut CompressionTuner, link: f64, receiver: f64, ratio: f64) -> u32 {
         let mut compressed = 0;
         for _ in 0..PIECES {

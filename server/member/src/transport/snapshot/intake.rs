@@ -34,7 +34,7 @@ use tokio::{
 };
 use tracing::warn;
 
-/// Most pieces that have arrived and wait for the thread that writes.
+/// The maximum number of pieces that have arrived and wait for the thread that writes.
 const PIECES_WAITING_MAX: usize = 2;
 /// This much can arrive over a link with a wrong MTU, too.
 const PACKET_BYTES_MAX: usize = 1500;
