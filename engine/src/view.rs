@@ -146,7 +146,7 @@ impl View {
     /// Returns the total weight of the entries in range, and the stamp at which that total is exact: for an append
     /// tree the view's own stamp, for an ordered tree that of the newest commit in the view's overlays.
     ///
-    /// Costs O(WAL n). A partial range of an ordered tree also walks the runs of cells that the overlays have in that
+    /// Costs O(log n). A partial range of an ordered tree also walks the runs of cells that the overlays have in that
     /// range; each run knows its sum.
     pub fn weight(&self, tree: &TreeDef, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<(u64, u64)> {
         self.0.weight(tree.kind, self.0.trees.index_of(tree), lo, hi)

@@ -57,7 +57,7 @@ struct PartialRange {
 
 impl Reader {
     /// Returns the pairs of an interval at the op's revision. In key order, a limit bounds the walk. The count costs
-    /// O(WAL n), plus the number of changes since an old revision.
+    /// O(log n), plus the number of changes since an old revision.
     ///
     /// # Errors
     /// [`OpError::Compacted`] below the compact revision (at it is still readable); [`OpError::FutureRevision`] above

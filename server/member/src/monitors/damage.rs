@@ -32,7 +32,7 @@ use tracing::{debug, warn};
 
 const REPLAY_POLL: Duration = Duration::from_millis(50);
 
-/// Returns a task that runs until the member has ended. While there is not corruption, it keeps no file of the member
+/// Returns a task that runs until the member has ended. While there is no corruption, it keeps no file of the member
 /// open.
 pub(crate) fn monitor(
     shared: &Arc<SharedState>,
