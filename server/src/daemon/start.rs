@@ -51,7 +51,7 @@ use cairn_member::internal::{MemberOptions, StartError, offline, open_member, pu
 use cairn_syntax::format_duration;
 use cairn_takeover::{
     EtcdFiles, TakeoverError,
-    internal::{is_beside_volume, note_snap_volume, resolve_dirs},
+    internal::{is_beside_volume, resolve_dirs, update_volume_notes},
 };
 use std::{
     fs,
@@ -245,7 +245,7 @@ async fn start_member(
     }
     member.takeover_tag = api.takeover_tag();
     let member = open(api, member, dialer, observer).await?;
-    if let Err(error) = note_snap_volume(&data_dirs(options)) {
+    if let Err(error) = update_volume_notes(&options.data_dir) {
         warn!(%error, "cannot record where the store is; a start without its volumes would not be refused");
     }
     if let Some(audit) = api.insight.audit() {

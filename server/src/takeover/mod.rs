@@ -116,7 +116,11 @@ pub(crate) fn data_dirs(options: &DaemonOptions) -> DataDirs {
 
 /// Lists where etcd's files are after the swap.
 pub(crate) fn kept_paths(dirs: &DataDirs) -> String {
-    Vec::from_iter(Layout::of(dirs).kept_paths().iter().map(|dir| dir.to_string_lossy())).join(",")
+    join_paths(&Layout::of(dirs).kept_paths())
+}
+
+fn join_paths(paths: &[PathBuf]) -> String {
+    Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(",")
 }
 
 impl Takeover {
@@ -205,14 +209,14 @@ impl Takeover {
     }
 
     fn log_completion(&self) {
+        let mut paths = Layout::of(&self.dirs).kept_paths();
+        paths.retain(|path| path.exists());
+        let paths = join_paths(&paths);
         if self.attempt.lock().is_proven {
-            info!(
-                "etcd-files" = kept_paths(&self.dirs),
-                "takeover from etcd is complete: its files may be removed"
-            );
+            info!("etcd-files" = paths, "takeover from etcd is complete: its files may be removed");
         } else {
             let advice = "this member's store was not proven against them, and they may have writes that it lacks: keep them until you have checked the data";
-            warn!("etcd-files" = kept_paths(&self.dirs), advice, "takeover from etcd is complete");
+            warn!("etcd-files" = paths, advice, "takeover from etcd is complete");
         }
     }
 

@@ -11,7 +11,7 @@ use crate::{
     agreement::Origin,
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, Placement, SharedLogDir},
-    names::{MARK, MEMBER_NOTE, SNAP_NOTE, VOLUME_NOTES},
+    names::MARK,
     seal::Seal,
     store::{self, is_witness_store},
 };
@@ -19,7 +19,6 @@ use cairn_core::repair::store_file;
 use cairn_engine::{
     InstallId,
     inspect::with_store,
-    internal::parent_of,
     wal::{HardState, LogBase, LogPart, WalOptions},
 };
 use cairn_mvcc::SCHEMA;
@@ -171,35 +170,8 @@ pub fn remove_working_files(dirs: &DataDirs) -> Result<()> {
     dirs.remove_copy()
 }
 
-/// Records outside the volume that the store is on `member/snap`, if it is. A new container needs that again.
-///
-/// # Errors
-/// If the disk fails.
-pub fn note_snap_volume(dirs: &DataDirs) -> Result<()> {
-    let note = dirs.original_data().join(SNAP_NOTE);
-    if Layout::of(dirs).placement != Placement::OnSnapVolume || note.exists() {
-        return Ok(());
-    }
-    create_empty(&note)
-}
-
-/// Records outside `member` that the store is there, if that may be a volume. It stands in for a seal.
-pub(crate) fn note_member_volume(dirs: &DataDirs) -> Result<()> {
-    if Layout::of(dirs).placement != Placement::InPlace {
-        return Ok(());
-    }
-    create_empty(&dirs.original_data().join(MEMBER_NOTE))
-}
-
-pub(crate) fn remove_volume_notes(dirs: &DataDirs) -> Result<()> {
-    VOLUME_NOTES.iter().try_for_each(|name| remove_file(&dirs.original_data().join(name)))
-}
-
 fn create_mark(dir: &Path) -> Result<()> {
-    create_empty(&dir.join(MARK))
-}
-
-fn create_empty(path: &Path) -> Result<()> {
-    File::create(path).and_then(|file| file.sync_all()).map_err(TakeoverError::io(path))?;
-    sync_dir(parent_of(path))
+    let mark = dir.join(MARK);
+    File::create(&mark).and_then(|file| file.sync_all()).map_err(TakeoverError::io(&mark))?;
+    sync_dir(dir)
 }

@@ -12,8 +12,9 @@
 use crate::{
     Result, TakeoverError,
     file_ops::{is_link_or_mount, list_files},
-    names::{MARK, SEAL, VOLUME_NOTES},
+    names::{MARK, SEAL},
     snap_volume::enclosing_data_dir,
+    volume_notes::find_volume_note,
 };
 use cairn_engine::Options;
 use rustix::fs::{Access, access};
@@ -178,11 +179,6 @@ pub fn find_trace(dirs: &DataDirs) -> Option<PathBuf> {
     file.or_else(|| [log.etcd, log.partial].into_iter().find(|path| path.exists()))
 }
 
-/// Returns a file in etcd's data directory which says that Cairn's store is on a volume.
-pub(crate) fn find_volume_note(data_dir: &Path) -> Option<PathBuf> {
-    VOLUME_NOTES.iter().map(|name| data_dir.join(name)).find(|note| note.is_file())
-}
-
 /// Returns the path of etcd's database, before the swap.
 pub fn etcd_database(dirs: &DataDirs) -> PathBuf {
     dirs.original_member().join("snap/db")
@@ -209,6 +205,11 @@ pub fn check_layout(dirs: &DataDirs) -> Result<()> {
     if let Some(note) = find_volume_note(dirs.original_data()) {
         return Err(TakeoverError::InTheWay(note));
     }
+    check_swap(dirs)
+}
+
+/// Does the same, whatever has run in the directory before.
+pub(crate) fn check_swap(dirs: &DataDirs) -> Result<()> {
     dirs.check_names_are_free()?;
     let layout = Layout::of(dirs);
     let member = dirs.original_member();

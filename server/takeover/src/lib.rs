@@ -28,6 +28,7 @@ mod store;
 mod undo;
 #[cfg(test)]
 mod undo_model;
+mod volume_notes;
 
 pub use error::{Result, TakeoverError};
 pub use files::{EtcdFiles, SourcePage, list_segments, members_at};

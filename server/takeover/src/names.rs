@@ -15,7 +15,6 @@ pub(crate) const MARK: &str = "CAIRN";
 /// The directory of etcd's database.
 pub(crate) const SNAP_DIR: &str = "member/snap";
 
-/// Empty files outside a volume. They show that a store is missing while that volume is not mounted.
+/// Files outside a volume. They show that a store is missing while that volume is not mounted.
 pub(crate) const SNAP_NOTE: &str = "member/store-is-in-snap";
 pub(crate) const MEMBER_NOTE: &str = "store-is-in-member";
-pub(crate) const VOLUME_NOTES: [&str; 2] = [SNAP_NOTE, MEMBER_NOTE];

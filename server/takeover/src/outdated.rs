@@ -9,10 +9,10 @@
 //! Never     changes a file, or objects to `member.etcd`, whose name says what it is.
 
 use crate::{
-    layout::find_volume_note,
     names::{GUARD, MARK, SEAL},
     restored::is_unused_restore,
     seal::read_seal_file,
+    volume_notes::find_volume_note,
 };
 use std::path::{Path, PathBuf};
 

@@ -9,12 +9,12 @@
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{LogSummary, Origin},
-    dirs::{note_member_volume, remove_volume_notes},
-    layout::{Layout, check_layout, find_volume_note},
+    layout::{Layout, check_swap},
     list_segments,
-    seal::Seal,
+    seal::{Seal, guard_etcd_database},
     snap_volume::outer_wal_dir,
     store,
+    volume_notes::{is_member_missing, remove_volume_notes},
 };
 use cairn_core::etcd::{
     EtcdDatabase,
@@ -35,7 +35,8 @@ const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 /// # Errors
 /// If the files are corrupt, or the disk fails.
 pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) -> Result<()> {
-    if !dirs.is_of_etcd() {
+    // An old restore may lie under the mount point of a missing volume. The takeover then refuses it.
+    if !dirs.is_of_etcd() || is_member_missing(dirs.original_data()) {
         return Ok(());
     }
     let member = dirs.original_member();
@@ -48,22 +49,18 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     {
         return Ok(());
     }
-    let has_had_store = seal.is_some() || find_volume_note(dirs.original_data()).is_some();
-    remove_volume_notes(dirs)?;
     // An interrupted conversion may have moved the segments already.
     let was_interrupted = dirs.copy().exists() || dirs.staging().exists();
     if seal.is_some() || !was_interrupted || dirs.etcd_member().exists() {
-        check_layout(dirs)?;
+        check_swap(dirs)?;
     }
     if seal.is_some() {
         Seal::remove(dirs)?;
     }
     // All members must choose alike, and only some may have a `snap` volume, which sets this directory without the flag.
     if dirs.wal.is_some() && dirs.wal != outer_wal_dir(&dirs.member()) {
-        return Ok(());
-    }
-    if has_had_store {
-        note_member_volume(dirs)?;
+        // They would keep the takeover from beginning. Its seal takes their place.
+        return remove_volume_notes(dirs.original_data());
     }
     begins();
     // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.
@@ -79,6 +76,7 @@ pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) ->
     let source = LogSummary { cluster_id: tail.owner.cluster_id, members, ..LogSummary::default() };
     let origin = Origin { source, term: 1 };
     let finished = store::found(db, &dirs.copy(), &origin)?;
+    guard_etcd_database(dirs)?;
     dirs.install(member_id, &origin, Some(finished), salt)?;
     dirs.remove_copy()
 }

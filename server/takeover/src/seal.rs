@@ -95,12 +95,7 @@ impl Seal {
         if layout.placement == Placement::Renamed {
             return Ok(());
         }
-        let snap = dirs.original_member().join("snap");
-        // The operator removes `snap` in the end.
-        if snap.exists() {
-            fs::create_dir_all(snap.join(GUARD)).map_err(TakeoverError::io(&snap))?;
-            sync_dir(&snap)?;
-        }
+        guard_etcd_database(dirs)?;
         self.write_file(&layout.base.join(SEAL))
     }
 
@@ -123,6 +118,17 @@ impl Seal {
         remove_file(&Layout::of(dirs).base.join(SEAL))?;
         remove_file(&dirs.original_data().join(SEAL))
     }
+}
+
+/// Keeps etcd from starting on its old database, if that stays at its path.
+pub(crate) fn guard_etcd_database(dirs: &DataDirs) -> Result<()> {
+    let snap = dirs.original_member().join("snap");
+    // The operator may have removed `snap`.
+    if Layout::of(dirs).placement == Placement::Renamed || !snap.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(snap.join(GUARD)).map_err(TakeoverError::io(&snap))?;
+    sync_dir(&snap)
 }
 
 pub(crate) fn read_seal_file(path: &Path) -> Result<Option<Seal>> {

@@ -9,11 +9,12 @@
 
 use crate::{
     DataDirs, Result, TakeoverError,
-    dirs::{remove_volume_notes, remove_working_files},
+    dirs::remove_working_files,
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, Placement, SharedLogDir, is_inside},
     names::MARK,
     seal::Seal,
+    volume_notes::remove_volume_notes,
 };
 use cairn_core::{internal::is_housekeeping, repair::store_file};
 use cairn_engine::{
@@ -139,7 +140,7 @@ pub fn restore_etcd_files(dirs: &DataDirs) -> Result<()> {
     }
     remove_dir(&staging)?;
     remove_working_files(dirs)?;
-    remove_volume_notes(dirs)?;
+    remove_volume_notes(dirs.original_data())?;
     dirs.open_etcd_files()?;
     Seal::remove(dirs)
 }

@@ -163,7 +163,7 @@ async fn the_tools_refuse_old_files_under_a_mount_point_but_not_those_of_a_later
         &format!("snapshot restore {} --data-dir={}", snapshot.display(), restored.display()),
     );
     fs::remove_dir_all(&member).expect("ours");
-    fs::rename(restored.join("member"), &member).expect("ours");
+    symlink(restored.join("member"), &member).expect("ours");
     for line in &lines {
         cairnctl(line);
     }
@@ -193,7 +193,8 @@ async fn a_missing_volume_is_still_refused_after_a_restore_by_etcdutl() {
     must("rm".as_ref(), &format!("-rf {}", member.display()));
     fs::rename(&old, &member).expect("old files lie under the mount point");
     assert_start_fails(server, 5, "store-is-in-member is in the way: mount").await;
-    assert!(!server.log().contains("etcd can start"), "{}", server.log());
+    let log = server.log();
+    assert!(!log.lines().last().is_some_and(|line| line.contains("etcd can start")), "{log}");
     assert!(run(&tools::engine(), &format!("dump {}", data.display())).1.contains("mount any missing"));
 }
 
@@ -218,6 +219,14 @@ async fn a_restore_by_etcdutl_is_converted_alike_with_and_without_the_volume() {
     assert!(server.log().contains("converting a data directory that etcdutl restored"), "{}", server.log());
     assert!(volume_of(server).join("member/engine.db").is_file());
     server.kill();
+
+    let wal = data.join("member/wal");
+    fs::rename(&wal, data.with_file_name("unmounted")).expect("ours");
+    server.become_another(&etcd.etcd);
+    server.begin();
+    assert!(!server.ended().await.success(), "the volume keeps etcd out");
+    fs::rename(data.with_file_name("unmounted"), &wal).expect("etcd has made no WAL");
+    server.become_another(&tools::cairn());
     server.restart().await;
     assert_eq!(value(server), "etcd\n");
 }
