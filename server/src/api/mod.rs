@@ -416,7 +416,7 @@ pub(crate) async fn watch_progress(api: Arc<ApiState>, mut health: watch::Receiv
         };
         let current = *health.borrow();
         if is_check_due {
-            failures = if current.is_left_behind() || current.is_partitioned() { failures + 1 } else { 0 };
+            failures = if current.follows_leader() { 0 } else { failures + 1 };
         }
         send_if_changed(&api.stalled, failures >= LEADERLESS_CHECKS || current == Health::Isolated);
     }

@@ -7,7 +7,9 @@
 //!           real call.
 
 use super::{
-    CallMetadata, CallRecorder, GrpcCall, routes,
+    CallMetadata, CallRecorder, GrpcCall,
+    observed::StreamLoad,
+    routes,
     status::RpcStatus,
     streams::{StreamEnd, bounded},
 };
@@ -23,7 +25,7 @@ use crate::{
 };
 use cairn_core::internal::Health;
 use cairn_proto::errors;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::{
     sync::{
@@ -50,11 +52,18 @@ fn headers(hasleader: Option<&'static str>) -> HeaderMap {
 }
 
 fn begin(api: &Arc<ApiState>, path: &str, hasleader: Option<&'static str>) -> Result<(), RpcStatus> {
+    open_call(api, path, hasleader).map(drop)
+}
+
+fn open_call(
+    api: &Arc<ApiState>,
+    path: &str,
+    hasleader: Option<&'static str>,
+) -> Result<GrpcCall, RpcStatus> {
     let route = routes::find(path).expect("a method");
     let remote = RemoteClient { address: "a client".into(), user: None, secure: false };
     let account = api.open_account(&remote);
     GrpcCall::begin(api.clone(), remote, account, route, &CallMetadata::from_headers(&headers(hasleader)))
-        .map(drop)
 }
 
 // rule: LIMIT-11, LIMIT-12
@@ -88,6 +97,28 @@ async fn without_a_leader_a_call_that_asks_for_one_is_refused_at_once_and_no_oth
     member.stop().await;
 }
 
+#[tokio::test]
+async fn a_check_from_before_the_members_recovery_ends_no_stream() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = MemberConfig::new(dir.path().to_path_buf(), 7);
+    let member = Member::start(config, Arc::new(Quiet)).await.expect("it starts");
+    let api = api_state();
+    api.open(member.clone());
+    let call = open_call(&api, "/etcdserverpb.Watch/Watch", Some("true")).expect("there is a leader");
+    let end = call.stream_end(&StreamLoad::new(&call));
+    let recorder = CallRecorder::begin(api.metrics.clone(), call.route.rpc.index());
+    let mut stream = Box::pin(bounded(stream::pending::<Result<(), RpcStatus>>(), end, recorder));
+
+    api.set_leaderless(true);
+    api.stalled.send_replace(true);
+    assert!(stream.next().now_or_never().is_none(), "the member has a leader again");
+
+    member.forget_leader();
+    let status = stream.next().await.expect("a last word").expect_err("it ends");
+    assert_eq!(status.message(), "etcdserver: no leader");
+    member.stop().await;
+}
+
 /// Returns a stream that sends nothing. `requires_leader` is true if its client requires a leader.
 fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Result<(), tonic::Status>> {
     let watch = routes::find("/etcdserverpb.Watch/Watch").expect("a method");
@@ -97,7 +128,7 @@ fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Resu
         error_at_stop: Some(errors::STOPPED),
         leaderless: requires_leader.then(|| api.leaderless()),
         stalled: requires_leader.then(|| api.stalled.subscribe()),
-        is_forwarded: Box::new(|| false),
+        is_served: Box::new(|| false),
         error_without_leader: errors::NO_LEADER,
         deadline: None,
     };

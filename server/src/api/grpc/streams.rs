@@ -23,7 +23,7 @@ use crate::{
     },
 };
 use cairn_host::net::dormant::Dormant;
-use cairn_member::internal::Forwarder;
+use cairn_member::internal::{Forwarder, member_health};
 use cairn_proto::{errors, policy::Rpc};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use prost::Message;
@@ -96,15 +96,17 @@ impl GrpcCall {
         })
     }
 
-    fn stream_end(&self, load: &StreamLoad) -> StreamEnd {
+    pub(super) fn stream_end(&self, load: &StreamLoad) -> StreamEnd {
         // Renewals need no disk here, and each is forwarded by itself.
         let renews = self.route.rpc == Rpc::LeaseKeepAlive;
         let member = self.member.clone();
         let has_moved = load.is_forwarded.clone();
         StreamEnd {
             stalled: (self.requires_leader && !renews).then(|| self.api.stalled.subscribe()),
-            is_forwarded: Box::new(move || {
-                if renews { Forwarder(&member).is_active() } else { has_moved.load(Relaxed) }
+            is_served: Box::new(move || {
+                let is_forwarded =
+                    if renews { Forwarder(&member).is_active() } else { has_moved.load(Relaxed) };
+                is_forwarded || (member.has_leader() && member_health(&member).follows_leader())
             }),
             error_without_leader: super::leaderless_error(self.route.rpc),
             stopping: self.api.stopping(),
@@ -174,7 +176,8 @@ pub struct StreamEnd {
     pub error_at_stop: Option<errors::WireError>,
     pub leaderless: Option<channel::Receiver<bool>>,
     pub stalled: Option<channel::Receiver<bool>>,
-    pub is_forwarded: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Whether a peer serves the stream, or the member has recovered. The two switches go off only at their next check.
+    pub is_served: Box<dyn Fn() -> bool + Send + Sync>,
     pub error_without_leader: errors::WireError,
     pub deadline: Option<Instant>,
 }
@@ -193,7 +196,7 @@ impl StreamEnd {
                     () = until_on(&mut self.leaderless) => {}
                     () = until_on(&mut self.stalled) => {}
                 }
-                if !(self.is_forwarded)() {
+                if !(self.is_served)() {
                     return;
                 }
                 Box::pin(sleep(FORWARDED_CHECK)).await;

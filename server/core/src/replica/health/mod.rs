@@ -65,7 +65,7 @@ pub enum Health {
     Disconnected,
     /// That has lasted for longer than an ordinary election.
     Partitioned,
-    /// The same, and no message of any peer has arrived. So no election is under way that could end it.
+    /// The same, and no peer has sent a Raft message. So no election is under way that could end it.
     Isolated,
 }
 
@@ -96,6 +96,11 @@ impl Health {
     /// Returns whether the member has been without a leader for longer than an ordinary election.
     pub fn is_partitioned(self) -> bool {
         matches!(self, Health::Partitioned | Health::Isolated)
+    }
+
+    /// Returns whether the member gets the leader's entries, apart from a short interruption.
+    pub fn follows_leader(self) -> bool {
+        !self.is_left_behind() && !self.is_partitioned()
     }
 
     /// Returns whether a client should try another member. A large entry stalls the apply of all members alike.
