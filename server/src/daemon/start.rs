@@ -51,7 +51,7 @@ use cairn_member::internal::{MemberOptions, StartError, offline, open_member, pu
 use cairn_syntax::format_duration;
 use cairn_takeover::{
     EtcdFiles, TakeoverError,
-    internal::{is_beside_volume, resolve_dirs, update_volume_notes},
+    internal::{is_beside_volume, is_member_missing, resolve_dirs, update_volume_notes},
 };
 use std::{
     fs,
@@ -113,6 +113,7 @@ pub(super) async fn start(
         return Err(StartError::MadeByEtcd(options.data_dir.clone()).into());
     }
     warn_of_leftover(&options);
+    warn_of_store_off_its_volume(&options);
     check_unused_volume(&options)?;
     let pki = options.flags.pki_dir.clone().map(PkiDir);
     let renewal = pki.as_ref().map(|pki| renew(pki, &options)).transpose().map_err(refused)?;
@@ -434,6 +435,15 @@ fn warn_of_leftover(options: &DaemonOptions) {
     if partial.exists() {
         let message = "an interrupted restore has left a directory; this member does not have its data";
         warn!(path = %partial.display(), "{message}");
+    }
+}
+
+/// The operator may have moved or copied the store, so this is no reason to refuse it.
+fn warn_of_store_off_its_volume(options: &DaemonOptions) {
+    if data_dirs(options).is_of_cairn() && is_member_missing(&options.data_dir) {
+        let advice =
+            "unless you have moved the store, it may be an old copy: stop this member, and mount the volume";
+        warn!("data-dir" = %options.data_dir.display(), advice, "member is no longer on the volume of the last start");
     }
 }
 

@@ -13,4 +13,4 @@ pub use crate::seal::{Attempt, Seal};
 pub use crate::snap_volume::{is_beside_volume, outer_wal_dir, resolve_data_dir, resolve_dirs};
 pub use crate::store::{HistoryCopyExt, check_headroom, check_wal_space, is_witness_store};
 pub use crate::undo::{UndoState, UndoStep, UndoVote, check_undo, next_undo_step, restore_etcd_files};
-pub use crate::volume_notes::update_volume_notes;
+pub use crate::volume_notes::{is_member_missing, update_volume_notes};

@@ -43,10 +43,18 @@ pub fn check_database_is_current(database: &Path) -> Result<(), OutdatedDatabase
     if let Some(dir) = stores.find(|dir| dir.join(MARK).exists()) {
         return Err(OutdatedDatabase::StorePresent(dir.clone()));
     }
-    match signs.iter().find_map(Signs::find_trace) {
-        Some(trace) => Err(OutdatedDatabase::StoreMissing(trace)),
-        None => Ok(()),
+    let trace = signs.iter().find_map(Signs::find_trace).or_else(|| find_lone_guard(&signs));
+    trace.map_or(Ok(()), |trace| Err(OutdatedDatabase::StoreMissing(trace)))
+}
+
+/// A container that mounts only `snap` sees the guard, but no seal that could clear the database.
+fn find_lone_guard(signs: &[Signs]) -> Option<PathBuf> {
+    let is_cleared =
+        |signs: &Signs| signs.seals.iter().any(|seal| seal.is_file()) || is_unused_restore(&signs.store_dir);
+    if signs.iter().any(is_cleared) {
+        return None;
     }
+    signs.iter().find_map(|signs| signs.guard.clone())
 }
 
 /// The paths at which a takeover in one layout leaves its signs. They need not exist.
@@ -54,9 +62,15 @@ struct Signs {
     store_dir: PathBuf,
     data_dir: Option<PathBuf>,
     seals: Vec<PathBuf>,
+    /// It is set only if it exists.
+    guard: Option<PathBuf>,
 }
 
 impl Signs {
+    fn with_store(store_dir: PathBuf) -> Signs {
+        Signs { store_dir, data_dir: None, seals: Vec::new(), guard: None }
+    }
+
     fn around(database: &Path) -> Vec<Signs> {
         let Some(snap) = database.parent() else { return Vec::new() };
         if !database.ends_with("db") {
@@ -73,14 +87,19 @@ impl Signs {
 
     /// A `snap` volume may have any name. Without the guard, a file named like the seal is the operator's own.
     fn on_volume(snap: &Path) -> Signs {
-        let seal = snap.join(GUARD).exists().then(|| snap.join(SEAL));
-        Signs { store_dir: snap.join("member"), data_dir: None, seals: Vec::from_iter(seal) }
+        let mut signs = Signs::with_store(snap.join("member"));
+        // etcd creates a file of this name for a moment.
+        if snap.join(GUARD).is_dir() {
+            signs.guard = Some(snap.join(GUARD));
+            signs.seals.push(snap.join(SEAL));
+        }
+        signs
     }
 
     /// A `member` volume may have any name too. Only below the name `member` does a data directory lie around it.
     fn in_member(member: &Path) -> Signs {
-        let mut signs =
-            Signs { store_dir: member.to_owned(), data_dir: None, seals: vec![member.join(SEAL)] };
+        let mut signs = Signs::with_store(member.to_owned());
+        signs.seals.push(member.join(SEAL));
         if let Some(data_dir) = member.parent()
             && member.ends_with("member")
         {
@@ -157,7 +176,7 @@ mod tests {
     #[test]
     fn a_seal_in_each_place_counts_from_the_install_until_an_undo() {
         for place in ["proxy", "member/proxy", "member/snap/proxy"] {
-            let dir = dir_with(&[DATABASE, "member/snap/.touch"]);
+            let dir = dir_with(&[DATABASE, "member/snap/.touch/x"]);
             let seal = dir.path().join(place);
             let check = || check_database_is_current(&dir.path().join(DATABASE));
             write_seal(&seal, false, false);
@@ -181,13 +200,15 @@ mod tests {
     }
 
     #[test]
+    fn the_guard_counts_where_no_seal_can_be_seen() {
+        let dir = dir_with(&["volume/db", "volume/.touch/x"]);
+        let refusal = OutdatedDatabase::StoreMissing(dir.path().join("volume/.touch"));
+        assert_eq!(check_database_is_current(&dir.path().join("volume/db")), Err(refusal));
+    }
+
+    #[test]
     fn kept_and_copied_files_are_accepted() {
-        let dir = dir_with(&[
-            "member/CAIRN",
-            "member.etcd/snap/db",
-            "copy/member/snap/db",
-            "copy/member/snap/.touch",
-        ]);
+        let dir = dir_with(&["member/CAIRN", "member.etcd/snap/db", "copy/member/snap/db"]);
         write_seal(&dir.path().join(SEAL), true, false);
         for database in ["member.etcd/snap/db", "copy/member/snap/db"] {
             assert_eq!(check_database_is_current(&dir.path().join(database)), Ok(()), "{database}");

@@ -27,7 +27,7 @@ pub fn update_volume_notes(resolved: &Path) -> Result<()> {
     let enclosing = enclosing_data_dir(resolved);
     let data_dir = enclosing.unwrap_or(resolved);
     set_note(&data_dir.join(SNAP_NOTE), enclosing.map(|_| ""))?;
-    set_note(&data_dir.join(MEMBER_NOTE), member_kind(data_dir))
+    set_note(&data_dir.join(MEMBER_NOTE), describe_member(data_dir).as_deref())
 }
 
 pub(crate) fn remove_volume_notes(data_dir: &Path) -> Result<()> {
@@ -43,20 +43,30 @@ pub(crate) fn find_volume_note(data_dir: &Path) -> Option<PathBuf> {
     snap_note.is_file().then_some(snap_note)
 }
 
-/// Returns whether `member` was a volume at the last start, and is not that kind of volume now.
-pub(crate) fn is_member_missing(data_dir: &Path) -> bool {
+/// Returns whether `member` was a volume at the last start, and is not mounted in the same way now.
+pub fn is_member_missing(data_dir: &Path) -> bool {
     let Ok(noted) = fs::read_to_string(data_dir.join(MEMBER_NOTE)) else { return false };
-    member_kind(data_dir) != Some(&noted)
+    // Only the operator changes a link, as for a restore into another directory.
+    let is_relinked = describe_link(data_dir).is_some_and(|link| !noted.ends_with(&link));
+    !is_relinked && describe_member(data_dir) != Some(noted)
 }
 
-/// A link to a mount point stays when its volume is unmounted, so the two kinds must differ.
-fn member_kind(data_dir: &Path) -> Option<&'static str> {
+/// A link stays when its volume is unmounted, but its target then lies deeper in another file system. The depth is the
+/// same wherever a container sees the volume.
+fn describe_member(data_dir: &Path) -> Option<String> {
     let member = data_dir.join("member");
-    let target = member.canonicalize().ok()?;
-    if is_link_or_mount(&target) {
-        return Some("mount point\n");
+    if !is_link_or_mount(&member) {
+        return None;
     }
-    member.is_symlink().then_some("link\n")
+    let target = member.canonicalize().ok()?;
+    let depth = target.ancestors().take_while(|dir| dir.parent().is_some() && !is_link_or_mount(dir)).count();
+    let link = describe_link(data_dir).unwrap_or_default();
+    Some(format!("`member` is on a volume, at depth {depth} below its mount point.\n{link}"))
+}
+
+fn describe_link(data_dir: &Path) -> Option<String> {
+    let target = data_dir.join("member").read_link().ok()?;
+    Some(format!("It is a link to {}\n", target.display()))
 }
 
 fn set_note(path: &Path, content: Option<&str>) -> Result<()> {
@@ -91,13 +101,22 @@ mod tests {
     }
 
     #[test]
-    fn a_link_whose_target_is_no_longer_a_mount_point_is_missing() {
+    fn a_link_is_missing_if_its_target_has_moved_but_not_if_the_operator_has_changed_it() {
         let dir = tempfile::tempdir().expect("a directory");
         let data = dir.path();
-        fs::create_dir(data.join("volume")).expect("ours");
+        fs::create_dir_all(data.join("disk/deeper")).expect("ours");
+        symlink("disk", data.join("volume")).expect("ours");
         symlink("volume", data.join("member")).expect("ours");
-        fs::write(data.join(MEMBER_NOTE), "mount point\n").expect("ours");
+        update_volume_notes(data).expect("ours");
+        assert!(!is_member_missing(data));
+
+        fs::remove_file(data.join("volume")).expect("ours");
+        symlink("disk/deeper", data.join("volume")).expect("ours");
         assert!(is_member_missing(data));
+
+        fs::remove_file(data.join("member")).expect("ours");
+        symlink("disk/deeper", data.join("member")).expect("ours");
+        assert!(!is_member_missing(data));
     }
 
     #[test]

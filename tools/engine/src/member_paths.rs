@@ -139,11 +139,14 @@ impl MemberPaths {
                 )))
             }
             FileFormat::Backup => MemberPaths::in_backup(file),
-            FileFormat::Bbolt => Err(Failure::Unable(format!(
-                "{} is a database or a snapshot of etcd: look at it with etcdutl snapshot status, or restore it with \
-                 cairnctl snapshot restore",
-                file.display()
-            ))),
+            FileFormat::Bbolt => Err(Failure::Unable(match check_database_is_current(file) {
+                Err(outdated) => format!("{} {outdated}", file.display()),
+                Ok(()) => format!(
+                    "{} is a database or a snapshot of etcd: look at it with etcdutl snapshot status, or restore it \
+                     with cairnctl snapshot restore",
+                    file.display()
+                ),
+            })),
             _ => {
                 let file = file.display();
                 Err(Failure::Unable(format!(
@@ -262,7 +265,9 @@ fn store_dirs(dir: &Path) -> Outcome<[PathBuf; 3]> {
 }
 
 fn default_log(store: &Path) -> PathBuf {
-    outer_wal_dir(store).unwrap_or_else(|| store.join("wal"))
+    // A relative path may begin inside etcd's data directory.
+    let from_root = || outer_wal_dir(&std::path::absolute(store).ok()?);
+    outer_wal_dir(store).or_else(from_root).unwrap_or_else(|| store.join("wal"))
 }
 
 fn missing(dir: &Path, candidates: &[PathBuf]) -> String {

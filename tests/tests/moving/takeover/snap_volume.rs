@@ -163,7 +163,10 @@ async fn the_tools_refuse_old_files_under_a_mount_point_but_not_those_of_a_later
         &format!("snapshot restore {} --data-dir={}", snapshot.display(), restored.display()),
     );
     fs::remove_dir_all(&member).expect("ours");
-    symlink(restored.join("member"), &member).expect("ours");
+    let volume = volume_of(server);
+    fs::remove_dir_all(&volume).expect("ours");
+    fs::rename(restored.join("member"), &volume).expect("ours");
+    symlink(volume, &member).expect("ours");
     for line in &lines {
         cairnctl(line);
     }
