@@ -14,7 +14,7 @@ use crate::{
     seal::{Seal, guard_etcd_database},
     snap_volume::outer_wal_dir,
     store,
-    volume_notes::{is_member_missing, remove_volume_notes},
+    volume_notes::{is_volume_missing, remove_volume_notes},
 };
 use cairn_core::etcd::{
     EtcdDatabase,
@@ -36,7 +36,7 @@ const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 /// If the files are corrupt, or the disk fails.
 pub fn convert_if_restored(dirs: &DataDirs, salt: u64, begins: impl FnOnce()) -> Result<()> {
     // An old restore may lie under the mount point of a missing volume. The takeover then refuses it.
-    if !dirs.is_of_etcd() || is_member_missing(dirs.original_data()) {
+    if !dirs.is_of_etcd() || is_volume_missing(&dirs.data) {
         return Ok(());
     }
     let member = dirs.original_member();

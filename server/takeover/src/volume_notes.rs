@@ -43,6 +43,14 @@ pub(crate) fn find_volume_note(data_dir: &Path) -> Option<PathBuf> {
     snap_note.is_file().then_some(snap_note)
 }
 
+/// Returns whether the last start used a volume that this one lacks. `resolved` is as for [`update_volume_notes`].
+pub(crate) fn is_volume_missing(resolved: &Path) -> bool {
+    match enclosing_data_dir(resolved) {
+        Some(data_dir) => is_member_missing(data_dir),
+        None => find_volume_note(resolved).is_some(),
+    }
+}
+
 /// Returns whether `member` was a volume at the last start, and is not mounted in the same way now.
 pub fn is_member_missing(data_dir: &Path) -> bool {
     let Ok(noted) = fs::read_to_string(data_dir.join(MEMBER_NOTE)) else { return false };

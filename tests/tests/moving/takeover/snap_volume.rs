@@ -232,6 +232,17 @@ async fn a_restore_by_etcdutl_is_converted_alike_with_and_without_the_volume() {
     server.become_another(&tools::cairn());
     server.restart().await;
     assert_eq!(value(server), "etcd\n");
+    server.kill();
+
+    // An old restore lies under the mount points.
+    let old = data.with_file_name("old");
+    let target = format!("{} --data-dir={}", into(server), old.display());
+    must(&etcd.etcdutl, &format!("snapshot restore {} {target}", snapshot.display()));
+    for name in ["member/snap", "member/wal"] {
+        must("rm".as_ref(), &format!("-r {}", data.join(name).display()));
+        fs::rename(old.join(name), data.join(name)).expect("ours");
+    }
+    assert_start_fails(server, 5, "store-is-in-snap is in the way: mount").await;
 }
 
 #[tokio::test]
