@@ -68,23 +68,20 @@ const PARTS: &[Part] = &[
 
 /// The parts of `cargo xtask test quick`.
 const QUICK: [&str; 4] = ["licence", "fmt", "cargo", "lint"];
-/// The suites of the part `process` that mostly wait. Each list runs beside the remaining suites, which are lane 0.
-const SIDE_LANES: [&[&str]; 2] = [
-    &["backups", "drills", "insight", "moving", "survival"],
-    &[
-        "answers",
-        "auth",
-        "callbacks",
-        "distant",
-        "http",
-        "partitions",
-        "roles",
-        "rounds",
-        "scripts",
-        "streams",
-        "tour",
-        "watches",
-    ],
+/// The suites of the part `process` that compute for under a third of their time. They run beside the others.
+const SECOND_LANE: [&str; 12] = [
+    "backups",
+    "distant",
+    "drills",
+    "insight",
+    "moving",
+    "partitions",
+    "roles",
+    "scripts",
+    "streams",
+    "survival",
+    "tour",
+    "watches",
 ];
 /// A suite that takes longer hangs. Ending it shows its name and its running tests, and lets the others run.
 const SUITE_TIME_MAX: Duration = Duration::from_mins(25);
@@ -332,20 +329,18 @@ impl TestRun<'_> {
                 part.name, self.filter
             )));
         }
-        let run_lane = |lane: usize| -> Outcome<CheckResult> {
+        let run_all = |suites: Vec<&Suite>| -> Outcome<CheckResult> {
             let mut sum = CheckResult::default();
-            for suite in suites.iter().filter(|suite| lane_of(suite) == lane) {
+            for suite in suites {
                 sum += self.suite(part, suite, daemons)?;
             }
             Ok(sum)
         };
+        let (second_lane, first_lane) = suites.into_iter().partition(|suite| is_in_second_lane(suite));
         std::thread::scope(|scope| {
-            let side_lanes =
-                Vec::from_iter((1..=SIDE_LANES.len()).map(|lane| scope.spawn(move || run_lane(lane))));
-            let mut sum = run_lane(0)?;
-            for lane in side_lanes {
-                sum += lane.join().expect("a part does not panic")?;
-            }
+            let second = scope.spawn(|| run_all(second_lane));
+            let mut sum = run_all(first_lane)?;
+            sum += second.join().expect("a part does not panic")?;
             Ok(sum)
         })
     }
@@ -380,9 +375,11 @@ impl TestRun<'_> {
             if part.lane == Lane::Background { BACKGROUND_SUITE_TIME_MAX } else { SUITE_TIME_MAX };
         let mut command = self.seeded(suite.command(&self.root, tests, time_limit));
         command.envs(self.built()?.tools.clone()).envs(daemons.clone()).env("PATH", setup::search_path());
-        // Each lane takes its ports from a range of its own.
-        command.env("CAIRN_SUITE_LANE", lane_of(suite).to_string());
-        let prints_at_once = part.lane != Lane::Background && lane_of(suite) == 0;
+        if is_in_second_lane(suite) {
+            // The tests then take their ports from another range.
+            command.env("CAIRN_SECOND_LANE", "1");
+        }
+        let prints_at_once = part.lane != Lane::Background && !is_in_second_lane(suite);
         let run = if prints_at_once { runner::timed_tests } else { runner::tests_in_background };
         let (mut result, timing) = run(&self.root, command)?;
         self.timings.record(&name, timing);
@@ -411,10 +408,6 @@ fn lower_priority(niceness: i32) -> Outcome<()> {
         .map_err(|e| TaskError::failed("setpriority", e))
 }
 
-fn lane_of(suite: &Suite) -> usize {
-    if part_of(suite) != "process" {
-        return 0;
-    }
-    let side_lane = SIDE_LANES.iter().position(|names| names.contains(&suite.name.as_str()));
-    side_lane.map_or(0, |index| index + 1)
+fn is_in_second_lane(suite: &Suite) -> bool {
+    part_of(suite) == "process" && SECOND_LANE.contains(&suite.name.as_str())
 }
