@@ -5,7 +5,7 @@
 //! Holds     1. one descriptor a file for cached writes and syncs, so no other one can consume its error;
 //!           2. each request makes one sync call: an error is returned, never retried;
 //!           3. files that it makes can be read only by their owner (S28);
-//!           4. a file that must be new is one of a store or a WAL, so btrfs is told to overwrite it in place.
+//!           4. only a store or a WAL asks for a file that must be new, so this tells btrfs to overwrite it in place.
 //! Never     buffers data, or closes a file with unsynced writes before its owner drops it.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -215,7 +215,7 @@ pub struct Hub {
     pub(super) outboxes: Arc<OutboxTotals>,
     /// Whether the last plan read the history.
     pub(super) read_history: bool,
-    /// The maximum number of bytes of events with old values that one revision may have for a watcher.
+    /// The maximum size, in bytes, of one revision's events for a watcher that asks for old values.
     pub(super) old_bytes_max: usize,
     slow: usize,
     pub(super) events_delivered: u64,

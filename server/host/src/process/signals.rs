@@ -38,7 +38,7 @@ impl StopSignal {
     }
 
     /// Ends the process by this signal, so that its parent sees the reason. The kernel ignores the default action for
-    /// process 1, so that one exits with code 0 (SD-3).
+    /// process 1, so process 1 exits with code 0 (SD-3).
     pub fn end_process(self) -> ! {
         if !is_init() {
             // This only returns if the signal has no default action.
