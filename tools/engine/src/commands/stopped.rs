@@ -51,7 +51,7 @@ pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
     } else {
         // The command has no --wal-dir, and released scripts rely on its exit code.
         eprintln!(
-            "Warning: the WAL of {} is elsewhere, so the hash ends at the last checkpoint.",
+            "Warning: the WAL of {} was not found, so the hash ends at the last checkpoint.",
             dir.display()
         );
     }
