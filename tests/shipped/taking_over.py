@@ -2,7 +2,8 @@
 """Replaces the program of three members of etcd, one at a time, under a real kube-apiserver. Then goes back.
 
 Owns      the members with their TLS and 1 GB of data, the writers, and a watch of the API server.
-Holds     no acknowledged write is lost, the watch sees each event once, and the takeover pauses writes for under 3 s.
+Holds     no acknowledged write is lost, and the watch sees each event once and in order. The takeover pauses writes
+          for under 3 s, and never ends the watch.
 Never     restarts the API server, or changes a flag of a member.
 """
 
@@ -91,6 +92,28 @@ def watched() -> list[str]:
     return [event["object"]["metadata"]["name"] for event in events]
 
 
+def has_listed_again() -> bool:
+    """kube-apiserver retries a watch after `no leader` for 30 s from the first such error, and counts later errors as
+    the same outage until a minute has passed without one. Then it lists again, and ends the watches of its clients."""
+    lines = Path("apiserver.log").read_text().splitlines()
+    return any('reflector="storage/cacher.go:/configmaps"' in line and "no leader" in line for line in lines)
+
+
+def replayed(count: int) -> list[str]:
+    """Returns the names in the first `count` events that the store itself has after the start of the watch."""
+    prefix = "/registry/configmaps/default/"
+    replay = start(f"{CLIENT} watch {prefix} --prefix --rev={int(revision) + 1} -w json", "replay")
+
+    def names() -> list[str]:
+        responses = map(json.loads, Path("replay.log").read_text().split("\n")[:-1])
+        keys = (event["kv"]["key"] for response in responses for event in response["Events"])
+        return [base64.b64decode(key).decode().removeprefix(prefix) for key in keys]
+
+    until("the history", lambda: len(names()) >= count)
+    stop(replay)
+    return names()
+
+
 def ballast() -> str:
     return sh(f"{CLIENT} --command-timeout=100s get /ballast/ --prefix --print-value-only | sha256sum")
 
@@ -141,6 +164,9 @@ pause, at = longest_pause(began)
 says("ls m?/member/CAIRN | wc -l", "3")
 assert_equal_hashes()
 assert ballast() == before
+taken_over = set(acknowledged)
+until("the events of the takeover", lambda: watch.poll() is not None or taken_over <= set(watched()))
+assert watch.poll() is None, sh("grep cacher.go apiserver.log", None)
 
 going_back = time.monotonic()
 print(sh(f"{CLIENT} migrate to-etcd back"))
@@ -154,17 +180,24 @@ ends.set()
 for thread in threads:
     thread.join()
 
-stored = {item["metadata"]["name"] for item in json.loads(sh(f"{CURL}{CONFIG_MAPS}"))["items"]}
+objects = [item["metadata"] for item in json.loads(sh(f"{CURL}{CONFIG_MAPS}"))["items"]]
+created = [each["name"] for each in sorted(objects, key=lambda each: int(each["resourceVersion"]))]
+stored = set(created)
 in_store = {
     key.rpartition("/")[2] for key in sh(f"{CLIENT} get /registry/configmaps/default/ --prefix --keys-only").split()
 }
 assert acknowledged.keys() <= stored and stored == in_store, (acknowledged.keys() - stored, stored ^ in_store)
-until("all events", lambda: len(watched()) >= len(stored))
-assert sorted(watched()) == sorted(stored)
-assert watch.poll() is None and server.process.poll() is None
+assert replayed(len(created)) == created
+# The way back loses the quorum, and etcd's own stops during the takeover may already have caused a first `no leader`.
+until("all events", lambda: watch.poll() is not None or len(watched()) >= len(created))
+seen = watched()
+assert seen == created[: len(seen)]
+assert seen == created if watch.poll() is None else has_listed_again(), sh("grep cacher.go apiserver.log", None)
+assert server.process.poll() is None
 assert ballast() == before
 assert_equal_hashes()
 print(f"{sh(f'{ETCD} --version').splitlines()[0]}: {len(acknowledged)} acknowledged writes are stored,", end=" ")
-print(f"one watch saw each once, and the longest pause of the takeover took {pause:.2f} s, at {at:.1f} s")
+print(f"and the longest pause of the takeover took {pause:.2f} s, at {at:.1f} s")
+print(f"one watch saw {len(seen)} of {len(created)} objects, each once and in order")
 print(f"on the way back, writes paused for {longest_pause(going_back)[0]:.1f} s")
 assert pause < PAUSE_S_MAX
