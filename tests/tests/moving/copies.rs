@@ -45,8 +45,9 @@ async fn a_copy_of_a_running_member_succeeds_and_starts_with_what_was_acknowledg
         for _ in 0..scale::count(8, 40) {
             let before = revision(&client).await;
             let mut copy = Server::idle(Program::cairn());
-            let line = format!("-r {} {}", server.data_dir().display(), copy.data_dir().display());
-            tokio::task::spawn_blocking(move || must(Path::new("cp"), &line))
+            // The manual promises no good copy if the member overtakes `cp`, so other tests must not take its core.
+            let line = format!("-n-20 cp -r {} {}", server.data_dir().display(), copy.data_dir().display());
+            tokio::task::spawn_blocking(move || must(Path::new("nice"), &line))
                 .await
                 .expect("the copy succeeds");
             copy.restart().await;
