@@ -3,11 +3,13 @@
 //!
 //! Owns      the reason that a skipped test reports.
 //! Holds     a reason is one line, because the log of skipped tests has a line for each.
-//! Never     decides whether a failure skips a test or fails it.
+//! Never     decides whether a failure skips a test or fails it: `tools` does.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use crate::tools;
 
 /// The number of lines that a reason takes from the end of a command's errors.
 const ERROR_LINES: usize = 2;
@@ -22,6 +24,19 @@ pub enum SetupError {
     Spawn { command: String, source: io::Error },
     #[error("{command}: {errors}")]
     Command { command: String, errors: String },
+}
+
+impl SetupError {
+    /// Counts the calling test as skipped, because it could not set up `what`.
+    ///
+    /// # Panics
+    /// As [`tools::skip`] does for a missing program, and as [`tools::denied`] does for any other error.
+    pub fn skip_test(&self, what: &str) {
+        match self {
+            SetupError::Spawn { .. } => tools::skip(&self.to_string()),
+            _ => tools::denied(what, &self.to_string()),
+        }
+    }
 }
 
 /// Returns the conversion for a failed access to `path`.

@@ -4,7 +4,8 @@
 //! Owns      the environment variables that name the binaries, and the report of a test that cannot run.
 //! Holds     1. a test that cannot run never counts as passed. `cargo xtask` reports it as ignored. libtest alone
 //!              cannot do that, so there the test fails;
-//!           2. under `CI=true` a missing tool is a failure.
+//!           2. under `CI=true` a missing tool is a failure;
+//!           3. for root, a setup that fails is a failure too, unless the machine has refused it.
 //! Never     builds or installs anything: `cargo xtask` does, before the tests start.
 
 use std::fs::OpenOptions;
@@ -128,7 +129,49 @@ pub fn not_here(reason: &str) {
     written.expect("the log of skipped tests takes a line");
 }
 
+/// Reports that the calling test could not set up `what`, such as mounts, and passes the `error` of that attempt on.
+///
+/// # Panics
+/// If the user is root, and the error is no refusal of the machine. A mistake in a setup must not turn its tests off.
+pub fn denied(what: &str, error: &str) {
+    // A shell ends with these words if a program is missing.
+    if error.ends_with("not found") {
+        return skip(error);
+    }
+    let is_root = rustix::process::geteuid().is_root();
+    assert!(!is_root || is_refusal(error), "the setup of {what} has failed: {error}");
+    not_here(&format!("this machine does not allow {what}: {error}"));
+}
+
+/// Returns true for the errors that root gets in a container without privileges, or from a kernel that lacks a feature.
+fn is_refusal(error: &str) -> bool {
+    const REFUSALS: [&str; 7] = [
+        "operation not permitted",
+        "permission denied",
+        "read-only file system",
+        "unknown filesystem type",
+        "unknown device type",
+        "failed to setup loop device",
+        "cannot find an unused loop device",
+    ];
+    let error = error.to_lowercase();
+    REFUSALS.iter().any(|refusal| error.contains(refusal))
+}
+
 /// Returns the build directory of the workspace.
 pub fn target() -> PathBuf {
     xtask::root().join("target")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_refusal;
+
+    #[test]
+    fn a_missing_privilege_is_a_refusal_and_a_mistake_in_a_setup_is_not() {
+        assert!(is_refusal("unshare: unshare failed: Operation not permitted"));
+        assert!(is_refusal("mount: /tmp/mount: unknown filesystem type 'btrfs'."));
+        assert!(!is_refusal("mount: /tmp/mount: wrong fs type, bad option, bad superblock on /dev/loop0"));
+        assert!(!is_refusal("mkfs.ext4: No space left on device while writing out and closing file system"));
+    }
 }

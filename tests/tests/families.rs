@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use cairn_tests::tools::{cairn, etcd, not_here};
+use cairn_tests::tools::{cairn, denied, etcd};
 
 /// The time in which members must connect to each other.
 const CONNECTED: Duration = Duration::from_secs(1);
@@ -110,7 +110,7 @@ fn members_and_clients_connect_within_a_second_whatever_family_works() {
     let probe = tempfile::tempdir().expect("a directory");
     let veth = "ip link set lo up; ip link add far type veth peer name near";
     if let Err(reason) = in_namespace(probe.path(), veth, &[]) {
-        return not_here(&format!("no network namespaces: {reason}"));
+        return denied("network namespaces", &reason);
     }
     let daemon = cairn();
     let etcdctl = etcd.etcdctl;

@@ -17,7 +17,6 @@ use cairn_tests::load::Load;
 use cairn_tests::namespaces::{Namespaces, names};
 use cairn_tests::scale::{count, score, seed, time};
 use cairn_tests::server::{Program, Server};
-use cairn_tests::tools::not_here;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -161,7 +160,7 @@ async fn check_network(field: &mut Field) {
 async fn clusters_whose_packets_get_lost_lose_nothing_and_show_one_order() {
     let net = match Namespaces::make(MEMBERS) {
         Ok(net) => net,
-        Err(reason) => return not_here(&format!("no network namespaces: {reason}")),
+        Err(error) => return error.skip_test("network namespaces"),
     };
     let mut random = ChaCha8Rng::seed_from_u64(seed());
     let mut field = Field::start(net, ChaCha8Rng::seed_from_u64(random.random())).await;

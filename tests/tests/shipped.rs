@@ -30,15 +30,12 @@ fn must(command: &mut Command) -> String {
 
 /// Counts the calling test as skipped unless a shell in new namespaces may run `line`.
 fn allowed(line: &str, what: &str) -> bool {
-    let allowed = Command::new("unshare")
-        .args(APART)
-        .args(["sh", "-ec", line])
-        .output()
-        .is_ok_and(|done| done.status.success());
-    if !allowed {
-        tools::not_here(&format!("this machine does not allow {what}"));
+    let probe = Command::new("unshare").args(APART).args(["sh", "-ec", line]).output();
+    let probe = probe.expect("the base system has unshare");
+    if !probe.status.success() {
+        tools::denied(what, String::from_utf8_lossy(&probe.stderr).trim());
     }
-    allowed
+    probe.status.success()
 }
 
 /// Counts the calling test as skipped unless `probe` finds these packages of Debian.

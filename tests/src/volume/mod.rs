@@ -210,12 +210,7 @@ fn write_back_parts(path: &Path, rng: &mut impl Rng) {
 
 /// Counts the test as skipped if its volume could not be made.
 fn or_skip<T>(made: Result<T, SetupError>) -> Option<T> {
-    match &made {
-        Ok(_) => {}
-        Err(reason @ SetupError::Spawn { .. }) => crate::tools::skip(&reason.to_string()),
-        Err(reason) => crate::tools::not_here(&format!("this machine does not allow mounts: {reason}")),
-    }
-    made.ok()
+    made.inspect_err(|error| error.skip_test("mounts")).ok()
 }
 
 /// Returns the mounts that this process sees, the oldest first.
