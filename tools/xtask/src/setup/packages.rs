@@ -93,6 +93,7 @@ pub(super) const PACKAGES: &[Package] = &[
     package("yaml", PROCESS, "/usr/bin/python3 -c 'import yaml'", &[Apt("python3-yaml")]),
     // Only rows of `tests/full.tsv` use the rest.
     package("maven", &[], "command -v mvn && command -v javac", &[Apt("default-jdk-headless maven")]),
+    package("nft", &[], "command -v nft", &[Apt("nftables")]),
     package("nghttp", &[], "command -v nghttp", &[Apt("nghttp2-client")]),
     package(
         "grpc-cpp",
