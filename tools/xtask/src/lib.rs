@@ -13,6 +13,7 @@ mod programs;
 pub mod rules;
 pub mod runner;
 pub mod sabotage;
+mod seed;
 pub mod setup;
 pub mod sources;
 mod summary;

@@ -10,14 +10,14 @@
 
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::programs::{self, Suite, Variables};
-use crate::runner::{self, CheckResult, RUN_SEED, TestFailure};
+use crate::runner::{self, CheckResult, TestFailure};
+use crate::seed::Seed;
 use crate::setup::{self, Consent, PendingTools};
 use crate::summary::{PartResult, summarize};
 use crate::tiers::Tier;
@@ -122,14 +122,13 @@ pub fn run(only: Option<&str>, filter: Option<&str>, consent: Consent) -> Outcom
         root: root(),
         chosen,
         filter: filter.unwrap_or_default(),
-        seed: seed()?,
+        seed: Seed::of_run()?,
         pending_tools,
         built: OnceLock::new(),
         release_daemon: OnceLock::new(),
         other_programs: OnceLock::new(),
         timings: Timings::default(),
     };
-    println!("==== {RUN_SEED}={}", run.seed);
     let mut done = run.lane(Lane::First)?;
     let (foreground, background) = std::thread::scope(|scope| {
         let background = scope.spawn(|| run.background());
@@ -159,16 +158,6 @@ fn choose(only: Option<&str>, filter: Option<&str>) -> Outcome<Vec<&'static Part
     Ok(chosen)
 }
 
-/// Returns the seed that the user has set, or else the first 32 bits of the commit. So a failure in CI can be repeated.
-fn seed() -> Outcome<u64> {
-    if let Ok(given) = std::env::var(RUN_SEED) {
-        return given.parse().map_err(|e| TaskError::failed(RUN_SEED, e));
-    }
-    let commit = runner::git(&root(), &["rev-parse", "HEAD"])?;
-    let seed = commit.get(..8).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    seed.ok_or_else(|| TaskError::Malformed(format!("git names the commit {commit:?}")))
-}
-
 /// The suites, and the environment variables that name the tools.
 #[derive(Default)]
 struct BuiltTests {
@@ -180,7 +169,7 @@ struct TestRun<'a> {
     root: PathBuf,
     chosen: Vec<&'static Part>,
     filter: &'a str,
-    seed: u64,
+    seed: Seed,
     pending_tools: PendingTools,
     built: OnceLock<Outcome<BuiltTests>>,
     release_daemon: OnceLock<Outcome<Variables>>,
@@ -305,7 +294,7 @@ impl TestRun<'_> {
 
     fn cargo_test(&self) -> Outcome<CheckResult> {
         let command = programs::cargo_with_lints(&self.root, &["test", "--no-fail-fast"]);
-        let (mut result, timing) = runner::timed_tests(&self.root, self.seeded(command))?;
+        let (mut result, timing) = runner::timed_tests(&self.root, self.seed.apply(command))?;
         self.timings.record("cargo test", timing);
         if self.has_suites() {
             // The other parts account for each test that this one has ignored.
@@ -373,7 +362,7 @@ impl TestRun<'_> {
         println!("==== {name}");
         let time_limit =
             if part.lane == Lane::Background { BACKGROUND_SUITE_TIME_MAX } else { SUITE_TIME_MAX };
-        let mut command = self.seeded(suite.command(&self.root, tests, time_limit));
+        let mut command = self.seed.apply(suite.command(&self.root, tests, time_limit));
         command.envs(self.built()?.tools.clone()).envs(daemons.clone()).env("PATH", setup::search_path());
         if is_in_second_lane(suite) {
             // The tests then take their ports from another range.
@@ -392,11 +381,6 @@ impl TestRun<'_> {
             result += CheckResult::failed(format!("{name} has {} tests, but {counts}", tests.len()));
         }
         Ok(result)
-    }
-
-    fn seeded(&self, mut command: Command) -> Command {
-        command.envs([RUN_SEED, "PROPTEST_RNG_SEED"].map(|variable| (variable, self.seed.to_string())));
-        command
     }
 }
 
