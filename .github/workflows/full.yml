@@ -40,6 +40,18 @@ jobs:
           persist-credentials: false
       - run: cargo xtask sabotage --first-tier
 
+  # The lints of tier 2 see the code with the features of the tests. These are the other configurations.
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: cargo clippy -- -D warnings
+      - run: cargo clippy --features=cairn/next,cairn/failpoints -- -D warnings
+
   full:
     needs: rows
     strategy:
