@@ -5,7 +5,8 @@
 //! Holds     1. a reader finds the old content or the whole new one. So does a restart after a crash;
 //!           2. the file has its owner and its mode before it has any content;
 //!           3. a failure leaves no temporary file. Only a crash can.
-//! Never     creates a directory, or writes through a link: a symlink at the path is itself replaced.
+//! Never     creates a directory, or writes through a link: a symlink at the path is itself replaced. It does not
+//!           copy a store either: `file_system::rewrite` does, which must set an attribute before any content.
 
 use std::fs::{self, File, Metadata};
 use std::hash::{BuildHasher as _, RandomState};

@@ -15,7 +15,7 @@ Usage: cargo xtask TASK
 
   test                   `cargo test` and every other check, as CI runs them
   test PART              one of: licence supply features fmt cargo unit daemon
-                         process sim lint fuzz loom api python
+                         process sim lint fuzz loom package api python
   test PART NAME         the tests of that part whose names contain NAME
   test quick             licence, fmt, cargo and lint
   full [ROW]             the long runs of tests/full.tsv; it resumes, and writes

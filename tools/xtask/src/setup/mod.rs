@@ -56,7 +56,8 @@ pub(crate) fn install_packages(names: &[&str], consent: Consent) -> Outcome<Pend
     }
     println!("==== setup\nThese are missing:");
     println!("{}", missing.table());
-    println!("apt-get and rustup change the system. The rest goes into target/tools.");
+    println!("apt-get and rustup change the system. The rest goes into target/tools,");
+    println!("and into the caches of Cargo, Go, pip, npm, Maven and micromamba.");
     let may_install = consent == Consent::Given || is_ci() || ask()?;
     if !may_install {
         return missing.packages.into_iter().try_for_each(do_without).map(|()| PendingTools::default());
