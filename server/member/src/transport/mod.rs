@@ -7,6 +7,8 @@
 
 pub(crate) mod callback;
 pub(crate) mod connection;
+#[cfg(test)]
+mod connection_tests;
 pub(crate) mod dialer;
 pub(crate) mod forwarding;
 pub(crate) mod handshake;
