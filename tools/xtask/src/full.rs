@@ -15,7 +15,7 @@ use std::time::Instant;
 use crate::dist::{self, Arch};
 use crate::programs::{self, Suite, Variables};
 use crate::runner::{self, CheckResult, TestCounts, at, cargo};
-use crate::seed::Seed;
+use crate::seed::RunSeed;
 use crate::setup::{self, Consent};
 use crate::timings::Timings;
 use crate::{Outcome, TaskError, root};
@@ -67,7 +67,7 @@ pub fn run(only: Option<&str>, consent: Consent) -> Outcome<bool> {
     }
     // One question at the start, because nobody waits for hours to answer another. A row fails if it lacks a tool.
     setup::run(&Vec::from_iter(due.iter().flat_map(|row| row.setup())), consent)?;
-    let seed = Seed::of_run()?;
+    let seed = RunSeed::choose()?;
     let mut all_passed = true;
     for row in due {
         println!("==== {}: {}", row.name, row.what);
@@ -133,7 +133,7 @@ fn passed(counts: TestCounts) -> bool {
     counts.failed == 0 && counts.skipped == 0 && counts.passed > 0
 }
 
-fn run_row(root: &Path, row: &Row, commit: &str, seed: Seed) -> Outcome<RowResult> {
+fn run_row(root: &Path, row: &Row, commit: &str, seed: RunSeed) -> Outcome<RowResult> {
     let begin = Instant::now();
     let mut ran = match row.build(root) {
         Ok(binaries) => runner::tests(root, seed.apply(command_of(root, row, binaries)))?,

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::programs::{self, Suite, Variables};
 use crate::runner::{self, CheckResult, TestFailure};
-use crate::seed::Seed;
+use crate::seed::RunSeed;
 use crate::setup::{self, Consent, PendingTools};
 use crate::summary::{PartResult, summarize};
 use crate::tiers::Tier;
@@ -122,7 +122,7 @@ pub fn run(only: Option<&str>, filter: Option<&str>, consent: Consent) -> Outcom
         root: root(),
         chosen,
         filter: filter.unwrap_or_default(),
-        seed: Seed::of_run()?,
+        seed: RunSeed::choose()?,
         pending_tools,
         built: OnceLock::new(),
         release_daemon: OnceLock::new(),
@@ -169,7 +169,7 @@ struct TestRun<'a> {
     root: PathBuf,
     chosen: Vec<&'static Part>,
     filter: &'a str,
-    seed: Seed,
+    seed: RunSeed,
     pending_tools: PendingTools,
     built: OnceLock<Outcome<BuiltTests>>,
     release_daemon: OnceLock<Outcome<Variables>>,

@@ -11,17 +11,17 @@ use crate::runner::{self, RUN_SEED};
 use crate::{Outcome, TaskError, root};
 
 #[derive(Clone, Copy)]
-pub(crate) struct Seed(u64);
+pub(crate) struct RunSeed(u64);
 
-impl Seed {
+impl RunSeed {
     /// Prints and returns the seed that the user has set, or else the first 32 bits of the commit.
-    pub fn of_run() -> Outcome<Seed> {
+    pub fn choose() -> Outcome<RunSeed> {
         let seed = match std::env::var(RUN_SEED) {
             Ok(given) => given.parse().map_err(|e| TaskError::failed(RUN_SEED, e))?,
             Err(_) => seed_of_commit()?,
         };
         println!("==== {RUN_SEED}={seed}");
-        Ok(Seed(seed))
+        Ok(RunSeed(seed))
     }
 
     pub fn apply(self, mut command: Command) -> Command {
