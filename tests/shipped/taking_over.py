@@ -100,7 +100,7 @@ def has_listed_again() -> bool:
 
 
 def replayed(count: int) -> list[str]:
-    """Returns the names in the first `count` events that the store itself has after the start of the watch."""
+    """Watches the store from the revision of the first watch, and returns the names of at least `count` events."""
     prefix = "/registry/configmaps/default/"
     replay = start(f"{CLIENT} watch {prefix} --prefix --rev={int(revision) + 1} -w json", "replay")
 
@@ -192,7 +192,10 @@ assert replayed(len(created)) == created
 until("all events", lambda: watch.poll() is not None or len(watched()) >= len(created))
 seen = watched()
 assert seen == created[: len(seen)]
-assert seen == created if watch.poll() is None else has_listed_again(), sh("grep cacher.go apiserver.log", None)
+if watch.poll() is None:
+    assert seen == created
+else:
+    assert has_listed_again(), sh("grep cacher.go apiserver.log", None)
 assert server.process.poll() is None
 assert ballast() == before
 assert_equal_hashes()
