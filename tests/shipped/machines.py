@@ -5,10 +5,12 @@ Owns      them, and a client that writes without end. The first two arguments ar
 Never     gives a machine a network of its own: three_debians.py does.
 """
 
+import fcntl
 import itertools
 import json
 import os
 import signal
+import subprocess
 import sys
 import threading
 from pathlib import Path
@@ -89,6 +91,34 @@ class Machine:
     def stop(self) -> None:
         self.send_signal(signal.SIGTERM)
         sh(f"flock {self.dir}/member.pid true")
+
+    def is_running(self) -> bool:
+        try:
+            with (self.dir / "member.pid").open() as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        except FileNotFoundError:
+            pass
+        return False
+
+    def power_off(self) -> None:
+        """Kills the member if it runs. One that has only just started has not written its process id yet."""
+
+        def is_off() -> bool:
+            if self.is_running() and (self.dir / "member.pid").read_text().endswith("\n"):
+                self.send_signal(signal.SIGKILL)
+            return not self.is_running()
+
+        until(f"the end of {self.name}", is_off)
+
+    def power_on(self) -> None:
+        """Starts the member as a boot does, without a check and without waiting for a quorum."""
+        if self.is_running():
+            return
+        with (self.dir / "member.pid").open("w") as lock, (self.dir / "member.log").open("a") as log:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            subprocess.Popen(["cairn", "background-member", self.dir], stdin=lock, stdout=log, stderr=log)
 
     def start(self) -> None:
         sh(f"{self.env} cairn join {self.address} --dir={self.dir}")

@@ -21,8 +21,8 @@ def put(member: Machine, pair: str) -> int:
     return int(json.loads(member.ctl(f"put {pair} -w json"))["header"]["revision"])
 
 
-def is_saved(revision: int) -> bool:
-    listed = sh("cairnctl backup list backup --json", None)
+def is_saved(revision: int, target: str = "backup") -> bool:
+    listed = sh(f"cairnctl backup list {target} --json", None)
     spans = json.loads(listed)["lines"][-1]["spans"] if '"spans"' in listed else []
     return bool(spans and spans[-1]["to_revision"] >= revision)
 
@@ -127,7 +127,7 @@ def members_that_return_are_reported_and_their_later_writes_are_named() -> None:
     for process in returning:
         stop(process)
     said = sh(others[0].join_line(behind))
-    assert "has later writes" in said, said
+    assert "has later writes" in said.split("Moved the previous store")[0], said
     says(f"cairnctl recover {others[0].dir}/data/member.before-*", others[0].name)
     until("the end of the finding", lambda: "other-cluster" not in behind.findings())
 
@@ -167,6 +167,82 @@ def members_of_a_replaced_cluster_stop_until_the_operator_lifts_that() -> None:
     assert sh(f"curl -sf {files} https://{lost[0].address}:2380/members/replaced") == "[]"
 
 
+def interrupt_recovery(member: Machine) -> str:
+    """Returns the line of a recovery that has failed after it staged its store, because it cannot write a file."""
+    line = member.init_line(f"--from {member.dir}/data")
+    sh(f"mkdir {member.dir}/pki/replaces.json")
+    sh(line, 1)
+    sh(f"rmdir {member.dir}/pki/replaces.json; test -d {member.dir}/data/from-source/member")
+    return line
+
+
+def an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts() -> None:
+    member = Machine().init()
+    member.kill()
+    line = interrupt_recovery(member)
+    member.power_on()
+    until("the old cluster", lambda: member.ctl("put late acknowledged", None) == "OK")
+    member.kill()
+    says(member.init_line("--from unrotated.db"), "may be newer than the source", 1)
+    sh(line)
+    assert member.ctl("get late --print-value-only") == "acknowledged"
+
+    # This is the state between the move of the old store and that of the new one.
+    member.kill()
+    interrupt_recovery(member)
+    sh(f"mv {member.dir}/data/member {member.dir}/data/member.old")
+    sh(line)
+    assert member.ctl("get late --print-value-only") == "acknowledged"
+    member.kill()
+
+
+def a_recovery_names_what_the_backup_has_beyond_its_source() -> None:
+    member = Machine().init()
+    member.stop()
+    sh(f"cp -r {member.dir}/data stale; echo 'TARGET=\"{member.dir}/saved\"' >{member.dir}/backup.env")
+    member.start()
+    saving = start(f"{member.env} cairnctl backup {member.dir}/saved --continuous --interval=100ms", "saved")
+    revision = put(member, "late acknowledged")
+    until("the backup", lambda: is_saved(revision, f"{member.dir}/saved"))
+    saving.kill()
+    member.kill()
+    sh(f"rm -r {member.dir}/data/member")
+    says(member.init_line("--from stale"), f"has later writes, up to revision {revision}")
+
+    saving = start(f"{member.env} cairnctl backup {member.dir}/saved --continuous --interval=100ms", "saved")
+    until("the next timeline", lambda: sh(f"cairnctl backup list {member.dir}/saved").count("newest point") == 2)
+    saving.kill()
+    member.kill()
+    lines = json.loads(sh(f"cairnctl backup list {member.dir}/saved --json"))["lines"]
+    earlier = next(line["line"] for line in lines if line["newest_revision"] == revision)
+    restored = Machine()
+    says(restored.init_line(f"--from {member.dir}/saved --line={earlier}"), "that it revoked may work again")
+    assert f"{earlier.split('.')[0].lstrip('0')}@{revision}/0/0" in restored.at("setting list --json")
+    restored.kill()
+
+
+def a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery() -> None:
+    member = Machine().init()
+    member.kill()
+    line = member.init_line(f"--from {member.dir}/data")
+    with socket.create_server((member.address, 2379)):
+        sh(line, 1)
+    member.power_on()
+    until("the new cluster", lambda: member.ctl("put late acknowledged", None) == "OK")
+    member.kill()
+    says(member.init_line("--from unrotated.db"), "may be newer than the source", 1)
+
+    member.power_on()
+    until("the new cluster", lambda: member.ctl("put later acknowledged", None) == "OK")
+    other = Machine().join(member)
+    until("the record of both members", lambda: other.address in (member.dir / "pki/members.json").read_text())
+    other.kill()
+    member.kill()
+    sh(line)
+    assert member.ctl("get later --print-value-only") == "acknowledged"
+    member.kill()
+
+
 first = Machine().init()
 first.add_user("app")
 first.add_user("eve")
@@ -190,5 +266,8 @@ a_copy_has_its_own_ca_and_name()
 a_snapshot_from_before_a_rotation_lists_the_certificates_that_work_as_valid()
 a_second_restore_of_a_snapshot_reuses_no_revision()
 two_restores_of_one_member_are_two_clusters()
+an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
+a_recovery_names_what_the_backup_has_beyond_its_source()
+a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery()
 members_that_return_are_reported_and_their_later_writes_are_named()
 members_of_a_replaced_cluster_stop_until_the_operator_lifts_that()

@@ -12,6 +12,7 @@ use super::{
     error::SetupError,
     flags::{JoinFlags, TOKEN_VARIABLE},
     machine::Machine,
+    rebuild,
     relocate::relocate,
     settings, summary,
 };
@@ -44,6 +45,7 @@ pub async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
     if !is_member {
         settings.member = member.clone();
         machine.forget_member_id()?;
+        rebuild::abandon(&machine)?;
     }
     machine.pki.set_settings(&settings)?;
     if settings.member != member {

@@ -7,6 +7,7 @@
 
 mod address;
 mod admission;
+mod backups;
 mod ca_choice;
 mod cluster;
 mod config_file;

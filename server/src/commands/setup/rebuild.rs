@@ -4,16 +4,18 @@
 //! Owns      the order of these steps, and the marker file by which the same command continues after an interruption.
 //! Holds     1. nothing here changes before the new store is whole, and its CA is chosen;
 //!           2. a store gives way only if it is empty or a source, and its cluster has no quorum;
-//!           3. the marker only says which store to expect. If that is not on the disk, it is built again.
-//! Never     removes a store.
+//!           3. the marker only says which store to expect. If that is not on the disk, it is built again;
+//!           4. a staged store is built again too while its source exists, because that may have changed since.
+//! Never     removes a store that a member has used.
 
 use super::{
+    backups,
     ca_choice::{self, CaChoice, Lineage},
     cluster::ClusterClient,
     error::SetupError,
     flags::InitFlags,
     machine::{MEMBERS_TIMEOUT, Machine, peer_dialer},
-    source::{SKIPPED_REVISIONS, Source},
+    source::{SKIPPED_REVISIONS, STAGE_DIR, Source},
     stores::{self, StoreIdentity},
 };
 use crate::{
@@ -32,10 +34,10 @@ use std::{
 /// It exists from the moment at which the new store is whole until the cluster is set up. Its first line has the
 /// source, and its second an [`ExpectedStore`], which 0.3.0 did not write.
 const MARK_FILE: &str = "source";
-const STAGE_DIR: &str = "from-source";
 const SALVAGE_REPORT: &str = "member/salvage.json";
 /// The second build has a known bump, so the third has the right one.
 const BUILDS_MAX: usize = 3;
+const EMPTY_REVISION: u64 = 1;
 
 pub struct StoreRebuild<'a> {
     pub machine: &'a Machine,
@@ -49,6 +51,9 @@ pub struct ExpectedStore {
     pub cluster_id: u64,
     /// The value of the setting `recovered-from`.
     pub origin: String,
+    /// The revision at which the store was built.
+    #[serde(default)]
+    revision: u64,
 }
 
 pub fn expected_store(machine: &Machine) -> Option<ExpectedStore> {
@@ -61,6 +66,12 @@ pub fn is_unfinished(machine: &Machine) -> bool {
 
 pub fn finish(machine: &Machine) -> Result<(), SetupError> {
     Ok(machine.pki.remove(MARK_FILE)?)
+}
+
+/// Removes what an interrupted restore has left on a machine that joins a cluster instead.
+pub fn abandon(machine: &Machine) -> Result<(), SetupError> {
+    remove_stage(&machine.data_dir()?.join(STAGE_DIR))?;
+    finish(machine)
 }
 
 impl StoreRebuild<'_> {
@@ -82,10 +93,17 @@ impl StoreRebuild<'_> {
     pub async fn build(&self, member: &MemberAddress) -> Result<Option<CaChoice>, SetupError> {
         let stage = self.stage()?;
         if self.machine.pki.read(MARK_FILE).is_ok_and(|mark| mark.starts_with(&self.mark())) {
-            if let Some(store) = self.expected_store_in(&stage)? {
+            let data_dir = self.machine.data_dir()?;
+            let was_source_moved = self.source.has_dir(&data_dir) && !data_dir.join("member").exists();
+            if was_source_moved && let Some(store) = self.expected_store_in(&stage)? {
+                self.check_place().await?;
                 return self.choose_ca(&stage, &store).map(Some);
             }
-            if self.expected_store_in(&self.machine.data_dir()?)?.is_some() {
+            // A marker of 0.3.0 expects any store, so the one in place counts only once the staged one has gone.
+            if !stage.join("member").exists()
+                && let Some(store) = self.expected_store_in(&data_dir)?
+                && (self.is_alone_in(&store) || self.finds_live_cluster().await?)
+            {
                 return Ok(None);
             }
         }
@@ -110,34 +128,41 @@ impl StoreRebuild<'_> {
         Ok(StoreIdentity::read(dir)?.filter(is_expected))
     }
 
+    /// Others may have joined although the command never finished. Without their quorum, it means a new recovery.
+    fn is_alone_in(&self, store: &StoreIdentity) -> bool {
+        let last = self.machine.pki.members();
+        last.cluster_id != format!("{:x}", store.cluster_id) || last.endpoints.len() <= 1
+    }
+
     fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<CaChoice, SetupError> {
-        let store = self.build_above_old_stores(member, stage)?;
-        self.warn_of_other_losses();
+        let (store, report) = self.build_above_old_stores(member, stage)?;
+        let origin = self.origin(&report);
+        self.warn_of_other_losses(origin, &report);
         let choice = self.choose_ca(stage, &store)?;
-        let origin = self.origin().map(|origin| origin.to_string()).unwrap_or_default();
-        let expected = ExpectedStore { cluster_id: store.cluster_id, origin };
+        let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
+        let expected = ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision };
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
         self.machine.pki.write(MARK_FILE, &(self.mark() + &expected))?;
         Ok(choice)
     }
 
     /// Builds the store, and builds it again with a larger bump if an old store here has used its revisions. The source's
-    /// revision is unknown until the first build has read it.
+    /// revision is unknown until the first build has read it. Returns the builder's report too.
     fn build_above_old_stores(
         &self,
         member: &MemberAddress,
         stage: &Path,
-    ) -> Result<StoreIdentity, SetupError> {
+    ) -> Result<(StoreIdentity, String), SetupError> {
         let skips_revisions = matches!(self.source, Source::Backup(_) | Source::Survivors(_));
         let highest = stores::highest_revision(&self.machine.data_dir()?);
         let mut bump = None;
         for _ in 0..BUILDS_MAX {
-            self.run_builder(member, stage, bump)?;
+            let report = self.run_builder(member, stage, bump)?;
             let store = StoreIdentity::read(stage)?.ok_or(SetupError::UnreadSource)?;
             // The margin is for the writes after the last checkpoint of an old store.
             let shortfall = highest.saturating_add(SKIPPED_REVISIONS / 2).saturating_sub(store.revision);
             if shortfall == 0 || !skips_revisions {
-                return Ok(store);
+                return Ok((store, report));
             }
             eprintln!("A store here has reached revision {highest}, so that result is discarded.");
             bump = Some(bump.unwrap_or(SKIPPED_REVISIONS) + shortfall.next_multiple_of(SKIPPED_REVISIONS));
@@ -145,16 +170,21 @@ impl StoreRebuild<'_> {
         Err(SetupError::UnreadSource)
     }
 
-    /// The builder's report covers only the directories as they are now.
-    fn warn_of_other_losses(&self) {
-        let Source::Survivors(dirs) = self.source else { return };
-        for report in dirs.iter().map(|dir| dir.join(SALVAGE_REPORT)).filter(|report| report.exists()) {
-            eprintln!("Warning: the source was salvaged. What that lost is listed in\n{}.", report.display());
+    /// The builder's report covers only the source as it is now.
+    fn warn_of_other_losses(&self, origin: Option<ClusterOrigin>, report: &str) {
+        if let Source::Survivors(dirs) = self.source {
+            for file in dirs.iter().map(|dir| dir.join(SALVAGE_REPORT)).filter(|file| file.exists()) {
+                eprintln!(
+                    "Warning: the source was salvaged. What that lost is listed in\n{}.",
+                    file.display()
+                );
+            }
         }
-        if !self.flags.copy {
-            eprintln!(
-                "A continuous backup may have later writes: compare with `cairnctl backup list TARGET`."
-            );
+        let Some(origin) = origin.filter(|_| !self.flags.copy) else { return };
+        match self.source {
+            Source::Survivors(_) => backups::compare_with_survivors(self.machine, origin),
+            Source::Backup(address) => backups::compare_with_point(address, report),
+            Source::StoppedEtcd(_) | Source::RunningEtcd(_) => {}
         }
     }
 
@@ -169,10 +199,15 @@ impl StoreRebuild<'_> {
         Ok(choice)
     }
 
-    /// Only data directories identify the cluster that they come from.
-    fn origin(&self) -> Option<ClusterOrigin> {
-        let Source::Survivors(dirs) = self.source else { return None };
-        dirs.iter().filter_map(|dir| stores::read_end(dir)).max_by_key(|end| end.last_entry)
+    /// Returns the cluster of Cairn that the source comes from, and where the source ends.
+    fn origin(&self, report: &str) -> Option<ClusterOrigin> {
+        match self.source {
+            Source::Survivors(dirs) => {
+                dirs.iter().filter_map(|dir| stores::read_end(dir)).max_by_key(|end| end.last_entry)
+            }
+            Source::Backup(_) => Some(backups::origin(report)),
+            Source::StoppedEtcd(_) | Source::RunningEtcd(_) => None,
+        }
     }
 
     async fn check_place(&self) -> Result<(), SetupError> {
@@ -180,23 +215,35 @@ impl StoreRebuild<'_> {
         if machine.config()?.is_some_and(|config| config.wal_dir.is_some()) {
             return Err(SetupError::HasWalDir);
         }
-        let endpoints = machine.known_endpoints()?;
-        if let Ok(client) = ClusterClient::as_root(&endpoints, &machine.pki).await
-            && !endpoints.is_empty()
-            && client.finds_live_cluster().await
-        {
+        if self.finds_live_cluster().await? || self.cluster_of_flags_has_quorum().await? {
             return Err(SetupError::StillRuns);
         }
-        if self.cluster_of_flags_has_quorum().await? {
-            return Err(SetupError::StillRuns);
+        let data_dir = machine.data_dir()?;
+        if self.source.has_dir(&data_dir) {
+            return Ok(());
         }
-        if self.source.has_dir(&machine.data_dir()?) || is_unfinished(machine) {
+        if is_unfinished(machine) && self.is_unwritten(&data_dir) {
             return Ok(());
         }
         if machine.has_secured_store()? {
-            return Err(SetupError::OwnStore(machine.data_dir()?));
+            return Err(SetupError::OwnStore(data_dir));
         }
         machine.check_old_member(false).await
+    }
+
+    async fn finds_live_cluster(&self) -> Result<bool, SetupError> {
+        let endpoints = self.machine.known_endpoints()?;
+        let Ok(client) = ClusterClient::as_root(&endpoints, &self.machine.pki).await else {
+            return Ok(false);
+        };
+        Ok(!endpoints.is_empty() && client.finds_live_cluster().await)
+    }
+
+    /// Returns whether the store here is empty, or still as an interrupted run has built it.
+    fn is_unwritten(&self, data_dir: &Path) -> bool {
+        let Some(end) = stores::read_end(data_dir) else { return false };
+        let built = expected_store(self.machine).filter(|expected| expected.cluster_id == end.cluster_id);
+        end.revision.unsigned_abs() <= built.map_or(EMPTY_REVISION, |built| built.revision)
     }
 
     /// Returns whether the member here runs with etcd's flags, and most of several voters answer at their peer ports.
@@ -223,7 +270,13 @@ impl StoreRebuild<'_> {
         }))
     }
 
-    fn run_builder(&self, member: &MemberAddress, stage: &Path, bump: Option<u64>) -> Result<(), SetupError> {
+    /// Prints and returns the builder's report.
+    fn run_builder(
+        &self,
+        member: &MemberAddress,
+        stage: &Path,
+        bump: Option<u64>,
+    ) -> Result<String, SetupError> {
         remove_stage(stage)?;
         let ca_dir = (!self.flags.copy).then(|| staged_ca_dir(stage));
         let mut command = self.source.builder(&self.flags.source, ca_dir.as_ref(), bump);
@@ -244,7 +297,7 @@ impl StoreRebuild<'_> {
         if !output.status.success() {
             return Err(SetupError::UnreadSource);
         }
-        Ok(())
+        Ok(facts.to_owned())
     }
 
     /// Moves the present store aside, and the new one to its place.

@@ -15,6 +15,8 @@ use std::{
 
 /// Clients must notice that the newest writes may be lost. `cairnctl restore` skips as many.
 pub const SKIPPED_REVISIONS: u64 = 1_000_000_000;
+/// A new store waits in this folder of the data directory until it replaces the present one.
+pub const STAGE_DIR: &str = "from-source";
 /// These keep the source's password out of the process list.
 const SOURCE_LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD"];
 
@@ -45,7 +47,10 @@ pub fn cairnctl() -> Command {
 /// Returns the data directory that a path stands for: itself, or the one in a `--dir`.
 fn data_dir_at(path: &str) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
-    [path.clone(), path.join("data")].into_iter().find(|dir| dir.join("member").is_dir())
+    // An interruption may fall between the move of the old store and that of the new one.
+    let has_store =
+        |dir: &PathBuf| dir.join("member").is_dir() || dir.join(STAGE_DIR).join("member").is_dir();
+    [path.clone(), path.join("data")].into_iter().find(has_store)
 }
 
 impl Source {

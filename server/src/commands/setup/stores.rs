@@ -18,6 +18,9 @@ use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use serde_json::Value;
 use std::{io, path::Path, sync::Arc};
 
+/// The last entry of an origin that is a backup.
+pub const NO_ENTRY: (u64, u64) = (0, 0);
+
 /// What the last checkpoint of a store says about its cluster.
 pub struct StoreIdentity {
     /// 0 if the store has none yet.
@@ -76,7 +79,12 @@ pub fn lost_writes_warning(end: Option<ClusterOrigin>, origin: Option<ClusterOri
     let Some(end) = end else {
         return Some("that store cannot be read, and may have writes that this cluster lacks.".to_owned());
     };
-    let Some(origin) = origin.filter(|origin| origin.cluster_id == end.cluster_id) else {
+    // A backup has no position in the Raft log, so only a higher revision says something about the store.
+    let is_comparable = |origin: &ClusterOrigin| {
+        origin.cluster_id == end.cluster_id
+            && (origin.last_entry != NO_ENTRY || end.revision > origin.revision)
+    };
+    let Some(origin) = origin.filter(is_comparable) else {
         return Some(format!(
             "that store is from another cluster, and may have writes that this one lacks.\n\
              It ends at revision {}.",
@@ -111,6 +119,7 @@ mod tests {
         assert!(
             warns("a@6/2/10", origin) && warns("b@4/2/8", origin) && warns(origin, "") && warns("", origin)
         );
+        assert!(warns("a@5/2/9", "a@5/0/0"), "a backup may lack a change of a user");
         assert!(warns("a@5/2/10", origin), "a change of a user makes no revision");
         assert!(warns("a@3/3/7", origin), "the origin ends with entries that were never committed");
     }
