@@ -221,6 +221,19 @@ def a_recovery_names_what_the_backup_has_beyond_its_source() -> None:
     restored.kill()
 
 
+def a_copy_takes_no_member_from_its_running_source() -> None:
+    source = Machine().init()
+    learner = Machine("--learner").join(source)
+    source.at("snapshot save source.db")
+    staging = Machine().init("--from source.db --copy")
+    learner.kill()
+    says(learner.join_line(staging), "which still runs", 1)
+    source.kill()
+    learner.join(staging)
+    learner.kill()
+    staging.kill()
+
+
 def a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery() -> None:
     member = Machine().init()
     member.kill()
@@ -268,6 +281,7 @@ a_second_restore_of_a_snapshot_reuses_no_revision()
 two_restores_of_one_member_are_two_clusters()
 an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
 a_recovery_names_what_the_backup_has_beyond_its_source()
+a_copy_takes_no_member_from_its_running_source()
 a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery()
 members_that_return_are_reported_and_their_later_writes_are_named()
 members_of_a_replaced_cluster_stop_until_the_operator_lifts_that()

@@ -191,18 +191,27 @@ impl Applicant<'_> {
                 return Err(SetupError::StillRuns);
             }
         }
+        // A copy for staging knows the CA of its source, as a dropped one. It must not take a member from there.
+        if own.cluster_id != grant.cluster_id && !self.machine.pki.is_pinned_by(self.token) {
+            let client = ClusterClient::as_root(&self.machine.known_endpoints()?, &self.machine.pki).await?;
+            if client.finds_membership(&own.cluster_id, &own.member_id).await {
+                return Err(SetupError::StillMember(own.cluster_id));
+            }
+        }
         self.machine.service.stop().await?;
-        let mut warning = None;
         if own.cluster_id != grant.cluster_id {
             eprintln!("Comparing the previous store with the cluster.");
             let end = stores::read_end(&self.machine.data_dir()?);
-            warning = stores::lost_writes_warning(end, ClusterOrigin::parse(&grant.recovered_from));
+            // The warning comes first, because a repeated command no longer finds a store that was moved.
+            if let Some(warning) =
+                stores::lost_writes_warning(end, ClusterOrigin::parse(&grant.recovered_from))
+            {
+                eprintln!(
+                    "Warning: {warning}\nKeep it, and see \"Writes in an old store\" in docs/recovery.md."
+                );
+            }
         }
-        self.machine.archive_store()?;
-        if let Some(warning) = warning {
-            eprintln!("Warning: {warning}\nKeep it, and see \"Writes in an old store\" in docs/recovery.md.");
-        }
-        Ok(())
+        self.machine.archive_store()
     }
 }
 

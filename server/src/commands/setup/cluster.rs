@@ -164,6 +164,21 @@ impl ClusterClient {
         join_all(self.channel.endpoints().iter().map(is_live)).await.contains(&true)
     }
 
+    /// Asks once. Returns whether a quorum of the cluster with this hexadecimal id counts this member as its own.
+    pub async fn finds_membership(&self, cluster_id: &str, member_id: &str) -> bool {
+        let confirms = async |endpoint: &Endpoint| {
+            let mut cluster = cluster_client::ClusterClient::new(self.channel.to_endpoint(endpoint));
+            let request = pb::MemberListRequest { linearizable: true };
+            let Ok(Ok(list)) = timeout(CALL_TIMEOUT, cluster.member_list(request)).await else {
+                return false;
+            };
+            let list = list.into_inner();
+            format!("{:x}", list.header.unwrap_or_default().cluster_id) == cluster_id
+                && list.members.iter().any(|member| format!("{:x}", member.id) == member_id)
+        };
+        join_all(self.channel.endpoints().iter().map(confirms)).await.contains(&true)
+    }
+
     /// Returns all settings of the cluster afterwards.
     pub async fn change_settings(
         &self,

@@ -103,6 +103,11 @@ pub enum SetupError {
     )]
     StillRuns,
     #[error(
+        "this machine is a member of cluster {0}, which still runs, and the token is from another. Nothing was changed.\n\
+         To move the machine, first run `cairnctl member remove` in its own cluster, or stop all members of that."
+    )]
+    StillMember(String),
+    #[error(
         "the member here has data, which may be newer than the source. Nothing was changed.\n\
          `cairn init --from {dir}` goes on with them. To give them up, move {dir}/member away.",
         dir = .0.display()
