@@ -256,6 +256,28 @@ def a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery()
     member.kill()
 
 
+def a_converted_member_keeps_no_key_that_changes_the_membership() -> None:
+    member = Machine()
+    url = f"http://{member.address}"
+    keys = [f"name: {member.name}", f"data-dir: {member.dir}/data", f"members-file: {member.dir}/members"]
+    keys += [f"{key}-client-urls: {url}:2379" for key in ("listen", "advertise")]
+    keys += [f"{key}-peer-urls: {url}:2380" for key in ("listen", "initial-advertise")]
+    member.dir.mkdir()
+    (member.dir / "cairn.yml").write_text("\n".join(keys))
+    (member.dir / "members").write_text(f"{member.name}={url}:2380\n")
+    member.power_on()
+    until("the member", lambda: sh(f"cairnctl --endpoints={url}:2379 put kept v", None) == "OK")
+    member.stop()
+    (member.dir / "cairn.yml").write_text("\n".join([*keys, "force-new-cluster: true"]))
+    member.init(f"--from {member.dir}/data")
+    other = Machine("--learner").join(member)
+    member.kill()
+    member.init()
+    assert len(member.members()) == 2 and member.ctl("get kept --print-value-only") == "v"
+    other.kill()
+    member.kill()
+
+
 first = Machine().init()
 first.add_user("app")
 first.add_user("eve")
@@ -283,5 +305,6 @@ an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
 a_recovery_names_what_the_backup_has_beyond_its_source()
 a_copy_takes_no_member_from_its_running_source()
 a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery()
+a_converted_member_keeps_no_key_that_changes_the_membership()
 members_that_return_are_reported_and_their_later_writes_are_named()
 members_of_a_replaced_cluster_stop_until_the_operator_lifts_that()

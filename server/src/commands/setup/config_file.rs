@@ -2,7 +2,8 @@
 //! The config file of a member that `cairn init` or `cairn join` sets up.
 //!
 //! Owns      the keys that they set.
-//! Holds     the operator's other keys stay, and a copy keeps the file as it was, with its comments.
+//! Holds     the operator's other keys stay, unless they change the membership. A copy keeps the file as it was, with
+//!           its comments.
 //! Never     leaves a partly written file.
 
 use super::{error::SetupError, settings::RETENTION_DEFAULT};
@@ -23,6 +24,8 @@ const HEADER: &str = "# `cairn init` or `cairn join` wrote this file. `man cairn
 const LEARNERS_MAX: i64 = 8;
 
 const RETENTION: &str = "auto-compaction-retention";
+/// These would undo what `cairn join` does. With the second, each restart would split the member off its cluster.
+const MEMBERSHIP_KEYS: [&str; 2] = ["members-file", "force-new-cluster"];
 
 pub struct ConfigFile {
     path: PathBuf,
@@ -108,6 +111,9 @@ impl ConfigFile {
     /// Sets the member's name, addresses and certificates.
     pub fn secure(&mut self, member: &MemberAddress, pki: &PkiDir) {
         self.set_address(member);
+        for key in MEMBERSHIP_KEYS {
+            self.remove(key);
+        }
         self.set("pki-dir", text(pki.0.display()));
         let security = |name: &str| {
             let file = |name: &str| text(pki.file(name).display());
