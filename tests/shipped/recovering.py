@@ -221,6 +221,26 @@ def a_recovery_names_what_the_backup_has_beyond_its_source() -> None:
     restored.kill()
 
 
+def a_restore_on_another_machine_finds_the_members_of_its_source() -> None:
+    source = Machine().init()
+    source.at("snapshot save source.db")
+    restored = Machine()
+    sh(f"mkdir -p {restored.dir}/pki; cp {source.dir}/pki/ca.pem {source.dir}/pki/ca.key {restored.dir}/pki")
+    restored.init("--from source.db")
+    until("the finding", lambda: "other-cluster" in restored.findings())
+    assert "other-cluster" not in source.findings()
+    source.kill()
+    until("the end of the finding", lambda: "other-cluster" not in restored.findings())
+
+    # In the middle of a rotation, the old members cannot verify the new ones.
+    restored.add_user("waiting")
+    restored.at("certificate rotate-ca", 8)
+    source.power_on()
+    until("the finding", lambda: "other-cluster" in restored.findings())
+    source.kill()
+    restored.kill()
+
+
 def a_copy_takes_no_member_from_its_running_source() -> None:
     source = Machine().init()
     learner = Machine("--learner").join(source)
@@ -303,6 +323,7 @@ a_second_restore_of_a_snapshot_reuses_no_revision()
 two_restores_of_one_member_are_two_clusters()
 an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
 a_recovery_names_what_the_backup_has_beyond_its_source()
+a_restore_on_another_machine_finds_the_members_of_its_source()
 a_copy_takes_no_member_from_its_running_source()
 a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery()
 a_converted_member_keeps_no_key_that_changes_the_membership()

@@ -6,6 +6,8 @@
 //!           stops nobody, not even a member that lags.
 //! Never     changes the store or the WAL, or acts without `--pki-dir`.
 
+mod predecessors;
+
 use crate::{
     api::ApiState,
     enrollment::replacement::{PROOFS_MAX, PROOFS_PATH, ReplacementProof},
@@ -35,9 +37,19 @@ pub(super) async fn check_at_start(api: &ApiState, member: &Member) -> Option<St
     confirm(member, proof).await.map(|signer| record_stop(api, &signer))
 }
 
-/// Returns why the member must stop, once it must.
+/// Returns why the member must stop, once it must. Meanwhile looks for the clusters that came before this one.
 pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> String {
-    while api.pki().is_some() {
+    if api.pki().is_none() {
+        return std::future::pending().await;
+    }
+    tokio::select! {
+        reason = poll_for_proof(api, member) => reason,
+        never = predecessors::watch(member) => match never {},
+    }
+}
+
+async fn poll_for_proof(api: &ApiState, member: &Member) -> String {
+    loop {
         if let Some(proof) = find_proof(member).await
             && let Some(signer) = confirm(member, proof).await
         {
@@ -45,7 +57,6 @@ pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> String {
         }
         sleep(INTERVAL).await;
     }
-    std::future::pending().await
 }
 
 async fn find_proof(member: &Member) -> Option<ReplacementProof> {

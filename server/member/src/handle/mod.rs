@@ -17,7 +17,7 @@ pub use forwarding::Forwarder;
 pub use health::{
     depends_on_callbacks, has_stopped_committing, member_health, redirect_if_unhealthy, subscribe_health,
 };
-pub use registry::{current_settings, leader_id, note_other_cluster};
+pub use registry::{current_settings, dialer_of, last_entry, leader_id, note_other_cluster};
 
 use crate::types::ErasureError;
 use crate::{

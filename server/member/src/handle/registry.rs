@@ -9,7 +9,7 @@ use crate::{
     cluster_settings::table::SettingValues,
     state::NodeStatus,
     transport::{
-        dialer::ConnectError,
+        dialer::{ConnectError, PeerDialer},
         http::{PeerResponse, request_peer},
     },
     types::Caller,
@@ -38,6 +38,18 @@ pub fn current_settings(member: &Member) -> Arc<SettingValues> {
 /// Returns 0 while the member knows no leader.
 pub fn leader_id(member: &Member) -> u64 {
     member.shared().raft.leader.load(Ordering::Relaxed)
+}
+
+/// Returns the term and the index of the last entry in the member's Raft log.
+pub fn last_entry(member: &Member) -> (u64, u64) {
+    let wal = &member.shared().disk.wal;
+    let index = wal.last_index();
+    (wal.term(index).unwrap_or_default(), index)
+}
+
+/// Returns the dialer with which a member calls its peers.
+pub fn dialer_of(member: &Member) -> &PeerDialer {
+    &member.shared().options.reach
 }
 
 /// Makes the diagnosis report that a member of another cluster has this peer URL.
