@@ -29,6 +29,9 @@ const INTERACTIVE: FlagSpec = FlagSpec::new(
     "Read password from stdin instead of interactive terminal",
 );
 
+const ADD_ROOT: FlagSpec =
+    switch("add-root", "First add a missing root user, who needs a client certificate").own();
+
 /// A command without flags.
 macro_rules! command {
     ($name:literal, $arguments:literal, $about:literal, $run:expr) => {
@@ -46,7 +49,7 @@ macro_rules! command {
 }
 
 pub const AUTH: &[CommandSpec] = &[
-    command!("enable", "", "Enables authentication", enable),
+    command!("enable", "", "Enables authentication", &[ADD_ROOT], enable),
     command!("disable", "", "Disables authentication", disable),
     command!("status", "", "Returns authentication status", status),
 ];
@@ -142,6 +145,14 @@ fn two_arguments<'a>(call: &'a Invocation, needs: &str) -> Outcome<(&'a str, &'a
 async fn enable(call: Invocation) -> Outcome {
     no_arguments(&call, "auth enable command does not accept any arguments")?;
     let client = call.client().await?;
+    if call.values.switch(ADD_ROOT.name) {
+        let options = Some(UserAddOptions { no_password: true });
+        let root = pb::AuthUserAddRequest { name: "root".into(), options, ..Default::default() };
+        match client.soon(client.auth().user_add(root)).await {
+            Err(error) if error.text != "etcdserver: user name already exists" => return Err(error),
+            _ => {}
+        }
+    }
     let enabled = client.soon(client.auth().auth_enable(pb::AuthEnableRequest {})).await;
     match enabled {
         // The user root may lack the role: it is made and granted, as etcdctl does it.

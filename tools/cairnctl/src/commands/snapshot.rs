@@ -20,7 +20,12 @@ use crate::{
 use cairn_core::{Version, etcd::OLDEST, quota::exceeded_quota};
 use cairn_engine_tool::tasks::SnapshotFile;
 use cairn_proto::etcdserverpb::StatusRequest;
-use std::path::Path;
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _},
+    os::fd::AsFd as _,
+    path::Path,
+};
 
 pub(super) const STORAGE_VERSION: &[FlagSpec] =
     &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6").own()];
@@ -36,7 +41,7 @@ pub const STATUS: CommandSpec = CommandSpec {
 pub const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "save",
-        arguments: "<filename>",
+        arguments: "<filename, or - for standard output>",
         about: "Stores an etcd node backend snapshot to a given file",
         flags: STORAGE_VERSION,
         run: CommandAction::Leaf(|call| Box::pin(save(call))),
@@ -69,6 +74,16 @@ async fn save(call: Invocation) -> Outcome {
         return Err(Failure::arguments("snapshot save expects one argument <filename>"));
     };
     let older = storage_version(&call)?;
+    // etcdctl takes `-` for the name of a file.
+    let is_streamed = to == "/dev/stdout" || to == "-" && !stands_in();
+    if is_streamed && io::stdout().is_terminal() {
+        return Err(Failure::arguments(
+            "a snapshot is binary: redirect the output, and give `kubectl exec` no -t",
+        ));
+    }
+    if is_streamed && older.is_some() {
+        return Err(Failure::arguments("--storage-version needs a file: run `snapshot convert` afterwards"));
+    }
     let interrupted = |error: Failure| Failure { code: FailureCode::Interrupted, ..error };
     let mut connector = Connector::new(&call.values)?;
     if connector.endpoints.len() > 1 && !stands_in() && call.values.typed("endpoints").is_none() {
@@ -84,6 +99,10 @@ async fn save(call: Invocation) -> Outcome {
         ));
     };
     let fetch = async |client: Client| -> Outcome<String> {
+        if is_streamed {
+            let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+            return image::fetch(&client, &stdout).await.map_err(interrupted);
+        }
         let part = PartialFile::begin(Path::new(to))?;
         let fetched = if older.is_some() {
             tempfile::tempfile_in(image::dir_of(&part.path))?
@@ -110,6 +129,9 @@ async fn save(call: Invocation) -> Outcome {
         let waited = tokio::time::timeout(call.values.duration("command-timeout"), fetch).await;
         waited.unwrap_or_else(|_| Err(Failure::new(FailureCode::Interrupted, "context deadline exceeded")))
     };
+    if is_streamed {
+        return image::guarded("the snapshot is incomplete".to_owned(), connect_and_fetch).await.map(drop);
+    }
     let version = image::guarded(format!("{to} was not written"), connect_and_fetch).await?;
     if stands_in() {
         log::line("info", "saved", &[("path", to)]);
