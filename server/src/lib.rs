@@ -17,6 +17,7 @@ mod enrollment;
 mod insight;
 #[doc(hidden)]
 pub mod internal;
+mod kubernetes;
 pub mod member;
 mod takeover;
 pub mod telemetry;

@@ -62,7 +62,7 @@ impl CertificatePurpose {
         }
     }
 
-    fn uses(self) -> Vec<ExtendedKeyUsagePurpose> {
+    pub(super) fn uses(self) -> Vec<ExtendedKeyUsagePurpose> {
         match self {
             CertificatePurpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
             CertificatePurpose::Peer => {

@@ -1,18 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairn cert`: issues certificates for operators who have no CA.
 //!
-//! Owns      the command line of `init`, `issue`, `renew` and `revoke`, and their output.
+//! Owns      the command line of `init`, `issue`, `renew`, `revoke` and `secrets`, and their output.
 //! Holds     a failed command prints to standard error what failed, where, and what to do. Its exit code is 1, or 2 if
 //!           the command line is wrong.
 //! Never     contacts a member: a running member notices itself that its files have changed.
 
 mod authority;
 mod revoked;
+mod secrets;
 
 use crate::security::tls::load::TlsError;
 use authority::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
 use cairn_syntax::parse_list;
 use rustls::pki_types::ServerName;
+use secrets::{ReleaseSecrets, SecretsError};
 use serde_json::json;
 use std::{
     fmt::Write as _,
@@ -27,6 +29,8 @@ Usage: cairn cert init   [--dir=certs] [--name=NAME] [--days=3650]
        cairn cert issue  server|peer|client NAME [--hosts=LIST] [--dir=certs] [--days=365]
        cairn cert renew  [--within=30] [--dir=certs] [--days=365]
        cairn cert revoke NAME... [--dir=certs]
+       cairn cert secrets NAME --hosts=LIST --peer-hosts=LIST
+                          [--client-hosts=LIST] [--days=365]
 
 init    creates a CA: ca.pem, to distribute to members and clients, and the
         private key ca.key, which stays in the directory
@@ -40,6 +44,8 @@ revoke  adds the certificates with these names to the CRL, ca.crl, including
         those from before a renewal. Start members with
         --client-crl-file=certs/ca.crl and --peer-crl-file=certs/ca.crl; they
         reload the CRL when it changes. A revoked name can be issued again
+secrets runs in a pod of the Helm chart. It creates a CA in the Kubernetes
+        secret NAME-ca, and keeps NAME-server, NAME-peer and NAME-root valid
 --json  prints JSON lines instead of a table
 
 Start a member with --cert-file=certs/NAME.pem --key-file=certs/NAME.key
@@ -99,11 +105,20 @@ enum UsageError {
     Flag(String),
 }
 
+#[derive(Debug, thiserror::Error)]
+enum CertError {
+    #[error(transparent)]
+    Files(#[from] TlsError),
+    #[error(transparent)]
+    Secrets(#[from] SecretsError),
+}
+
 enum CertCommand {
     Init { name: String },
     Issue { purpose: CertificatePurpose, name: String, hosts: Vec<String> },
     Rotate { within: u32 },
     Revoke { names: Vec<String> },
+    Secrets(ReleaseSecrets),
 }
 
 struct CertOptions {
@@ -152,6 +167,17 @@ impl<'a> CommandLine<'a> {
         Some(value)
     }
 
+    fn take_hosts(&mut self, flag: &str, purpose: CertificatePurpose) -> Result<Vec<String>, UsageError> {
+        let hosts = parse_list(&self.take(flag).unwrap_or_default());
+        if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
+            return Err(UsageError::Host(host.clone()));
+        }
+        if purpose != CertificatePurpose::Client && hosts.is_empty() {
+            return Err(UsageError::MissingHosts(purpose));
+        }
+        Ok(hosts)
+    }
+
     fn take_days(&mut self, flag: &'static str, default: u32) -> Result<u32, UsageError> {
         let Some(text) = self.take(flag) else { return Ok(default) };
         match text.strip_suffix('d').unwrap_or(&text).parse() {
@@ -166,8 +192,10 @@ impl CertOptions {
     fn read(arguments: &[String]) -> Result<Option<CertOptions>, UsageError> {
         let Some(mut line) = CommandLine::split(arguments)? else { return Ok(None) };
         let words = std::mem::take(&mut line.words);
-        let dir = line.take("dir").unwrap_or_else(|| "certs".into()).into();
-        let json = line.take("json").is_some();
+        let has_files = words.first() != Some(&"secrets");
+        let mut take_for_files = |flag| has_files.then(|| line.take(flag)).flatten();
+        let dir = take_for_files("dir").unwrap_or_else(|| "certs".into()).into();
+        let json = take_for_files("json").is_some();
         let (command, days) = match words.as_slice() {
             [] | ["help"] => return Ok(None),
             ["init"] => {
@@ -176,13 +204,7 @@ impl CertOptions {
             }
             ["issue", purpose, name] => {
                 let purpose = purpose.parse().map_err(|_| UsageError::Purpose((*purpose).into()))?;
-                let hosts = parse_list(&line.take("hosts").unwrap_or_default());
-                if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
-                    return Err(UsageError::Host(host.clone()));
-                }
-                if purpose != CertificatePurpose::Client && hosts.is_empty() {
-                    return Err(UsageError::MissingHosts(purpose));
-                }
+                let hosts = line.take_hosts("hosts", purpose)?;
                 let command = CertCommand::Issue { purpose, name: checked_name(name)?, hosts };
                 (command, line.take_days("days", 365)?)
             }
@@ -195,6 +217,15 @@ impl CertOptions {
             ["revoke", names @ ..] => {
                 let names = names.iter().map(|name| checked_name(name)).collect::<Result<_, _>>()?;
                 (CertCommand::Revoke { names }, 0)
+            }
+            ["secrets", name] => {
+                let secrets = ReleaseSecrets {
+                    name: checked_name(name)?,
+                    server_hosts: line.take_hosts("hosts", CertificatePurpose::Server)?,
+                    peer_hosts: line.take_hosts("peer-hosts", CertificatePurpose::Peer)?,
+                    client_hosts: line.take_hosts("client-hosts", CertificatePurpose::Client)?,
+                };
+                (CertCommand::Secrets(secrets), line.take_days("days", 365)?)
             }
             other => return Err(UsageError::Command(other.join(" "))),
         };
@@ -226,11 +257,11 @@ fn host_advice(text: &str) -> String {
     host.filter(|host| is_host(host)).map(|host| format!(": write {host}")).unwrap_or_default()
 }
 
-fn execute(options: &CertOptions) -> Result<String, TlsError> {
+fn execute(options: &CertOptions) -> Result<String, CertError> {
     let CertOptions { command, dir, days, json } = options;
     if dir.join(crate::security::pki::SETTINGS_FILE).exists() {
         if matches!(command, CertCommand::Rotate { .. }) {
-            return Err(TlsError::Unusable(format!("{}: {OF_MEMBER}", dir.display())));
+            return Err(TlsError::Unusable(format!("{}: {OF_MEMBER}", dir.display())).into());
         }
         eprintln!("Warning: {}: {OF_MEMBER}", dir.display());
     }
@@ -278,6 +309,7 @@ fn execute(options: &CertOptions) -> Result<String, TlsError> {
             all.retain(|found| names.contains(&found.name));
             print(dir, all, |_| "revoked", *json)
         }
+        CertCommand::Secrets(secrets) => match secrets.keep_current(*days)? {},
     }
 }
 
@@ -292,7 +324,7 @@ fn print(
     all: Vec<StoredCertificate>,
     done: impl Fn(&StoredCertificate) -> &'static str,
     as_json: bool,
-) -> Result<String, TlsError> {
+) -> Result<String, CertError> {
     let purpose = |found: &StoredCertificate| found.purpose.map_or("authority", CertificatePurpose::name);
     let mut out = String::new();
     if as_json {
