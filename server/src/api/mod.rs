@@ -293,10 +293,10 @@ impl ApiState {
     }
 
     /// Returns whether a restart would not bring the member's data any sooner: it converts them, receives them, or
-    /// waits for its admission. A transfer that stands still ends by itself.
+    /// waits for its admission or its recovery. A transfer that stands still ends by itself.
     pub(crate) fn is_getting_store(&self) -> bool {
         self.forwarding().is_some()
-            || self.members_file.as_ref().is_some_and(MembersFile::is_empty)
+            || self.members_file.as_ref().is_some_and(|file| file.is_empty() || file.is_recovering())
             || self.running().is_some_and(Member::receives_snapshot)
             || self.store_receiver.get().is_some_and(|receiver| receiver.is_receiving())
     }

@@ -97,7 +97,7 @@ impl Router {
         } else if role == ListenerRole::Peer && path == ADMISSION_PATH && api.members_file.is_some() {
             Box::pin(async move {
                 let file = api.members_file.as_ref().expect("it was just checked");
-                file.serve(api.member(), request).await
+                file.serve(api.running(), api.member(), request).await
             })
         } else if role == ListenerRole::Peer && path == FORWARD_CALL {
             Box::pin(grpc::serve_for_peer(api, connection.is_certified(), request))

@@ -55,12 +55,14 @@ pub(super) fn check_flags(options: &DaemonOptions, has_pki_dir: bool) -> Result<
 
 /// Returns the peer URLs of the other listed members. A member with data also starts without the file.
 pub(super) fn other_urls(file: &MembersFile, options: &DaemonOptions) -> Vec<String> {
-    let others = file.read().unwrap_or_default().into_iter().filter(|(name, _)| *name != options.name);
+    let others = file.list.read().unwrap_or_default().into_iter().filter(|(name, _)| *name != options.name);
     others.flat_map(|(_, urls)| urls).collect()
 }
 
 /// Waits until this member may bootstrap the cluster, or has been admitted to it.
 pub(super) async fn plan(file: &MembersFile, options: &DaemonOptions) -> Result<BootstrapPlan, StartAbort> {
+    // The file may be late. If the API server does not respond, `keep_current` reports that.
+    file.list.refresh().await.ok();
     let mut logged_at = None::<Instant>;
     let plan = loop {
         match try_once(file, options).await {
@@ -85,7 +87,7 @@ pub(super) async fn plan(file: &MembersFile, options: &DaemonOptions) -> Result<
 
 /// Asks each other listed member. The error says why each has not admitted this one.
 async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<BootstrapPlan, Vec<String>> {
-    let listed = file.read_with(&options.name).map_err(|error| vec![error.to_string()])?;
+    let listed = file.list.read_with(&options.name).map_err(|error| vec![error.to_string()])?;
     let is_own = |url: &String| options.advertise_peer.iter().any(|own| same_url(own, url));
     if !listed[&options.name].iter().all(is_own) {
         return Err(vec![format!(
@@ -204,11 +206,13 @@ pub(super) fn set_aside(options: &MemberOptions, reason: &str) -> StartAbort {
 /// Empties the directory of a stopped member whose id the cluster has removed.
 pub(super) async fn leave(
     member: Member,
+    file: &MembersFile,
     options: &MemberOptions,
     reason: &str,
 ) -> Result<(), MemberFailure> {
-    // A member that has applied its own removal has the cluster's log, so the cluster has all its writes.
-    if member.cluster_view().members.get(member.member_id().0).is_some() {
+    // A member that has proposed or applied its own removal has the cluster's log, so the cluster has all its writes.
+    let has_applied_removal = member.cluster_view().members.get(member.member_id().0).is_none();
+    if !has_applied_removal && !file.list.last_departure.is_recent() {
         let kept =
             keep_old_store(options).map_err(|text| MemberFailure { kind: FailureKind::Other, text })?;
         log_old_store(&kept, reason);

@@ -18,6 +18,7 @@ mod listeners;
 mod old_store;
 mod peers_file;
 mod protections;
+mod recovery;
 mod replaced;
 mod serve;
 mod start;
@@ -49,7 +50,7 @@ use listeners::ListenerTasks;
 use serve::StopCause;
 use start::StartAbort;
 use std::{panic::Location, sync::Arc, time::Duration};
-use tokio::{runtime::Builder, task::JoinSet};
+use tokio::{runtime::Builder, sync::oneshot, task::JoinSet};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon::*;
@@ -68,6 +69,8 @@ struct RunningDaemon {
     listeners: ListenerTasks,
     /// Background tasks, which the stop ends first.
     tasks: JoinSet<()>,
+    /// A listed member handles signals from its start on.
+    signalled: Option<oneshot::Receiver<signals::StopSignal>>,
 }
 
 /// Runs a member until it ends.

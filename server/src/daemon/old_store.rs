@@ -5,24 +5,19 @@
 //! Holds     every file is durable under its new name before the caller removes the old one.
 //! Never     removes such a directory: it may have the only copy of an acknowledged write.
 
-use crate::security::tls::x509::unix_seconds;
 use cairn_core::repair::{quarantine_file, store_file};
+use cairn_host::internal::{OLD_STORE_PREFIX, free_old_store_path};
 use cairn_member::internal::MemberOptions;
 use std::{
     fs::{self, DirBuilder, File},
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    time::SystemTime,
 };
-
-const PREFIX: &str = "member.before-";
-/// The name has the first free second from now on.
-const NAMES_MAX: usize = 1000;
 
 pub(super) fn exists(data_dir: &Path) -> bool {
     let mut entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()))
+    entries.any(|entry| entry.file_name().as_encoded_bytes().starts_with(OLD_STORE_PREFIX.as_bytes()))
 }
 
 /// Hard-links or copies the store and the WAL of a stopped member, and returns the new directory. `member` may be a
@@ -30,9 +25,7 @@ pub(super) fn exists(data_dir: &Path) -> bool {
 pub(super) fn keep(options: &MemberOptions) -> io::Result<PathBuf> {
     let member = options.data_dir.join("member");
     let wal = options.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    let names =
-        (unix_seconds(SystemTime::now())..).map(|second| options.data_dir.join(format!("{PREFIX}{second}")));
-    let kept = names.take(NAMES_MAX).find(|name| !name.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+    let kept = free_old_store_path(&options.data_dir)?;
     DirBuilder::new().recursive(true).mode(0o700).create(kept.join("wal"))?;
 
     let mut files = vec![(store_file(&member), &kept), (quarantine_file(&member), &kept)];

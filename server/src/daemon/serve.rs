@@ -9,6 +9,7 @@ use super::{RunningDaemon, replaced};
 use crate::{
     api::listen::{Listener, ListenerSecurity},
     api::{ApiState, UnhealthyReason, watch_leader, watch_progress},
+    enrollment::departure,
     member::{DiskShortage, EndReason, HungWrite, Member},
     process::signals::{self, StopSignal},
     process::systemd,
@@ -16,13 +17,16 @@ use crate::{
 };
 use cairn_member::internal::subscribe_health;
 use std::{io, sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
 /// How often the number of open files is compared with its limit.
 const DESCRIPTORS_INTERVAL: Duration = Duration::from_secs(600);
 /// How often the key files for tokens are checked for changes.
 const KEYS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a signal waits for the end of the process, after the member has ended by itself.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why the daemon stops serving.
 pub(super) enum StopCause {
@@ -45,7 +49,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
         },
         ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
-    let signalled = signals::install()?;
+    let signalled = daemon.signalled.take().map_or_else(signals::install, Ok)?;
     open_to_clients(daemon, clients);
     systemd::notify_ready();
     tokio::select! {
@@ -58,9 +62,31 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     }
 }
 
+/// Handles signals for a listed member, which may have to leave its cluster first. Returns the signal after that.
+pub(super) fn hold_signal(api: Arc<ApiState>) -> io::Result<oneshot::Receiver<StopSignal>> {
+    let signalled = signals::install()?;
+    let (sender, released) = oneshot::channel();
+    tokio::spawn(async move {
+        let Ok(signal) = signalled.await else { return };
+        if let Some(file) = api.members_file.as_ref().filter(|file| !file.is_empty()) {
+            departure::leave_if_excluded(&file.list, || api.running()).await;
+        }
+        if api.running().is_some_and(Member::has_ended) {
+            // The daemon now empties the data directory of a member that has left, and exits in place of a restart.
+            tokio::time::sleep(CLEANUP_TIMEOUT).await;
+            signal.end_process();
+        }
+        if api.member().is_none() {
+            signal.end_process();
+        }
+        sender.send(signal).ok();
+    });
+    Ok(released)
+}
+
 /// Starts the listeners for clients, and the background tasks.
 pub(super) fn open_to_clients(daemon: &mut RunningDaemon, clients: Vec<Listener>) {
-    let RunningDaemon { api, member, listeners, tasks } = daemon;
+    let RunningDaemon { api, member, listeners, tasks, .. } = daemon;
     api.open(member.clone());
     for client in &clients {
         info!("ready to serve client requests");
@@ -117,7 +143,8 @@ async fn keep_listed_members(api: Arc<ApiState>, member: Member) {
     if let Some(file) = &api.members_file {
         tokio::join!(
             file.clusters.watch(file, &member),
-            file.keep_members(member.clone(), &api.options().name)
+            file.keep_members(member.clone()),
+            departure::leave_when_surplus(&file.list, &member)
         );
     }
 }

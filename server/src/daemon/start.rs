@@ -14,7 +14,7 @@ use super::{
     listeners::ListenerTasks,
     old_store, peers_file,
     protections::ProtectionMonitor,
-    replaced,
+    recovery, replaced, serve,
     stop::{exit_after_member, log_quarantine},
     takeover::{self, MemberSetup},
     tls::{keep_renewing, open_tls, renew, watch_certificates},
@@ -28,13 +28,13 @@ use crate::{
     daemon::data_dir_owner,
     daemon::discovery,
     daemon::failure::{SALVAGE_ADVICE, status_of_start},
-    enrollment::{members_file::MembersFile, membership::MemberPki},
+    enrollment::{member_list::MemberList, members_file::MembersFile, membership::MemberPki},
     log::{Log, json},
     member::{AtStart, EndReason, FailureKind, Member, TokenKind, peers::dialer::PeerDialer},
     memory,
     net::urls::ListenUrl,
     process::exit::{DaemonExit, ExitStatus},
-    process::systemd,
+    process::{signals::StopSignal, systemd},
     security::pki::PkiDir,
     takeover::{Stage, Takeover, check_token_keys, data_dirs, kept_paths},
     telemetry::cert_expiry,
@@ -46,7 +46,7 @@ use cairn_engine::{
     internal::{EmbeddedKind, without_advice},
     io::StdVfs,
 };
-use cairn_host::internal::request_memory_bytes_max;
+use cairn_host::internal::{RecoveryDir, request_memory_bytes_max};
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
 use cairn_takeover::{
@@ -60,7 +60,7 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tokio::task::JoinSet;
+use tokio::{sync::oneshot, task::JoinSet};
 use tracing::{info, warn};
 
 /// Why a start does not lead to a running daemon.
@@ -105,6 +105,13 @@ pub(super) async fn start(
     let (callback_listener, callbacks) = listen::callback_listener(&options).unzip();
     options.member.callbacks = callbacks;
     let audit = audit_log::open(&options.flags, options.owns_process).map_err(refused)?;
+    let list = MemberList::of(&options).map_err(refused)?;
+    RecoveryDir::of(&options.data_dir).finish_install().map_err(|error| {
+        StartAbort::Failed(
+            ExitStatus::DataUnreadable,
+            format!("cannot finish an interrupted recovery: {error}"),
+        )
+    })?;
     convert_if_restored(&options)?;
     if !data_dirs(&options).is_of_etcd() {
         offline::check_owner(&options.member)?;
@@ -126,8 +133,8 @@ pub(super) async fn start(
             .map_err(|error| StartAbort::from(error).with_way_out(&data_dirs(&options)))?;
     }
     let options = data_dir_owner::check_owner(options, &dialer).await.map_err(refused)?;
-    let members_file = options.flags.members_file.clone().map(|path| {
-        MembersFile::new(path, !options.has_member(), old_store::exists(&options.data_dir), dialer.clone())
+    let members_file = list.map(|list| {
+        MembersFile::new(list, !options.has_member(), old_store::exists(&options.data_dir), dialer.clone())
     });
     if members_file.is_some() {
         listed::check_flags(&options, pki.is_some())?;
@@ -162,7 +169,7 @@ pub(super) async fn start(
         match listener.role {
             ListenerRole::Peer => info!(address = listener.address, "serving peer traffic"),
             ListenerRole::Metrics => info!(address = listener.address, "serving metrics"),
-            _ => super::serve::log_listener(listener),
+            _ => serve::log_listener(listener),
         }
     }
     // The member needs its peers before it is ready: for an election, and for a store if its own is damaged.
@@ -174,6 +181,10 @@ pub(super) async fn start(
     if let Some(takeover) = takeover {
         tasks.spawn(takeover::accompany(api.clone(), takeover));
     }
+    let signalled = match &api.members_file {
+        Some(file) => accompany_listed(&api, file, &mut tasks).await?,
+        None => None,
+    };
     let plan = match (plan, &api.members_file) {
         (Some(plan), _) => plan,
         (None, file) => {
@@ -186,7 +197,24 @@ pub(super) async fn start(
     member.set_watch_gathering(flags.gather_revisions);
     member.set_write_gathering(flags.gather_writes);
     member.set_event_bytes_max(api.budget().event_bytes());
-    Ok((RunningDaemon { api, member, listeners, tasks }, clients))
+    Ok((RunningDaemon { api, member, listeners, tasks, signalled }, clients))
+}
+
+/// Starts what a listed member needs before it has a quorum. Returns its signal, if it owns the process.
+async fn accompany_listed(
+    api: &Arc<ApiState>,
+    file: &MembersFile,
+    tasks: &mut JoinSet<()>,
+) -> Result<Option<oneshot::Receiver<StopSignal>>, StartAbort> {
+    if recovery::pause_if_asked(api, file).await {
+        return Err(StartAbort::Exit(DaemonExit::Again));
+    }
+    let polling = api.clone();
+    tasks
+        .spawn(async move { polling.members_file.as_ref().expect("it is listed").list.keep_current().await });
+    let signalled = api.options().owns_process.then(|| serve::hold_signal(api.clone())).transpose();
+    signalled
+        .map_err(|error| StartAbort::Failed(ExitStatus::Failed, format!("cannot handle signals: {error}")))
 }
 
 /// The daemon would otherwise start an empty member beside it.
@@ -257,6 +285,7 @@ async fn start_member(
     }
     tasks.spawn(api.insight.clone().take_samples(member.clone()));
     api.admit_peers(member.clone());
+    tasks.spawn(recovery::serve_requests(api.clone(), member.clone()));
     let ticking = member.clone();
     let tick_advance = options.flags.tick_advance;
     if campaigns {

@@ -9,6 +9,7 @@ use super::{RunningDaemon, listed};
 use crate::{
     api::{ApiState, UnhealthyReason},
     daemon::failure::{SALVAGE_ADVICE, report_failure, status_of_failure},
+    enrollment::members_file::MembersFile,
     member::{EndReason, FailureKind, Member, MemberFailure},
     process::exit::{DaemonExit, ExitStatus},
 };
@@ -35,7 +36,7 @@ const TRACES_LIMIT: Duration = PEERS_LIMIT;
 /// Stops the daemon (SD-3): active requests are answered, streams end, and the WAL is closed cleanly, all within the
 /// limit.
 pub(super) async fn stop(daemon: &mut RunningDaemon) {
-    let RunningDaemon { api, member, listeners, tasks } = daemon;
+    let RunningDaemon { api, member, listeners, tasks, .. } = daemon;
     tasks.abort_all();
     let deadline = Instant::now() + STOP_LIMIT;
     info!(name = api.options().name, "closing etcd server");
@@ -85,13 +86,18 @@ async fn hand_over(member: &Member, deadline: Instant) {
 
 pub(super) async fn exit_after_member(api: &ApiState, member: Member, ended: &EndReason) -> DaemonExit {
     let log = &api.log;
-    if let Some(reason) = reason_to_rejoin(api, ended).await {
-        return match listed::leave(member, &api.options().member, reason).await {
+    if let Some(file) = &api.members_file
+        && let Some(reason) = reason_to_rejoin(api, file, ended).await
+    {
+        return match listed::leave(member, file, &api.options().member, reason).await {
             Ok(()) => DaemonExit::Again,
             Err(MemberFailure { kind, text }) => report_failure(log, status_of_failure(kind), &text),
         };
     }
     match ended {
+        EndReason::Stopped if api.members_file.as_ref().is_some_and(MembersFile::is_recovering) => {
+            DaemonExit::Again
+        }
         EndReason::Stopped => DaemonExit::Status(ExitStatus::Done),
         // The cluster has removed the member (CL-4).
         EndReason::Removed => {
@@ -142,8 +148,7 @@ pub(super) async fn exit_after_member(api: &ApiState, member: Member, ended: &En
 }
 
 /// Returns why a listed member has lost its id, if it has.
-async fn reason_to_rejoin<'e>(api: &ApiState, ended: &'e EndReason) -> Option<&'e str> {
-    let file = api.members_file.as_ref()?;
+async fn reason_to_rejoin<'e>(api: &ApiState, file: &MembersFile, ended: &'e EndReason) -> Option<&'e str> {
     match ended {
         EndReason::Removed => Some("the cluster has removed this member"),
         EndReason::Failed(MemberFailure { kind: FailureKind::Damaged, text }) => {

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds out whether the members of `--members-file` belong to two clusters, as after a restore beside old volumes.
 //!
-//! Owns      the question to each listed member that is no connected peer, and its answer.
+//! Owns      the question to each listed member that is no connected peer, and its answer, which also has the state of
+//!           its store for a recovery.
 //! Holds     1. a member is not ready before its first round, nor while a listed member of another cluster has a leader;
 //!           2. only a member that this one has dialled at a listed URL counts, so no caller affects readiness.
 //! Never     decides which cluster is the right one.
@@ -16,7 +17,8 @@ use crate::{
     net::transport::body::ResponseBody,
 };
 use cairn_core::state::members::peer_urls_of;
-use cairn_member::internal::{leader_id, note_other_cluster};
+use cairn_host::internal::StoreState;
+use cairn_member::internal::{last_entry, leader_id, note_other_cluster};
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
@@ -84,12 +86,47 @@ impl ListedClusters {
     }
 }
 
+pub(crate) fn store_state(file: &MembersFile, running: Option<&Member>) -> StoreState {
+    let unknown = |reason: &str| StoreState::Unknown { reason: reason.to_owned() };
+    match running {
+        _ if file.is_recovering() => unknown("it is being recovered"),
+        Some(member) => {
+            let (term, index) = last_entry(member);
+            let cluster_id = member.cluster_id().to_string();
+            let revision = member.status().revision;
+            StoreState::Open { cluster_id, term, index, revision, has_leader: member.has_leader() }
+        }
+        None if !file.is_empty() => unknown("it has not opened its store"),
+        None if file.has_old_store => unknown("it has only a store that was set aside"),
+        None => StoreState::Empty,
+    }
+}
+
+pub(crate) async fn ask_for_store(member: &Member, peer_urls: &[String]) -> StoreState {
+    let mut reason = "it has no peer URL".to_owned();
+    for url in peer_urls {
+        reason = match member.ask_peer_url(url, ADMISSION_PATH).await {
+            Ok(response) => match serde_json::from_slice(&response.body) {
+                Ok(state) => return state,
+                Err(_) => format!("it does not report its store ({})", response.status),
+            },
+            Err(error) => error.to_string(),
+        };
+    }
+    StoreState::Unknown { reason }
+}
+
 /// Names this member's cluster and its leader. A member without a leader serves no clients, so it need not keep others from them.
-pub(super) fn serve(member: Option<&Member>) -> Response<ResponseBody> {
+pub(super) fn serve(
+    file: &MembersFile,
+    running: Option<&Member>,
+    member: Option<&Member>,
+) -> Response<ResponseBody> {
+    let state = serde_json::to_string(&store_state(file, running)).expect("it has only text and numbers");
     let Some(member) = member.filter(|member| member.has_leader()) else {
-        return reply(StatusCode::SERVICE_UNAVAILABLE, "it has no leader\n");
+        return reply(StatusCode::SERVICE_UNAVAILABLE, state);
     };
-    let mut response = reply(StatusCode::OK, "");
+    let mut response = reply(StatusCode::OK, state);
     response.headers_mut().insert(CLUSTER_ID, member.cluster_id().to_string().parse().expect("hex digits"));
     response.headers_mut().insert(LEADER_ID, leader_id(member).into());
     response
@@ -100,7 +137,7 @@ async fn find_outsiders(file: &MembersFile, member: &Member) -> Outsiders {
     let is_known = |id: u64| id == member.member_id().0 || member.is_connected_to(MemberId(id));
     let known =
         Vec::from_iter(cluster.members.iter().filter(|peer| is_known(peer.id)).flat_map(peer_urls_of));
-    let mut urls = Vec::from_iter(file.read().unwrap_or_default().into_values().flatten());
+    let mut urls = Vec::from_iter(file.list.read().unwrap_or_default().into_values().flatten());
     urls.retain(|url| !known.iter().any(|known| same_url(known, url)));
 
     let own_id = member.cluster_id().to_string();

@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Keeps the membership in sync with `--members-file`, on the side of the running members.
 //!
-//! Owns      the reading of the file, the admission of a listed member without data, promotions, and removals.
+//! Owns      the admission of a listed member without data, promotions, and removals.
 //! Holds     1. a member without data always gets a new id, and begins as a learner;
-//!           2. no member that is connected is removed, so no change costs the quorum;
-//!           3. a file that cannot be read, or that does not list this member, changes nothing;
+//!           2. no member that is connected is removed, so no change costs the quorum. It leaves by `departure`;
+//!           3. a list that cannot be read, or that does not list this member, changes nothing;
 //!           4. a member with data set aside never says that it has none.
 //! Never     bootstraps a cluster: `daemon::listed` does.
 
-use super::listed_clusters::{self, ListedClusters};
+use super::{
+    listed_clusters::{self, ListedClusters},
+    member_list::{ListError, MemberList},
+};
 use crate::{
     config::same_url,
     member::{
@@ -21,14 +24,11 @@ use crate::{
     },
     net::transport::{body::ResponseBody, upload::IncomingBody},
 };
-use cairn_core::founders::{InitialCluster, InitialClusterError, parse_initial_cluster};
 use cairn_proto::etcdserverpb as pb;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use std::{
     collections::BTreeMap,
-    fs, io,
-    path::PathBuf,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
     time::{Duration, Instant},
 };
@@ -45,16 +45,6 @@ const REMOVAL_DELAY: Duration = Duration::from_secs(5);
 const PROMOTION_LAG_MAX: u64 = 1_000;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ListError {
-    #[error("cannot read --members-file: {0}")]
-    Read(#[from] io::Error),
-    #[error("--members-file: {0}")]
-    Syntax(#[from] InitialClusterError),
-    #[error("--members-file does not list {0}")]
-    Unlisted(String),
-}
-
-#[derive(Debug, thiserror::Error)]
 enum AdmissionError {
     #[error(transparent)]
     List(#[from] ListError),
@@ -67,23 +57,31 @@ enum AdmissionError {
 }
 
 pub(crate) struct MembersFile {
-    path: PathBuf,
+    pub list: MemberList,
     /// True while this member has no data, and has neither bootstrapped a cluster nor been admitted to one.
     is_empty: AtomicBool,
+    /// True once this process has closed its store for `cairnctl recover --in-place`.
+    is_recovering: AtomicBool,
     /// The data directory has a store that was set aside, which may be the last copy of a cluster's data.
     pub has_old_store: bool,
     pub dialer: PeerDialer,
     pub clusters: ListedClusters,
 }
 
-fn has_urls(member: &pb::Member, urls: &[String]) -> bool {
+pub(crate) fn has_urls(member: &pb::Member, urls: &[String]) -> bool {
     member.peer_urls.iter().any(|own| urls.iter().any(|url| same_url(own, url)))
 }
 
 impl MembersFile {
-    pub fn new(path: PathBuf, is_empty: bool, has_old_store: bool, dialer: PeerDialer) -> MembersFile {
-        let clusters = ListedClusters::default();
-        MembersFile { path, is_empty: AtomicBool::new(is_empty), has_old_store, dialer, clusters }
+    pub fn new(list: MemberList, is_empty: bool, has_old_store: bool, dialer: PeerDialer) -> MembersFile {
+        MembersFile {
+            list,
+            is_empty: AtomicBool::new(is_empty),
+            is_recovering: AtomicBool::new(false),
+            has_old_store,
+            dialer,
+            clusters: ListedClusters::default(),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -94,30 +92,24 @@ impl MembersFile {
         self.is_empty.store(false, SeqCst);
     }
 
-    /// Reads the file. It has the form of `--initial-cluster`, a line break counts as a comma, and `#` begins a comment.
-    pub fn read(&self) -> Result<InitialCluster, ListError> {
-        let text = fs::read_to_string(&self.path)?;
-        let lines = text.trim_start_matches('\u{feff}').lines();
-        let entries =
-            Vec::from_iter(lines.map(|line| line.split_once('#').map_or(line, |(entries, _)| entries)));
-        Ok(parse_initial_cluster(&entries.join(","))?)
+    pub fn is_recovering(&self) -> bool {
+        self.is_recovering.load(SeqCst)
     }
 
-    /// Reads a file that must list the member with this name.
-    pub fn read_with(&self, name: &str) -> Result<InitialCluster, ListError> {
-        let listed = self.read()?;
-        if listed.contains_key(name) { Ok(listed) } else { Err(ListError::Unlisted(name.to_owned())) }
+    pub fn begin_recovery(&self) {
+        self.is_recovering.store(true, SeqCst);
     }
 
     /// Answers a member without data: with the members after its admission, or with "no content" if this one has no
-    /// data either.
+    /// data either. `running` is this member once it is open, and `member` once it serves clients.
     pub async fn serve(
         &self,
+        running: Option<&Member>,
         member: Option<&Member>,
         request: Request<IncomingBody>,
     ) -> Response<ResponseBody> {
         if request.method() == Method::GET {
-            return listed_clusters::serve(member);
+            return listed_clusters::serve(self, running, member);
         }
         if request.method() != Method::POST {
             return reply(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
@@ -150,7 +142,11 @@ impl MembersFile {
         if self.clusters.has_conflict() {
             return Err(AdmissionError::TwoClusters);
         }
-        let peer_urls = self.read_with(name)?.remove(name).expect("it is listed");
+        if self.list.read_with(name).is_err() {
+            // The StatefulSet may have grown since the last poll.
+            self.list.refresh().await?;
+        }
+        let peer_urls = self.list.read_with(name)?.remove(name).expect("it is listed");
         let members = member.member_list(pb::MemberListRequest { linearizable: true }).await?.members;
         // The old id may have voted and acknowledged entries. A member that has forgotten that must not use it (R27).
         if let Some(old) = members.iter().find(|old| has_urls(old, &peer_urls)) {
@@ -166,7 +162,7 @@ impl MembersFile {
     }
 
     /// Promotes and removes members whenever this one leads, until the caller drops this future.
-    pub async fn keep_members(&self, member: Member, own_name: &str) {
+    pub async fn keep_members(&self, member: Member) {
         let member = member.called_by(Caller::Itself);
         let mut unwanted_since = BTreeMap::new();
         let mut logged = None;
@@ -176,10 +172,7 @@ impl MembersFile {
                 unwanted_since.clear();
                 continue;
             }
-            let result = match self.read_with(own_name) {
-                Ok(listed) => follow_list(&member, &listed, &mut unwanted_since).await,
-                Err(error) => Err(error.into()),
-            };
+            let result = follow_list(&member, &self.list, &mut unwanted_since).await;
             let error = result.err().map(|error| error.to_string());
             if error.is_some() && error != logged {
                 warn!(error, "cannot bring the members in line with --members-file");
@@ -191,16 +184,23 @@ impl MembersFile {
 
 async fn follow_list(
     leader: &Member,
-    listed: &InitialCluster,
+    list: &MemberList,
     unwanted_since: &mut BTreeMap<u64, Instant>,
 ) -> Result<(), AdmissionError> {
+    let overdue = unwanted_since.iter().filter(|(_, since)| since.elapsed() > REMOVAL_DELAY);
+    let overdue = Vec::from_iter(overdue.map(|(id, _)| *id));
+    if !overdue.is_empty() && list.knows_replicas() {
+        // A removal is final, so it needs the replica count of this moment.
+        list.refresh().await?;
+    }
+    let listed = list.read_with(list.own_name())?;
     let members = leader.member_list(pb::MemberListRequest { linearizable: false }).await?.members;
     let is_listed = |member: &pb::Member| listed.values().any(|urls| has_urls(member, urls));
     let is_connected = |id: u64| id == leader.member_id().0 || leader.is_connected_to(MemberId(id));
     let unwanted = members.iter().filter(|member| !is_listed(member) && !is_connected(member.id));
     let since = |id| unwanted_since.get(&id).copied().unwrap_or_else(Instant::now);
     *unwanted_since = unwanted.map(|member| (member.id, since(member.id))).collect();
-    for (&id, _) in unwanted_since.iter().filter(|(_, since)| since.elapsed() > REMOVAL_DELAY) {
+    for id in overdue.into_iter().filter(|id| unwanted_since.contains_key(id)) {
         leader.member_remove(pb::MemberRemoveRequest { id }).await?;
         info!("member-id" = %MemberId(id), "removed a member that is not listed and does not run");
     }

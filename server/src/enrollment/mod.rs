@@ -4,8 +4,10 @@
 //! Owns      what needs both the directory of `--pki-dir` and a running member.
 //! Never     authorizes a connection: `api::gate` does.
 
+pub(crate) mod departure;
 pub mod join;
 pub(crate) mod listed_clusters;
+pub(crate) mod member_list;
 pub(crate) mod members_file;
 pub mod membership;
 pub(crate) mod replacement;

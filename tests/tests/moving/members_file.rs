@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Members follow `--members-file` without a command. `tests/shipped/chart.py` tries that with the chart.
+//! Members follow `--members-file` without a command. `tests/shipped/manual_kubernetes.py` tries that with the chart.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,8 +8,10 @@ use std::process::Command;
 
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::server::{Program, Server};
+use cairn_tests::tools;
+use rustix::process::Signal;
 
-use crate::moving::support::{revision, until, write};
+use crate::moving::support::{cairnctl, must, refused, revision, run, until, write};
 
 fn list(file: &Path, servers: &[Server]) {
     let line = |(at, server): (usize, &Server)| format!("m{at}={}\n", server.peer_url());
@@ -141,4 +143,78 @@ async fn a_member_that_was_forced_to_go_on_alone_is_not_ready_beside_its_old_pee
     servers[0].give(["--force-new-cluster".to_owned()]);
     servers[0].begin();
     until("it sees the other cluster", async || readiness(&servers[0]).contains("another cluster")).await;
+}
+
+#[tokio::test]
+async fn unlisted_members_leave_before_they_stop_and_listed_ones_stay() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("members");
+    let mut servers = three(&file).await;
+    let ids = voters(&servers[0]).await;
+    servers[2].stop().await;
+    servers[2].restart().await;
+    assert_eq!(voters(&servers[0]).await, ids, "a signal alone removes nobody");
+
+    list(&file, &servers[..1]);
+    servers[1].signal(Signal::TERM);
+    servers[2].stop().await;
+    servers[1].ended().await;
+    assert!(voters(&servers[0]).await.into_keys().eq(["m0"]));
+    assert!(servers.iter().all(|server| old_stores(server).is_empty()), "the cluster has all their writes");
+    write(&servers[0].client().await, 0..1, 100, 0).await;
+}
+
+#[tokio::test]
+async fn the_survivor_of_a_lost_quorum_recovers_in_place_and_the_others_join_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut servers = three(&dir.path().join("members")).await;
+    let recover = format!("recover {} --in-place", servers[1].data_dir().display());
+    refused(&format!("{recover} --yes --force"), 1, "has a leader");
+    let put = format!("--endpoints={} put kept value", servers[1].url());
+    cairnctl(&put);
+
+    for lost in [0, 2] {
+        servers[lost].kill();
+        fs::remove_dir_all(servers[lost].data_dir()).expect("ours");
+    }
+    // A survivor that restarts without a quorum opens no client port.
+    servers[1].kill();
+    servers[1].begin();
+    servers[0].begin();
+    servers[0].spawned().await;
+    until("only m2 is in doubt", async || {
+        run(&tools::cairnctl(), &format!("{recover} --yes")).1.contains("m2 may have newer writes")
+    })
+    .await;
+    assert!(old_stores(&servers[1]).is_empty());
+
+    servers[2].begin();
+    until("it would ask", async || run(&tools::cairnctl(), &recover).1.contains("add --yes")).await;
+    assert!(cairnctl(&format!("{recover} --yes")).contains("Recovered: m1 leads"));
+    until("three vote", async || voters(&servers[1]).await.len() == 3).await;
+    for server in &mut servers {
+        server.begun().await;
+        assert_eq!(cairnctl(&format!("--endpoints={} get kept --print-value-only", server.url())), "value\n");
+    }
+    refused(&format!("{recover} --yes"), 1, "has a leader");
+    assert_eq!(old_stores(&servers[1]).len(), 1);
+}
+
+/// A pod has no shell and no `tar`, so each of these must be a single command that writes no file.
+#[tokio::test]
+async fn one_command_enables_authentication_and_one_streams_a_snapshot() {
+    let server = Server::start(Program::cairn()).await;
+    let endpoints = format!("--endpoints={}", server.url());
+    cairnctl(&format!("{endpoints} put kept value"));
+    let file = server.data_dir().with_file_name("streamed.db");
+    let mut save = Command::new(tools::cairnctl());
+    save.args([&endpoints, "snapshot", "save", "-"]).stdout(fs::File::create(&file).expect("ours"));
+    assert!(save.status().expect("it runs").success());
+    assert!(must(&tools::engine(), &format!("get {} kept", file.display())).contains("value"));
+
+    cairnctl(&format!("{endpoints} user add root:secret"));
+    for login in ["", " --user=root:secret"] {
+        cairnctl(&format!("{endpoints} auth enable --add-root{login}"));
+    }
+    refused(&format!("{endpoints} get kept"), 1, "user name is empty");
 }

@@ -61,9 +61,13 @@ pub fn restore_data_dir(args: &RestoreArgs, json: bool) -> Result<(), TaskError>
 /// # Errors
 /// As [`restore_data_dir`].
 pub fn restore_with_report(args: &RestoreArgs) -> Result<serde_json::Value, TaskError> {
+    run_capturing(|output| restore::run(args, output))
+}
+
+fn run_capturing(task: impl FnOnce(&mut Output) -> Outcome) -> Result<serde_json::Value, TaskError> {
     let mut output = Output::new(true);
     output.captured = Some(serde_json::Value::Null);
-    interrupt::handle_signals().and_then(|()| restore::run(args, &mut output)).map_err(task_error)?;
+    interrupt::handle_signals().and_then(|()| task(&mut output)).map_err(task_error)?;
     Ok(output.captured.take().unwrap_or_default())
 }
 
@@ -79,6 +83,17 @@ pub fn recover_cluster(
     json: bool,
 ) -> Result<(), TaskError> {
     run_printing(json, |output| recover::run(survivors, new, root_password, output))
+}
+
+/// Like [`recover_cluster`] with a new member, but returns the JSON report and prints nothing.
+///
+/// # Errors
+/// As [`restore_data_dir`].
+pub fn recover_with_report(
+    survivors: &[MemberArgs],
+    new: &RestoreArgs,
+) -> Result<serde_json::Value, TaskError> {
+    run_capturing(|output| recover::run(survivors, Some(new), None, output))
 }
 
 /// Compares the directories of stopped etcd members, and makes a data directory from the newest. `release` is the

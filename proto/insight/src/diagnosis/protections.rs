@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// The lack of these is costly, and a setting or a restart ends it. The others cost little, or come with a file system
 /// that the operator has chosen. A warning that cannot be ended would hide real ones.
-const WARNINGS: [&str; 5] = ["mincore", "madvise", "fadvise", "copy-on-write", "core-dumps"];
+const WARNINGS: [&str; 6] = ["mincore", "madvise", "fadvise", "copy-on-write", "core-dumps", "statefulset"];
 
 /// Returns one finding for each protection that some member lacks. A notice has the severity `Healthy`.
 pub(super) fn missing(facts: &ClusterFacts) -> Vec<Finding> {

@@ -64,6 +64,11 @@ impl Protection {
         consequence: "failed to notify init daemon",
         remedy: "Let the member reach the socket in NOTIFY_SOCKET, or systemd ends it after TimeoutStartSec.",
     };
+    pub const STATEFUL_SET: Protection = Protection {
+        name: "statefulset",
+        consequence: "the member cannot read the replica count of its StatefulSet, so a scale-down can cost the quorum",
+        remedy: "Let the pod reach the Kubernetes API server, and let its service account get statefulsets/scale.",
+    };
     pub const LOG_OUTPUT: Protection = Protection {
         name: "log-output",
         consequence: "the log has lost lines since the start",

@@ -154,6 +154,9 @@ flag_table! {
     flag("members-file", Member, Text, "", "members-file", Own,
         "file that lists the members as NAME=PEER_URL; the cluster adds and removes members to match it, and a member with an empty data directory rejoins under a new ID")
         => members_file: Option<PathBuf>,
+    flag("members-statefulset", Member, Text, "", "members-statefulset", Own,
+        "Kubernetes StatefulSet whose live replica count decides how many members --members-file has; a surplus member leaves the cluster before its pod stops")
+        => members_statefulset: String,
     flag("memory-budget-bytes", Member, Uint, "0", "memory-budget-bytes", Own,
         "memory budget for the requests, responses and watchers of all clients; at least 64MiB; 0 = a quarter of the memory limit, at most 1GiB")
         => memory_budget_bytes: u64,

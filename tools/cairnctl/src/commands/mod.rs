@@ -27,6 +27,7 @@ mod mirror;
 mod offline;
 mod past;
 mod recover;
+mod recover_in_place;
 mod replace;
 mod restore;
 mod restore_point;

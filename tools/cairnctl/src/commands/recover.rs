@@ -5,7 +5,7 @@
 //! Never     touches a file: the tasks of `engine` do.
 
 use super::{
-    CommandAction, CommandSpec, Invocation,
+    CommandAction, CommandSpec, Invocation, recover_in_place,
     restore::{NEW_MEMBER, TOKEN, json, new_member},
 };
 use crate::{
@@ -17,20 +17,23 @@ use crate::{
 use cairn_engine_tool::{cli, tasks};
 use std::{
     io::{self, BufRead as _, IsTerminal as _, Read as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 const RESET_ROOT_PASSWORD: FlagSpec =
     switch("reset-root-password", "Set a new root password, read from a prompt or a line of standard input");
+
+const FORCE: FlagSpec = switch("force", "In place: give up the data of members that do not respond");
+const YES: FlagSpec = switch("yes", "In place: do not ask for confirmation").short('y');
 
 /// Standard input is read up to this length. A valid password is far shorter.
 const LINE_BYTES_MAX: u64 = 1024;
 
 pub const COMMAND: CommandSpec = CommandSpec {
     name: "recover",
-    arguments: "<data dir>... [--data-dir {output dir} [options]]",
+    arguments: "<data dir>... [--data-dir {output dir} [options] | --in-place]",
     about: "Recovers from quorum loss: creates a new cluster from the most recent survivor",
-    flags: &joined::<11>(
+    flags: &joined::<14>(
         &[
             text("data-dir", "", "Output data directory (default: only compare the survivors)"),
             FlagSpec::new(
@@ -40,6 +43,9 @@ pub const COMMAND: CommandSpec = CommandSpec {
                 "The --wal-dir of each old member in order, if they had one",
             ),
             JSON,
+            switch("in-place", "Recover the running --members-file member of this directory"),
+            FORCE,
+            YES,
             RESET_ROOT_PASSWORD,
             text(
                 TOKEN.name,
@@ -56,6 +62,21 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let Some(first) = arguments.first() else {
         return Err(Failure::arguments("recover needs the data directories of the members that are left"));
     };
+    if values.switch("in-place") {
+        let others = NEW_MEMBER.iter().chain([&TOKEN, &RESET_ROOT_PASSWORD]).map(|flag| flag.name);
+        if let Some(other) = others.chain(["data-dir", "from-wal-dir"]).find(|name| values.is_set(name)) {
+            return Err(Failure::arguments(format!("--in-place cannot be combined with --{other}")));
+        }
+        if arguments.len() > 1 {
+            return Err(Failure::arguments(
+                "--in-place takes only the data directory of this machine's member",
+            ));
+        }
+        return recover_in_place::run(Path::new(first), values);
+    }
+    if let Some(flag) = [FORCE, YES].iter().find(|flag| values.is_set(flag.name)) {
+        return Err(Failure::arguments(format!("--{} needs --in-place", flag.name)));
+    }
     let logs = values.list("from-wal-dir");
     if !logs.is_empty() && logs.len() != arguments.len() {
         return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
