@@ -89,6 +89,17 @@ with section("cluster.md#rotate-the-ca") as steps:
     m1.run(f"{as_client('kubernetes.certs')} get /registry/k")
     m1.run(f"{as_client('old.certs')} --command-timeout=1s get /registry/k", status=1)
 
+with section("cluster.md#abort-a-ca-rotation") as steps:
+    m1.run("sudo cairnctl certificate rotate-ca", status=8)
+    m1.run("sudo cairnctl user add kubernetes --with-certificate")
+    m1.run("sudo cp -r kubernetes.certs aborted.certs")
+    m1.run(steps.take("sudo cairnctl certificate rotate-ca --abort"), status=8)
+    m1.run(steps.take("sudo cairnctl user add"))
+    m1.run(steps.take("sudo cairnctl certificate rotate-ca --abort"))
+    assert "rotation-unfinished" not in findings(m1)
+    m1.run(f"{as_client('kubernetes.certs')} get /registry/k")
+    m1.run(f"{as_client('aborted.certs')} --command-timeout=1s get /registry/k", status=1)
+
 with section("operating.md#erasing-deleted-values") as steps:
     search = "sudo grep -rl a-secret-value /var/lib/cairn"
     for shell in m1, m2, m4:

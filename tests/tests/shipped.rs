@@ -164,6 +164,25 @@ fn clients_keep_working_through_a_new_authority_and_the_loss_of_all_machines() {
 }
 
 #[test]
+fn a_ca_rotation_can_be_aborted_in_each_phase_and_its_ca_never_returns() {
+    if runs() {
+        let dir = tempdir().expect("a directory");
+        let key = dir.path().join("age.key");
+        let recipient = tools::new_age_key(&key);
+        check("aborting.py", &[&tools::cairn(), &tools::cairnctl(), recipient.as_ref(), &key]);
+    }
+}
+
+#[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn an_abort_of_a_ca_rotation_waits_for_the_upgrade_of_every_member() {
+    if let Some(last) = runs().then(|| tools::fixture("last-release")).flatten() {
+        let release = last.parent().expect("a program is in a directory");
+        check("aborting_mixed.py", &[&tools::cairn(), &tools::cairnctl(), release]);
+    }
+}
+
+#[test]
 fn a_restore_never_guesses_and_its_trust_never_goes_back_in_time() {
     if runs() {
         let dir = tempdir().expect("a directory");

@@ -11,6 +11,7 @@ pub use crate::etcd::preflight::EtcdTables;
 pub use crate::etcd::roster::Roster;
 pub use crate::lessor::ext::LessorExt;
 pub use crate::peer_record::{ForeignPeer, PeerRecord};
+pub use crate::registry::abort::{ABORT_UNDER_WAY, ABORT_UNSUPPORTED, NOTHING_TO_ABORT, is_part_of_abort};
 pub use crate::replica::health::{HandoverReason, Health, HostStatus};
 pub use crate::replica::input::{Input, ReplicaExt};
 pub use crate::state::bounded::StateExt;

@@ -4,7 +4,7 @@
 //! Owns      this member's part of a CA rotation, the records of its keys, and the file that names the members.
 //! Holds     1. each pass finds out what is left to do, so a member may stop at any moment;
 //!           2. it acts only on a registry that is as new as the cluster's.
-//! Never     begins or ends a rotation: an operator does.
+//! Never     begins, ends or aborts a rotation: an operator does.
 
 use crate::{
     api::gate::AUTHORITY_PATH,
@@ -97,6 +97,10 @@ impl PkiKeeper {
             self.keep_key(own, &signer).await?;
         }
         let Some(next) = &authority.next else { return Ok(PassEnd::Done) };
+        if next.is_aborting {
+            self.report_return(next).await?;
+            return Ok(PassEnd::Done);
+        }
         if !self.fetch_next_authority(&authority, next).await? {
             return Ok(PassEnd::Waiting);
         }
@@ -196,6 +200,16 @@ impl PkiKeeper {
         if !done.contains(&member_id) {
             let progress = message!(MemberProgress { member_id, authority: next.id.clone(), has_switched });
             self.pki.member.change_registry(RegistryChange::Progress(progress)).await?;
+        }
+        Ok(())
+    }
+
+    /// Reports that no certificate of this member is from `next` any more.
+    async fn report_return(&self, next: &NextAuthority) -> Result<(), PkiError> {
+        let member_id = self.pki.member.member_id().0;
+        if !next.returned.contains(&member_id) {
+            let progress = message!(MemberProgress { member_id, authority: next.id.clone() });
+            self.pki.member.change_registry(RegistryChange::Returned(progress)).await?;
         }
         Ok(())
     }

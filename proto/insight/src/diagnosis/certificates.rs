@@ -140,12 +140,23 @@ pub(super) fn of_clients(facts: &ClusterFacts) -> Option<Finding> {
     Some(finding)
 }
 
-// finding: rotation-unfinished | Warning | A [CA rotation](cluster.md#rotate-the-ca) has started, but is not
-//     complete.
+// finding: rotation-unfinished | Warning | A [CA rotation](cluster.md#rotate-the-ca) has started, and is neither
+//     complete nor aborted.
 // finding: unrecorded-certificates | Notice | The CA has signed certificates that the cluster cannot list or revoke,
 //     so a CA rotation is due.
 pub(super) fn of_authority(facts: &ClusterFacts) -> Option<Finding> {
     let authority = facts.authority.as_ref()?;
+    if authority.is_aborting {
+        let cause = "the abort of a CA rotation is not finished, so the new CA is still trusted.";
+        let waiting = match &Vec::from_iter(authority.waiting_for.iter().map(String::as_str))[..] {
+            [] => "all members have returned to the old CA".to_owned(),
+            names => format!("it waits for {}", listed(names)),
+        };
+        let step = "Run `cairnctl certificate rotate-ca --abort`, and renew the clients that it names.";
+        return Some(
+            Finding::new("rotation-unfinished", Severity::Warning, cause).measured(waiting).then(step),
+        );
+    }
     if !authority.next_id.is_empty() {
         let cause = "a change of the authority is not finished, so the old one still counts.";
         let waiting = match &Vec::from_iter(authority.waiting_for.iter().map(String::as_str))[..] {

@@ -2,20 +2,20 @@
 //! The cluster's CA, and the phases of a CA rotation.
 //!
 //! First every member gets the key of the next CA, and trusts it. Then the next one signs, and every member takes
-//! certificates from it. Then an operator drops the old one.
+//! certificates from it. Then an operator drops the old one. Until then, `abort.rs` can take these phases back.
 //!
 //! Owns      the record of these phases.
 //! Holds     no member shows a certificate that another member does not trust yet, or no longer.
 //! Never     has a private key.
 
-use super::{MemberProgress, NO_AUTHORITY, ROTATION_NOT_READY, Registry};
+use super::{MemberProgress, NO_AUTHORITY, ROTATION_NOT_READY, Registry, abort::ABORT_UNDER_WAY};
 use crate::RpcError;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 /// A client that has not restarted through more rotations than this cannot verify a member any more.
 const CHAIN_MAX: usize = 3;
-const DROPPED_MAX: usize = 64;
+pub(super) const DROPPED_MAX: usize = 64;
 
 /// Returns the id of the CA with this encoded name.
 pub fn authority_id(name: &[u8]) -> String {
@@ -36,7 +36,7 @@ pub struct AuthorityRecord {
     /// The certificates by which earlier CAs cross-sign this one, the newest first.
     #[prost(string, repeated, tag = "4")]
     pub chain: Vec<String>,
-    /// The ids of earlier CAs, the newest first.
+    /// The ids of earlier CAs, the newest first. Those of aborted rotations follow.
     #[prost(string, repeated, tag = "5")]
     pub dropped: Vec<String>,
     #[prost(message, optional, tag = "6")]
@@ -44,6 +44,13 @@ pub struct AuthorityRecord {
     /// How often an operator has asked the clients of this CA to reconnect.
     #[prost(uint64, tag = "7")]
     pub reconnects: u64,
+    /// A holder of its key has left the cluster during a rotation. It is only reported, and no entry depends on it, so
+    /// 0.3.0 may drop it.
+    #[prost(bool, tag = "8")]
+    pub has_lost_holder: bool,
+    /// The ids of the CAs that were to succeed this one, and whose rotations were aborted, the newest first.
+    #[prost(string, repeated, tag = "9")]
+    pub aborted: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -68,6 +75,12 @@ pub struct NextAuthority {
     /// A holder has left the cluster. It is only reported, and no entry depends on it, so 0.3.0 may drop it.
     #[prost(bool, tag = "7")]
     pub has_lost_holder: bool,
+    /// An operator has aborted the rotation after this CA began to sign. It signs no more, but is still trusted.
+    #[prost(bool, tag = "8")]
+    pub is_aborting: bool,
+    /// The members that have their own certificates from the present CA again, since the abort began.
+    #[prost(fixed64, repeated, tag = "9")]
+    pub returned: Vec<u64>,
 }
 
 impl AuthorityRecord {
@@ -77,6 +90,10 @@ impl AuthorityRecord {
             Some(next) if next.is_signing => &next.id,
             _ => &self.id,
         }
+    }
+
+    fn is_aborting(&self) -> bool {
+        self.next.as_ref().is_some_and(|next| next.is_aborting)
     }
 
     fn replace_by(&mut self, mut new: AuthorityRecord) {
@@ -101,6 +118,9 @@ impl Registry {
     /// Begins a rotation, unless one is under way whose key some member has.
     pub(crate) fn begin_rotation(&mut self, next: NextAuthority) -> Result<(), RpcError> {
         let authority = self.authority.as_mut().ok_or(NO_AUTHORITY)?;
+        if authority.is_aborting() {
+            return Err(ABORT_UNDER_WAY);
+        }
         if authority.next.as_ref().is_none_or(|begun| begun.holders.is_empty()) {
             authority.next = Some(next);
         }
@@ -109,7 +129,9 @@ impl Registry {
 
     pub(crate) fn note_progress(&mut self, progress: &MemberProgress) {
         let next = self.authority.as_mut().and_then(|authority| authority.next.as_mut());
-        let Some(next) = next.filter(|next| next.id == progress.authority) else { return };
+        let Some(next) = next.filter(|next| next.id == progress.authority && !next.is_aborting) else {
+            return;
+        };
         if !next.holders.contains(&progress.member_id) {
             next.holders.push(progress.member_id);
         }
@@ -123,6 +145,9 @@ impl Registry {
         let Some(next) = self.authority.as_mut().and_then(|authority| authority.next.as_mut()) else {
             return;
         };
+        if next.is_aborting {
+            return;
+        }
         next.has_lost_holder |= next.holders.iter().any(|id| !member_ids.contains(id));
         next.holders.retain(|id| member_ids.contains(id));
         next.switched.retain(|id| member_ids.contains(id));
@@ -140,6 +165,9 @@ impl Registry {
         if authority.id == id {
             return Ok(());
         }
+        if authority.is_aborting() {
+            return Err(ABORT_UNDER_WAY);
+        }
         let next = authority.next.clone().filter(|next| next.id == id).ok_or(ROTATION_NOT_READY)?;
         if !member_ids.iter().all(|id| next.switched.contains(id)) {
             return Err(ROTATION_NOT_READY);
@@ -153,6 +181,7 @@ impl Registry {
             id: next.id,
             certificate: next.certificate,
             chain,
+            has_lost_holder: next.has_lost_holder,
             ..AuthorityRecord::default()
         });
         Ok(())

@@ -38,11 +38,20 @@ pub enum RegistryChange {
     /// Makes a cluster that has only users a mirror of the cluster with this id. It keeps its users.
     #[prost(fixed64, tag = "9")]
     BeginMirror(u64),
+    /// Has the id of the next CA. Version 0.3.0 skips this change and the two below.
+    #[prost(string, tag = "10")]
+    BeginAbort(String),
+    /// A member has replaced its certificates from the next CA, whose rotation is being aborted.
+    #[prost(message, tag = "11")]
+    Returned(MemberProgress),
+    /// Has the id of the next CA.
+    #[prost(string, tag = "12")]
+    FinishAbort(String),
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct RegistryEntry {
-    #[prost(oneof = "RegistryChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "RegistryChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     change: Option<RegistryChange>,
 }
 

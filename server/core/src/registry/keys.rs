@@ -136,6 +136,10 @@ impl Registry {
         for record in self.keys.values_mut() {
             if !has_started && peer_urls.iter().any(|url| record.is_joining_at(url)) {
                 record.member_id = id;
+                // The join may have given it the key of the next CA, and it has never run to say so.
+                if let Some(next) = self.authority.as_mut().and_then(|authority| authority.next.as_mut()) {
+                    next.has_lost_holder = true;
+                }
             }
         }
         self.revoke_all(Revocation::MemberRemoved, |record| record.member_id == id);
@@ -153,6 +157,7 @@ impl Registry {
         if let Some(next) = self.authority.as_mut().and_then(|authority| authority.next.as_mut()) {
             next.holders.clear();
             next.switched.clear();
+            next.returned.clear();
         }
     }
 

@@ -6,6 +6,7 @@
 //!           2. a store without such records has no pair of them, and an older build ignores the pairs.
 //! Never     has a private key, or knows what a setting means.
 
+pub(crate) mod abort;
 mod authority;
 mod entry;
 mod keys;

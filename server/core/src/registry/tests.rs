@@ -1,7 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The rules of the registry.
 
-use super::{keys::KEYS_MAX, *};
+use super::{
+    abort::{ABORT_NOT_READY, ABORT_UNDER_WAY, NOTHING_TO_ABORT},
+    keys::KEYS_MAX,
+    *,
+};
 use crate::{Command, command::request_id, timeline::stamped};
 
 fn user(name: &str) -> KeyRecord {
@@ -143,4 +147,96 @@ fn a_rotation_remembers_that_a_holder_of_the_new_key_has_left() {
     };
     assert!(!has_lost_holder(&[1, 2, 3]));
     assert!(has_lost_holder(&[1, 3]));
+}
+
+#[test]
+fn a_removed_machine_that_joined_and_never_started_counts_as_a_holder_of_the_new_key() {
+    let mut registry = with_authority();
+    let next = NextAuthority { id: "new".into(), holders: vec![1], ..NextAuthority::default() };
+    registry.begin_rotation(next).expect("begun");
+    record(&mut registry, "never started", machine("https://b", 0)).expect("recorded");
+    registry.revoke_member(2, &["https://b".into()]);
+    assert!(registry.authority.and_then(|authority| authority.next).expect("under way").has_lost_holder);
+}
+
+fn progress(member_id: u64) -> MemberProgress {
+    MemberProgress { member_id, authority: "new".into(), has_switched: true }
+}
+
+/// Returns a registry of the members 1 and 2, in which `holders` have the key of the CA `new`.
+fn rotating(holders: &[u64]) -> Registry {
+    let mut registry = with_authority();
+    let next = NextAuthority { id: "new".into(), holders: holders.to_vec(), ..NextAuthority::default() };
+    registry.begin_rotation(next).expect("begun");
+    registry.advance_rotation(&[1, 2]);
+    registry
+}
+
+fn signer(registry: &Registry) -> &str {
+    registry.authority.as_ref().expect("there").signer()
+}
+
+#[test]
+fn an_abort_drops_a_ca_that_has_never_signed_at_once() {
+    let mut registry = rotating(&[1]);
+    assert_eq!(registry.begin_abort("new"), Ok(()));
+    registry.note_progress(&progress(2));
+    registry.advance_rotation(&[1, 2]);
+    let authority = registry.authority.expect("there");
+    assert_eq!(authority.next, None);
+    assert_eq!(authority.dropped, ["new"]);
+}
+
+#[test]
+fn an_abort_drops_a_ca_that_has_signed_only_after_every_member_has_returned() {
+    let mut registry = rotating(&[1, 2]);
+    // A report from before the abort does not count.
+    registry.note_return(&progress(2));
+    assert_eq!(registry.finish_abort("new", &[1, 2]), Err(ABORT_NOT_READY));
+    for _ in 0..2 {
+        assert_eq!(registry.begin_abort("new"), Ok(()));
+        registry.note_return(&progress(1));
+        assert_eq!(registry.finish_abort("new", &[1, 2]), Err(ABORT_NOT_READY));
+    }
+    assert_eq!(registry.clone().finish_abort("new", &[1]), Ok(()), "the other member was removed");
+    registry.note_return(&progress(2));
+    assert_eq!(registry.finish_abort("new", &[1, 2]), Ok(()));
+    let authority = registry.authority.expect("there");
+    assert_eq!(authority.id, "old");
+    assert_eq!(authority.dropped, ["new"]);
+}
+
+#[test]
+fn a_ca_whose_abort_has_begun_never_signs_again() {
+    let mut registry = rotating(&[1, 2]);
+    assert_eq!(signer(&registry), "new");
+    registry.begin_abort("new").expect("begun");
+    registry.note_progress(&progress(1));
+    registry.note_progress(&progress(2));
+    registry.advance_rotation(&[1, 2]);
+    assert_eq!(registry.finish_rotation("new", &[1, 2]), Err(ABORT_UNDER_WAY));
+    assert_eq!(registry.begin_rotation(NextAuthority::default()), Err(ABORT_UNDER_WAY));
+    assert_eq!(signer(&registry), "old");
+
+    // A restore goes on with the abort, and waits for its own members.
+    registry.note_return(&progress(1));
+    registry.refound(1);
+    registry.advance_rotation(&[1]);
+    assert_eq!(signer(&registry), "old");
+    assert_eq!(registry.finish_abort("new", &[1]), Err(ABORT_NOT_READY));
+}
+
+#[test]
+fn a_repeated_abort_touches_no_later_rotation_and_undoes_no_finished_one() {
+    let mut registry = rotating(&[1]);
+    registry.begin_abort("new").expect("aborted");
+    let later = NextAuthority { id: "later".into(), switched: vec![1], ..NextAuthority::default() };
+    registry.begin_rotation(later).expect("begun");
+    let before = registry.clone();
+    assert_eq!(registry.begin_abort("new"), Ok(()));
+    assert_eq!(registry.finish_abort("new", &[1]), Ok(()));
+    assert_eq!(registry, before);
+    registry.finish_rotation("later", &[1]).expect("finished");
+    assert_eq!(registry.begin_abort("later"), Err(NOTHING_TO_ABORT));
+    assert_eq!(registry.authority.expect("there").dropped, ["old", "new"]);
 }

@@ -56,6 +56,9 @@ fn apply(registry: &mut Registry, change: RegistryChange, member_ids: &[u64]) ->
         RegistryChange::Progress(progress) => registry.note_progress(&progress),
         RegistryChange::Reconnect(()) => registry.request_reconnect()?,
         RegistryChange::FinishRotation(id) => registry.finish_rotation(&id, member_ids)?,
+        RegistryChange::BeginAbort(id) => registry.begin_abort(&id)?,
+        RegistryChange::Returned(progress) => registry.note_return(&progress),
+        RegistryChange::FinishAbort(id) => registry.finish_abort(&id, member_ids)?,
         RegistryChange::BeginMirror(_) => unreachable!("it changes more than the registry"),
     }
     Ok(())

@@ -25,6 +25,7 @@ use cairn_core::{
     command::CommandKind,
     convert,
     ids::RequestIds,
+    internal::{ABORT_UNSUPPORTED, is_part_of_abort},
     internal::{Health, Input},
     registry::{MEMBER_TOO_OLD, RegistryChange},
     replica::{Proposal, conf::ConfChange, log::EntryKind},
@@ -99,6 +100,9 @@ impl Proposer {
     pub async fn change_registry(&self, client: ClientId, change: RegistryChange) -> Result<(), RpcError> {
         if !self.cluster.may_change_registry() {
             return Err(MEMBER_TOO_OLD);
+        }
+        if is_part_of_abort(&change) && !self.cluster.may_abort_rotation() {
+            return Err(ABORT_UNSUPPORTED);
         }
         self.linearizer.check_can_respond().await?;
         let id = self.ids.draw();

@@ -70,20 +70,34 @@ pub(crate) fn authority_facts(shared: &SharedState, registry: &Registry) -> Opti
     let mut facts =
         message!(AuthorityFacts { id: authority.id.clone(), admits_unrecorded: authority.admits_unrecorded });
     facts.dropped_ids.clone_from(&authority.dropped);
+    facts.aborted_ids.clone_from(&authority.aborted);
+    facts.is_exposed = authority.has_lost_holder || has_signed_for_departed_machine(registry, &authority.id);
     if let Some(next) = &authority.next {
-        let done = if next.is_signing { &next.switched } else { &next.holders };
+        let done = if next.is_aborting {
+            &next.returned
+        } else if next.is_signing {
+            &next.switched
+        } else {
+            &next.holders
+        };
         let cluster = shared.cluster.view();
         let waiting = cluster.members.iter().filter(|member| !done.contains(&member.id));
         facts.waiting_for = waiting.map(|member| printable(shared.label_of(member.id))).collect();
         facts.next_id.clone_from(&next.id);
         facts.needs_restarts = next.cross_certificate.is_empty();
-        // These records also show a machine that left under 0.3.0, or that a recovery has left behind.
-        let has_left =
-            |key: &KeyRecord| matches!(key.revocation(), Revocation::MemberRemoved | Revocation::Refounded);
-        facts.is_next_exposed = next.has_lost_holder
-            || registry.keys.values().any(|key| key.authority == next.id && has_left(key));
+        facts.is_aborting = next.is_aborting;
+        facts.is_next_exposed = next.has_lost_holder || has_signed_for_departed_machine(registry, &next.id);
+        // Whoever had the key of the next CA also had the key of the present one.
+        facts.is_exposed |= facts.is_next_exposed;
     }
     Some(facts)
+}
+
+/// The records of keys also show a machine that left under 0.3.0, or that a recovery has left behind.
+fn has_signed_for_departed_machine(registry: &Registry, authority_id: &str) -> bool {
+    let has_left =
+        |key: &KeyRecord| matches!(key.revocation(), Revocation::MemberRemoved | Revocation::Refounded);
+    registry.keys.values().any(|key| key.authority == authority_id && has_left(key))
 }
 
 fn certified_key(shared: &SharedState, id: &str, record: &KeyRecord) -> CertifiedKey {

@@ -92,6 +92,17 @@ impl ClusterState {
         self.view().members.iter().all(|member| knows(member.id))
     }
 
+    /// Returns whether no member would skip the entries that abort a CA rotation. Once an abort has begun, a member that
+    /// is down holds no entry up. If it has joined since with an older version, it never returns, so the abort waits.
+    pub fn may_abort_rotation(&self) -> bool {
+        let registry = self.registry();
+        let next = registry.authority.as_ref().and_then(|authority| authority.next.as_ref());
+        let has_begun = next.is_some_and(|next| next.is_aborting);
+        let knows =
+            |id: u64| id == self.member_id.0 || self.peers.features.knows_abort(id).unwrap_or(has_begun);
+        self.view().members.iter().all(|member| knows(member.id))
+    }
+
     /// Returns the cluster as it is applied here.
     pub fn view(&self) -> Arc<ClusterView> {
         self.view.lock().clone()

@@ -40,7 +40,8 @@ pub(super) const DROPPED: RpcError = refusal(
 pub(crate) struct CallerCertificate {
     pub name: String,
     pub key_id: String,
-    /// The ids of the issuers of all certificates that it has presented, its own first.
+    /// The ids of the issuers of all certificates that it has presented, its own first. A root CA does not count: a
+    /// client may append its whole `ca.pem`, with a CA that is dropped since.
     pub issuers: Vec<String>,
     pub not_before_s: i64,
     pub not_after_s: i64,
@@ -59,13 +60,17 @@ pub(super) enum KeyStatus<'r> {
 impl CallerCertificate {
     pub fn of(chain: &[CertificateDer<'_>]) -> Option<CallerCertificate> {
         let (_, own) = X509Certificate::from_der(chain.first()?).ok()?;
-        let issuer = |der: &CertificateDer<'_>| {
-            X509Certificate::from_der(der).ok().map(|(_, parsed)| authority_id(parsed.issuer().as_raw()))
-        };
+        let issuer_of = |certificate: &X509Certificate<'_>| authority_id(certificate.issuer().as_raw());
+        let mut issuers = vec![issuer_of(&own)];
+        for (_, link) in chain[1..].iter().filter_map(|der| X509Certificate::from_der(der).ok()) {
+            if link.issuer().as_raw() != link.subject().as_raw() {
+                issuers.push(issuer_of(&link));
+            }
+        }
         Some(CallerCertificate {
             name: x509::common_name(&own),
             key_id: key_id(own.public_key().raw),
-            issuers: chain.iter().filter_map(issuer).collect(),
+            issuers,
             not_before_s: own.validity().not_before.timestamp(),
             not_after_s: own.validity().not_after.timestamp(),
         })
@@ -83,13 +88,13 @@ impl CallerCertificate {
         if let Some(record) = record.filter(|record| record.is_revoked()) {
             return KeyStatus::Revoked(record);
         }
+        // The present CA has cross-signed the CA of an aborted rotation, so such a chain also names the present one.
+        if authority.dropped.iter().chain(&authority.aborted).any(is_from) {
+            return KeyStatus::Dropped;
+        }
         let is_from_next = authority.next.as_ref().is_some_and(|next| is_from(&next.id));
         if !is_from(&authority.id) && !is_from_next {
-            return if authority.dropped.iter().any(is_from) {
-                KeyStatus::Dropped
-            } else {
-                KeyStatus::Unlisted
-            };
+            return KeyStatus::Unlisted;
         }
         match record {
             Some(record) if record.name == self.name && (record.is_peer || !is_at_peer_port) => {
@@ -126,6 +131,8 @@ mod tests {
             (shown("root", "new", &["ours"]), false, KeyStatus::Unrecorded),
             (shown("root", "new", &["between", "ours"]), false, KeyStatus::Unrecorded),
             (shown("alice", "k", &["old"]), false, KeyStatus::Dropped),
+            (shown("alice", "k", &["old", "ours"]), false, KeyStatus::Dropped),
+            (shown("alice", "k", &["between", "old", "ours"]), false, KeyStatus::Dropped),
             (shown("bob", "new", &["the operator's"]), false, KeyStatus::Unlisted),
         ] {
             assert_eq!(certificate.status(&registry, is_at_peer_port), expected, "{}", certificate.name);

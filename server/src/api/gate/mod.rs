@@ -209,6 +209,10 @@ impl GatedConnection<'_> {
     fn must_reconnect(&self, registry: &Registry, reconnects: u64) -> bool {
         let Some(authority) = &registry.authority else { return false };
         let Some(next) = &authority.next else { return false };
+        if next.is_aborting {
+            // The members have shown certificates of the present CA all along, so every client can follow.
+            return authority.reconnects > reconnects && self.certificate.issuer() == next.id;
+        }
         // A Go client reads its certificate for each connection, and its authorities only once. Without a cross
         // certificate it would seem ready, and then fail to verify the members.
         let is_of_machine = registry.keys.get(&self.certificate.key_id).is_some_and(KeyRecord::is_of_machine);

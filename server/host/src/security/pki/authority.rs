@@ -200,7 +200,15 @@ impl PkiDir {
         }
         let first_key = keys_in(&keys).first().map(KeyPair::subject_public_key_info);
         if first_key != Some(wanted[0].key.subject_public_key_info()) {
-            self.write_keys(wanted.iter().map(|authority| &authority.key))?;
+            return self.write_keys(wanted.iter().map(|authority| &authority.key));
+        }
+
+        // The key of an aborted rotation goes too. A key without a certificate stays: its rotation may be about to begin.
+        let unwanted = own.iter().filter(|old| !wanted.iter().any(|new| new.id == old.id));
+        let unwanted = Vec::from_iter(unwanted.map(|old| old.key.subject_public_key_info()));
+        if !unwanted.is_empty() {
+            let keys = keys_in(&keys);
+            self.write_keys(keys.iter().filter(|key| !unwanted.contains(&key.subject_public_key_info())))?;
         }
         Ok(())
     }

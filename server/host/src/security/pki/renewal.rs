@@ -290,4 +290,19 @@ mod tests {
         assert_eq!(*pki.read("ca.pem").expect("there"), new.pem() + &foreign.pem());
         assert_eq!(pki.read("ca.key").expect("there").matches("BEGIN").count(), 1);
     }
+
+    #[test]
+    fn an_abort_removes_the_key_of_its_ca_and_spares_that_of_the_next_rotation() {
+        let (_home, pki) = founded();
+        let old = pki.authorities().expect("there").remove(0);
+        let [aborted, following] = [(); 2].map(|()| Authority::generate().expect("made"));
+        pki.keep_key(&aborted).expect("kept");
+        pki.trust(&[&old.pem(), &aborted.pem()]).expect("trusted");
+        pki.keep_key(&following).expect("kept");
+        pki.trust(&[&old.pem()]).expect("trusted");
+        assert_eq!(*pki.read("ca.pem").expect("there"), old.pem());
+        let all = [&old, &aborted, &following].map(Authority::pem).concat();
+        let held = Authority::all_in(&all, &pki.read("ca.key").expect("there"));
+        assert_eq!(Vec::from_iter(held.into_iter().map(|held| held.id)), [old.id, following.id]);
+    }
 }

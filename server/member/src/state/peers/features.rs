@@ -16,6 +16,7 @@ pub(crate) struct PeerFeatures {
     knows_limits: Mutex<BTreeMap<u64, bool>>,
     knows_history: Mutex<BTreeMap<u64, bool>>,
     knows_registry: Mutex<BTreeMap<u64, bool>>,
+    knows_abort: Mutex<BTreeMap<u64, bool>>,
     knows_compression: Mutex<BTreeMap<u64, bool>>,
     leader_priorities: Mutex<BTreeMap<u64, i64>>,
 }
@@ -61,6 +62,15 @@ impl PeerFeatures {
     /// Returns `None` for a member that has not called since this one started.
     pub fn knows_registry(&self, id: u64) -> Option<bool> {
         self.knows_registry.lock().get(&id).copied()
+    }
+
+    pub fn set_knows_abort(&self, from: u64, knows_abort: bool) {
+        self.knows_abort.lock().insert(from, knows_abort);
+    }
+
+    /// Returns `None` for a member that has not called since this one started.
+    pub fn knows_abort(&self, id: u64) -> Option<bool> {
+        self.knows_abort.lock().get(&id).copied()
     }
 
     pub fn set_knows_compression(&self, from: u64, knows_compression: bool) {

@@ -11,7 +11,10 @@ use crate::{
     enrollment::membership::{MemberPki, PkiError},
     security::pki::authority::CERTIFICATES_FILE,
 };
-use cairn_core::registry::{self, AuthorityRecord, MEMBER_TOO_OLD, RegistryChange};
+use cairn_core::{
+    internal::ABORT_UNDER_WAY,
+    registry::{self, AuthorityRecord, MEMBER_TOO_OLD, RegistryChange},
+};
 use cairn_insight::{
     AuthorityFacts, CertificateList, CertificateListRequest, RevokeRequest, RotateRequest, RotationStep,
     SignRequest, SignResponse, certificates_server, message,
@@ -50,12 +53,16 @@ async fn recorded_authority(pki: &MemberPki) -> Result<AuthorityRecord, PkiError
 async fn take_step(pki: &MemberPki, request: RotateRequest) -> Result<(), PkiError> {
     let present = recorded_authority(pki).await?;
     let is_under_way = present.next.as_ref().is_some_and(|next| !next.holders.is_empty());
+    let is_aborting = present.next.as_ref().is_some_and(|next| next.is_aborting);
     let change = match request.step() {
+        RotationStep::Begin if is_aborting => return Err(ABORT_UNDER_WAY.into()),
         RotationStep::Begin if present.id == request.authority_id && !is_under_way => {
             return pki.begin_rotation(&present).await;
         }
         RotationStep::Reconnect => RegistryChange::Reconnect(()),
         RotationStep::Finish => RegistryChange::FinishRotation(request.authority_id),
+        RotationStep::BeginAbort => RegistryChange::BeginAbort(request.authority_id),
+        RotationStep::FinishAbort => RegistryChange::FinishAbort(request.authority_id),
         _ => return Ok(()),
     };
     Ok(pki.member.change_registry(change).await?)

@@ -5,6 +5,7 @@
 //! Holds     a revocation names exactly one key.
 //! Never     sees a private key.
 
+mod abort;
 mod rotate;
 pub mod user;
 
@@ -44,11 +45,12 @@ pub const COMMANDS: &[CommandSpec] = &[
         arguments: "",
         about: "Rotates the CA, and lists the clients that still use the old one",
         flags: &[
-            switch("force", "Drop the old CA even if clients may still use it"),
+            switch("abort", "Abort an unfinished rotation: keep the old CA, and drop the new one"),
+            switch("force", "Drop the old CA, or with --abort the new one, even if clients may still use it"),
             duration("wait-for", "2m", "Timeout for the members; run the same command again to resume"),
             JSON,
         ],
-        run: CommandAction::Leaf(|call| Box::pin(rotate::run(call))),
+        run: CommandAction::Leaf(|call| Box::pin(rotate_ca(call))),
     },
 ];
 
@@ -85,9 +87,11 @@ fn row(key: &CertifiedKey, list: &CertificateList) -> Vec<String> {
     let state = match &key.authority_id {
         _ if !key.revocation.is_empty() => key.revocation.as_str(),
         _ if has_ended(key) => "ended",
+        id if *id == authority.next_id && authority.is_aborting => "aborted authority",
         id if *id == authority.next_id => "valid",
+        id if authority.aborted_ids.contains(id) => "aborted authority",
         id if *id != authority.id => "authority dropped",
-        _ if authority.next_id.is_empty() => "valid",
+        _ if authority.next_id.is_empty() || authority.is_aborting => "valid",
         _ => "old authority",
     };
     vec![short_id(key).to_owned(), holder(key), end, state.to_owned()]
@@ -103,7 +107,11 @@ async fn list(call: Invocation) -> Outcome {
     let rows = Vec::from_iter(list.keys.iter().map(|key| row(key, &list)));
     print::write(table::fit(&["id", "holder", "ends", "state"], &rows).as_bytes())?;
     let authority = list.authority.unwrap_or_default();
-    if !authority.next_id.is_empty() {
+    if authority.is_aborting {
+        print::line(
+            "\nA CA rotation is being aborted: `cairnctl certificate rotate-ca --abort` finishes that.",
+        )?;
+    } else if !authority.next_id.is_empty() {
         print::line("\nA change of the authority is under way: `cairnctl certificate rotate-ca` ends it.")?;
     } else if authority.admits_unrecorded {
         print::line(
@@ -111,6 +119,10 @@ async fn list(call: Invocation) -> Outcome {
         )?;
     }
     Ok(())
+}
+
+async fn rotate_ca(call: Invocation) -> Outcome {
+    if call.values.switch("abort") { abort::run(call).await } else { rotate::run(call).await }
 }
 
 async fn revoke(call: Invocation) -> Outcome {

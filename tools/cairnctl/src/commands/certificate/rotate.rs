@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `certificate rotate-ca`: rotates the cluster's CA.
 //!
-//! Owns      the order of the steps, and which clients keep the old CA from being dropped.
+//! Owns      the order of the steps, and which clients keep a CA from being dropped. `abort.rs` shares both.
 //! Holds     1. all progress is in the cluster, so the same command continues on any machine;
 //!           2. without `--force`, no client that the cluster knows of loses its access;
 //!           3. after exit code 0, no member has the old CA in its files, and no machine that has left during the
@@ -17,6 +17,7 @@ use crate::{
     report::EventReporter,
     table,
 };
+use cairn_core::internal::ABORT_UNDER_WAY;
 use cairn_insight::{
     AuthorityFacts, CertifiedKey, ClusterFacts, MemberFacts, Presence, RotateRequest, RotationStep, message,
     text::{listed, shell_word},
@@ -28,7 +29,7 @@ use std::{
 };
 use tokio::time::sleep;
 
-const POLL_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long clients may take to come back with their new files.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A handshake that began with the old certificate can end after a request to reconnect, so the request is repeated.
@@ -40,9 +41,11 @@ const EXPOSED: &str = "A machine that had the key of the new CA has left the clu
 const UNFINISHED: &str = "Clients of the old authority still work: run the same command again to go on.";
 const FINISHED: &str = "The cluster has dropped the old authority: a further run would begin a new change.";
 
-struct Rotation {
-    client: Client,
-    report: EventReporter,
+const ABORTED: &str = "another run has aborted this rotation: run the same command again to begin a new one";
+
+pub(super) struct Rotation {
+    pub client: Client,
+    pub report: EventReporter,
 }
 
 /// A client that would lose its access.
@@ -55,9 +58,7 @@ struct OldClient {
 }
 
 pub async fn run(call: Invocation) -> Outcome {
-    check_usage(&call, 0)?;
-    let client = call.client().await?.repeating_writes();
-    let rotation = Rotation { client, report: EventReporter::new(&call.values)? };
+    let rotation = Rotation::connect(&call).await?;
     let timeout = call.values.duration("wait-for");
     let mut is_forced = call.values.switch("force");
     for _ in 0..ROTATIONS_MAX {
@@ -73,12 +74,21 @@ pub async fn run(call: Invocation) -> Outcome {
 }
 
 impl Rotation {
+    pub async fn connect(call: &Invocation) -> Outcome<Rotation> {
+        check_usage(call, 0)?;
+        let client = call.client().await?.repeating_writes();
+        Ok(Rotation { client, report: EventReporter::new(&call.values)? })
+    }
+
     /// Takes the cluster to its next CA. Returns the facts from just before the last step.
     async fn rotate(&self, timeout: Duration, is_forced: bool) -> Outcome<AuthorityFacts> {
         let present = self.step(RotationStep::None, "").await?;
+        if present.is_aborting {
+            return Err(Failure::error(ABORT_UNDER_WAY.text));
+        }
         let rotate = async {
             self.step(RotationStep::Begin, &present.id).await?;
-            let authority = self.wait_for_members(timeout).await?;
+            let authority = self.wait_for_members(&present.id, timeout).await?;
             if authority.next_id.is_empty() {
                 // Another run has finished it.
                 return Ok(present.clone());
@@ -90,6 +100,7 @@ impl Rotation {
         };
         let finished = until_signal(rotate).await.map_err(|failure| match failure.code {
             FailureCode::Warning => failure,
+            _ if failure.is(ABORT_UNDER_WAY) || failure.text == ABORTED => failure,
             _ => failure.and_line(UNFINISHED),
         })?;
         let dropped = until_signal(self.wait_until_dropped(&present.id, timeout)).await;
@@ -116,17 +127,24 @@ impl Rotation {
         self.report.event("done", fields, &text)
     }
 
-    async fn step(&self, step: RotationStep, id: &str) -> Outcome<AuthorityFacts> {
+    pub async fn step(&self, step: RotationStep, id: &str) -> Outcome<AuthorityFacts> {
         let request = message!(RotateRequest { step: step.into(), authority_id: id.to_owned() });
         self.client
             .read(async || self.client.certificates().rotate(request.clone()).await.map_err(explained))
             .await
     }
 
-    async fn wait_for_members(&self, timeout: Duration) -> Outcome<AuthorityFacts> {
+    async fn wait_for_members(&self, old_id: &str, timeout: Duration) -> Outcome<AuthorityFacts> {
         let began = Instant::now();
         loop {
             let authority = self.step(RotationStep::None, "").await?;
+            let is_aborted = authority.id == old_id && authority.next_id.is_empty();
+            if is_aborted {
+                return Err(Failure::error(ABORTED));
+            }
+            if authority.is_aborting {
+                return Err(Failure::error(ABORT_UNDER_WAY.text));
+            }
             if authority.waiting_for.is_empty() {
                 let fields = Object::new().optional("authority", &authority.next_id);
                 self.report.event("members", fields, "All members have the new authority.")?;
@@ -171,8 +189,8 @@ impl Rotation {
         }
     }
 
-    /// Fails with exit code 8 while clients need the old CA.
-    async fn check_clients(&self, authority: &AuthorityFacts, is_forced: bool) -> Outcome {
+    /// Fails with exit code 8 while clients need the CA that is to be dropped.
+    pub async fn check_clients(&self, authority: &AuthorityFacts, is_forced: bool) -> Outcome {
         let mut clients = self.old_clients(authority).await?;
         let began = Instant::now();
         let mut next_request = began;
@@ -189,7 +207,7 @@ impl Rotation {
             sleep(POLL_PAUSE).await;
             clients = self.old_clients(authority).await?;
         }
-        if authority.needs_restarts {
+        if authority.needs_restarts && !authority.is_aborting {
             clients.extend(self.clients_to_restart(&clients).await?);
         }
         if clients.is_empty() {
@@ -202,12 +220,18 @@ impl Rotation {
     async fn old_clients(&self, authority: &AuthorityFacts) -> Outcome<Vec<OldClient>> {
         let keys = fetch(&self.client).await?.keys;
         let facts = self.client.facts().await?;
-        let mut clients = connected_with(&authority.id, &facts, &keys);
-        for key in keys.iter().filter(|key| is_of_user(key) && key.authority_id == authority.id) {
+        let leaving_id = if authority.is_aborting { &authority.next_id } else { &authority.id };
+        let staying_id = if authority.is_aborting { &authority.id } else { &authority.next_id };
+        let mut clients = connected_with(leaving_id, staying_id, &facts, &keys);
+        // After a forced abort, a client may still work with the certificate that its key had before.
+        let may_need_old_ca =
+            |key: &CertifiedKey| !authority.is_aborting && authority.aborted_ids.contains(&key.authority_id);
+        let is_affected = |key: &CertifiedKey| key.authority_id == *leaving_id || may_need_old_ca(key);
+        for key in keys.iter().filter(|key| is_of_user(key) && is_affected(key)) {
             let reason = format!("certificate {} is not renewed", super::short_id(key));
             clients.push(OldClient { user: key.name.clone(), reason, is_renewed: false });
         }
-        if authority.admits_unrecorded {
+        if authority.admits_unrecorded && !authority.is_aborting {
             let users = self.client.soon(self.client.auth().user_list(AuthUserListRequest {})).await?.users;
             let users = users.iter().map(|user| cairn_syntax::escape_bytes(user.as_bytes()));
             for user in users.filter(|user| !keys.iter().any(|key| key.name == *user)) {
@@ -241,8 +265,9 @@ impl Rotation {
     fn name_clients(&self, clients: &[OldClient], authority: &AuthorityFacts, is_forced: bool) -> Outcome {
         let rows =
             Vec::from_iter(clients.iter().map(|client| vec![client.user.clone(), client.reason.clone()]));
+        let leaving = if authority.is_aborting { "new CA" } else { "old authority" };
         let mut text = format!(
-            "\nThese clients may still use the old authority:\n\n{}",
+            "\nThese clients may still use the {leaving}:\n\n{}",
             table::fit(&["user", "why"], &rows)
         );
         if !is_forced {
@@ -264,16 +289,21 @@ fn is_of_user(key: &CertifiedKey) -> bool {
     key.machine.is_empty() && key.revocation.is_empty() && !has_ended(key)
 }
 
-/// Returns the clients whose open connections have a certificate from this CA.
-fn connected_with(authority_id: &str, facts: &ClusterFacts, keys: &[CertifiedKey]) -> Vec<OldClient> {
+/// Returns the clients whose open connections have a certificate from the CA `leaving_id`.
+fn connected_with(
+    leaving_id: &str,
+    staying_id: &str,
+    facts: &ClusterFacts,
+    keys: &[CertifiedKey],
+) -> Vec<OldClient> {
     let certificates = facts.members.iter().flat_map(|member| &member.client_certificates);
     let mut clients = Vec::new();
     for certificate in certificates
-        .filter(|certificate| certificate.authority_id == authority_id && certificate.connections > 0)
+        .filter(|certificate| certificate.authority_id == leaving_id && certificate.connections > 0)
     {
         let record = keys.iter().find(|key| key.id == certificate.key_id);
         let has_new_files =
-            |key: &CertifiedKey| key.name == certificate.user && key.authority_id != authority_id;
+            |key: &CertifiedKey| key.name == certificate.user && key.authority_id == staying_id;
         let is_renewed = certificate.is_of_machine || keys.iter().any(has_new_files);
         if certificate.is_of_machine || record.is_none_or(|key| key.revocation.is_empty()) {
             let reason = format!("is connected from {}", certificate.address);
@@ -293,9 +323,12 @@ fn advice(clients: &[OldClient], authority: &AuthorityFacts) -> String {
         ),
         None => "\nGive each its new files, and restart those that have them already.\n".to_owned(),
     };
+    if authority.is_aborting {
+        return text + "Then run this command again. With --force it drops the new CA at once.";
+    }
     text += match authority.needs_restarts {
         true => "Restart each client with them. Then run this command with --force.",
         false => "Then run this command again. With --force it drops the old authority at once.",
     };
-    text
+    text + "\nIf you did not mean to begin a rotation, run it with --abort."
 }
