@@ -150,7 +150,8 @@ impl ClusterFacts {
         for member in &self.members {
             reports.extend(member.backups.iter().map(|backup| (backup, member.time_ms)));
         }
-        reports.sort_by_key(|(backup, _)| (&backup.target, Reverse((backup.point_ms, backup.reported_ms))));
+        let rank = |backup: &BackupFacts| Reverse((!backup.is_unheard, backup.point_ms, backup.reported_ms));
+        reports.sort_by_key(|(backup, _)| (&backup.target, rank(backup)));
         reports.dedup_by_key(|(backup, _)| &backup.target);
         // With a single target, this also finds the report at a member that names no target.
         if reports.len() < 2 { Vec::from_iter(self.backup()) } else { reports }

@@ -9,6 +9,7 @@ pub use crate::boot::open::{boot, derive_founders, first_log};
 pub use crate::etcd::hash::{DatabaseHashes, hash_change, hash_database, hash_revisions};
 pub use crate::etcd::preflight::EtcdTables;
 pub use crate::etcd::roster::Roster;
+pub use crate::history::targets::{BACKUP_TARGETS_MAX, BackupTargetEntry, backup_targets};
 pub use crate::lessor::ext::LessorExt;
 pub use crate::peer_record::{ForeignPeer, PeerRecord};
 pub use crate::registry::abort::{ABORT_UNDER_WAY, ABORT_UNSUPPORTED, NOTHING_TO_ABORT, is_part_of_abort};

@@ -123,6 +123,24 @@ async fn the_cluster_remembers_its_backup_through_a_restart_until_it_is_told_to_
 }
 
 #[tokio::test]
+async fn a_running_backup_hides_no_stopped_one_after_a_restart_of_the_member() {
+    let Some(clock) = WallClock::new(0) else { return };
+    let mut member = Server::idle(Program::cairn());
+    member.set_clock(&clock);
+    member.restart().await;
+    let tool = Cairnctl::new([&member]);
+    tool.start_backup("stopped", "").await.stop();
+    member.kill();
+    member.restart().await;
+    clock.set(3600);
+    let _running = tool.start_backup("running", "").await;
+    let warned = tool.run("doctor").await;
+    assert!(warned.code == 8 && warned.out.contains("/stopped has not called"), "{warned:?}");
+    tool.ok("backup --forget").await;
+    assert!(!tool.run("doctor").await.out.contains("/stopped"));
+}
+
+#[tokio::test]
 async fn a_backup_mends_a_damaged_object_by_a_new_base() {
     let member = Server::start(Program::cairn()).await;
     let tool = Cairnctl::new([&member]);

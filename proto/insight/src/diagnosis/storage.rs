@@ -314,7 +314,7 @@ fn backup_behind(backup: &BackupFacts, now_ms: i64, name: &str) -> Option<Findin
         return None;
     }
     if backup.is_unheard {
-        let cause = "the continuous backup has not called since the members started.";
+        let cause = format!("{name} has not called since the members started.");
         let measured = format!("the last of them started {}", ago(silence_ms));
         return Some(
             Finding::new("backup-behind", Severity::Warning, cause).measured(measured).then(BACKUP_SILENT),

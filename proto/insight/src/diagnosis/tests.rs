@@ -227,6 +227,32 @@ fn a_live_backup_does_not_hide_a_dead_one_with_another_target() {
 }
 
 #[test]
+fn a_target_that_no_member_has_heard_since_its_start_is_behind() {
+    let with_live = |targets: &[&str]| {
+        ids(|facts| {
+            let unheard = BackupFacts {
+                target: "s3://b".into(),
+                is_unheard: true,
+                is_remembered: true,
+                ..Default::default()
+            };
+            for member in &mut facts.members {
+                member.time_ms = 100_000;
+                member.backups = vec![unheard.clone()];
+            }
+            for target in targets {
+                let target = (*target).to_owned();
+                let live =
+                    BackupFacts { target, point_ms: 99_000, reported_ms: 99_000, ..Default::default() };
+                facts.members[0].backups.push(live);
+            }
+        })
+    };
+    assert_eq!(with_live(&["local"]), ["backup-behind"]);
+    assert_eq!(with_live(&["local", "s3://b"]), [""; 0]);
+}
+
+#[test]
 fn an_audit_log_that_cannot_be_opened_is_a_finding() {
     assert_eq!(ids(|facts| facts.members[0].audit_error = "Is a directory".into()), ["audit-closed"]);
 }

@@ -11,6 +11,7 @@
 
 mod entry;
 mod recent;
+pub(crate) mod targets;
 
 pub use entry::HistoryEntry;
 pub use recent::{AccessSnapshot, RecentChanges, StateChange};
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use cairn_mvcc::{Batch, OpError, SmallTree};
 use prost::Message;
 use std::sync::{Arc, Mutex, MutexGuard};
+use targets::BackupTargets;
 
 const RECORD_KEY: &[u8] = b"history";
 
@@ -55,6 +57,7 @@ pub struct History {
     pub registry: Arc<Registry>,
     /// The term and the second of the newest stamp, if that leader still leads.
     stamp: Option<(u64, i64)>,
+    targets: BackupTargets,
 }
 
 impl History {
@@ -68,7 +71,8 @@ impl History {
         let stored = pairs.iter().find(|(key, _)| key == RECORD_KEY);
         let record = stored.map(|(_, value)| HistoryRecord::decode(&value[..])).transpose()?;
         let record = record.unwrap_or_default();
-        Ok(History { record, access_index: index, leases_index: index, ..History::default() })
+        let targets = BackupTargets::restore(pairs)?;
+        Ok(History { record, targets, access_index: index, leases_index: index, ..History::default() })
     }
 
     /// Returns what the leader's clock said at its last entry, even if that lies before the newest mark.

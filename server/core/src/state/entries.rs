@@ -11,7 +11,7 @@ use crate::{
     auth::Identity,
     auth::command::AuthCommand,
     command::CommandKind,
-    history::{History, HistoryEntry},
+    history::{History, HistoryEntry, targets::BackupTargetEntry},
     limits::entry::LimitEntry,
     registry::RegistryChange,
     replica::log::{EntryKind, LogEntry},
@@ -74,6 +74,9 @@ impl BatchApplier<'_, '_> {
 
                 if let Some(change) = HistoryEntry::decode(&entry.data) {
                     History::lock(history).apply(change, entry.index, self.batch)?;
+                    outcome.add_answer(context, Ok(ApplyResult::Done));
+                } else if let Some(target) = BackupTargetEntry::of_entry(&entry.data) {
+                    History::lock(history).add_target(target, self.batch)?;
                     outcome.add_answer(context, Ok(ApplyResult::Done));
                 } else if let Some(change) = RegistryChange::of_entry(&entry.data) {
                     let result = self.apply_registry_change(change)?;

@@ -58,8 +58,7 @@ impl Member {
     pub fn own_facts(&self) -> MemberFacts {
         let mut facts = facts::own_facts(self.shared());
         facts.backup = self.parts.history.backups.facts();
-        facts.backups = self.parts.history.backups.reports();
-        facts.backups.retain(|backup| !backup.target.is_empty());
+        facts.backups = self.parts.history.backups.facts_of_targets();
         facts
     }
 

@@ -25,7 +25,7 @@ use crate::{
         handshake::{HELLO_BYTES_MAX, PeerRejection, REMOVED, check_addressed, frame_response, read_hello},
         headers::{
             CALLS_BACK, IS_CALLBACK, KNOWS_ABORT, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS,
-            KNOWS_REGISTRY, LEADER_PRIORITY, NAMES_ITSELF, TAKEOVER_TAG,
+            KNOWS_REGISTRY, KNOWS_TARGETS, LEADER_PRIORITY, NAMES_ITSELF, TAKEOVER_TAG,
         },
         wire::{FrameError, FrameReader, Hello, MessageBatch, RESEND, SNAPSHOT, TALK, frame},
     },
@@ -61,6 +61,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let knows_history = request.headers().contains_key(KNOWS_HISTORY);
     let knows_registry = request.headers().contains_key(KNOWS_REGISTRY);
     let knows_abort = request.headers().contains_key(KNOWS_ABORT);
+    let knows_targets = request.headers().contains_key(KNOWS_TARGETS);
     let knows_compression = request.headers().contains_key(KNOWS_COMPRESSION);
     let calls_back = request.headers().get(CALLS_BACK).is_some_and(|value| value == "true");
     let is_callback = request.headers().get(IS_CALLBACK).is_some_and(|value| value == "true");
@@ -87,6 +88,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     shared.peers.features.set_knows_history(hello.from, knows_history);
     shared.peers.features.set_knows_registry(hello.from, knows_registry);
     shared.peers.features.set_knows_abort(hello.from, knows_abort);
+    shared.peers.features.set_knows_targets(hello.from, knows_targets);
     shared.peers.features.set_knows_compression(hello.from, knows_compression);
     frames.allow(frame_bytes_max(&shared.options));
     match &path[..] {

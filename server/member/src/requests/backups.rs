@@ -2,7 +2,7 @@
 //! What a member and its cluster remember of continuous backups.
 //!
 //! Owns      the holds that keep the next changes of each backup, what a backup has last said about itself, and the
-//!           entries that give the history an id.
+//!           entries that give the history an id and name the targets.
 //! Holds     1. a backup that has gone keeps nothing for longer than [`HOLD_TIME`];
 //!           2. no entry is proposed before every member has said that it knows such entries.
 //! Never     reads a change.
@@ -12,6 +12,7 @@ use cairn_core::{
     RpcError,
     admission::ClientId,
     history::{History, HistoryEntry, HistoryRecord},
+    internal::{BACKUP_TARGETS_MAX, BackupTargetEntry, backup_targets},
 };
 use cairn_insight::{BackupFacts, message};
 use cairn_mvcc::RevisionHold;
@@ -28,7 +29,9 @@ const HOLD_TIME: Duration = Duration::from_secs(5);
 /// Further backups get their changes too, but a compaction may overtake them.
 const HOLDS_MAX: usize = 16;
 /// Beyond this many targets, the one that has been silent for the longest time is forgotten.
-const TARGETS_MAX: usize = 8;
+const TARGETS_MAX: usize = BACKUP_TARGETS_MAX;
+/// The cluster does not remember a target with a longer name.
+const TARGET_BYTES_MAX: usize = 1 << 10;
 /// After this member has proposed entries for a backup, it waits this long before it tries again.
 const PROPOSAL_PAUSE: Duration = Duration::from_secs(10);
 /// The wall clock and the monotonic clock are not read at the same moment, so a smaller difference is no step.
@@ -115,7 +118,7 @@ impl BackupTracker {
     }
 
     /// Returns the last report for each target that no operator has ended since. 0.3.0 names no target.
-    pub fn reports(&self) -> Vec<BackupFacts> {
+    fn reports(&self) -> Vec<BackupFacts> {
         let record = self.history_record();
         let mut reports = self.reports.lock();
         reports.retain(|_, report| report.backups_forgotten == record.backups_forgotten);
@@ -128,13 +131,29 @@ impl BackupTracker {
         reports.values().map(facts_of).collect()
     }
 
+    /// Returns the facts of each target that has called this member, or that the cluster remembers.
+    pub fn facts_of_targets(&self) -> Vec<BackupFacts> {
+        let mut all = self.reports();
+        all.retain(|report| !report.target.is_empty());
+        let remembered = backup_targets(&History::lock(&self.history)).to_vec();
+        for target in remembered {
+            if all.iter().all(|report| report.target != target) {
+                all.push(self.unheard(target));
+            }
+        }
+        all
+    }
+
+    fn unheard(&self, target: String) -> BackupFacts {
+        let reported_ms = self.started_ms.min(unix_ms_of(self.started_at));
+        message!(BackupFacts { target, reported_ms, is_unheard: true, is_remembered: true })
+    }
+
     /// Returns the report with the newest point among the backups that have called last.
     pub fn facts(&self) -> Option<BackupFacts> {
         let reports = self.reports();
         let Some(last_ms) = reports.iter().map(|report| report.reported_ms).max() else {
-            let reported_ms = self.started_ms.min(unix_ms_of(self.started_at));
-            let unheard = message!(BackupFacts { reported_ms, is_unheard: true, is_remembered: true });
-            return self.history_record().has_backup.then_some(unheard);
+            return self.history_record().has_backup.then(|| self.unheard(String::new()));
         };
         reports.into_iter().filter(|report| is_fresh(report, last_ms)).max_by_key(|report| report.point_ms)
     }
@@ -167,9 +186,9 @@ impl BackupTracker {
         }
     }
 
-    /// Makes the cluster remember its backup, and gives the history an id if it has none, or has `forked_id`. The
-    /// member must have caught up. The backup works without all this, so a failure is no error.
-    pub async fn register(&self, forked_id: u64) {
+    /// Makes the cluster remember its backup to `target`, and gives the history an id if it has none, or has
+    /// `forked_id`. The member must have caught up. The backup works without all this, so a failure is no error.
+    pub async fn register(&self, target: &str, forked_id: u64) {
         let seen_index = self.cluster.raft.applied_index.load(Ordering::Relaxed);
         let record = self.history_record();
         let mut entries = Vec::new();
@@ -179,7 +198,9 @@ impl BackupTracker {
         if !record.has_backup {
             entries.push(HistoryEntry::RememberBackup);
         }
-        if entries.is_empty() || !self.all_members_know_entries() {
+        let target = printable(target);
+        let is_complete = entries.is_empty() && !self.should_add_target(&target);
+        if is_complete || !self.all_members_know_entries() {
             return;
         }
         let may_propose = self.begin_proposal();
@@ -191,7 +212,27 @@ impl BackupTracker {
                 return debug!(error = error.text, "failed to note a backup in the log");
             }
         }
+        // A new id of the history ends its targets, so this comes last.
+        if self.should_add_target(&target) {
+            let id = self.proposer.ids.draw();
+            let entry = BackupTargetEntry { name: target }.into_entry(id);
+            if let Err(error) = self.proposer.propose_bytes(ClientId::default(), id, entry).await {
+                return debug!(error = error.text, "failed to note the target of a backup in the log");
+            }
+        }
         *self.proposed_at.lock() = None;
+    }
+
+    fn should_add_target(&self, target: &str) -> bool {
+        let is_missing = {
+            let history = History::lock(&self.history);
+            let known = backup_targets(&history);
+            known.len() < BACKUP_TARGETS_MAX && known.iter().all(|name| name != target)
+        };
+        let knows = |id: u64| id == self.cluster.member_id.0 || self.cluster.peers.features.knows_targets(id);
+        is_missing
+            && (1..=TARGET_BYTES_MAX).contains(&target.len())
+            && self.cluster.view().members.iter().all(|member| knows(member.id))
     }
 
     /// Ends the warnings about a backup that has stopped, on all members.

@@ -111,7 +111,7 @@ impl HistoryHandler {
         if request.after_revision < 0 || request.next_sub < 0 {
             return Err(errors::COMPACTED);
         }
-        let is_backup = request.backup.is_some();
+        let backup_target = request.backup.as_ref().map(|facts| facts.target.clone());
         if let Some(mut facts) = request.backup.take() {
             // The diagnosis compares this time with the member's own clock.
             if facts.point_ms != 0 {
@@ -122,8 +122,8 @@ impl HistoryHandler {
         self.linearizer.catch_up().await?;
         if request.forgets_backup {
             self.backups.forget().await?;
-        } else if is_backup {
-            self.backups.register(request.forked_history_id).await;
+        } else if let Some(target) = backup_target {
+            self.backups.register(&target, request.forked_history_id).await;
             // After a failure, the last offset is the best that is known.
             self.leader_clock.refresh(RECENT).await;
         }

@@ -10,7 +10,7 @@ use super::{
     handshake::REMOVED,
     headers::{
         CALLS_BACK, IS_CALLBACK, KNOWS_ABORT, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY,
-        LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity, TAKEOVER_TAG,
+        KNOWS_TARGETS, LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity, TAKEOVER_TAG,
     },
     http::PeerResponse,
     silence::SilenceTimer,
@@ -221,6 +221,7 @@ impl PeerConnection {
             .header(KNOWS_HISTORY, "true")
             .header(KNOWS_REGISTRY, "true")
             .header(KNOWS_ABORT, "true")
+            .header(KNOWS_TARGETS, "true")
             .header(KNOWS_COMPRESSION, "true")
             .header(LEADER_PRIORITY, self.leader_priority)
             .header(TAKEOVER_TAG, self.takeover_tag.map(|tag| tag.to_string()).unwrap_or_default())

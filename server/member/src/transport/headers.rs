@@ -21,6 +21,8 @@ pub(crate) const KNOWS_HISTORY: &str = "x-cairn-knows-history";
 pub(crate) const KNOWS_REGISTRY: &str = "x-cairn-knows-registry";
 /// A header of the handshake. It says that the sender applies the entries that abort a CA rotation.
 pub(crate) const KNOWS_ABORT: &str = "x-cairn-knows-rotation-abort";
+/// A header of the handshake. It says that the sender applies the entries that name the target of a backup.
+pub(crate) const KNOWS_TARGETS: &str = "x-cairn-knows-backup-targets";
 /// A header of the handshake. It says that the sender can open a store of format 2, with compressed values.
 pub(crate) const KNOWS_COMPRESSION: &str = "x-cairn-knows-compression";
 /// A header of the handshake, with the sender's `--leader-priority`.

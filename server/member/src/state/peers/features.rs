@@ -17,6 +17,7 @@ pub(crate) struct PeerFeatures {
     knows_history: Mutex<BTreeMap<u64, bool>>,
     knows_registry: Mutex<BTreeMap<u64, bool>>,
     knows_abort: Mutex<BTreeMap<u64, bool>>,
+    knows_targets: Mutex<BTreeMap<u64, bool>>,
     knows_compression: Mutex<BTreeMap<u64, bool>>,
     leader_priorities: Mutex<BTreeMap<u64, i64>>,
 }
@@ -71,6 +72,15 @@ impl PeerFeatures {
     /// Returns `None` for a member that has not called since this one started.
     pub fn knows_abort(&self, id: u64) -> Option<bool> {
         self.knows_abort.lock().get(&id).copied()
+    }
+
+    pub fn set_knows_targets(&self, from: u64, knows_targets: bool) {
+        self.knows_targets.lock().insert(from, knows_targets);
+    }
+
+    /// Returns false also for a member that has not called since this one started.
+    pub fn knows_targets(&self, id: u64) -> bool {
+        self.knows_targets.lock().get(&id) == Some(&true)
     }
 
     pub fn set_knows_compression(&self, from: u64, knows_compression: bool) {
