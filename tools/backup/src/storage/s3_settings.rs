@@ -37,6 +37,9 @@ const CONTAINER_CREDENTIALS: [&str; 2] =
 const ENDPOINT_VARIANTS: [&str; 2] = ["AWS_USE_FIPS_ENDPOINT", "AWS_USE_DUALSTACK_ENDPOINT"];
 const IGNORES_ENDPOINTS: &str = "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS";
 const METADATA_DISABLED: &str = "AWS_EC2_METADATA_DISABLED";
+/// The AWS CLI's name and that of `object_store`, in this order.
+const METADATA_ENDPOINTS: [&str; 2] = ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"];
+const METADATA_MODE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE";
 /// A profile has them under the same names in lower case.
 const CREDENTIALS: [&str; 3] = [KEY_ID, "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
@@ -165,10 +168,14 @@ fn with_flat_keys(text: &str) -> String {
 fn add_profile(settings: &mut Settings, profile: &Profile) -> Result {
     let value = |key: &str| profile.get(key).cloned().flatten().filter(|value| !value.is_empty());
     let of_s3 = |key: &str| value(key).or_else(|| value(&format!("s3.{key}")));
-    for name in ENDPOINT_VARIANTS.into_iter().chain([IGNORES_ENDPOINTS]) {
+    for name in ENDPOINT_VARIANTS.into_iter().chain([IGNORES_ENDPOINTS, METADATA_ENDPOINTS[0], METADATA_MODE])
+    {
         if let Some(value) = of_s3(&name["AWS_".len()..].to_ascii_lowercase()) {
             settings.entry(name.to_owned()).or_insert(value);
         }
+    }
+    if let Some(url) = settings.get(METADATA_ENDPOINTS[0]).map(|url| url.trim_end_matches('/').to_owned()) {
+        settings.entry(METADATA_ENDPOINTS[1].to_owned()).or_insert(url);
     }
     if value("services").is_some() && first_of(settings, &ENDPOINTS).is_none() {
         return Err(BackupError::usage(
@@ -188,7 +195,7 @@ fn add_profile(settings: &mut Settings, profile: &Profile) -> Result {
     for name in CREDENTIALS {
         settings.extend(value(&name.to_ascii_lowercase()).map(|value| (name.to_owned(), value)));
     }
-    let other_kinds = ["role_arn", "credential_process", "sso_session", "sso_start_url"];
+    let other_kinds = ["role_arn", "credential_process", "sso_session", "sso_start_url", "login_session"];
     match other_kinds.into_iter().find(|key| value(key).is_some()) {
         Some(key) => Err(BackupError::usage(format!(
             "the profile gets its credentials by {key}, and Cairn reads only keys: set the variables that \
@@ -231,8 +238,36 @@ fn check_switches(settings: &Settings) -> Result {
     Ok(())
 }
 
+/// Refuses a source of credentials that `object_store` would pass over, only to take the machine's identity.
+fn check_credential_source(settings: &Settings) -> Result {
+    let has = |name: &str| settings.contains_key(name);
+    let refuse = |present: &str, missing: &str| {
+        Err(BackupError::usage(format!(
+            "{present} is set, and Cairn reads it only with {missing}: set that too"
+        )))
+    };
+    if has(KEY_ID) || is_true(settings, "AWS_SKIP_SIGNATURE") {
+        return Ok(());
+    }
+    let [relative_uri, full_uri] = CONTAINER_CREDENTIALS;
+    let needs = |present: &str, partner: &str| if has(partner) { Ok(()) } else { refuse(present, partner) };
+    let wants_ipv6 = settings.get(METADATA_MODE).is_some_and(|mode| mode.eq_ignore_ascii_case("ipv6"));
+    if has(WEB_IDENTITY) {
+        needs(WEB_IDENTITY, "AWS_ROLE_ARN")
+    } else if has(relative_uri) {
+        Ok(())
+    } else if has(full_uri) {
+        needs(full_uri, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
+    } else if wants_ipv6 && first_of(settings, &METADATA_ENDPOINTS).is_none() {
+        refuse(METADATA_MODE, METADATA_ENDPOINTS[0])
+    } else {
+        Ok(())
+    }
+}
+
 fn check(settings: &Settings) -> Result {
     check_switches(settings)?;
+    check_credential_source(settings)?;
     if let Some((name, url)) = first_of(settings, &ENDPOINTS) {
         let has_scheme = url.starts_with("http://") || url.starts_with("https://");
         if !has_scheme || url.parse::<Uri>().is_err() || reqwest::Url::parse(url).is_err() {
@@ -313,6 +348,15 @@ mod tests {
     }
 
     #[test]
+    fn the_metadata_service_is_where_the_aws_cli_looks_for_it() {
+        let of_profile = load_with("[default]\nec2_metadata_service_endpoint = http://127.0.0.1:9/", &[]);
+        let of_variable = load(&[(METADATA_ENDPOINTS[0], "http://127.0.0.1:9"), (METADATA_MODE, "IPv6")]);
+        for settings in [of_profile, of_variable] {
+            assert_eq!(settings.expect("it is read")[METADATA_ENDPOINTS[1]], "http://127.0.0.1:9");
+        }
+    }
+
+    #[test]
     fn a_profile_that_leads_to_another_server_or_identity_is_refused() {
         for (config, variables, word) in [
             ("[default]\nrole_arn = arn", &[][..], "role_arn"),
@@ -323,6 +367,10 @@ mod tests {
                 IGNORES_ENDPOINTS,
             ),
             ("", &[(METADATA_DISABLED, "True")], METADATA_DISABLED),
+            ("[default]\nlogin_session = arn", &[], "login_session"),
+            ("[default]\nec2_metadata_service_endpoint_mode = IPv6", &[], METADATA_MODE),
+            ("", &[(WEB_IDENTITY, "token")], "AWS_ROLE_ARN"),
+            ("", &[(CONTAINER_CREDENTIALS[1], "http://127.0.0.1:9")], CONTAINER_CREDENTIALS[1]),
         ] {
             let text = load_with(config, variables).expect_err(config).to_string();
             assert!(text.contains(word), "{text}");
