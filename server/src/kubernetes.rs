@@ -48,6 +48,19 @@ pub(crate) enum KubernetesError {
     Body(#[from] serde_json::Error),
 }
 
+impl KubernetesError {
+    /// Returns whether the API server is unreachable or overloaded, so that the same request may succeed later.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            KubernetesError::Connect(_) => true,
+            KubernetesError::Refused { status, .. } => {
+                status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
+            }
+            _ => false,
+        }
+    }
+}
+
 /// An object in the pod's namespace.
 pub(crate) struct ObjectPath {
     /// Such as `api/v1`.

@@ -71,10 +71,10 @@ fn is_called_etcd() -> bool {
     program.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"etcd"))
 }
 
-/// Re-executes the binary with the same arguments, in the same process. Only the corruption count carries over, and the
-/// fact that `--force-new-cluster` was already applied.
+/// Re-executes the binary with the same arguments, in the same process. Only the corruption count carries over, the fact
+/// that `--force-new-cluster` was already applied, and the signal of a member that may still have to leave its cluster.
 fn reexec() -> ! {
-    cairn_host::internal::end_if_signalled();
+    let pending_signal = cairn_host::internal::end_if_signalled();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let arguments: Vec<_> = arguments.collect();
@@ -84,6 +84,7 @@ fn reexec() -> ! {
             .args(&arguments)
             .envs([metrics::reexec_variable()])
             .envs(spent_force_variable())
+            .envs(pending_signal.clone())
             .exec()
     };
     // If the program file was replaced meanwhile, its old name no longer works. Then /proc/self/exe still leads to

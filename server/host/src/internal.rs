@@ -13,5 +13,5 @@ pub use crate::process::recovery_request::{
     OLD_STORE_PREFIX, RecoveryDir, RecoveryReply, RecoveryRequest, StoreState, SurveyedMember,
     free_old_store_path,
 };
-pub use crate::process::signals::restart::end_if_signalled;
+pub use crate::process::signals::restart::{end_if_signalled, install_across_reexec};
 pub use crate::security::pki::ca_files::{CaFiles, ca_chain, is_ca_key_missing};

@@ -3,7 +3,8 @@
 //!
 //! Owns      the choice between bootstrapping the cluster and asking it for admission.
 //! Holds     1. only the first listed member bootstraps a cluster, alone, and only after every other listed member has
-//!              said that it has no data. So a member that has lost its data never bootstraps a second one;
+//!              said that it has no data, and no surplus pod may have any. So a member that has lost its data never
+//!              bootstraps a second one;
 //!           2. two bootstraps never share a cluster id;
 //!           3. a member gives its files up only after a quorum has removed its id, and it keeps those that may have
 //!              writes which the cluster lacks.
@@ -97,7 +98,8 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
     }
     let mut causes = Vec::new();
     let timeout = 2 * options.peer_timeouts().silence();
-    for (name, urls) in listed.iter().filter(|(name, _)| **name != options.name) {
+    let surplus = file.list.surplus_pods();
+    for (name, urls) in listed.iter().chain(&surplus).filter(|(name, _)| **name != options.name) {
         let body = options.name.clone().into();
         match request_peer(&file.dialer, &urls[0], Method::POST, ADMISSION_PATH, &[], body, timeout).await {
             Ok(response) if response.status == StatusCode::NO_CONTENT => {}
@@ -105,6 +107,8 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
                 Some(plan) => return Ok(plan),
                 None => causes.push(format!("{name}: {}", printable(response.body.trim_ascii()))),
             },
+            // Most of those pods do not exist.
+            Err(_) if surplus.contains_key(name) => {}
             Err(error) => causes.push(format!("{name}: {error}")),
         }
     }
@@ -120,6 +124,7 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
         )]),
         true if *first != options.name => Err(vec![format!("none has data, and {first} founds the cluster")]),
         true => {
+            file.list.check_for_surplus_volumes().await.map_err(|error| vec![error.to_string()])?;
             Ok(BootstrapPlan { start: StartMode::New { others: Vec::new() }, fresh: true, peers: [].into() })
         }
     }

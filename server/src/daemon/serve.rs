@@ -64,7 +64,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
 
 /// Handles signals for a listed member, which may have to leave its cluster first. Returns the signal after that.
 pub(super) fn hold_signal(api: Arc<ApiState>) -> io::Result<oneshot::Receiver<StopSignal>> {
-    let signalled = signals::install()?;
+    let signalled = cairn_host::internal::install_across_reexec()?;
     let (sender, released) = oneshot::channel();
     tokio::spawn(async move {
         let Ok(signal) = signalled.await else { return };
@@ -72,7 +72,7 @@ pub(super) fn hold_signal(api: Arc<ApiState>) -> io::Result<oneshot::Receiver<St
             departure::leave_if_excluded(&file.list, || api.running()).await;
         }
         if api.running().is_some_and(Member::has_ended) {
-            // The daemon now empties the data directory of a member that has left, and exits in place of a restart.
+            // The daemon now empties its data directory or installs a snapshot. The restarted process gets the signal.
             tokio::time::sleep(CLEANUP_TIMEOUT).await;
             signal.end_process();
         }

@@ -106,7 +106,7 @@ pub(super) async fn start(
     options.member.callbacks = callbacks;
     let audit = audit_log::open(&options.flags, options.owns_process).map_err(refused)?;
     let list = MemberList::of(&options).map_err(refused)?;
-    RecoveryDir::of(&options.data_dir).finish_install().map_err(|error| {
+    RecoveryDir::of(&options.data_dir).settle().map_err(|error| {
         StartAbort::Failed(
             ExitStatus::DataUnreadable,
             format!("cannot finish an interrupted recovery: {error}"),

@@ -3,22 +3,27 @@
 //!
 //! Owns      the decision to leave, the order in which several members do, and how long a stop waits for that.
 //! Holds     1. a member leaves only if a list that it has just read excludes it. A signal alone is no reason;
-//!           2. it leaves only while a majority of the listed voters is connected, and so is one of all that remain;
+//!           2. it leaves only while a majority of the listed voters keeps up, and so does one of all that remain;
 //!           3. members leave one at a time, in the reverse order of their ids, so each checks the real membership.
 //! Never     removes another member: `members_file` removes those that are gone.
 
 use super::{
+    listed_clusters::ask_for_store,
     member_list::{ListError, MemberList},
     members_file::has_urls,
 };
 use crate::member::{Caller, Member, MemberId, RpcError};
 use cairn_core::founders::InitialCluster;
+use cairn_host::internal::StoreState;
 use cairn_proto::etcdserverpb as pb;
+use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 const RETRY: Duration = Duration::from_millis(500);
+/// A member keeps up if it gets a committed entry within this time.
+const REPLICATION_TIME: Duration = Duration::from_millis(500);
 /// A proposal that a change of the leader has dropped gets no response.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stop waits for an API server that has answered before, to learn whether this member is surplus.
@@ -31,8 +36,8 @@ const POD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Why a member cannot leave yet.
 #[derive(PartialEq, Debug, thiserror::Error)]
 enum Obstacle {
-    #[error("only {connected} of the {staying} voters that stay are connected")]
-    Staying { connected: usize, staying: usize },
+    #[error("only {current} of the {staying} voters that stay are connected and up to date")]
+    Staying { current: usize, staying: usize },
     #[error("the other voters would have no quorum")]
     Quorum,
     #[error("{0} leaves first")]
@@ -105,25 +110,47 @@ async fn try_to_leave(member: &Member, list: &MemberList, listed: &InitialCluste
     let member = member.called_by(Caller::Itself);
     let own_id = member.member_id().0;
     let is_listed = |other: &pb::Member| listed.values().any(|urls| has_urls(other, urls));
-    let is_connected = |id: u64| id == own_id || member.is_connected_to(MemberId(id));
     let attempt = async {
         let request = pb::MemberListRequest { linearizable: true };
         let members = member.member_list(request).await.map_err(Obstacle::Refused)?.members;
+        let current = current_members(&member, &members).await;
+        let is_current = |id: u64| current.contains(&id);
         if member.status().is_leader {
             // A listed leader removes the surplus members that are gone.
             let successor =
-                most_advanced(&member, &members, |other| is_listed(other) && is_connected(other.id));
+                most_advanced(&member, &members, |other| is_listed(other) && is_current(other.id));
             if let Some(successor) = successor.await {
                 member.move_leader(successor).await.map_err(Obstacle::Refused)?;
             }
         }
-        check(&members, own_id, is_listed, is_connected)?;
+        check(&members, own_id, is_listed, is_current)?;
         list.last_departure.record();
         member.member_remove(pb::MemberRemoveRequest { id: own_id }).await.map_err(Obstacle::Refused)?;
         info!("this member is not listed, and has left the cluster");
         Ok(())
     };
     timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or(Err(Obstacle::Late))
+}
+
+/// Returns the ids of the members that are connected and keep up. One that receives a snapshot cannot acknowledge writes.
+async fn current_members(member: &Member, members: &[pb::Member]) -> Vec<u64> {
+    let target = member.status().committed_index;
+    sleep(REPLICATION_TIME).await;
+    let id_if_current = async |other: &pb::Member| {
+        if other.id == member.member_id().0 {
+            return Some(other.id);
+        }
+        if !member.is_connected_to(MemberId(other.id)) {
+            return None;
+        }
+        match ask_for_store(member, &other.peer_urls).await {
+            StoreState::Open { index, .. } => (index >= target).then_some(other.id),
+            StoreState::Empty => None,
+            // 0.3.0 does not report its store.
+            StoreState::Unknown { .. } => member.is_connected_to(MemberId(other.id)).then_some(other.id),
+        }
+    };
+    join_all(members.iter().map(id_if_current)).await.into_iter().flatten().collect()
 }
 
 async fn most_advanced(
@@ -141,7 +168,7 @@ fn check(
     members: &[pb::Member],
     own_id: u64,
     is_listed: impl Fn(&pb::Member) -> bool,
-    is_connected: impl Fn(u64) -> bool,
+    is_current: impl Fn(u64) -> bool,
 ) -> Result<(), Obstacle> {
     let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
     if !voters.iter().any(|voter| voter.id == own_id) {
@@ -149,14 +176,14 @@ fn check(
     }
     let others = Vec::from_iter(voters.into_iter().filter(|voter| voter.id != own_id));
     let staying = others.iter().filter(|voter| is_listed(voter)).count();
-    let connected = others.iter().filter(|voter| is_listed(voter) && is_connected(voter.id)).count();
-    if connected <= staying / 2 {
-        return Err(Obstacle::Staying { connected, staying });
+    let current = others.iter().filter(|voter| is_listed(voter) && is_current(voter.id)).count();
+    if current <= staying / 2 {
+        return Err(Obstacle::Staying { current, staying });
     }
-    if others.iter().filter(|voter| is_connected(voter.id)).count() <= others.len() / 2 {
+    if others.iter().filter(|voter| is_current(voter.id)).count() <= others.len() / 2 {
         return Err(Obstacle::Quorum);
     }
-    match others.iter().find(|voter| !is_listed(voter) && is_connected(voter.id) && voter.id > own_id) {
+    match others.iter().find(|voter| !is_listed(voter) && is_current(voter.id) && voter.id > own_id) {
         Some(first) => Err(Obstacle::Turn(first.name.clone())),
         None => Ok(()),
     }
@@ -166,8 +193,8 @@ fn check(
 mod tests {
     use super::*;
 
-    /// `members` has one letter for each member from id 0 on: `s` stays and `x` is surplus, in capitals if it is
-    /// connected. `l` is a surplus learner.
+    /// `members` has one letter for each member from id 0 on: `s` stays and `x` is surplus, in capitals if it
+    /// keeps up. `l` is a surplus learner.
     fn may_leave(members: &str, own_id: u64) -> Result<(), Obstacle> {
         let letter = |id: u64| members.as_bytes()[id as usize];
         let member = |id| pb::Member {
@@ -189,9 +216,9 @@ mod tests {
 
     #[test]
     fn no_voter_leaves_while_those_that_stay_would_have_no_quorum() {
-        assert_eq!(may_leave("sXXXX", 4), Err(Obstacle::Staying { connected: 0, staying: 1 }));
-        assert_eq!(may_leave("SsX", 2), Err(Obstacle::Staying { connected: 1, staying: 2 }));
-        assert_eq!(may_leave("XX", 1), Err(Obstacle::Staying { connected: 0, staying: 0 }));
+        assert_eq!(may_leave("sXXXX", 4), Err(Obstacle::Staying { current: 0, staying: 1 }));
+        assert_eq!(may_leave("SsX", 2), Err(Obstacle::Staying { current: 1, staying: 2 }));
+        assert_eq!(may_leave("XX", 1), Err(Obstacle::Staying { current: 0, staying: 0 }));
         assert_eq!(may_leave("SSsXX", 4), Ok(()));
         assert_eq!(may_leave("sl", 1), Ok(()), "a learner is part of no quorum");
     }

@@ -21,6 +21,8 @@ use std::{
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const DEPARTURE_AGE_MAX: Duration = Duration::from_secs(5);
+/// The chart's Role lets a member read the PVCs of this many pods.
+const SUPPORTED_REPLICAS_MAX: u64 = 7;
 /// A mistyped replica count must not make each member dial thousands of names.
 const REPLICAS_MAX: u64 = 255;
 
@@ -34,6 +36,11 @@ pub(crate) enum ListError {
     Unlisted(String),
     #[error("the replicas of the StatefulSet do not include {0}")]
     Surplus(String),
+    #[error(
+        "the PVC {0} may have the cluster's data. Raise the replicas to include it, or delete it to start an empty \
+         cluster"
+    )]
+    SurplusVolume(String),
     #[error("--members-statefulset: {0}")]
     Kubernetes(#[from] KubernetesError),
     #[error("the StatefulSet is deleted or has no replicas")]
@@ -142,6 +149,26 @@ impl MemberList {
         let replicas = path.get().await?.and_then(|scale| scale["spec"]["replicas"].as_u64());
         let replicas = replicas.filter(|replicas| *replicas > 0).ok_or(ListError::Stopped)?;
         *set.replicas.lock() = Some(replicas.min(REPLICAS_MAX));
+        Ok(())
+    }
+
+    /// Returns the pods that a scale-down may have excluded, while they still have the cluster's data.
+    pub fn surplus_pods(&self) -> InitialCluster {
+        let (Some(set), Ok(listed)) = (&self.stateful_set, self.read()) else { return InitialCluster::new() };
+        let mut pods = set.pods(SUPPORTED_REPLICAS_MAX, InitialCluster::new(), &self.own_name);
+        pods.retain(|name, _| !listed.contains_key(name));
+        pods
+    }
+
+    /// Fails if a surplus pod has a volume. Without the API server, nothing is known about those.
+    pub async fn check_for_surplus_volumes(&self) -> Result<(), ListError> {
+        for pod in self.surplus_pods().into_keys().filter(|_| self.knows_replicas()) {
+            let claim = format!("data-{pod}");
+            let path = ObjectPath { group: "api/v1", resource: format!("persistentvolumeclaims/{claim}") };
+            if path.get().await?.is_some_and(|claim| claim["spec"]["volumeName"].is_string()) {
+                return Err(ListError::SurplusVolume(claim));
+            }
+        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 //! Owns      the admission of a listed member without data, promotions, and removals.
 //! Holds     1. a member without data always gets a new id, and begins as a learner;
 //!           2. no member that is connected is removed, so no change costs the quorum. It leaves by `departure`;
-//!           3. a list that cannot be read, or that does not list this member, changes nothing;
+//!           3. a list that cannot be read, or that does not list this member, removes nobody;
 //!           4. a member with data set aside never says that it has none.
 //! Never     bootstraps a cluster: `daemon::listed` does.
 
@@ -193,11 +193,14 @@ async fn follow_list(
         // A removal is final, so it needs the replica count of this moment.
         list.refresh().await?;
     }
-    let listed = list.read_with(list.own_name())?;
+    let listed = list.read()?;
+    // An unlisted leader still promotes, because it may need a learner as its successor.
+    let may_remove = listed.contains_key(list.own_name());
     let members = leader.member_list(pb::MemberListRequest { linearizable: false }).await?.members;
     let is_listed = |member: &pb::Member| listed.values().any(|urls| has_urls(member, urls));
     let is_connected = |id: u64| id == leader.member_id().0 || leader.is_connected_to(MemberId(id));
-    let unwanted = members.iter().filter(|member| !is_listed(member) && !is_connected(member.id));
+    let unwanted =
+        members.iter().filter(|member| may_remove && !is_listed(member) && !is_connected(member.id));
     let since = |id| unwanted_since.get(&id).copied().unwrap_or_else(Instant::now);
     *unwanted_since = unwanted.map(|member| (member.id, since(member.id))).collect();
     for id in overdue.into_iter().filter(|id| unwanted_since.contains_key(id)) {
@@ -217,5 +220,6 @@ async fn follow_list(
         leader.member_promote(pb::MemberPromoteRequest { id: learner.id }).await?;
         info!(name = learner.name, "promoted a listed learner");
     }
+    list.read_with(list.own_name())?;
     Ok(())
 }

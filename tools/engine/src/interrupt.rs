@@ -32,6 +32,8 @@ pub enum OutputStage {
     OccupiedDir(PathBuf),
     CompleteDir(PathBuf),
     CompleteFile(PathBuf),
+    /// The result is only a step of the calling program.
+    WithCaller,
 }
 
 static STAGE: Mutex<OutputStage> = Mutex::new(OutputStage::Nothing);
@@ -102,6 +104,7 @@ impl OutputStage {
             }
             OutputStage::CompleteDir(dir) => format!("the new member is complete: {}", start(dir)),
             OutputStage::CompleteFile(file) => complete(file),
+            OutputStage::WithCaller => retry.to_owned(),
         }
     }
 }

@@ -85,7 +85,8 @@ pub fn recover_cluster(
     run_printing(json, |output| recover::run(survivors, new, root_password, output))
 }
 
-/// Like [`recover_cluster`] with a new member, but returns the JSON report and prints nothing.
+/// Like [`recover_cluster`] with a new member, but returns the JSON report and prints nothing. The caller moves the
+/// member to its place.
 ///
 /// # Errors
 /// As [`restore_data_dir`].
@@ -93,7 +94,9 @@ pub fn recover_with_report(
     survivors: &[MemberArgs],
     new: &RestoreArgs,
 ) -> Result<serde_json::Value, TaskError> {
-    run_capturing(|output| recover::run(survivors, Some(new), None, output))
+    let report = run_capturing(|output| recover::run(survivors, Some(new), None, output))?;
+    *interrupt::stage() = interrupt::OutputStage::WithCaller;
+    Ok(report)
 }
 
 /// Compares the directories of stopped etcd members, and makes a data directory from the newest. `release` is the

@@ -7,7 +7,7 @@
 //! Owns      the directory `recovery`: the request, the reply, and the new store until it is installed.
 //! Holds     1. a request counts only while the command that wrote it holds its lock;
 //!           2. the old store is renamed before the new one, so an interruption between the two can be completed.
-//! Never     decides whether a recovery is safe, or removes a store.
+//! Never     decides whether a recovery is safe, or removes a store that has served.
 
 use cairn_engine::internal::{ReplaceOptions, replace_file};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -104,9 +104,12 @@ impl RecoveryDir {
 
     /// Returns the request of a command that still runs.
     pub fn live_request(&self) -> Option<RecoveryRequest> {
-        let request = read_json(&self.dir.join("request"))?;
-        let lock = File::open(self.dir.join("lock")).ok()?;
-        matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)).then_some(request)
+        read_json(&self.dir.join("request")).filter(|_| self.has_command())
+    }
+
+    fn has_command(&self) -> bool {
+        let lock = File::open(self.dir.join("lock"));
+        lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     pub fn write_reply(&self, reply: &RecoveryReply) -> io::Result<()> {
@@ -131,8 +134,18 @@ impl RecoveryDir {
         Ok(old_store)
     }
 
+    /// Cleans up after an interrupted command, before the member starts. A staged store that is not installed now is
+    /// removed, because the member's own store may get further writes.
+    pub fn settle(&self) -> io::Result<()> {
+        if !self.stage().exists() || self.has_command() {
+            return Ok(());
+        }
+        self.finish_install()?;
+        fs::remove_dir_all(self.stage())
+    }
+
     /// Does the second half of [`RecoveryDir::install`], if only the first has happened.
-    pub fn finish_install(&self) -> io::Result<()> {
+    fn finish_install(&self) -> io::Result<()> {
         let staged = self.stage().join("member");
         let member = self.data_dir.join("member");
         if staged.exists() && !member.exists() {
@@ -167,10 +180,11 @@ mod tests {
         let member = data_dir.path().join("member");
         fs::create_dir_all(member.join("old")).expect("it is created");
         fs::create_dir_all(recovery.stage().join("member/new")).expect("it is created");
-        recovery.finish_install().expect("there is nothing to do");
-        assert!(member.join("old").exists());
+        recovery.settle().expect("it is removed");
+        assert!(member.join("old").exists() && !recovery.stage().exists(), "it would be outdated later");
+        fs::create_dir_all(recovery.stage().join("member/new")).expect("it is created");
         fs::rename(&member, data_dir.path().join("aside")).expect("it is renamed");
-        recovery.finish_install().expect("it is renamed");
+        recovery.settle().expect("it is renamed");
         assert!(member.join("new").exists());
     }
 }

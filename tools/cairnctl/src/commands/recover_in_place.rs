@@ -23,6 +23,7 @@ use std::{
     cmp::Reverse,
     fs,
     num::NonZeroU64,
+    os::unix::fs::MetadataExt as _,
     path::Path,
     time::{Duration, Instant},
 };
@@ -41,7 +42,7 @@ enum Refusal {
         "most voters run and have their data, so they can form a quorum. Check their logs, certificates and network"
     )]
     CanElect,
-    #[error("the data of {0} is as new as this member's, or newer. Run this command there")]
+    #[error("{0} has newer data, or the same data and a name that sorts first. Run this command there")]
     NotNewest(String),
     #[error(
         "{0} has data of another cluster. Recover on the member whose data you want to keep, with --force"
@@ -56,10 +57,7 @@ enum Refusal {
 
 pub(super) fn run(data_dir: &Path, values: &FlagValues) -> Outcome {
     let report = EventReporter::new(values)?;
-    if !data_dir.join("member/wal").is_dir() {
-        let text = format!("{} is not a data directory with its WAL in member/wal", data_dir.display());
-        return Err(Failure::arguments(text));
-    }
+    check_data_dir(data_dir)?;
     let dir = RecoveryDir::of(data_dir);
     let _lock = dir.lock()?;
     let force = values.switch("force");
@@ -80,6 +78,25 @@ pub(super) fn run(data_dir: &Path, values: &FlagValues) -> Outcome {
     let revision = wait_for_new_cluster(&dir, &cluster_id)?;
     dir.withdraw_request()?;
     finish(&report, &members, &cluster_id, revision, &old_store)
+}
+
+fn check_data_dir(data_dir: &Path) -> Outcome {
+    let path = data_dir.display();
+    let owner = fs::metadata(data_dir).map_err(|error| Failure::arguments(format!("{path}: {error}")))?.uid();
+    // The member must be able to read the request, and to open the new store. In a pod, root may own the volume.
+    let owner = fs::metadata(data_dir.join("member")).map_or(owner, |member| member.uid());
+    let text = if owner != rustix::process::geteuid().as_raw() {
+        format!("{path} belongs to the user with ID {owner}. Run this command as that user")
+    } else if data_dir.join("member/wal").is_dir() {
+        return Ok(());
+    } else if data_dir.join("member/engine.db").exists() {
+        format!(
+            "{path} has no WAL. With --wal-dir, stop the member, and use --from-wal-dir without --in-place"
+        )
+    } else {
+        format!("{path} has no data. Run this command on a member that has survived")
+    };
+    Err(Failure::arguments(text))
 }
 
 fn refused(refusal: Refusal) -> Failure {
