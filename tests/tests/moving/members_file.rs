@@ -165,6 +165,30 @@ async fn unlisted_members_leave_before_they_stop_and_listed_ones_stay() {
 }
 
 #[tokio::test]
+async fn an_unlisted_leader_promotes_the_only_listed_member_before_it_leaves() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("members");
+    let mut servers = three(&file).await;
+    write(&servers[1].client().await, 0..10, 100, 0).await;
+    let written = revision(&servers[1].client().await).await;
+    servers[0].kill();
+    fs::remove_dir_all(servers[0].data_dir()).expect("ours");
+    servers[0].begin();
+    let is_admitted =
+        |server: &Server| server.log().contains("removed a listed member that has lost its data");
+    until("it is being admitted", async || servers.iter().any(is_admitted)).await;
+    until("it runs as a learner", async || servers[0].data_dir().join("member/wal").exists()).await;
+
+    list(&file, &servers[..1]);
+    until("it votes", async || voters(&servers[1]).await.contains_key("m0")).await;
+    servers[1].signal(Signal::TERM);
+    servers[2].stop().await;
+    servers[1].ended().await;
+    until("one votes", async || voters(&servers[0]).await.into_keys().eq(["m0"])).await;
+    assert_eq!(revision(&servers[0].client().await).await, written);
+}
+
+#[tokio::test]
 async fn the_survivor_of_a_lost_quorum_recovers_in_place_and_the_others_join_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut servers = three(&dir.path().join("members")).await;
@@ -212,9 +236,35 @@ async fn one_command_enables_authentication_and_one_streams_a_snapshot() {
     assert!(save.status().expect("it runs").success());
     assert!(must(&tools::engine(), &format!("get {} kept", file.display())).contains("value"));
 
+    refused(&format!("{endpoints} auth enable --add-root"), 128, "needs --cert");
     cairnctl(&format!("{endpoints} user add root:secret"));
     for login in ["", " --user=root:secret"] {
         cairnctl(&format!("{endpoints} auth enable --add-root{login}"));
     }
     refused(&format!("{endpoints} get kept"), 1, "user name is empty");
+}
+
+#[tokio::test]
+async fn a_root_user_is_added_only_for_a_certificate_that_works_as_root() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let certs = dir.path();
+    for line in ["init", "issue peer peer --hosts=127.0.0.1", "issue client root"] {
+        must(&tools::cairn(), &format!("cert {line} --dir={}", certs.display()));
+    }
+    let mut server = Server::idle(Program::cairn());
+    server.advertise_mtls(&certs.join("ca.pem"), &certs.join("peer.pem"), &certs.join("peer.key"));
+    server.restart().await;
+    let enable_as = |name: &str| {
+        let (url, certs) = (server.secure_url(), certs.display());
+        let files = format!("--cacert={certs}/ca.pem --cert={certs}/{name}.pem --key={certs}/{name}.key");
+        format!("--endpoints={url} {files} auth enable --add-root")
+    };
+    let without_user = format!("--endpoints={} user list", server.url());
+
+    refused(&enable_as("peer"), 1, "authentication stays disabled");
+    assert_eq!(cairnctl(&without_user), "");
+    for _ in 0..2 {
+        cairnctl(&enable_as("root"));
+    }
+    refused(&without_user, 1, "user name is empty");
 }
