@@ -30,10 +30,16 @@ use std::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// An API server that stays unavailable for this many retries counts as a failure.
+const RETRIES_MAX: u32 = 60;
 /// cert-manager marks its secrets with this annotation.
 const CERT_MANAGER_MARK: &str = "cert-manager.io/certificate-name";
+const OWN_MARK: &str = "cairn/issued";
 /// cert-manager renews 30 days before the expiry. If it has not done so by this time, it no longer manages the secret.
 const CERT_MANAGER_DAYS_MIN: i64 = 14;
+/// A CA that this command has not created may expire.
+const CA_DAYS_MIN: i64 = 90;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SecretsError {
@@ -77,9 +83,21 @@ impl ReleaseSecrets {
     pub fn keep_current(&self, days: u32) -> Result<Infallible, SecretsError> {
         crate::process::signals::end_while_starting()?;
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+            let mut retries = 0;
             loop {
-                self.check(days).await?;
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                match self.check(days).await {
+                    // A restart would cost the kubelet's backoff, while new members wait for their secrets.
+                    Err(SecretsError::Kubernetes(error)) if error.is_transient() && retries < RETRIES_MAX => {
+                        drop(writeln!(io::stderr(), "Warning: {error}. Retrying."));
+                        retries += 1;
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                    }
+                    outcome => {
+                        outcome?;
+                        retries = 0;
+                        tokio::time::sleep(CHECK_INTERVAL).await;
+                    }
+                }
             }
         })
     }
@@ -106,7 +124,8 @@ impl ReleaseSecrets {
                 if public_key(&secret, "ca.crt").as_ref() != Some(&ca.public_key) {
                     return Err(SecretsError::OtherCa(name, self.secret_name("ca")));
                 }
-                let is_of_cert_manager = secret["metadata"]["annotations"].get(CERT_MANAGER_MARK).is_some();
+                let has_mark = |mark| secret["metadata"]["annotations"].get(mark).is_some();
+                let is_of_cert_manager = has_mark(CERT_MANAGER_MARK) && !has_mark(OWN_MARK);
                 let info = certificate(&secret, "tls.crt").and_then(|der| x509::read(&der));
                 if info.is_some_and(|info| !is_due(&info, wanted.hosts, days, is_of_cert_manager)) {
                     continue;
@@ -141,6 +160,14 @@ impl ReleaseSecrets {
         let key = key.ok_or_else(|| lacks("tls.key"))?;
         let pem = text(&secret, "tls.crt").ok_or_else(|| lacks("tls.crt"))?;
         let public_key = public_key(&secret, "tls.crt").ok_or_else(|| lacks("tls.crt"))?;
+        let info = certificate(&secret, "tls.crt").and_then(|der| x509::read(&der));
+        let days_left = info.ok_or_else(|| lacks("tls.crt"))?.days_left(SystemTime::now());
+        if days_left < CA_DAYS_MIN {
+            drop(writeln!(
+                io::stderr(),
+                "Warning: the CA in {name} expires in {days_left} days. Replace it."
+            ));
+        }
         let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| lacks("tls.crt"))?;
         Ok(ReleaseCa { pem, public_key, issuer })
     }
@@ -178,7 +205,7 @@ async fn write(name: &str, ca: &str, pem: &str, key: &KeyPair, mode: ApplyMode) 
     let secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": { "name": name },
+        "metadata": { "name": name, "annotations": { OWN_MARK: "true" } },
         "type": "kubernetes.io/tls",
         "data": {
             "ca.crt": STANDARD.encode(ca),
