@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The manual's takeover of a real etcd, its undo, and the way back."""
+"""The manual's takeover of a real etcd, its undo, the way back, and the conversion to `cairn init`."""
 
-from clusters import HEALTHY, bare_machines, flags_of, revision, start_members, stop_members
+from clusters import HEALTHY, bare_machines, flags_of, join, revision, start_members, stop_members, token_in
 from reader import Fill, Shell, section
 
 m1, m2, m3 = cluster = bare_machines(1, 2, 3)
@@ -59,6 +59,21 @@ with section("migrating.md#roll-back-to-etcd") as steps:
     for shell in cluster:
         shell.run(stop)
         shell.run(move, {"m1": shell.host.name})
-    start_members("etcd", cluster, DATA)
+    jobs = start_members("etcd", cluster, DATA)
     assert m1.run("etcdctl endpoint status --cluster").count(", true, false") == 1
     m3.says("etcdctl get /app/host", "db2")
+
+with section("recovery.md#convert-a-cluster-to-cairn-init") as steps:
+    m1.run("etcdctl put /app/host db1")
+    take_over()
+    m1.run("etcdctl put /app/port 5432")
+    stop_members(jobs)
+    for shell in m2, m3:
+        shell.run(f"sudo cp -r /var/lib/etcd {shell.host.name}.etcd")
+        shell.copy_to(m1, f"{shell.host.name}.etcd")
+    output = m1.run(steps.take("sudo cairn init"))
+    join(m3, m2.run(steps.take("sudo cairn join"), token_in(output)))
+    m1.until("sudo cairnctl status", HEALTHY)
+    m3.says("sudo cairnctl get /app/port", "5432")
+    m3.run("sudo cairnctl user add app --with-certificate")
+    m3.says("sudo cairnctl certificate list", "user app")
