@@ -227,6 +227,64 @@ fn a_cluster_of_the_first_init_gains_settings_and_revocation_by_an_upgrade() {
     }
 }
 
+#[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn clusters_and_backups_of_earlier_releases_gain_the_rules_of_recovery() {
+    let Some(first) = runs().then(|| tools::fixture("first-init")).flatten() else { return };
+    let Some(last) = tools::fixture("last-release") else { return };
+    let dir = tempdir().expect("a directory");
+    let key = dir.path().join("age.key");
+    let recipient = tools::new_age_key(&key);
+    let releases = [&first, last.parent().expect("a program is in a directory")];
+    scale::in_lanes(2, releases.len(), async |number| {
+        let programs = [tools::cairn(), tools::cairnctl()];
+        check(
+            "upgrading_recovery.py",
+            &[&programs[0], &programs[1], releases[number], recipient.as_ref(), &key],
+        );
+    });
+}
+
+/// A life mostly waits, so several fit on one core.
+const TIRED_LANES: usize = 4;
+
+#[test]
+fn a_tired_operator_causes_no_hidden_loss_revived_key_or_unnoticed_cluster() {
+    if !runs() {
+        return;
+    }
+    let dir = tempdir().expect("a directory");
+    let key = dir.path().join("age.key");
+    let recipient = tools::new_age_key(&key);
+    let lives =
+        std::env::var("CAIRN_LIVES").map_or(scale::count(1, 50), |text| text.parse().expect("a number"));
+    let first_seed = scale::seed();
+    let steps = scale::count(3, 8).to_string();
+    let live = async |number: usize| {
+        let seed = (first_seed + number as u64).to_string();
+        output_of(
+            "tired.py",
+            &[&tools::cairn(), &tools::cairnctl(), recipient.as_ref(), &key, seed.as_ref(), steps.as_ref()],
+        )
+    };
+    let transcripts = scale::in_lanes(TIRED_LANES, lives, live);
+    let mut events = BTreeMap::<&str, usize>::new();
+    for event in transcripts.iter().flat_map(|text| text.lines()).filter_map(|line| line.strip_prefix("  * "))
+    {
+        *events.entry(event).or_default() += 1;
+    }
+    for (event, count) in events {
+        println!("{count:5} times {event}");
+    }
+}
+
+#[test]
+fn each_check_on_the_tired_operator_can_fail() {
+    if runs() {
+        check("tired_controls.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
 /// Each this many consecutive lives of 20 steps have every pair of procedures.
 const LIVES_WITH_ALL_PAIRS: usize = 8;
 
