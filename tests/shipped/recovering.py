@@ -241,6 +241,22 @@ def a_restore_on_another_machine_finds_the_members_of_its_source() -> None:
     restored.kill()
 
 
+def members_that_were_lost_during_a_rotation_are_found_after_its_abort() -> None:
+    source = Machine().init()
+    source.add_user("late")
+    source.at("certificate rotate-ca", 8)
+    source.at("snapshot save rotating.db")
+    source.kill()
+    restored = Machine()
+    sh(f"mkdir -p {restored.dir}/pki; cp {source.dir}/pki/ca.pem {source.dir}/pki/ca.key {restored.dir}/pki")
+    restored.init("--from rotating.db")
+    restored.at("certificate rotate-ca --abort")
+    source.power_on()
+    until("the finding", lambda: "other-cluster" in restored.findings())
+    source.kill()
+    restored.kill()
+
+
 def a_copy_takes_no_member_from_its_running_source() -> None:
     source = Machine().init()
     learner = Machine("--learner").join(source)
@@ -324,6 +340,7 @@ two_restores_of_one_member_are_two_clusters()
 an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
 a_recovery_names_what_the_backup_has_beyond_its_source()
 a_restore_on_another_machine_finds_the_members_of_its_source()
+members_that_were_lost_during_a_rotation_are_found_after_its_abort()
 a_copy_takes_no_member_from_its_running_source()
 a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery()
 a_converted_member_keeps_no_key_that_changes_the_membership()

@@ -5,31 +5,43 @@
 //! never meet, although the same clients can write to both.
 //!
 //! Owns      the leader's calls to the peer URLs of those members.
-//! Holds     1. only a server with a certificate of this cluster's CA counts;
+//! Holds     1. only a server whose certificate names a present or earlier CA of this cluster counts;
 //!           2. a copy for staging never calls its source, because it has another CA. Nor does one that 0.3.0 has made,
 //!              because it has no origin.
 //! Never     stops a member, or affects readiness. It only feeds the finding `other-cluster`.
 
-use crate::member::{
-    Member,
-    peers::members::{CLUSTER_ID, MEMBERS},
+use crate::{
+    api::gate::CallerCertificate,
+    member::Member,
+    security::tls::{
+        DialTls,
+        dial::dial,
+        settings::{DialTlsSettings, ServerTrust},
+    },
 };
+use cairn_client::race;
 use cairn_core::{
     registry::{KeyRecord, Revocation},
     state::members::peer_urls_of,
 };
+use cairn_host::net::urls::PeerUrl;
 use cairn_member::internal::{current_settings, dialer_of, leader_id, note_other_cluster};
 use futures_util::future::join_all;
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
-use tokio::time::{sleep, timeout};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
-/// A round takes at most twice this time, and the diagnosis remembers a meeting for 5 s.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// A round takes at most this time, and the diagnosis remembers a meeting for 5 s.
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) async fn watch(member: &Member) -> Infallible {
     loop {
-        join_all(former_peer_urls(member).iter().map(|url| timeout(INTERVAL, look_at(member, url)))).await;
-        sleep(INTERVAL).await;
+        let urls = former_peer_urls(member);
+        let calls = urls.iter().map(|url| timeout(CALL_TIMEOUT, look_at(member, url)));
+        tokio::join!(join_all(calls), sleep(INTERVAL));
     }
 }
 
@@ -43,8 +55,11 @@ fn former_peer_urls(member: &Member) -> BTreeSet<String> {
     let Some(authority) = &registry.authority else { return BTreeSet::new() };
     let next_id = authority.next.as_ref().map(|next| &next.id);
     let is_former_peer = |key: &&KeyRecord| {
-        let is_trusted = key.authority == authority.id || Some(&key.authority) == next_id;
-        key.is_peer && key.revocation() == Revocation::Refounded && is_trusted
+        // Members that were lost during a rotation still serve the clients of the CA that an abort has kept.
+        let shares_clients = key.authority == authority.id
+            || Some(&key.authority) == next_id
+            || authority.aborted.contains(&key.authority);
+        key.is_peer && key.revocation() == Revocation::Refounded && shares_clients
     };
     let mut urls =
         BTreeSet::from_iter(registry.keys.values().filter(is_former_peer).map(|key| key.machine.clone()));
@@ -55,17 +70,27 @@ fn former_peer_urls(member: &Member) -> BTreeSet<String> {
 }
 
 async fn look_at(member: &Member, url: &str) {
-    // The handshake is the evidence. During a CA rotation, the old members refuse this member's certificate after it.
-    if dialer_of(member).connect(url, "http/1.1").await.is_err() {
-        return;
-    }
-    // A present member may have a second address.
-    let own_id = member.cluster_id().to_string();
-    let response = member.ask_peer_url(url, MEMBERS).await;
-    let is_own =
-        response.is_ok_and(|response| response.headers.get(CLUSTER_ID).is_some_and(|id| *id == own_id));
-    // The machine may have joined during the call.
-    if !is_own && former_peer_urls(member).contains(url) {
+    let Some(certificate) = fetch_certificate(member, url).await else { return };
+    let registry = member.registry();
+    let Some(authority) = &registry.authority else { return };
+    let next_id = authority.next.as_ref().map(|next| &next.id);
+    let mut known_ids = authority.dropped.iter().chain([&authority.id]).chain(next_id);
+    let has_known_issuer = known_ids.any(|id| id == certificate.issuer());
+    // A present member may have a second address, and an old machine may have joined during the call.
+    let record = registry.keys.get(&certificate.key_id);
+    let is_own = record.is_some_and(|key| key.revocation() != Revocation::Refounded);
+    if has_known_issuer && !is_own {
         note_other_cluster(member, url);
     }
+}
+
+/// Does not verify the certificate, because this member no longer trusts the CA of an aborted rotation.
+async fn fetch_certificate(member: &Member, url: &str) -> Option<CallerCertificate> {
+    let own = dialer_of(member).tls.as_ref()?.settings().clone();
+    let settings = DialTlsSettings { trust: ServerTrust::Anyone, ..own };
+    let PeerUrl { authority, host, .. } = PeerUrl::try_from(url).ok()?;
+    let socket = race::connect(authority).await.ok()?;
+    let tls = spawn_blocking(move || DialTls::new(settings)).await.ok()?.ok()?;
+    let stream = dial(&Arc::new(tls), socket, host, "http/1.1").await.ok()?;
+    CallerCertificate::of(stream.get_ref().1.peer_certificates()?)
 }
