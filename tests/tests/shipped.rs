@@ -186,6 +186,13 @@ fn an_abort_of_a_ca_rotation_waits_for_the_upgrade_of_every_member() {
 fn a_restore_never_guesses_and_its_trust_never_goes_back_in_time() {
     if runs() {
         let dir = tempdir().expect("a directory");
+#[test]
+fn an_outdated_source_or_token_starts_no_second_cluster_and_revives_no_key() {
+    if runs() {
+        check("outdated_sources.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
         let key = dir.path().join("age.key");
         let recipient = tools::new_age_key(&key);
         check("recovering.py", &[&tools::cairn(), &tools::cairnctl(), recipient.as_ref(), &key]);

@@ -2,7 +2,7 @@
 //! The first step of `cairn join`: this machine trades its token for the cluster's CA.
 //!
 //! Owns      the claim and the keys that go with the token, and what becomes of a membership from before.
-//! Holds     1. a refused token changes nothing here;
+//! Holds     1. a refused token changes nothing here, and starts no member of another cluster than the server's;
 //!           2. a machine that has its CA and its keys continues without a token;
 //!           3. the store of a membership that has ended is moved aside, unless its own cluster still has a quorum.
 //! Never     overwrites the key of a CA that the cluster does not know.
@@ -12,7 +12,7 @@ use super::{
     cluster::ClusterClient,
     error::SetupError,
     flags::{self, JoinFlags},
-    machine::Machine,
+    machine::{Machine, peer_dialer},
     stores,
 };
 use crate::enrollment::{
@@ -20,12 +20,18 @@ use crate::enrollment::{
     membership::now_s,
     replacement::write_proofs,
 };
+use crate::member::peers::{
+    http::request_peer,
+    members::{CLUSTER_ID, MEMBERS},
+};
 use crate::security::pki::{
     MemberAddress, PkiSettings, host_and_port,
     renewal::{OwnCertificate, id_of, new_key},
     token::{JoinRefusal, JoinToken, random_secret},
 };
+use bytes::Bytes;
 use cairn_member::internal::ClusterOrigin;
+use http::{Method, StatusCode};
 use rcgen::KeyPair;
 use std::time::{Duration, Instant};
 use tokio::{net::TcpStream, time::timeout};
@@ -68,6 +74,12 @@ pub async fn admit(
         (Err(SetupError::Join { error: JoinError::Refused(JoinRefusal::OtherCluster), .. }), _) => {
             Err(SetupError::OtherCluster(machine.pki.0.clone()))
         }
+        // Continuing would start a member that the operator may have stopped for good.
+        (Err(SetupError::Join { server, error }), _)
+            if is_member && !is_own_cluster(machine, &server, &error).await? =>
+        {
+            Err(SetupError::NotAdmitted { server, error })
+        }
         // The token of the first day is used up by now, and may be of an earlier authority.
         (Err(SetupError::NoToken | SetupError::Join { .. }), Some(earlier))
             if machine.pki.has_authority() && has_joined(&earlier) && (is_of_this_cluster || is_member) =>
@@ -81,6 +93,29 @@ pub async fn admit(
         }
         (enrolled, _) => enrolled,
     }
+}
+
+/// Returns whether a server that has not granted the token belongs to the cluster of the member here.
+async fn is_own_cluster(machine: &Machine, server: &str, error: &JoinError) -> Result<bool, SetupError> {
+    let own_id = machine.pki.members().cluster_id;
+    // A member that has recorded no cluster has never served one.
+    let Some(own) = machine.existing_member()?.filter(|_| !own_id.is_empty()) else { return Ok(true) };
+    if !matches!(error, JoinError::Io(_)) {
+        // The member may have been down for longer than its certificates last.
+        machine.pki.renew()?;
+        let (dialer, url) = (peer_dialer(&own)?, format!("https://{server}"));
+        let request = request_peer(&dialer, &url, Method::GET, MEMBERS, &[], Bytes::new(), EXCHANGE_TIMEOUT);
+        match request.await {
+            Ok(response) if response.status == StatusCode::SERVICE_UNAVAILABLE => {}
+            Ok(response) => return Ok(response.headers.get(CLUSTER_ID).is_some_and(|id| *id == own_id)),
+            Err(_) => return Ok(false),
+        }
+    }
+    // The server is down or starting, as after a reboot of all machines. So it counts if it has ever been a member.
+    let prefix = format!("https://{}:", server.rsplit_once(':').map_or(server, |(host, _)| host));
+    let was_member = own.initial_cluster_given.contains(&prefix)
+        || machine.known_endpoints()?.iter().any(|url| url.starts_with(&prefix));
+    Ok(was_member || machine.service.is_running())
 }
 
 fn host_and_peer_port(server: &str) -> (String, u16) {

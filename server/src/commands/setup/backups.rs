@@ -54,19 +54,25 @@ pub fn compare_with_point(address: &str, report: &str) {
                 "The backup continues to revision {end}. The writes after revision {revision} are left out."
             );
         } else {
-            eprintln!(
-                "Warning: timeline {} ends at the higher revision {end}. If its cluster came after this one,\n\
-                 its writes are left out, and the certificates that it revoked may work again.",
-                later.line
-            );
+            warn_of_other_timeline(later);
         }
     }
+}
+
+fn warn_of_other_timeline(Timeline { line, newest_revision }: &Timeline) {
+    eprintln!(
+        "Warning: timeline {line} ends at the higher revision {newest_revision}. If its cluster came after this one,\n\
+         its writes are left out, and the certificates that it revoked may work again."
+    );
 }
 
 /// Prints whether the backup service of this machine has later writes than the survivors, which end at `origin`.
 pub fn compare_with_survivors(machine: &Machine, origin: ClusterOrigin) {
     let is_own = |timeline: &&Timeline| cluster_of(&timeline.line) == Some(origin.cluster_id);
     let (target, timelines) = list_service_target(machine).unwrap_or_default();
+    let later =
+        timelines.iter().filter(|timeline| !is_own(timeline) && timeline.newest_revision > origin.revision);
+    later.for_each(warn_of_other_timeline);
     match timelines.iter().filter(is_own).max_by_key(|timeline| timeline.newest_revision) {
         Some(Timeline { line, newest_revision }) if *newest_revision > origin.revision => eprintln!(
             "Warning: the backup in {target} has later writes, up to revision {newest_revision}.\n\

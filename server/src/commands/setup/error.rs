@@ -73,11 +73,23 @@ pub enum SetupError {
     )]
     UnrelatedCa(PathBuf),
     #[error(
-        "{} has the CA of the source, and a copy needs its own. Nothing was changed.\n\
+        "{} has a CA that the source may use, and a copy needs its own. Nothing was changed.\n\
          Make the copy on another machine, or with another --dir.",
         .0.display()
     )]
     SharedCa(PathBuf),
+    #[error(
+        "the source records no CA, so certificates that the cluster here has revoked would work again. Nothing was \
+         changed.\n\
+         For a new CA, move ca.pem and ca.key out of {}, and run the same command again.",
+        .0.display()
+    )]
+    ForgottenRevocations(PathBuf),
+    #[error(
+        "most voters of the source still run, and there would be two clusters. Nothing was changed.\n\
+         Stop the members at {0}. For a separate cluster beside them, add --copy."
+    )]
+    SourceRuns(String),
     #[error(
         "the member here serves cluster {found:x}, and not the restored cluster {expected:x}: stop it, and run the same command again"
     )]
@@ -130,6 +142,12 @@ pub enum SetupError {
     Token(#[from] MistypedToken),
     #[error("{server} {error}")]
     Join { server: String, error: JoinError },
+    #[error(
+        "{server} {error}\n\
+         The member here was removed, or may belong to another cluster. Nothing was changed.\n\
+         To join that server's cluster, get a new token. To start the member in its present one, leave the token out."
+    )]
+    NotAdmitted { server: String, error: JoinError },
     #[error("the cluster has a member named {0}: run the command again with another --name")]
     NameTaken(String),
     #[error(

@@ -22,6 +22,9 @@ use crate::{
     member::peers::members::fetch_members,
     security::pki::{MemberAddress, PkiDir},
 };
+use cairn_client::race;
+use cairn_host::net::urls::PeerUrl;
+use cairn_insight::text::shell_word;
 use cairn_member::internal::{ClusterOrigin, offline};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -30,6 +33,7 @@ use std::{
     io,
     path::{Path, PathBuf},
 };
+use tokio::time::timeout;
 
 /// It exists from the moment at which the new store is whole until the cluster is set up. Its first line has the
 /// source, and its second an [`ExpectedStore`], which 0.3.0 did not write.
@@ -54,6 +58,9 @@ pub struct ExpectedStore {
     /// The revision at which the store was built.
     #[serde(default)]
     revision: u64,
+    /// The ids of the keys that the new cluster must revoke.
+    #[serde(default)]
+    pub revocations: Vec<String>,
 }
 
 pub fn expected_store(machine: &Machine) -> Option<ExpectedStore> {
@@ -88,11 +95,16 @@ impl StoreRebuild<'_> {
         Ok(self.machine.data_dir()?.join(STAGE_DIR))
     }
 
+    /// Returns whether the same command was interrupted here, after it had chosen its CA.
+    fn has_mark(&self) -> bool {
+        self.machine.pki.read(MARK_FILE).is_ok_and(|mark| mark.starts_with(&self.mark()))
+    }
+
     /// Builds the new store beside the present one, and chooses its CA. Returns `None` if an earlier run has put it in
     /// place already.
     pub async fn build(&self, member: &MemberAddress) -> Result<Option<CaChoice>, SetupError> {
         let stage = self.stage()?;
-        if self.machine.pki.read(MARK_FILE).is_ok_and(|mark| mark.starts_with(&self.mark())) {
+        if self.has_mark() {
             let data_dir = self.machine.data_dir()?;
             let was_source_moved = self.source.has_dir(&data_dir) && !data_dir.join("member").exists();
             if was_source_moved && let Some(store) = self.expected_store_in(&stage)? {
@@ -139,8 +151,12 @@ impl StoreRebuild<'_> {
         let origin = self.origin(&report);
         self.warn_of_other_losses(origin, &report);
         let choice = self.choose_ca(stage, &store)?;
+        let is_snapshot =
+            matches!(self.source, Source::Backup(_)) && origin.is_some_and(|origin| origin.cluster_id == 0);
+        let revocations = if is_snapshot { self.later_revocations(&store)? } else { Vec::new() };
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
-        let expected = ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision };
+        let expected =
+            ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision, revocations };
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
         self.machine.pki.write(MARK_FILE, &(self.mark() + &expected))?;
         Ok(choice)
@@ -188,6 +204,42 @@ impl StoreRebuild<'_> {
         }
     }
 
+    /// A snapshot has the revocations of its time, and the stores on this machine may have later ones.
+    fn later_revocations(&self, store: &StoreIdentity) -> Result<Vec<String>, SetupError> {
+        let mut revoked = stores::revoked_keys(&self.machine.data_dir()?);
+        revoked.retain(|id, _| store.keys.get(id).is_some_and(|key| !key.is_revoked()));
+        for (id, key) in &revoked {
+            eprintln!(
+                "The key {id} of {} was revoked after the snapshot, and stays revoked.",
+                shell_word(&key.name)
+            );
+        }
+        if store.authority.is_some() && !self.flags.copy {
+            eprintln!(
+                "Warning: a snapshot lacks later revocations, except those in this machine's old stores.\n\
+                 Check `cairnctl certificate list`."
+            );
+        }
+        Ok(revoked.into_keys().collect())
+    }
+
+    /// A source without a CA tells nothing about the one here, so this goes by what that CA has been used for.
+    fn check_ca_without_record(&self) -> Result<(), SetupError> {
+        let pki = &self.machine.pki;
+        if !pki.has_authority() || self.has_mark() {
+            return Ok(());
+        }
+        if self.flags.copy && pki.settings_if_any()?.is_some() {
+            return Err(SetupError::SharedCa(pki.0.clone()));
+        }
+        let held = pki.authorities()?;
+        let revoked = stores::revoked_keys(&self.machine.data_dir()?);
+        if revoked.values().any(|key| held.iter().any(|ca| ca.id == key.authority)) {
+            return Err(SetupError::ForgottenRevocations(pki.0.clone()));
+        }
+        Ok(())
+    }
+
     fn choose_ca(&self, stage: &Path, store: &StoreIdentity) -> Result<CaChoice, SetupError> {
         let mut saved = self.source.ca_dirs_beside();
         saved.push(staged_ca_dir(stage));
@@ -195,6 +247,9 @@ impl StoreRebuild<'_> {
         if self.flags.replace && (store.authority.is_none() || choice == CaChoice::Local(Lineage::Unrelated))
         {
             return Err(SetupError::ForeignReplacement);
+        }
+        if store.authority.is_none() {
+            self.check_ca_without_record()?;
         }
         Ok(choice)
     }
@@ -218,6 +273,7 @@ impl StoreRebuild<'_> {
         if self.finds_live_cluster().await? || self.cluster_of_flags_has_quorum().await? {
             return Err(SetupError::StillRuns);
         }
+        self.check_source_stopped().await?;
         let data_dir = machine.data_dir()?;
         if self.source.has_dir(&data_dir) {
             return Ok(());
@@ -229,6 +285,23 @@ impl StoreRebuild<'_> {
             return Err(SetupError::OwnStore(data_dir));
         }
         machine.check_old_member(false).await
+    }
+
+    /// A cluster with etcd's flags has other certificates than this machine, and the new cluster could not find it later.
+    /// So an open peer port counts as a running member.
+    async fn check_source_stopped(&self) -> Result<(), SetupError> {
+        let Source::Survivors(dirs) = self.source else { return Ok(()) };
+        let is_of_flags =
+            |dir: &&PathBuf| matches!(StoreIdentity::read(dir), Ok(Some(store)) if store.authority.is_none());
+        for dir in dirs.iter().filter(|_| !self.flags.copy).filter(is_of_flags) {
+            let voters = stores::voter_urls(dir);
+            let running = join_all(voters.iter().map(|urls| first_open(urls))).await;
+            let running = Vec::from_iter(running.into_iter().flatten());
+            if voters.len() > 1 && running.len() > voters.len() / 2 {
+                return Err(SetupError::SourceRuns(running.join(", ")));
+            }
+        }
+        Ok(())
     }
 
     async fn finds_live_cluster(&self) -> Result<bool, SetupError> {
@@ -312,6 +385,16 @@ impl StoreRebuild<'_> {
         };
         install().map_err(SetupError::io(format_args!("move the new store into {}", data_dir.display())))
     }
+}
+
+async fn first_open(peer_urls: &[String]) -> Option<&str> {
+    for url in peer_urls {
+        let Ok(PeerUrl { authority, .. }) = PeerUrl::try_from(url.as_str()) else { continue };
+        if matches!(timeout(MEMBERS_TIMEOUT, race::connect(authority)).await, Ok(Ok(_))) {
+            return Some(url);
+        }
+    }
+    None
 }
 
 /// A CA from a backup waits here until it has been compared with that of this machine.

@@ -7,7 +7,10 @@
 
 use super::{error::SetupError, source::cairnctl};
 use cairn_core::{
-    internal::CLUSTER_ID, registry::AuthorityRecord, repair::store_file, state::stored_registry,
+    internal::CLUSTER_ID,
+    registry::{AuthorityRecord, KeyRecord},
+    repair::{recorded_members, store_file},
+    state::{members::peer_urls_of, stored_registry},
 };
 use cairn_engine::{
     inspect::with_store,
@@ -16,7 +19,7 @@ use cairn_engine::{
 use cairn_member::internal::ClusterOrigin;
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use serde_json::Value;
-use std::{io, path::Path, sync::Arc};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 /// The last entry of an origin that is a backup.
 pub const NO_ENTRY: (u64, u64) = (0, 0);
@@ -27,6 +30,7 @@ pub struct StoreIdentity {
     pub cluster_id: u64,
     pub revision: u64,
     pub authority: Option<AuthorityRecord>,
+    pub keys: BTreeMap<String, KeyRecord>,
 }
 
 impl StoreIdentity {
@@ -47,9 +51,10 @@ impl StoreIdentity {
             Ok((store.revision().unsigned_abs(), store.small_scan(SmallTree::Meta)?))
         });
         let (revision, pairs) = stored.map_err(|error| unreadable(error.to_string()))?;
-        let authority = stored_registry(&pairs).map_err(|error| unreadable(error.to_string()))?.authority;
+        let registry = stored_registry(&pairs).map_err(|error| unreadable(error.to_string()))?;
         let id = pairs.iter().find(|(key, _)| key == CLUSTER_ID).and_then(|(_, id)| id.first_chunk());
-        Ok(Some(StoreIdentity { cluster_id: id.copied().map_or(0, u64::from_be_bytes), revision, authority }))
+        let cluster_id = id.copied().map_or(0, u64::from_be_bytes);
+        Ok(Some(StoreIdentity { cluster_id, revision, authority: registry.authority, keys: registry.keys }))
     }
 }
 
@@ -62,6 +67,21 @@ pub fn highest_revision(data_dir: &Path) -> u64 {
     let stores =
         entries.filter_map(|entry| StoreIdentity::read_member(&entry.path()).inspect_err(warn).ok()?);
     stores.map(|store| store.revision).max().unwrap_or_default()
+}
+
+/// Returns the keys that a store in a data directory has revoked, by their ids. That includes stores that were moved aside.
+pub fn revoked_keys(data_dir: &Path) -> BTreeMap<String, KeyRecord> {
+    let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let stores = entries.filter_map(|entry| StoreIdentity::read_member(&entry.path()).ok()?);
+    stores.flat_map(|store| store.keys).filter(|(_, key)| key.is_revoked()).collect()
+}
+
+/// Returns the peer URLs of each voter that the last checkpoint of a store has.
+pub fn voter_urls(data_dir: &Path) -> Vec<Vec<String>> {
+    let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
+    let mut members = recorded_members(&vfs, &data_dir.join("member"));
+    members.retain(|member| member.raft_attributes.as_ref().is_some_and(|raft| !raft.is_learner));
+    members.iter().map(|member| peer_urls_of(member).to_vec()).collect()
 }
 
 /// Returns the cluster and the end of a stopped member, with its whole WAL applied.
@@ -86,7 +106,7 @@ pub fn lost_writes_warning(end: Option<ClusterOrigin>, origin: Option<ClusterOri
     };
     let Some(origin) = origin.filter(is_comparable) else {
         return Some(format!(
-            "that store is from another cluster, and may have writes that this one lacks.\n\
+            "that store is from before this cluster, and may have writes that this one lacks.\n\
              It ends at revision {}.",
             end.revision
         ));

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`cairn init --from` and `cairn join` with a source or a token that is older than what the machines know.
+
+Owns      a cluster with etcd's flags, its snapshot, and the clusters that follow from them.
+Holds     no command starts a second cluster, and no key that a store on the machine has revoked works again.
+Never     uses a continuous backup: recovering.py does.
+"""
+
+import json
+
+from machines import Machine
+from support import PATIENCE_S, says, sh, start, stop, until
+
+
+def convert_only_a_stopped_cluster() -> Machine:
+    converted, *others = old = [Machine() for _ in range(3)]
+    members = ",".join(f"{each.name}=http://{each.address}:2380" for each in old)
+    processes = []
+    for each in old:
+        flags = f"--name={each.name} --data-dir={each.name}.etcd --initial-cluster={members}"
+        flags += f" --{{listen,advertise}}-client-urls=http://{each.address}:2379"
+        flags += f" --{{listen,initial-advertise}}-peer-urls=http://{each.address}:2380"
+        processes.append(start(f"cairn {flags}", each.name))
+    client = f"cairnctl --endpoints={converted.address}:2379"
+    until("a quorum", lambda: sh(f"{client} put kept v", None) == "OK")
+    sh(f"{client} snapshot save without-ca.db")
+    stop(processes.pop(0))
+    says(converted.init_line(f"--from {converted.name}.etcd"), f"Stop the members at http://{others[0].address}", 1)
+    for process in processes:
+        stop(process)
+    return converted.init(f"--from {converted.name}.etcd")
+
+
+def a_snapshot_brings_no_revoked_key_back(member: Machine) -> None:
+    eve = f"cairnctl {member.add_user('eve')} --endpoints={member.address}:2379 get kept"
+    member.at("snapshot save with-ca.db")
+    keys = json.loads(member.at("certificate list --json"))["keys"]
+    member.at(f"certificate revoke {next(key['id'] for key in keys if key['name'] == 'eve')}")
+    member.stop()
+    sh(f"mv {member.dir}/data/member {member.dir}/data/member.old")
+    says(member.init_line("--from without-ca.db"), "would work again", 1)
+    says(member.init_line("--from without-ca.db --copy"), "a copy needs its own", 1)
+    says(member.init_line("--from with-ca.db"), "of eve was revoked after the snapshot")
+    says(eve, "revoked", 1)
+
+
+def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> None:
+    lost = Machine()
+    first_join = lost.join_line(survivor)
+    sh(first_join)
+    lost.stop()
+    sh(first_join)
+    lost.stop()
+    survivor.stop()
+    # After a reboot of all machines, the member that has made the token is down, or has no quorum yet.
+    for is_first in False, True:
+        if is_first:
+            survivor.power_on()
+            until("its peer port", lambda: sh(f"ss -Hltn src {survivor.address}:2380"))
+        joining = start(first_join, "join")
+        until("the start", lost.is_running)
+        survivor.power_on()
+        assert joining.wait(PATIENCE_S) == 0, sh("cat join.log")
+        lost.stop()
+        survivor.stop()
+    says(first_join.replace(survivor.address, "127.0.1.99"), "leave the token out", 1)
+    survivor.init(f"--from {survivor.dir}/data")
+    says(first_join, "leave the token out", 1)
+    assert not lost.is_running()
+    lost.join(survivor)
+    assert len(survivor.voters()) == 2
+
+
+first = convert_only_a_stopped_cluster()
+a_snapshot_brings_no_revoked_key_back(first)
+a_refused_token_starts_no_member_of_an_old_cluster(first)
