@@ -2,7 +2,7 @@
 """Finds the `sh` blocks of the manual. As a program, it checks that each is typed by a test or listed as untested.
 
 Owns      the name of a section, which is its page and anchor, and the rule for which `text` block is an output.
-Never     runs a command: reader.py does.
+Never     runs a command: typist.py does.
 """
 
 import re
@@ -56,7 +56,7 @@ def check() -> list[str]:
     scenes = "".join(path.read_text() for path in Path(__file__).parent.glob("manual_*.py"))
     typed = set(re.findall(r'section\("([^"]+)"\)', scenes))
     listed = {row.split("\t")[0] for row in (ROOT / UNTYPED).read_text().splitlines()[1:]}
-    for kind, names in ("typed by the row `manual`", typed), (f"listed in {UNTYPED}", listed):
+    for kind, names in ("typed by the rows `manual` and `kubelet`", typed), (f"listed in {UNTYPED}", listed):
         print(f"{sum(len(sections.get(name, [])) for name in names)} blocks are {kind}")
     faults = [f"{name}: type its commands, or list it in {UNTYPED}" for name in sections.keys() - typed - listed]
     faults += [

@@ -8,7 +8,8 @@ Never     takes a block of a page.
 import json
 import re
 
-from reader import Fill, Job, Shell, machines
+from reader import Shell, machines
+from typist import Fill, Job
 
 HEALTHY = "Healthy: all 3 members are up, and 1 voter may fail."
 

@@ -6,7 +6,8 @@ import re
 from bucket import TARGET, start_bucket
 from clusters import HEALTHY, bare_machines, flags_of, is_healthy, join, revision, secure_cluster, token_in
 from hosts import OWN_ADDRESS
-from reader import MORE, Fill, Shell, destroy, machines, section
+from reader import MORE, Shell, destroy, machines
+from typist import Fill, section
 
 AWS = start_bucket(MORE[0], OWN_ADDRESS)
 BUCKET = {"s3://BUCKET/PREFIX": TARGET}

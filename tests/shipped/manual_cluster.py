@@ -5,7 +5,8 @@ import json
 import re
 
 from clusters import findings, is_healthy, revision, token_in
-from reader import Shell, machines, section
+from reader import Shell, machines
+from typist import section
 
 m1, m2, m3, m4 = machines(1, 2, 3, 4)
 root = Shell(m1.host, "root")

@@ -5,8 +5,9 @@ import re
 from pathlib import Path
 
 from clusters import bare_machines, is_healthy, join, secure_cluster, start_members, stop_members
-from reader import Shell, section
+from reader import Shell
 from support import sh
+from typist import section
 
 m1, m2, m3 = members = secure_cluster()
 PASSWORD_PROMPTS = ["[Pp]assword of root", "again"]

@@ -4,7 +4,8 @@
 import re
 
 from clusters import HEALTHY, bare_machines, flags_of, join, revision, start_members, stop_members
-from reader import Job, Shell, destroy, machines, section
+from reader import Shell, destroy, machines
+from typist import Job, section
 
 m1, m2, m3 = old = bare_machines(1, 2, 3)
 new = bare_machines(4, 5, 6)

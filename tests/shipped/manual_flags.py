@@ -4,7 +4,8 @@
 import re
 
 from clusters import HEALTHY, bare_machines, flags_of, start_members, stop_members
-from reader import Job, Shell, section
+from reader import Shell
+from typist import Job, section
 
 m1, m2, m3, m4, m5 = bare_machines(1, 2, 3, 4, 5)
 jobs = start_members("cairn", [m1, m2, m3])

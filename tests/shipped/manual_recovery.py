@@ -4,8 +4,9 @@
 import re
 
 from clusters import findings, is_healthy, join, revision, secure_cluster, token_in
-from reader import Shell, destroy, machines, section
+from reader import Shell, destroy, machines
 from support import until
+from typist import section
 
 m1, m2, m3 = secure_cluster()
 CONFIRM = {r"\[y/N\]": "y"}

@@ -2,8 +2,9 @@
 """The manual's commands for a single member: installation, HTTP and its files. The last argument is the archive."""
 
 from clusters import bare_machines, findings
-from reader import MORE, PACKAGE, Shell, section
+from reader import MORE, PACKAGE, Shell
 from support import sh, until
+from typist import section
 
 (m1,) = bare_machines(1)
 root = Shell(m1.host, "root")

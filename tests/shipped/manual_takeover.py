@@ -2,7 +2,8 @@
 """The manual's takeover of a real etcd, its undo, the way back, and the conversion to `cairn init`."""
 
 from clusters import HEALTHY, bare_machines, flags_of, join, revision, start_members, stop_members, token_in
-from reader import Fill, Shell, section
+from reader import Shell
+from typist import Fill, section
 
 m1, m2, m3 = cluster = bare_machines(1, 2, 3)
 DATA = "--data-dir=/var/lib/etcd"

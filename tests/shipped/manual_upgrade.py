@@ -7,8 +7,9 @@ Holds     the old package is today's, with the old version number and the old da
 from pathlib import Path
 
 from clusters import HEALTHY, is_healthy, join
-from reader import MORE, PACKAGE, machines, section
+from reader import MORE, PACKAGE, machines
 from support import sh
+from typist import section
 
 OLD = "cairn_0.3.0-1_amd64.deb"
 sh(f"dpkg-deb --raw-extract {PACKAGE} old; cp {Path(MORE[0]).parent}/{{cairn,cairnctl}} old/usr/bin")

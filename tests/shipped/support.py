@@ -46,14 +46,14 @@ def stop(process: "subprocess.Popen[bytes]") -> None:
     process.wait(PATIENCE_S)
 
 
-def until(what: str, ask: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_S
+def until(what: str, ask: Callable[[], object], patience_s: int = PATIENCE_S, interval_s: float = 0.1) -> None:
+    end = time.monotonic() + patience_s
     while time.monotonic() < end:
         with contextlib.suppress(OSError):
             if ask():
                 return
-        time.sleep(0.1)
-    raise TimeoutError(f"waited {PATIENCE_S} s for {what}\n{sh('tail -n 8 *.log', None)}")
+        time.sleep(interval_s)
+    raise TimeoutError(f"waited {patience_s} s for {what}\n{sh('tail -n 8 *.log', None)}")
 
 
 def get(url: str) -> bytes:

@@ -12,6 +12,8 @@ from support import sh, until
 
 
 class Writer:
+    pause_s = 0.02
+
     def __init__(self, client: str) -> None:
         """`client` is the line that runs etcdctl with all endpoints."""
         self.client = client
@@ -22,10 +24,13 @@ class Writer:
 
     def write_without_end(self) -> None:
         for number in itertools.count():
-            if self.ends.wait(0.02):
+            if self.ends.wait(self.pause_s):
                 return
-            if sh(f"{self.client} --command-timeout=3s put /written/{number} yes", None) == "OK":
-                self.acknowledged.append(f"/written/{number}")
+            self.write(f"/written/{number}")
+
+    def write(self, key: str) -> None:
+        if sh(f"{self.client} --command-timeout=3s put {key} yes", None) == "OK":
+            self.acknowledged.append(key)
 
     def wait_for_more(self) -> None:
         count = len(self.acknowledged)

@@ -56,9 +56,13 @@ fn check(program: &str, arguments: &[&Path]) {
 }
 
 fn output_of(program: &str, arguments: &[&Path]) -> String {
+    output_within(LIMIT_S, program, arguments)
+}
+
+fn output_within(limit_s: u32, program: &str, arguments: &[&Path]) -> String {
     let dir = tempdir().expect("a directory");
     let program = xtask::root().join("tests/shipped").join(program);
-    let mut command = bounded_command(LIMIT_S);
+    let mut command = bounded_command(limit_s);
     command.arg("unshare").args(APART).args(["/usr/bin/python3", "-uB"]);
     must(command.arg(program).args(arguments).current_dir(&dir))
 }
@@ -183,16 +187,16 @@ fn an_abort_of_a_ca_rotation_waits_for_the_upgrade_of_every_member() {
 }
 
 #[test]
-fn a_restore_never_guesses_and_its_trust_never_goes_back_in_time() {
-    if runs() {
-        let dir = tempdir().expect("a directory");
-#[test]
 fn an_outdated_source_or_token_starts_no_second_cluster_and_revives_no_key() {
     if runs() {
         check("outdated_sources.py", &[&tools::cairn(), &tools::cairnctl()]);
     }
 }
 
+#[test]
+fn a_restore_never_guesses_and_its_trust_never_goes_back_in_time() {
+    if runs() {
+        let dir = tempdir().expect("a directory");
         let key = dir.path().join("age.key");
         let recipient = tools::new_age_key(&key);
         check("recovering.py", &[&tools::cairn(), &tools::cairnctl(), recipient.as_ref(), &key]);
@@ -432,14 +436,37 @@ fn the_pods_of_other_tools_start_with_only_the_image_changed() {
 
 #[test]
 #[ignore = "only `cargo xtask full` runs it"]
-fn the_members_of_the_chart_look_after_themselves() {
+fn the_values_of_the_chart_reach_a_real_api_server() {
     if !runs() {
         return;
     }
     let dir = tempdir().expect("a directory");
+    let chart = tools::release(dir.path()).chart().expect("the chart is made");
+    check("chart_values.py", &[&tools::cairn(), &chart, &fixture_of_row("helm"), &kubernetes()]);
+}
+
+/// A node in User-mode Linux has one slow CPU, and the scenes start about a hundred pods on it.
+const KUBELET_LIMIT_S: u32 = 7200;
+
+/// `CAIRN_ONLY` names the scenes to play, with spaces between them.
+#[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn the_chart_and_the_manifests_work_as_printed_under_a_real_kubelet() {
+    let Some(released) = runs().then(|| tools::fixture("last-release")).flatten() else { return };
+    if !allowed("ip tuntap add node mode tap", "a TAP device") || !has_packages("type weed", "SeaweedFS") {
+        return;
+    }
+    let dir = tempdir().expect("a directory");
     let release = tools::release(dir.path());
-    let [image, chart] = [release.image(), release.chart()].map(|made| made.expect("the file is made"));
-    check("chart.py", &[&image, &chart, &fixture_of_row("helm"), &kubernetes()]);
+    let mut arguments =
+        Vec::from([release.image(), release.chart()].map(|made| made.expect("the file is made")));
+    arguments.extend([tools::cairn(), tools::cairnctl()]);
+    arguments.push(released.parent().expect("a program is in a directory").to_owned());
+    arguments.extend(["kubernetes", "kubernetes-tools", "helm", "guest"].map(fixture_of_row));
+    arguments.push(must(Command::new("sh").args(["-c", "command -v weed"])).trim().into());
+    arguments.extend(std::env::var("CAIRN_ONLY").unwrap_or_default().split_whitespace().map(PathBuf::from));
+    let arguments = Vec::from_iter(arguments.iter().map(PathBuf::as_path));
+    output_within(KUBELET_LIMIT_S, "manual_kubernetes.py", &arguments);
 }
 
 #[test]

@@ -94,6 +94,7 @@ pub(super) const PACKAGES: &[Package] = &[
     // Only rows of `tests/full.tsv` use the rest.
     package("maven", &[], "command -v mvn && command -v javac", &[Apt("default-jdk-headless maven")]),
     package("nft", &[], "command -v nft", &[Apt("nftables")]),
+    package("ssh", &[], "command -v ssh && command -v ssh-keygen", &[Apt("openssh-client")]),
     package("nghttp", &[], "command -v nghttp", &[Apt("nghttp2-client")]),
     package(
         "grpc-cpp",

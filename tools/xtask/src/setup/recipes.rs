@@ -343,4 +343,29 @@ pub(super) const FIXTURES: &[Fixture] = &[
         recipe: "conda kubernetes-helm=4 env",
         ..PLAIN
     },
+    Fixture {
+        name: "kubernetes-tools",
+        what: "micromamba: kubectl and kube-proxy 1.34, and CoreDNS",
+        packages: &["nft", "ip", "openssl"],
+        path: "bin",
+        recipe: "
+            conda kubernetes-client=1.34 client
+            conda kubernetes-node=1.34 node
+            conda coredns=1.8 dns
+            mkdir bin
+            ln -sr client/bin/kubectl node/bin/kube-proxy dns/bin/coredns bin",
+        ..PLAIN
+    },
+    // Debian has User-mode Linux only for x86.
+    Fixture {
+        name: "guest",
+        what: "mmdebstrap and micromamba: User-mode Linux with containerd and the kubelet 1.34; needs root",
+        packages: &["mmdebstrap", "mkfs", "ssh"],
+        inputs: &["tests/guest"],
+        recipe: r#"
+            conda kubernetes-node=1.34 node
+            unshare --mount bash "$ROOT/tests/guest/build.sh" node/bin/kubelet
+            rm -r node"#,
+        ..PLAIN
+    },
 ];
