@@ -9,6 +9,7 @@ pub use crate::log::ending::flush_log;
 pub use crate::log::sink::lost_log_lines;
 pub use crate::memory::limit::request_memory_bytes_max;
 pub use crate::net::transport::http2::{acceptor::Http2Acceptor, eviction::MisplacedStream};
+pub use crate::process::protections::of_pods::STATEFUL_SET_ACCESS;
 pub use crate::process::recovery_request::{
     OLD_STORE_PREFIX, RecoveryDir, RecoveryReply, RecoveryRequest, StoreState, SurveyedMember,
     free_old_store_path,

@@ -13,6 +13,8 @@ mod command_line;
 mod commands;
 mod compat;
 mod copy;
+#[doc(hidden)]
+pub mod internal;
 mod interrupt;
 mod member_paths;
 pub mod new_file;

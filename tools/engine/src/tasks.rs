@@ -64,7 +64,9 @@ pub fn restore_with_report(args: &RestoreArgs) -> Result<serde_json::Value, Task
     run_capturing(|output| restore::run(args, output))
 }
 
-fn run_capturing(task: impl FnOnce(&mut Output) -> Outcome) -> Result<serde_json::Value, TaskError> {
+pub(crate) fn run_capturing(
+    task: impl FnOnce(&mut Output) -> Outcome,
+) -> Result<serde_json::Value, TaskError> {
     let mut output = Output::new(true);
     output.captured = Some(serde_json::Value::Null);
     interrupt::handle_signals().and_then(|()| task(&mut output)).map_err(task_error)?;
@@ -83,20 +85,6 @@ pub fn recover_cluster(
     json: bool,
 ) -> Result<(), TaskError> {
     run_printing(json, |output| recover::run(survivors, new, root_password, output))
-}
-
-/// Like [`recover_cluster`] with a new member, but returns the JSON report and prints nothing. The caller moves the
-/// member to its place.
-///
-/// # Errors
-/// As [`restore_data_dir`].
-pub fn recover_with_report(
-    survivors: &[MemberArgs],
-    new: &RestoreArgs,
-) -> Result<serde_json::Value, TaskError> {
-    let report = run_capturing(|output| recover::run(survivors, Some(new), None, output))?;
-    *interrupt::stage() = interrupt::OutputStage::WithCaller;
-    Ok(report)
 }
 
 /// Compares the directories of stopped etcd members, and makes a data directory from the newest. `release` is the

@@ -64,15 +64,20 @@ impl Protection {
         consequence: "failed to notify init daemon",
         remedy: "Let the member reach the socket in NOTIFY_SOCKET, or systemd ends it after TimeoutStartSec.",
     };
-    pub const STATEFUL_SET: Protection = Protection {
-        name: "statefulset",
-        consequence: "the member cannot read the replica count of its StatefulSet, so a scale-down can cost the quorum",
-        remedy: "Let the pod reach the Kubernetes API server, and let its service account get statefulsets/scale.",
-    };
     pub const LOG_OUTPUT: Protection = Protection {
         name: "log-output",
         consequence: "the log has lost lines since the start",
         remedy: "Check the targets of --log-outputs, and the free space of their disks.",
+    };
+}
+
+pub(crate) mod of_pods {
+    use super::Protection;
+
+    pub const STATEFUL_SET_ACCESS: Protection = Protection {
+        name: "statefulset",
+        consequence: "the member cannot read the replica count of its StatefulSet, so a scale-down can cost the quorum",
+        remedy: "Let the pod reach the Kubernetes API server, and let its service account get statefulsets/scale.",
     };
 }
 

@@ -17,7 +17,7 @@ use crate::{
     report::EventReporter,
     table,
 };
-use cairn_engine_tool::{cli, tasks};
+use cairn_engine_tool::{cli, internal::recover_with_report};
 use cairn_host::internal::{RecoveryDir, RecoveryReply, RecoveryRequest, StoreState, SurveyedMember};
 use std::{
     cmp::Reverse,
@@ -211,7 +211,7 @@ fn build(dir: &RecoveryDir, data_dir: &Path, own: &SurveyedMember) -> Outcome<St
         skip_hash_check: false,
     };
     let survivor = cli::MemberArgs { dir: data_dir.to_owned(), wal_dir: None };
-    let built = tasks::recover_with_report(&[survivor], &new)?;
+    let built = recover_with_report(&[survivor], &new)?;
     Ok(built["new_cluster"]["cluster_id"].as_str().expect("the report names the new cluster").to_owned())
 }
 
