@@ -27,7 +27,8 @@ const REPLICATION_TIME: Duration = Duration::from_millis(500);
 /// A proposal that a change of the leader has dropped gets no response.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stop waits for an API server that has answered before, to learn whether this member is surplus.
-const LIST_TIMEOUT: Duration = Duration::from_secs(20);
+/// A deletion comes through the API server, so that has just worked.
+const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a stop waits for the removal of a member that a plain file does not list.
 const FILE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for a surplus pod. The chart's termination grace period is a little longer.
@@ -86,7 +87,8 @@ pub(crate) async fn leave_if_excluded<'m>(list: &MemberList, running: impl Fn() 
             },
             (Ok(Some(_)), None) => "it has not opened its store yet".to_owned(),
             (Err(error), _) => {
-                let may_answer = list.knows_replicas() && began.elapsed() < LIST_TIMEOUT;
+                let is_transient = matches!(&error, ListError::Kubernetes(error) if error.is_transient());
+                let may_answer = is_transient && list.knows_replicas() && began.elapsed() < LIST_TIMEOUT;
                 if !may_answer && !is_last_known_as_surplus(list) {
                     warn!(%error, "cannot tell whether this member is still listed, so it stays a member");
                     return;
