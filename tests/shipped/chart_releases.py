@@ -3,12 +3,13 @@
 
 Owns      one namespace for each check, and a copy of the chart 0.3.0.
 Holds     a check reads the objects from the API server, so it covers the templates' lookups.
-Never     runs a pod: chart.py does, and calls this first.
+Never     runs a pod: manual_kubernetes.py does.
 """
 
 import json
 import re
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -241,6 +242,8 @@ def an_upgrade_from_0_3_0_changes_nothing_else(first: Release) -> None:
         release = first.another()
         release.apply_0_3_0(flags)
         before = [release.get("statefulsets")["spec"], release.get("deployments", "store-backup")["spec"]]
+        # A surplus member needs these two to leave its cluster.
+        before[0]["template"]["spec"] |= {"automountServiceAccountToken": True, "terminationGracePeriodSeconds": 3660}
         assert "WARNING" not in release.apply(upgrade)
         assert_kept(before, [release.get("statefulsets")["spec"], release.get("deployments", "store-backup")["spec"]])
 
@@ -317,46 +320,57 @@ def a_wrong_value_is_refused_and_an_unknown_key_is_named(release: Release) -> No
     assert "ignores them: backup.enabled, persistence, replicaCount." in notes, notes
 
 
-def a_step_down_keeps_a_majority(release: Release) -> None:
+def a_scale_down_past_the_majority_first_asks_the_members(release: Release) -> None:
     step = "--reuse-values --set replicas"
-    release.apply("--set replicas=5,resources=null")
-    release.report(5, 5)
-    release.refuses(f"{step}=2", "Go to 3 replicas first")
-    release.refuses(f"{step}=1", "restore a backup")
-    release.refuses(f"{step}=3,image.tag=other", "would also restart")
-    release.apply(f"{step}=3")
-    release.refuses(f"{step}=2", "still stopping")
-    release.report(3, 3)
+    release.apply("--set replicas=5")
+    release.apply(f"{step}=3,image.tag=other")
+    assert not release.names("jobs")
     release.refuses(f"{step}=2 --timeout=1s", "store-step-down")
     assert release.replicas() == 3
     release.delete("jobs", "store-step-down")
-    release.apply_with_job("store-step-down", f"{step}=2")
-    assert release.replicas() == 2
+    release.apply_with_job("store-step-down", f"{step}=1")
+    assert release.replicas() == 1
 
 
-def a_step_down_after_a_rollback_asks_the_members(release: Release) -> None:
-    release.apply()
-    release.apply("--set replicas=5")
-    release.helm("rollback store")
-    release.report(3, 3)
-    release.refuses("--set replicas=2 --timeout=1s", "store-step-down")
+def members_that_cannot_leave_keep_a_majority(first: Release) -> None:
+    step = "--reuse-values --set replicas"
+    for flags in "rbac.create=false", "image.tag=0.3.0":
+        release = first.another()
+        assert "may stop without leaving" in release.apply(f"--set replicas=5,resources=null,{flags}")
+        release.report(5, 4)
+        release.refuses(f"{step}=3", "could cost the quorum")
+        release.report(5, 5)
+        release.refuses(f"{step}=2", "could cost the quorum")
+        release.refuses(f"{step}=3,console=true", "would also restart")
+        release.apply_with_job("store-step-down", f"{step}=3")
+        release.refuses(f"{step}=2", "still stopping")
+
+    first.apply_0_3_0("--set replicas=5")
+    first.report(5, 5)
+    first.refuses(f"{step}=3", "First upgrade to this chart and its image with replicas=5")
+    first.apply("--reuse-values")
+    first.patch("statefulsets", "store/status", {"status": {"currentRevision": "old", "updateRevision": "new"}})
+    first.refuses(f"{step}=1", "wait for the rollout")
 
 
-def a_rollback_keeps_a_majority(first: Release) -> None:
-    for release, mode in (first, "--server-side=true"), (first.another(), "--server-side=false"):
-        for replicas in 1, 3, 5:
-            release.apply(f"{mode} --set replicas={replicas}")
-        for _ in range(2):
-            assert "store-rollback-to-1-loses-quorum" in release.helm("rollback store 1", 1)
-            assert release.replicas() == 5
-        # Helm leaves the refused rollback pending, and the manual names this way out.
-        release.helm("rollback store 3")
-        release.apply("--reuse-values")
-        release.helm("rollback store 2")
-        assert release.replicas() == 3
+def the_issuer_is_chosen_once(first: Release) -> None:
+    def issuers(release: Release) -> list[str]:
+        return release.names("deployments") + release.names("certificates")[:1]
+
+    first.apply()
+    assert first.names("deployments") == ["store-certificates"]
+    define_kinds_of_cert_manager()
+    first.apply()
+    assert issuers(first) == ["store-certificates"], "cert-manager came later"
+    for flags, wanted in ("", ["store-ca"]), ("--set certManager.enabled=false", []):
+        release = first.another()
+        release.apply(flags)
+        assert issuers(release) == wanted
 
 
 CHECKS = [
+    # This one installs cert-manager's kinds, which the others need.
+    the_issuer_is_chosen_once,
     an_extra_flag_leaves_the_retention,
     a_template_deletes_no_backup_that_0_3_0_kept,
     a_release_of_0_3_0_keeps_its_retention,
@@ -368,9 +382,8 @@ CHECKS = [
     each_value_reaches_its_object,
     another_name_is_refused,
     a_wrong_value_is_refused_and_an_unknown_key_is_named,
-    a_step_down_keeps_a_majority,
-    a_step_down_after_a_rollback_asks_the_members,
-    a_rollback_keeps_a_majority,
+    a_scale_down_past_the_majority_first_asks_the_members,
+    members_that_cannot_leave_keep_a_majority,
 ]
 
 
@@ -387,10 +400,11 @@ def define_kinds_of_cert_manager() -> None:
         }
         definition = {"metadata": {"name": f"{plural}.cert-manager.io"}, "spec": spec}
         create("apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+    for kind in "certificates", "issuers":
+        until(kind, partial(sh, f"{CURL}/apis/cert-manager.io/v1/{kind} --fail || true"))
 
 
 def check_releases(helm: str, chart: str) -> None:
-    define_kinds_of_cert_manager()
     sh(f"git -c safe.directory='*' -C {ROOT} archive {COMMIT_0_3_0} tools/dist >released.tar")
     sh("mkdir released; tar -xf released.tar -C released")
     for check in CHECKS:

@@ -138,24 +138,21 @@ def old_volumes() -> None:
     release.check("installing 4 on the volumes of 3", 4)
 
 
-def another_cluster_on_old_volumes() -> None:
-    """The operator deletes one claim of three, installs a single member, and scales up onto the other two."""
+def first_volume_lost_while_shrinking() -> None:
+    """The only member that is to stay has no data. The others have a running pod at first, and then only a claim."""
     release = store()
-    release.pause_writes()
+    run("kubectl delete pvc/data-store-0 pod/store-0; kubectl scale statefulset/store --replicas=1")
+    release.check("scaling to a member without data", 1)
+    release.upgrade("--set replicas=3 --force-conflicts")
+    release.check("scaling back", 3)
+
     uninstall("store")
     sh("kubectl delete pvc/data-store-0")
-    run(f"helm install store {CHART} --set replicas=1; kubectl rollout status statefulset/store")
+    run(f"helm install store {CHART} --set replicas=1")
+    eventually("store-0 to wait", lambda: "the PVC data-store-1 may have" in log_of("store-0"))
+    assert not release.ready_pods()
     release.upgrade("--set replicas=3")
-
-    def have_noticed() -> bool:
-        ready = release.ready_pods()
-        assert "store-0" not in ready or len(ready) == 1, f"{ready} are ready together"
-        return all("another cluster" in log_of(f"store-{number}") for number in (1, 2))
-
-    eventually("the old members to notice the new cluster", have_noticed)
-    run("kubectl delete pvc/data-store-0 pod/store-0")
-    release.resume_writes(release.writer)
-    release.check("abandoning a second cluster", 3)
+    release.check("installing 1 beside the volumes of the others", 3)
 
 
 def lost_volumes() -> None:
@@ -393,7 +390,7 @@ SCENES: list[Callable[[], None]] = [
     scaling,
     rollback,
     old_volumes,
-    another_cluster_on_old_volumes,
+    first_volume_lost_while_shrinking,
     lost_volumes,
     lost_quorum,
     power_failure,

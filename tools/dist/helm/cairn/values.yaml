@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 # The number of members. Change it with `helm upgrade RELEASE CHART --reuse-values --set replicas=N`. Without
-# --reuse-values, Helm resets the image and deletes the backup Deployment. `kubectl scale` does not update the member
-# list. Only `helm upgrade` fully checks a scale-down: see docs/kubernetes.md for `helm rollback` and `helm template`.
+# --reuse-values, Helm resets the image and deletes the backup Deployment.
 replicas: 3
 
 # The name of the Service, and the prefix of all other resource names. Defaults to the release name. It cannot be
@@ -43,7 +42,7 @@ networkPolicy:
   # Who may reach the members' metrics port, in the format of a NetworkPolicy's `from`. Defaults to everyone.
   metricsFrom: []
 
-# The node selector for all pods: the members, the backup and the jobs.
+# The node selector for all pods: the members, the backup, the certificate issuer and the jobs.
 nodeSelector: {}
 # Tolerations for all pods.
 tolerations: []
@@ -96,12 +95,26 @@ compaction:
 # Serves the web console at /console on the client port.
 console: false
 
+auth:
+  # Enables authentication, so that a client has only the permissions of the user in its certificate's CN. RELEASE-root
+  # keeps all permissions. Setting this back to false does not disable authentication.
+  enabled: false
+
+# An existing service account for the members, who mount its token. Set it if the namespace's `default` account has
+# permissions that they should not get.
+serviceAccountName: ""
+
+rbac:
+  # Creates the Kubernetes Roles with which the members read their StatefulSet's replica count, and the chart's issuer
+  # writes the TLS secrets. If false, an administrator must apply templates/roles.yaml.
+  create: true
+
 # The TLS secrets RELEASE-server, RELEASE-peer and RELEASE-root each hold ca.crt, tls.crt and tls.key. Members reload
 # renewed certificates without a restart.
 certManager:
-  # Issues the TLS secrets with cert-manager. If false, create them yourself. The common name (CN) in RELEASE-peer must
-  # be `peer`.
-  enabled: true
+  # If true, cert-manager issues the TLS secrets. If false, create them yourself, with the common name (CN) `peer` in
+  # RELEASE-peer. By default, cert-manager is used if it is installed, and otherwise the chart runs its own issuer.
+  enabled: null
   # An existing issuer, such as { name: mine, kind: ClusterIssuer }. The default is a CA dedicated to this release,
   # which is safer: with a shared issuer, only the name checks under `tls` keep other applications out.
   issuerRef: {}

@@ -71,7 +71,7 @@
 
 {{/* Prints "true" if other applications may hold certificates of the release's CA. */}}
 {{- define "cairn.sharesIssuer" -}}
-{{- if and .Values.certManager.enabled .Values.certManager.issuerRef }}true{{ end }}
+{{- if and (eq (include "cairn.issuer" .) "cert-manager") .Values.certManager.issuerRef }}true{{ end }}
 {{- end }}
 
 {{/* The SAN that tells this release's root certificate from that of another release. */}}

@@ -27,8 +27,13 @@ annotations: {{ toJson . }}
 {{- end }}
 {{- end }}
 
+{{/* What all pods share. Only the members and the issuer of certificates call the API server. */}}
 {{- define "cairn.pod" -}}
 automountServiceAccountToken: false
+{{ include "cairn.podWithToken" . }}
+{{- end }}
+
+{{- define "cairn.podWithToken" -}}
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -60,6 +65,46 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
+{{- end }}
+{{- end }}
+
+{{/* The pod of a hook that runs cairnctl as root. The arguments are the root, the kind of pod and the command. */}}
+{{- define "cairn.hookPod" -}}
+{{- $root := first . }}
+{{- $name := include "cairn.name" $root -}}
+metadata:
+  {{- include "cairn.podMetadata" (list $root (index . 1)) | nindent 2 }}
+spec:
+  {{- include "cairn.pod" $root | nindent 2 }}
+  restartPolicy: Never
+  containers:
+    - name: cairnctl
+      {{- include "cairn.container" $root | nindent 6 }}
+      command: {{ toJson (last .) }}
+      env:
+        - { name: CAIRNCTL_CONTEXTS, value: /etc/cairn/members/contexts.json }
+      volumeMounts:
+        - { name: members, mountPath: /etc/cairn/members, readOnly: true }
+        - { name: root, mountPath: /etc/cairn/root, readOnly: true }
+  volumes:
+    - { name: members, configMap: { name: {{ $name }}-members } }
+    - { name: root, secret: { secretName: {{ $name }}-root, defaultMode: 0440 } }
+{{- end }}
+
+{{/* Prints "true" if the chart creates Roles. */}}
+{{- define "cairn.createsRoles" -}}
+{{- if ne (toString (.Values.rbac).create) "false" }}true{{ end }}
+{{- end }}
+
+{{/* Prints who issues the TLS secrets: cert-manager, chart or user. A running release keeps the chart's issuer when
+     cert-manager is installed later. */}}
+{{- define "cairn.issuer" -}}
+{{- $certManager := .Values.certManager | default dict }}
+{{- if not (kindIs "invalid" $certManager.enabled) }}{{ empty $certManager.enabled | ternary "user" "cert-manager" }}
+{{- else if $certManager.issuerRef }}cert-manager
+{{- else if not (.Capabilities.APIVersions.Has "cert-manager.io/v1") }}chart
+{{- else if lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-certificates" (include "cairn.name" .)) }}chart
+{{- else }}cert-manager
 {{- end }}
 {{- end }}
 

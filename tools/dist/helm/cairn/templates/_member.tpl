@@ -8,7 +8,11 @@
 metadata:
   {{- include "cairn.podMetadata" (list . "cairn") | nindent 2 }}
 spec:
-  {{- include "cairn.pod" . | nindent 2 }}
+  {{- include "cairn.podWithToken" . | nindent 2 }}
+  automountServiceAccountToken: true
+  serviceAccountName: {{ .Values.serviceAccountName | default "default" | quote }}
+  # A surplus member waits up to an hour for a safe moment to leave its cluster. Any other stops within seconds.
+  terminationGracePeriodSeconds: 3660
   {{- with .Values.affinity }}
   affinity: {{ toJson . }}
   {{- end }}
@@ -26,6 +30,8 @@ spec:
         - name: POD
           valueFrom: { fieldRef: { fieldPath: metadata.name } }
         - { name: CAIRNCTL_CONTEXTS, value: /etc/cairn/members/contexts.json }
+        # An image of 0.3.0 ignores this variable, but would refuse the flag.
+        - { name: ETCD_MEMBERS_STATEFULSET, value: {{ $name | quote }} }
         {{- include "cairn.items" .Values.extraEnv | nindent 8 }}
       command:
         - cairn
@@ -65,8 +71,9 @@ spec:
         - { name: peer, containerPort: 2380 }
         - { name: metrics, containerPort: 2381 }
       resources: {{ toJson .Values.resources }}
-      startupProbe: {{ include "cairn.probe" (list "/livez" 5 180 .Values.startupProbe) }}
-      livenessProbe: {{ include "cairn.probe" (list "/livez" 10 8 .Values.livenessProbe) }}
+      {{- $kill := dict "terminationGracePeriodSeconds" 30 }}
+      startupProbe: {{ include "cairn.probe" (list "/livez" 5 180 (merge dict (.Values.startupProbe | default dict) $kill)) }}
+      livenessProbe: {{ include "cairn.probe" (list "/livez" 10 8 (merge dict (.Values.livenessProbe | default dict) $kill)) }}
       # A learner is not ready, so a rolling update and a drain wait until it votes.
       readinessProbe: {{ include "cairn.probe" (list "/readyz" 2 3 .Values.readinessProbe) }}
       volumeMounts:

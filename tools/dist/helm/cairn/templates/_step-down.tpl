@@ -7,21 +7,14 @@
 {{ include "cairn.memberPod" . | fromYaml | toJson | sha256sum }}
 {{- end }}
 
-{{/* Prints "true" if the cluster is known to have no member beyond the replicas of the StatefulSet. The arguments are
-     the root and the StatefulSet. A rollback brings back an older annotation, which then names another revision. */}}
-{{- define "cairn.hasNeverShrunk" -}}
-{{- $revision := dig "metadata" "annotations" "cairn/never-shrunk-at" "" (last .) }}
-{{- if eq $revision (sub (first .).Release.Revision 1 | toString) }}true{{ end }}
+{{/* Prints "true" if a surplus member of this revision leaves its cluster before it stops. */}}
+{{- define "cairn.surplusMembersLeave" -}}
+{{- $isOldImage := regexMatch "^v?0[.][0-3]([.]|$)" (toString .Values.image.tag) }}
+{{- if and (include "cairn.createsRoles" .) (not $isOldImage) }}true{{ end }}
 {{- end }}
 
-{{/* Prints this revision of the release if no member beyond `replicas` can exist after it, and nothing otherwise. */}}
-{{- define "cairn.neverShrunkAt" -}}
-{{- $name := include "cairn.name" . }}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if $live }}
-{{- $shrinks := lt (int .Values.replicas) (int $live.spec.replicas) }}
-{{- if and (include "cairn.hasNeverShrunk" (list . $live)) (not $shrinks) }}{{ .Release.Revision }}{{ end }}
-{{- else if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
-{{- .Release.Revision }}
-{{- end }}
+{{/* Prints the most replicas that the release is known to have had. So many members may still exist. */}}
+{{- define "cairn.replicasMax" -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "cairn.name" .) }}
+{{- max .Values.replicas (dig "spec" "replicas" 0 $live) (dig "metadata" "annotations" "cairn/replicas-max" 0 $live) }}
 {{- end }}

@@ -1,5 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-{{- if .Values.certManager.enabled }}
 {{- $name := include "cairn.name" . }}
 {{- $members := printf "*.%s" (include "cairn.domain" .) }}
 {{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
@@ -12,6 +11,45 @@
 {{- if or (include "cairn.sharesIssuer" .) (eq (include "cairn.clientMatch" .) "dnsName") }}
 {{- $root = list (include "cairn.rootDnsName" .) }}
 {{- end }}
+{{- if eq (include "cairn.issuer" .) "chart" }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}-certificates
+---
+# A template would create another CA each time that it is rendered without a cluster. This pod creates it once.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-certificates
+spec:
+  replicas: 1
+  strategy: { type: Recreate }
+  selector:
+    matchLabels: {{ include "cairn.labels" (list . "cairn-certificates") }}
+  template:
+    metadata:
+      {{- include "cairn.podMetadata" (list . "cairn-certificates") | nindent 6 }}
+    spec:
+      {{- include "cairn.podWithToken" . | nindent 6 }}
+      serviceAccountName: {{ $name }}-certificates
+      containers:
+        - name: certificates
+          {{- include "cairn.container" . | nindent 10 }}
+          command:
+            - cairn
+            - cert
+            - secrets
+            - {{ quote $name }}
+            - {{ concat $server ($tls.extraIpAddresses | default list) | join "," | printf "--hosts=%s" | quote }}
+            - {{ printf "--peer-hosts=%s" $members | quote }}
+            {{- with $root }}
+            - --client-hosts={{ join "," . }}
+            {{- end }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources:
+            requests: { cpu: 1m, memory: 16Mi }
+{{- else if eq (include "cairn.issuer" .) "cert-manager" }}
 {{- $hosts := dict "server" $server "peer" (list $members) "root" $root }}
 {{- $issuer := .Values.certManager.issuerRef | default (dict "name" (printf "%s-ca" $name)) }}
 {{- range $kind, $names := $hosts }}

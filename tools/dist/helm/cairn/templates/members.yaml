@@ -24,7 +24,7 @@ metadata:
   annotations:
     cairn/restored-from: {{ include "cairn.restoredFrom" . | quote }}
 data:
-  # The running members read this again and again. So another number of replicas restarts no pod.
+  # The members read this again and again, so scaling restarts no pod. The StatefulSet's own count overrules its length.
   members: |
     {{- range until $replicas }}
     {{ $name }}-{{ . }}=https://{{ $name }}-{{ . }}.{{ $domain }}:2380
@@ -47,7 +47,8 @@ metadata:
     # A parent chart may include this one twice, under two aliases.
     cairn/chart: {{ .Chart.Name }}
     cairn/pod-hash: {{ include "cairn.podHash" . | quote }}
-    cairn/never-shrunk-at: {{ include "cairn.neverShrunkAt" . | quote }}
+    cairn/surplus-members-leave: {{ include "cairn.surplusMembersLeave" . | quote }}
+    cairn/replicas-max: {{ include "cairn.replicasMax" . | quote }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ $replicas }}

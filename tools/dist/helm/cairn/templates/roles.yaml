@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+{{- if include "cairn.createsRoles" . }}
+{{- $name := include "cairn.name" . }}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-members
+  annotations:
+    # Pods outlive their revision. During a rollback to the chart 0.3.0, a surplus member still needs this Role.
+    helm.sh/resource-policy: keep
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets/scale]
+    resourceNames: [{{ $name | quote }}]
+    verbs: [get]
+  # No member starts an empty cluster while a pod beyond `replicas` has a volume.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      {{- range untilStep 1 7 1 }}
+      - data-{{ $name }}-{{ . }}
+      {{- end }}
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-members
+  annotations:
+    helm.sh/resource-policy: keep
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-members }
+subjects:
+  # The members of the chart 0.3.0 ran under the default account, and may need its image pull secrets.
+  - { kind: ServiceAccount, name: {{ .Values.serviceAccountName | default "default" | quote }}, namespace: {{ .Release.Namespace | quote }} }
+{{- if eq (include "cairn.issuer" .) "chart" }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-certificates
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ $name }}-ca, {{ $name }}-root, {{ $name }}-peer, {{ $name }}-server]
+    verbs: [get, create, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-certificates
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-certificates }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}-certificates, namespace: {{ .Release.Namespace | quote }} }
+{{- end }}
+{{- end }}
