@@ -25,7 +25,7 @@ with section("replacing.md#the-procedure") as steps:
     for shell in cluster:
         shell.says(rehearsal, "\nGO.", own_flags(shell))
     m1.run(steps.take("etcdctl --endpoints"), {**own_flags(m1), "THIS_MEMBER": m1.host.address + ":2379"})
-    m1.run(steps.take("etcdctl snapshot save"))
+    m1.run(steps.take("etcdctl --endpoints"), {"THIS_MEMBER": m1.host.address + ":2379"})
     start, readiness = steps.take("cairn ETCD_FLAGS"), steps.take("curl")
 
     def take_over() -> None:
