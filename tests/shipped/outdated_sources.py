@@ -40,8 +40,11 @@ def a_snapshot_brings_no_revoked_key_back(member: Machine) -> None:
     sh(f"mv {member.dir}/data/member {member.dir}/data/member.old")
     says(member.init_line("--from without-ca.db"), "would work again", 1)
     says(member.init_line("--from without-ca.db --copy"), "a copy needs its own", 1)
-    says(member.init_line("--from with-ca.db"), "of eve was revoked after the snapshot")
-    says(eve, "revoked", 1)
+    says(member.init_line("--from with-ca.db"), " of eve", 1)
+    sh(f"mv {member.dir}/pki/ca.pem {member.dir}/pki/ca.key .")
+    member.init("--from with-ca.db")
+    assert "kept" in member.ctl("get kept")
+    assert "Error" in sh(eve.replace("eve.certs/ca.pem", f"{member.dir}/pki/ca.pem"), 1)
 
 
 def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> None:
@@ -63,9 +66,12 @@ def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> Non
         assert joining.wait(PATIENCE_S) == 0, sh("cat join.log")
         lost.stop()
         survivor.stop()
-    says(first_join.replace(survivor.address, "127.0.1.99"), "leave the token out", 1)
     survivor.init(f"--from {survivor.dir}/data")
     says(first_join, "leave the token out", 1)
+    new_join = lost.join_line(survivor)
+    survivor.stop()
+    says(new_join, "leave the token out", 1)
+    survivor.init()
     assert not lost.is_running()
     lost.join(survivor)
     assert len(survivor.voters()) == 2

@@ -13,6 +13,7 @@ use super::{
     error::SetupError,
     flags::{self, JoinFlags},
     machine::{Machine, peer_dialer},
+    service::MemberService,
     stores,
 };
 use crate::enrollment::{
@@ -37,6 +38,8 @@ use std::time::{Duration, Instant};
 use tokio::{net::TcpStream, time::timeout};
 
 const CLAIM_FILE: &str = "claim";
+/// It has the id of the last token that was granted to this machine.
+const TOKEN_ID_FILE: &str = "joined-with";
 /// The timeout for the connection, and again for the exchange with a near server.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A far server gets this many round trips more: for TLS, and for the writes that use up the token.
@@ -76,7 +79,7 @@ pub async fn admit(
         }
         // Continuing would start a member that the operator may have stopped for good.
         (Err(SetupError::Join { server, error }), _)
-            if is_member && !is_own_cluster(machine, &server, &error).await? =>
+            if is_member && !is_own_cluster(machine, token.as_ref(), &server, &error).await? =>
         {
             Err(SetupError::NotAdmitted { server, error })
         }
@@ -96,7 +99,12 @@ pub async fn admit(
 }
 
 /// Returns whether a server that has not granted the token belongs to the cluster of the member here.
-async fn is_own_cluster(machine: &Machine, server: &str, error: &JoinError) -> Result<bool, SetupError> {
+async fn is_own_cluster(
+    machine: &Machine,
+    token: Option<&JoinToken>,
+    server: &str,
+    error: &JoinError,
+) -> Result<bool, SetupError> {
     let own_id = machine.pki.members().cluster_id;
     // A member that has recorded no cluster has never served one.
     let Some(own) = machine.existing_member()?.filter(|_| !own_id.is_empty()) else { return Ok(true) };
@@ -111,11 +119,15 @@ async fn is_own_cluster(machine: &Machine, server: &str, error: &JoinError) -> R
             Err(_) => return Ok(false),
         }
     }
-    // The server is down or starting, as after a reboot of all machines. So it counts if it has ever been a member.
+    // The server is down or starting, as after a reboot of all machines. Only the command that has joined may go on.
+    if let Ok(joined_with) = machine.pki.read(TOKEN_ID_FILE) {
+        return Ok(token.is_some_and(|token| token.id() == *joined_with));
+    }
+    // 0.3.0 did not record its token. Under systemd, a member needs no command after a reboot.
+    let is_expected = machine.service.is_running() || matches!(machine.service, MemberService::Background(_));
+    let has_joined = machine.pki.settings_if_any()?.is_some_and(|settings| !settings.endpoints.is_empty());
     let prefix = format!("https://{}:", server.rsplit_once(':').map_or(server, |(host, _)| host));
-    let was_member = own.initial_cluster_given.contains(&prefix)
-        || machine.known_endpoints()?.iter().any(|url| url.starts_with(&prefix));
-    Ok(was_member || machine.service.is_running())
+    Ok(is_expected && has_joined && own.initial_cluster_given.contains(&prefix))
 }
 
 fn host_and_peer_port(server: &str) -> (String, u16) {
@@ -153,6 +165,7 @@ impl Applicant<'_> {
             return Err(SetupError::OtherCluster(pki.0.clone()));
         }
         self.leave_old_cluster(&grant).await?;
+        pki.write(TOKEN_ID_FILE, &self.token.id())?;
 
         let is_member = self.machine.has_secured_store()?;
         // A member follows a rotation by itself.
@@ -223,7 +236,7 @@ impl Applicant<'_> {
         if own.cluster_id != grant.cluster_id && self.machine.service.is_running() {
             let client = ClusterClient::as_root(&[earlier.member.client_url()], &self.machine.pki).await?;
             if client.finds_live_cluster().await {
-                return Err(SetupError::StillRuns);
+                return Err(SetupError::OldClusterRuns);
             }
         }
         // A copy for staging knows the CA of its source, as a dropped one. It must not take a member from there.

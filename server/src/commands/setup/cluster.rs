@@ -20,10 +20,7 @@ use crate::{
 };
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
 use cairn_core::RpcError;
-use cairn_insight::{
-    RevokeRequest, SettingsRequest, certificates_client::CertificatesClient, message,
-    settings_client::SettingsClient,
-};
+use cairn_insight::{SettingsRequest, message, settings_client::SettingsClient};
 use cairn_proto::{
     errors,
     etcdserverpb::{
@@ -201,12 +198,6 @@ impl ClusterClient {
             };
         let what = "give the cluster its settings";
         self.retry(what, None, change).await?.map_err(|reason| SetupError::Stalled { what, reason })
-    }
-
-    pub async fn revoke_key(&self, id: &str) -> Result<(), SetupError> {
-        let request = message!(RevokeRequest { id: id.to_owned() });
-        let revoke = async || CertificatesClient::new(self.channel.clone()).revoke(request.clone()).await;
-        self.retry("revoke a key again", None, revoke).await.map(drop)
     }
 
     pub async fn settings(&self) -> Result<SettingValues, SetupError> {

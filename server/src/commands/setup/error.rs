@@ -79,12 +79,11 @@ pub enum SetupError {
     )]
     SharedCa(PathBuf),
     #[error(
-        "the source records no CA, so certificates that the cluster here has revoked would work again. Nothing was \
-         changed.\n\
-         For a new CA, move ca.pem and ca.key out of {}, and run the same command again.",
-        .0.display()
+        "an old store here has revoked keys that would work again with this source. Nothing was changed.\n  {keys}\n\
+         For a new CA, move ca.pem and ca.key out of {pki}, and run the same command again.",
+        pki = pki.display()
     )]
-    ForgottenRevocations(PathBuf),
+    ForgottenRevocations { keys: String, pki: PathBuf },
     #[error(
         "most voters of the source still run, and there would be two clusters. Nothing was changed.\n\
          Stop the members at {0}. For a separate cluster beside them, add --copy."
@@ -114,6 +113,11 @@ pub enum SetupError {
          To give that cluster up, stop all its members first. If another machine has recovered it, run `cairn join`."
     )]
     StillRuns,
+    #[error(
+        "the cluster of this machine still runs, and the token is from another. Nothing was changed.\n\
+         To give this machine's cluster up, stop all its members, and run the same command again."
+    )]
+    OldClusterRuns,
     #[error(
         "this machine is a member of cluster {0}, which still runs, and the token is from another. Nothing was changed.\n\
          To move the machine, first run `cairnctl member remove` in its own cluster, or stop all members of that."

@@ -250,9 +250,6 @@ impl Founder<'_> {
         }
         eprintln!("Turning authentication on.");
         client.enable_auth().await?;
-        for id in expected.iter().flat_map(|expected| &expected.revocations) {
-            client.revoke_key(id).await?;
-        }
         if is_founding {
             let origin = expected.map(|expected| expected.origin);
             settings::identify(&client, &member.name, origin, self.flags.copy).await?;

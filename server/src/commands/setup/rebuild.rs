@@ -41,6 +41,7 @@ const MARK_FILE: &str = "source";
 const SALVAGE_REPORT: &str = "member/salvage.json";
 /// The second build has a known bump, so the third has the right one.
 const BUILDS_MAX: usize = 3;
+const NAMED_KEYS_MAX: usize = 10;
 const EMPTY_REVISION: u64 = 1;
 
 pub struct StoreRebuild<'a> {
@@ -58,9 +59,6 @@ pub struct ExpectedStore {
     /// The revision at which the store was built.
     #[serde(default)]
     revision: u64,
-    /// The ids of the keys that the new cluster must revoke.
-    #[serde(default)]
-    pub revocations: Vec<String>,
 }
 
 pub fn expected_store(machine: &Machine) -> Option<ExpectedStore> {
@@ -151,12 +149,11 @@ impl StoreRebuild<'_> {
         let origin = self.origin(&report);
         self.warn_of_other_losses(origin, &report);
         let choice = self.choose_ca(stage, &store)?;
-        let is_snapshot =
-            matches!(self.source, Source::Backup(_)) && origin.is_some_and(|origin| origin.cluster_id == 0);
-        let revocations = if is_snapshot { self.later_revocations(&store)? } else { Vec::new() };
+        if matches!(self.source, Source::Backup(_)) && origin.is_some_and(|origin| origin.cluster_id == 0) {
+            self.check_snapshot_revocations(&store)?;
+        }
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
-        let expected =
-            ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision, revocations };
+        let expected = ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision };
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
         self.machine.pki.write(MARK_FILE, &(self.mark() + &expected))?;
         Ok(choice)
@@ -205,22 +202,35 @@ impl StoreRebuild<'_> {
     }
 
     /// A snapshot has the revocations of its time, and the stores on this machine may have later ones.
-    fn later_revocations(&self, store: &StoreIdentity) -> Result<Vec<String>, SetupError> {
-        let mut revoked = stores::revoked_keys(&self.machine.data_dir()?);
-        revoked.retain(|id, _| store.keys.get(id).is_some_and(|key| !key.is_revoked()));
-        for (id, key) in &revoked {
-            eprintln!(
-                "The key {id} of {} was revoked after the snapshot, and stays revoked.",
-                shell_word(&key.name)
-            );
+    fn check_snapshot_revocations(&self, store: &StoreIdentity) -> Result<(), SetupError> {
+        if store.authority.is_none() || self.flags.copy {
+            return Ok(());
         }
-        if store.authority.is_some() && !self.flags.copy {
-            eprintln!(
-                "Warning: a snapshot lacks later revocations, except those in this machine's old stores.\n\
-                 Check `cairnctl certificate list`."
-            );
+        // The new cluster revokes the keys of all machines by itself.
+        self.refuse_revived_keys(|id| {
+            store.keys.get(id).is_some_and(|key| !key.is_revoked() && !key.is_of_machine())
+        })?;
+        eprintln!(
+            "Warning: a snapshot lacks later revocations. Check `cairnctl certificate list`, and repeat them."
+        );
+        Ok(())
+    }
+
+    /// Fails if a key that an old store has revoked would work with the CA here.
+    fn refuse_revived_keys(&self, is_accepted: impl Fn(&str) -> bool) -> Result<(), SetupError> {
+        let pki = &self.machine.pki;
+        if !pki.has_authority() {
+            return Ok(());
         }
-        Ok(revoked.into_keys().collect())
+        let held = pki.authorities()?;
+        let mut revived = stores::revoked_keys(&self.machine.data_dir()?);
+        revived.retain(|id, key| is_accepted(id) && held.iter().any(|ca| ca.id == key.authority));
+        if revived.is_empty() {
+            return Ok(());
+        }
+        let named =
+            revived.iter().take(NAMED_KEYS_MAX).map(|(id, key)| format!("{id} of {}", shell_word(&key.name)));
+        Err(SetupError::ForgottenRevocations { keys: Vec::from_iter(named).join("\n  "), pki: pki.0.clone() })
     }
 
     /// A source without a CA tells nothing about the one here, so this goes by what that CA has been used for.
@@ -232,12 +242,7 @@ impl StoreRebuild<'_> {
         if self.flags.copy && pki.settings_if_any()?.is_some() {
             return Err(SetupError::SharedCa(pki.0.clone()));
         }
-        let held = pki.authorities()?;
-        let revoked = stores::revoked_keys(&self.machine.data_dir()?);
-        if revoked.values().any(|key| held.iter().any(|ca| ca.id == key.authority)) {
-            return Err(SetupError::ForgottenRevocations(pki.0.clone()));
-        }
-        Ok(())
+        self.refuse_revived_keys(|_| true)
     }
 
     fn choose_ca(&self, stage: &Path, store: &StoreIdentity) -> Result<CaChoice, SetupError> {

@@ -69,7 +69,7 @@ pub fn highest_revision(data_dir: &Path) -> u64 {
     stores.map(|store| store.revision).max().unwrap_or_default()
 }
 
-/// Returns the keys that a store in a data directory has revoked, by their ids. That includes stores that were moved aside.
+/// Returns the keys that the last checkpoints in a data directory have revoked, including stores that were moved aside.
 pub fn revoked_keys(data_dir: &Path) -> BTreeMap<String, KeyRecord> {
     let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
     let stores = entries.filter_map(|entry| StoreIdentity::read_member(&entry.path()).ok()?);
@@ -106,7 +106,7 @@ pub fn lost_writes_warning(end: Option<ClusterOrigin>, origin: Option<ClusterOri
     };
     let Some(origin) = origin.filter(is_comparable) else {
         return Some(format!(
-            "that store is from before this cluster, and may have writes that this one lacks.\n\
+            "that store is not from this cluster, and may have writes that this one lacks.\n\
              It ends at revision {}.",
             end.revision
         ));
