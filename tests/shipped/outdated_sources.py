@@ -7,28 +7,36 @@ Never     uses a continuous backup: recovering.py does.
 """
 
 import json
+import subprocess
 
 from machines import Machine
 from support import PATIENCE_S, says, sh, start, stop, until
 
 
-def convert_only_a_stopped_cluster() -> Machine:
+def a_conversion_refuses_or_reports_running_members(scheme: str) -> Machine:
     converted, *others = old = [Machine() for _ in range(3)]
-    members = ",".join(f"{each.name}=http://{each.address}:2380" for each in old)
-    processes = []
-    for each in old:
-        flags = f"--name={each.name} --data-dir={each.name}.etcd --initial-cluster={members}"
-        flags += f" --{{listen,advertise}}-client-urls=http://{each.address}:2379"
-        flags += f" --{{listen,initial-advertise}}-peer-urls=http://{each.address}:2380"
-        processes.append(start(f"cairn {flags}", each.name))
+    members = ",".join(f"{each.name}={scheme}://{each.address}:2380" for each in old)
+
+    def start_old(member: Machine) -> "subprocess.Popen[bytes]":
+        flags = f"--name={member.name} --data-dir={member.name}.etcd --initial-cluster={members}"
+        flags += f" --{{listen,advertise}}-client-urls=http://{member.address}:2379"
+        flags += f" --{{listen,initial-advertise}}-peer-urls={scheme}://{member.address}:2380"
+        return start(f"cairn {flags} --peer-auto-tls={str(scheme == 'https').lower()}", member.name)
+
+    processes = [start_old(each) for each in old]
     client = f"cairnctl --endpoints={converted.address}:2379"
     until("a quorum", lambda: sh(f"{client} put kept v", None) == "OK")
     sh(f"{client} snapshot save without-ca.db")
     stop(processes.pop(0))
-    says(converted.init_line(f"--from {converted.name}.etcd"), f"Stop the members at http://{others[0].address}", 1)
+    source = f"--from {converted.name}.etcd"
+    says(converted.init_line(source), f"{scheme}://{others[0].address}:2380", 1)
     for process in processes:
         stop(process)
-    return converted.init(f"--from {converted.name}.etcd")
+    converted.init(source)
+    returned = start_old(others[0])
+    until("the finding", lambda: "other-cluster" in converted.findings())
+    stop(returned)
+    return converted
 
 
 def a_snapshot_brings_no_revoked_key_back(member: Machine) -> None:
@@ -77,6 +85,7 @@ def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> Non
     assert len(survivor.voters()) == 2
 
 
-first = convert_only_a_stopped_cluster()
+a_conversion_refuses_or_reports_running_members("https").kill()
+first = a_conversion_refuses_or_reports_running_members("http")
 a_snapshot_brings_no_revoked_key_back(first)
 a_refused_token_starts_no_member_of_an_old_cluster(first)

@@ -10,6 +10,7 @@ mod predecessors;
 
 use crate::{
     api::ApiState,
+    enrollment::conversion::CONVERSION_FILE,
     enrollment::replacement::{PROOFS_MAX, PROOFS_PATH, ReplacementProof},
     member::{Member, MemberId, printable},
 };
@@ -39,12 +40,11 @@ pub(super) async fn check_at_start(api: &ApiState, member: &Member) -> Option<St
 
 /// Returns why the member must stop, once it must. Meanwhile looks for the clusters that came before this one.
 pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> String {
-    if api.pki().is_none() {
-        return std::future::pending().await;
-    }
+    let Some(pki) = api.pki() else { return std::future::pending().await };
+    let converted = pki.read_json(CONVERSION_FILE).unwrap_or_default();
     tokio::select! {
         reason = poll_for_proof(api, member) => reason,
-        never = predecessors::watch(member) => match never {},
+        never = predecessors::watch(member, &converted) => match never {},
     }
 }
 

@@ -4,6 +4,7 @@
 //! Owns      what needs both the directory of `--pki-dir` and a running member.
 //! Never     authorizes a connection: `api::gate` does.
 
+pub(crate) mod conversion;
 pub(crate) mod departure;
 pub mod join;
 pub(crate) mod listed_clusters;

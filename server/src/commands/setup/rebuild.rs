@@ -19,6 +19,7 @@ use super::{
     stores::{self, StoreIdentity},
 };
 use crate::{
+    enrollment::conversion::{CONVERSION_FILE, ConvertedCluster},
     member::peers::members::fetch_members,
     security::pki::{MemberAddress, PkiDir},
 };
@@ -29,6 +30,7 @@ use cairn_member::internal::{ClusterOrigin, offline};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -76,6 +78,7 @@ pub fn finish(machine: &Machine) -> Result<(), SetupError> {
 /// Removes what an interrupted restore has left on a machine that joins a cluster instead.
 pub fn abandon(machine: &Machine) -> Result<(), SetupError> {
     remove_stage(&machine.data_dir()?.join(STAGE_DIR))?;
+    machine.pki.remove(CONVERSION_FILE)?;
     finish(machine)
 }
 
@@ -152,6 +155,7 @@ impl StoreRebuild<'_> {
         if matches!(self.source, Source::Backup(_)) && origin.is_some_and(|origin| origin.cluster_id == 0) {
             self.check_snapshot_revocations(&store)?;
         }
+        self.record_conversion(&store, origin)?;
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
         let expected = ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision };
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
@@ -198,6 +202,26 @@ impl StoreRebuild<'_> {
             Source::Survivors(_) => backups::compare_with_survivors(self.machine, origin),
             Source::Backup(address) => backups::compare_with_point(address, report),
             Source::StoppedEtcd(_) | Source::RunningEtcd(_) => {}
+        }
+    }
+
+    /// Lets the new member look for the old ones, if those ran with etcd's flags.
+    fn record_conversion(
+        &self,
+        store: &StoreIdentity,
+        origin: Option<ClusterOrigin>,
+    ) -> Result<(), SetupError> {
+        let pki = &self.machine.pki;
+        match (self.source, origin) {
+            _ if self.flags.copy => Ok(pki.remove(CONVERSION_FILE)?),
+            (Source::Survivors(dirs), Some(origin)) if store.authority.is_none() => {
+                let peer_urls =
+                    BTreeSet::from_iter(dirs.iter().flat_map(|dir| stores::voter_urls(dir)).flatten());
+                let converted =
+                    ConvertedCluster { cluster_id: origin.cluster_id, peer_urls: Vec::from_iter(peer_urls) };
+                Ok(pki.write_json(CONVERSION_FILE, &converted)?)
+            }
+            _ => Ok(()),
         }
     }
 

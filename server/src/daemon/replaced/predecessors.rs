@@ -4,15 +4,17 @@
 //! The old members call only the addresses that they know. After a restore on other machines, the two clusters would
 //! never meet, although the same clients can write to both.
 //!
-//! Owns      the leader's calls to the peer URLs of those members.
-//! Holds     1. only a server whose certificate names a present or earlier CA of this cluster counts;
+//! Owns      the calls to the peer URLs of those members. The leader makes them, or the machine of a conversion.
+//! Holds     1. except after a conversion, only a server whose certificate names a present or earlier CA of this cluster counts;
 //!           2. a copy for staging never calls its source, because it has another CA. Nor does one that 0.3.0 has made,
 //!              because it has no origin.
 //! Never     stops a member, or affects readiness. It only feeds the finding `other-cluster`.
 
 use crate::{
     api::gate::CallerCertificate,
+    enrollment::conversion::ConvertedCluster,
     member::Member,
+    member::peers::{dialer::PeerDialer, members::fetch_members},
     security::tls::{
         DialTls,
         dial::dial,
@@ -37,11 +39,14 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// A round takes at most this time, and the diagnosis remembers a meeting for 5 s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(super) async fn watch(member: &Member) -> Infallible {
+pub(super) async fn watch(member: &Member, converted: &ConvertedCluster) -> Infallible {
     loop {
         let urls = former_peer_urls(member);
         let calls = urls.iter().map(|url| timeout(CALL_TIMEOUT, look_at(member, url)));
-        tokio::join!(join_all(calls), sleep(INTERVAL));
+        let unconverted =
+            converted.peer_urls.iter().map(|url| look_for_unconverted(member, url, converted.cluster_id));
+        let unconverted = unconverted.map(|call| timeout(CALL_TIMEOUT, call));
+        tokio::join!(join_all(calls), join_all(unconverted), sleep(INTERVAL));
     }
 }
 
@@ -80,6 +85,26 @@ async fn look_at(member: &Member, url: &str) {
     let record = registry.keys.get(&certificate.key_id);
     let is_own = record.is_some_and(|key| key.revocation() != Revocation::Refounded);
     if has_known_issuer && !is_own {
+        note_other_cluster(member, url);
+    }
+}
+
+/// A member with etcd's flags names its cluster without TLS. With TLS it refuses this member, so its address must do.
+async fn look_for_unconverted(member: &Member, url: &str, cluster_id: u64) {
+    let Ok(old) = PeerUrl::try_from(url) else { return };
+    let has_same_address =
+        |url: &String| PeerUrl::try_from(url.as_str()).is_ok_and(|own| own.authority == old.authority);
+    if member.cluster_view().members.iter().flat_map(peer_urls_of).any(|url| has_same_address(&url)) {
+        return;
+    }
+    let is_running = if old.secure {
+        let certificate = fetch_certificate(member, url).await;
+        certificate.is_some_and(|certificate| !member.registry().keys.contains_key(&certificate.key_id))
+    } else {
+        let response = fetch_members(&PeerDialer { tls: None }, url, CALL_TIMEOUT).await;
+        response.is_ok_and(|(_, id)| id == cluster_id)
+    };
+    if is_running {
         note_other_cluster(member, url);
     }
 }
