@@ -39,20 +39,18 @@ def a_conversion_refuses_or_reports_running_members(scheme: str) -> Machine:
     return converted
 
 
-def a_snapshot_brings_no_revoked_key_back(member: Machine) -> None:
+def an_old_source_brings_no_revoked_key_back(member: Machine) -> None:
     eve = f"cairnctl {member.add_user('eve')} --endpoints={member.address}:2379 get kept"
     member.at("snapshot save with-ca.db")
     keys = json.loads(member.at("certificate list --json"))["keys"]
     member.at(f"certificate revoke {next(key['id'] for key in keys if key['name'] == 'eve')}")
-    member.stop()
-    sh(f"mv {member.dir}/data/member {member.dir}/data/member.old")
-    says(member.init_line("--from without-ca.db"), "would work again", 1)
-    says(member.init_line("--from without-ca.db --copy"), "a copy needs its own", 1)
-    says(member.init_line("--from with-ca.db"), " of eve", 1)
-    sh(f"mv {member.dir}/pki/ca.pem {member.dir}/pki/ca.key .")
-    member.init("--from with-ca.db")
-    assert "kept" in member.ctl("get kept")
-    assert "Error" in sh(eve.replace("eve.certs/ca.pem", f"{member.dir}/pki/ca.pem"), 1)
+    sh("cairnctl restore with-ca.db --data-dir two-steps.etcd")
+    for number, source in enumerate(["without-ca.db", "with-ca.db", "two-steps.etcd"]):
+        member.stop()
+        sh(f"mv {member.dir}/data/member {member.dir}/data/member.old{number}")
+        says(member.init_line(f"--from {source} --copy"), "a copy needs its own", 1)
+        says(member.init_line(f"--from {source}"), "of eve. It stays revoked")
+        says(eve, "revoked", 1)
 
 
 def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> None:
@@ -87,5 +85,5 @@ def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> Non
 
 a_conversion_refuses_or_reports_running_members("https").kill()
 first = a_conversion_refuses_or_reports_running_members("http")
-a_snapshot_brings_no_revoked_key_back(first)
+an_old_source_brings_no_revoked_key_back(first)
 a_refused_token_starts_no_member_of_an_old_cluster(first)

@@ -9,7 +9,7 @@ use super::{RunningDaemon, replaced};
 use crate::{
     api::listen::{Listener, ListenerSecurity},
     api::{ApiState, UnhealthyReason, watch_leader, watch_progress},
-    enrollment::departure,
+    enrollment::{departure, membership::MemberPki, revocations},
     member::{DiskShortage, EndReason, HungWrite, Member},
     process::signals::{self, StopSignal},
     process::systemd,
@@ -48,6 +48,14 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
             return Ok(StopCause::ClusterReplaced(text));
         },
         ended = member.ended() => return Ok(StopCause::Member(ended)),
+    }
+    if let Some(dir) = api.pki() {
+        let pki = MemberPki { dir: dir.clone(), member: member.clone() };
+        tokio::select! {
+            biased;
+            () = revocations::take_over(&pki) => {},
+            ended = member.ended() => return Ok(StopCause::Member(ended)),
+        }
     }
     let signalled = daemon.signalled.take().map_or_else(signals::install, Ok)?;
     open_to_clients(daemon, clients);

@@ -12,3 +12,4 @@ pub(crate) mod member_list;
 pub(crate) mod members_file;
 pub mod membership;
 pub(crate) mod replacement;
+pub(crate) mod revocations;

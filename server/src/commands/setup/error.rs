@@ -74,16 +74,10 @@ pub enum SetupError {
     UnrelatedCa(PathBuf),
     #[error(
         "{} has a CA that the source may use, and a copy needs its own. Nothing was changed.\n\
-         Make the copy on another machine, or with another --dir.",
+         Make the copy on another machine. If that CA is from an earlier copy, move ca.pem and ca.key out of it.",
         .0.display()
     )]
     SharedCa(PathBuf),
-    #[error(
-        "an old store here has revoked keys that would work again with this source. Nothing was changed.\n  {keys}\n\
-         For a new CA, move ca.pem and ca.key out of {pki}, and run the same command again.",
-        pki = pki.display()
-    )]
-    ForgottenRevocations { keys: String, pki: PathBuf },
     #[error(
         "most voters of the source still run, and there would be two clusters. Nothing was changed.\n\
          Stop the members at {0}. For a separate cluster beside them, add --copy."

@@ -19,7 +19,10 @@ use super::{
     stores::{self, StoreIdentity},
 };
 use crate::{
-    enrollment::conversion::{CONVERSION_FILE, ConvertedCluster},
+    enrollment::{
+        conversion::{CONVERSION_FILE, ConvertedCluster},
+        revocations,
+    },
     member::peers::members::fetch_members,
     security::pki::{MemberAddress, PkiDir},
 };
@@ -43,7 +46,6 @@ const MARK_FILE: &str = "source";
 const SALVAGE_REPORT: &str = "member/salvage.json";
 /// The second build has a known bump, so the third has the right one.
 const BUILDS_MAX: usize = 3;
-const NAMED_KEYS_MAX: usize = 10;
 const EMPTY_REVISION: u64 = 1;
 
 pub struct StoreRebuild<'a> {
@@ -152,8 +154,8 @@ impl StoreRebuild<'_> {
         let origin = self.origin(&report);
         self.warn_of_other_losses(origin, &report);
         let choice = self.choose_ca(stage, &store)?;
-        if matches!(self.source, Source::Backup(_)) && origin.is_some_and(|origin| origin.cluster_id == 0) {
-            self.check_snapshot_revocations(&store)?;
+        if !self.flags.copy && choice != CaChoice::New {
+            self.inherit_revocations(&store)?;
         }
         self.record_conversion(&store, origin)?;
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
@@ -200,6 +202,9 @@ impl StoreRebuild<'_> {
         let Some(origin) = origin.filter(|_| !self.flags.copy) else { return };
         match self.source {
             Source::Survivors(_) => backups::compare_with_survivors(self.machine, origin),
+            Source::Backup(_) if origin.cluster_id == 0 => eprintln!(
+                "Warning: a snapshot lacks later revocations. Check `cairnctl certificate list`, and repeat them."
+            ),
             Source::Backup(address) => backups::compare_with_point(address, report),
             Source::StoppedEtcd(_) | Source::RunningEtcd(_) => {}
         }
@@ -225,48 +230,23 @@ impl StoreRebuild<'_> {
         }
     }
 
-    /// A snapshot has the revocations of its time, and the stores on this machine may have later ones.
-    fn check_snapshot_revocations(&self, store: &StoreIdentity) -> Result<(), SetupError> {
-        if store.authority.is_none() || self.flags.copy {
-            return Ok(());
+    /// The source has the revocations of its time, and the stores on this machine may have later ones.
+    fn inherit_revocations(&self, store: &StoreIdentity) -> Result<(), SetupError> {
+        let admits_unrecorded = store.authority.as_ref().is_none_or(|authority| authority.admits_unrecorded);
+        let would_work = |id: &String| match store.keys.get(id) {
+            // The new cluster revokes the recorded keys of all machines by itself.
+            Some(key) => !key.is_revoked() && !key.is_of_machine(),
+            None => admits_unrecorded,
+        };
+        let mut keys = stores::revoked_keys(&self.machine.data_dir()?);
+        keys.retain(|id, _| would_work(id));
+        for (id, key) in &keys {
+            eprintln!(
+                "An old store here has revoked the key {id} of {}. It stays revoked.",
+                shell_word(&key.name)
+            );
         }
-        // The new cluster revokes the keys of all machines by itself.
-        self.refuse_revived_keys(|id| {
-            store.keys.get(id).is_some_and(|key| !key.is_revoked() && !key.is_of_machine())
-        })?;
-        eprintln!(
-            "Warning: a snapshot lacks later revocations. Check `cairnctl certificate list`, and repeat them."
-        );
-        Ok(())
-    }
-
-    /// Fails if a key that an old store has revoked would work with the CA here.
-    fn refuse_revived_keys(&self, is_accepted: impl Fn(&str) -> bool) -> Result<(), SetupError> {
-        let pki = &self.machine.pki;
-        if !pki.has_authority() {
-            return Ok(());
-        }
-        let held = pki.authorities()?;
-        let mut revived = stores::revoked_keys(&self.machine.data_dir()?);
-        revived.retain(|id, key| is_accepted(id) && held.iter().any(|ca| ca.id == key.authority));
-        if revived.is_empty() {
-            return Ok(());
-        }
-        let named =
-            revived.iter().take(NAMED_KEYS_MAX).map(|(id, key)| format!("{id} of {}", shell_word(&key.name)));
-        Err(SetupError::ForgottenRevocations { keys: Vec::from_iter(named).join("\n  "), pki: pki.0.clone() })
-    }
-
-    /// A source without a CA tells nothing about the one here, so this goes by what that CA has been used for.
-    fn check_ca_without_record(&self) -> Result<(), SetupError> {
-        let pki = &self.machine.pki;
-        if !pki.has_authority() || self.has_mark() {
-            return Ok(());
-        }
-        if self.flags.copy && pki.settings_if_any()?.is_some() {
-            return Err(SetupError::SharedCa(pki.0.clone()));
-        }
-        self.refuse_revived_keys(|_| true)
+        Ok(revocations::hand_over(&self.machine.pki, store.cluster_id, keys)?)
     }
 
     fn choose_ca(&self, stage: &Path, store: &StoreIdentity) -> Result<CaChoice, SetupError> {
@@ -277,8 +257,11 @@ impl StoreRebuild<'_> {
         {
             return Err(SetupError::ForeignReplacement);
         }
-        if store.authority.is_none() {
-            self.check_ca_without_record()?;
+        // A source that records no CA may have had this one later. A repeated command has made the CA itself.
+        let pki = &self.machine.pki;
+        let is_unknown = store.authority.is_none() && pki.has_authority() && !self.has_mark();
+        if self.flags.copy && is_unknown && pki.settings_if_any()?.is_some() {
+            return Err(SetupError::SharedCa(pki.0.clone()));
         }
         Ok(choice)
     }

@@ -8,7 +8,7 @@
 use super::{error::SetupError, source::cairnctl};
 use cairn_core::{
     internal::CLUSTER_ID,
-    registry::{AuthorityRecord, KeyRecord},
+    registry::{AuthorityRecord, KeyRecord, Revocation},
     repair::{recorded_members, store_file},
     state::{members::peer_urls_of, stored_registry},
 };
@@ -73,7 +73,9 @@ pub fn highest_revision(data_dir: &Path) -> u64 {
 pub fn revoked_keys(data_dir: &Path) -> BTreeMap<String, KeyRecord> {
     let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
     let stores = entries.filter_map(|entry| StoreIdentity::read_member(&entry.path()).ok()?);
-    stores.flat_map(|store| store.keys).filter(|(_, key)| key.is_revoked()).collect()
+    // A restore to an earlier point has only suspended the keys of later users, which a later point may bring back.
+    let is_final = |key: &KeyRecord| key.is_of_machine() || key.revocation() != Revocation::Refounded;
+    stores.flat_map(|store| store.keys).filter(|(_, key)| key.is_revoked() && is_final(key)).collect()
 }
 
 /// Returns the peer URLs of each voter that the last checkpoint of a store has.

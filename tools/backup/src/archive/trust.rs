@@ -104,7 +104,7 @@ fn with_trust_of(mut registry: Registry, mut newest: Registry) -> Registry {
     // of another user with its name. A renewal keeps its key, so it is not affected.
     for (id, key) in &mut newest.keys {
         if !key.is_of_machine() && !key.is_revoked() && !registry.keys.contains_key(id) {
-            key.set_revocation(Revocation::Operator);
+            key.set_revocation(Revocation::Refounded);
         }
     }
     registry.authority = newest.authority;
