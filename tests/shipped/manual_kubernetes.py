@@ -171,6 +171,23 @@ def lost_volumes() -> None:
     assert [name for name in sorted(old_ids) if old_ids[name] != new_ids[name]] == ["store-0", "store-1"]
 
 
+def changes_at_bad_moments() -> None:
+    """Neither change may cost the quorum, so the members that Kubernetes stops must wait for the others."""
+    release = store()
+    run("kubectl scale statefulset/store --replicas=1")
+    eventually("the stops", lambda: sum("deletionTimestamp" in pod["metadata"] for pod in release.pods().values()))
+    release.upgrade("--set replicas=3 --force-conflicts")
+    release.check("reversing a scale-down at once", 3)
+
+    signal_member("store-0", "STOP")
+    release.upgrade("--set podAnnotations.restart=once")
+    eventually("store-2 to wait", lambda: "the quorum depends on this member" in log_of("store-2"))
+    release.writer.wait_for_more()
+    signal_member("store-0", "CONT")
+    run("kubectl rollout status statefulset/store")
+    release.check("a rolling update beside a frozen member", 3)
+
+
 def lost_quorum() -> None:
     release = store()
     with section("kubernetes.md#recover-from-quorum-loss") as steps:
@@ -392,6 +409,7 @@ SCENES: list[Callable[[], None]] = [
     old_volumes,
     first_volume_lost_while_shrinking,
     lost_volumes,
+    changes_at_bad_moments,
     lost_quorum,
     power_failure,
     authentication,

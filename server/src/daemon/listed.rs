@@ -125,6 +125,9 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
         true if *first != options.name => Err(vec![format!("none has data, and {first} founds the cluster")]),
         true => {
             file.list.check_for_surplus_volumes().await.map_err(|error| vec![error.to_string()])?;
+            if !file.list.read().is_ok_and(|now| now == listed) {
+                return Err(vec!["the list has changed".to_owned()]);
+            }
             Ok(BootstrapPlan { start: StartMode::New { others: Vec::new() }, fresh: true, peers: [].into() })
         }
     }

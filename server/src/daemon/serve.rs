@@ -9,7 +9,7 @@ use super::{RunningDaemon, replaced};
 use crate::{
     api::listen::{Listener, ListenerSecurity},
     api::{ApiState, UnhealthyReason, watch_leader, watch_progress},
-    enrollment::{departure, membership::MemberPki, revocations},
+    enrollment::{departure, membership::MemberPki, pod_stop, revocations},
     member::{DiskShortage, EndReason, HungWrite, Member},
     process::signals::{self, StopSignal},
     process::systemd,
@@ -77,7 +77,11 @@ pub(super) fn hold_signal(api: Arc<ApiState>) -> io::Result<oneshot::Receiver<St
     tokio::spawn(async move {
         let Ok(signal) = signalled.await else { return };
         if let Some(file) = api.members_file.as_ref().filter(|file| !file.is_empty()) {
+            let signalled_at = tokio::time::Instant::now();
             departure::leave_if_excluded(&file.list, || api.running()).await;
+            if let Some(member) = api.member().filter(|member| !member.has_ended()) {
+                pod_stop::wait_until_spare(&file.list, member, signalled_at).await;
+            }
         }
         if api.running().is_some_and(Member::has_ended) {
             // The daemon now empties its data directory or installs a snapshot. The restarted process gets the signal.

@@ -135,7 +135,7 @@ async fn try_to_leave(member: &Member, list: &MemberList, listed: &InitialCluste
 }
 
 /// Returns the ids of the members that are connected and keep up. One that receives a snapshot cannot acknowledge writes.
-async fn current_members(member: &Member, members: &[pb::Member]) -> Vec<u64> {
+pub(super) async fn current_members(member: &Member, members: &[pb::Member]) -> Vec<u64> {
     let target = member.status().committed_index;
     sleep(REPLICATION_TIME).await;
     let id_if_current = async |other: &pb::Member| {

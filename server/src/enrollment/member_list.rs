@@ -21,6 +21,8 @@ use std::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The API server has just started this pod. If it stays unreachable for this long, a policy is likely to block it.
+const API_TIMEOUT: Duration = Duration::from_secs(300);
 const DEPARTURE_AGE_MAX: Duration = Duration::from_secs(5);
 /// The chart's Role lets a member read the PVCs of this many pods.
 const SUPPORTED_REPLICAS_MAX: u64 = 7;
@@ -153,6 +155,17 @@ impl MemberList {
         Ok(())
     }
 
+    /// Like `refresh`, but waits for an API server that may soon respond. `keep_current` reports errors.
+    async fn refresh_patiently(&self) {
+        let began = Instant::now();
+        while let Err(ListError::Kubernetes(error)) = self.refresh().await
+            && error.is_transient()
+            && began.elapsed() < API_TIMEOUT
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns the pods that a scale-down may have excluded, while they still have the cluster's data.
     pub fn surplus_pods(&self) -> InitialCluster {
         let (Some(set), Ok(listed)) = (&self.stateful_set, self.read()) else { return InitialCluster::new() };
@@ -163,6 +176,7 @@ impl MemberList {
 
     /// Fails if a surplus pod has a volume. Without the API server, nothing is known about those.
     pub async fn check_for_surplus_volumes(&self) -> Result<(), ListError> {
+        self.refresh_patiently().await;
         for pod in self.surplus_pods().into_keys().filter(|_| self.knows_replicas()) {
             let claim = format!("data-{pod}");
             let path = ObjectPath { group: "api/v1", resource: format!("persistentvolumeclaims/{claim}") };

@@ -11,5 +11,6 @@ pub(crate) mod listed_clusters;
 pub(crate) mod member_list;
 pub(crate) mod members_file;
 pub mod membership;
+pub(crate) mod pod_stop;
 pub(crate) mod replacement;
 pub(crate) mod revocations;

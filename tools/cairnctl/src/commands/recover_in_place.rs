@@ -49,7 +49,8 @@ enum Refusal {
     )]
     OtherCluster(String),
     #[error(
-        "{name} may have newer writes: {reason}. Bring it back, or let it start with an empty data directory. If it \
+        "{name} may have newer writes: {reason}. Bring it back, which may need more replicas, or let it start \
+         with an empty data directory. If it \
          will never return with its data, add --force"
     )]
     Unknown { name: String, reason: String },
@@ -245,8 +246,11 @@ fn finish(
         old_store.display()
     );
     if !outdated.is_empty() {
-        text +=
-            &format!("\nThese members can join only with an empty data directory: {}.", outdated.join(", "));
+        text += &format!(
+            "\nEmpty the data directories of these members before they start again: {}.\n\
+             Otherwise they can form the old cluster, and no member is ready.",
+            outdated.join(", ")
+        );
     }
     let fields = Object::new()
         .field("cluster_id", cluster_id)

@@ -11,7 +11,7 @@ spec:
   {{- include "cairn.podWithToken" . | nindent 2 }}
   automountServiceAccountToken: true
   serviceAccountName: {{ .Values.serviceAccountName | default "default" | quote }}
-  # A surplus member waits up to an hour for a safe moment to leave its cluster. Any other stops within seconds.
+  # A surplus member waits up to an hour for a safe moment to leave its cluster. Any other waits a few minutes at most.
   terminationGracePeriodSeconds: 3660
   {{- with .Values.affinity }}
   affinity: {{ toJson . }}

@@ -5,7 +5,7 @@ kind: Job
 metadata:
   name: {{ include "cairn.name" . }}-auth
   annotations:
-    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook: post-install,post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   template:
