@@ -193,6 +193,10 @@ def lost_quorum() -> None:
     with section("kubernetes.md#recover-from-quorum-loss") as steps:
         recover = steps.take("kubectl exec -it")
         assert "nothing to recover" in start_typing(recover, has_terminal=True).ends(1)
+        # Running members would wait for each other when their pods are deleted, and keep the quorum.
+        lost = "$(pgrep -f '^cairn --name=store-[12] ')"
+        wipe = "for pid in $pids; do rm -r /proc/$pid/root/var/lib/cairn/data; done"
+        cluster.node_of("store-1").run(f"pids={lost}; kill -STOP $pids; {wipe}; kill -KILL $pids")
         run(steps.take("kubectl delete"))
         eventually("the new pods", lambda: all("waits for the listed members" in log_of(f"store-{n}") for n in (1, 2)))
         release.clusters_max += 1
