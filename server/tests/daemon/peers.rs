@@ -166,7 +166,8 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
 #[test]
 fn what_no_member_sends_ends_its_connection_and_nothing_else() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        // A stall of the machine must not begin another term, because a message of an earlier one is only ignored.
+        let mut members = Members::start(3, &["--election-timeout=4000"]);
         let gone = members.id(2).await;
         drop(members.kill(2));
         let leader = members.leader().await;
