@@ -2,7 +2,8 @@
 """docs/migrating.md: an etcd with users moves into a cluster of `cairn init`, while a client writes to it.
 
 Owns      the third argument, which is etcd.
-Holds     the users of both sides work afterwards, and no acknowledged write is missing.
+Holds     the users of both sides work afterwards, and no acknowledged write is missing. A cluster from the files of
+          an etcd that still runs reports it.
 """
 
 import sys
@@ -46,3 +47,10 @@ says(f"cairnctl --endpoints={first.address}:2379 {own} put /other v", "OK")
 assert first.at("--user=root:secret put k v") == "OK" and not first.findings().keys() - {"slow-disk"}
 assert "etcd renews no certificate" in second.at("migrate to-etcd back")
 assert sorted(path.name for path in Path("back").iterdir()) == ["m1", "m2", "m3"]
+
+sh(f"{SOURCE} --user=root:secret snapshot save etcd.db; cp -r default.etcd copied.etcd")
+for source in "etcd.db", "copied.etcd":
+    beside = Machine()
+    says(beside.init_line(f"--from {source}"), "may still run, at\n  http://localhost:2380")
+    until("the finding", lambda: "other-cluster" in beside.findings())  # noqa: B023
+    beside.kill()

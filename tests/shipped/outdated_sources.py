@@ -39,14 +39,26 @@ def a_conversion_refuses_or_reports_running_members(scheme: str) -> Machine:
     return converted
 
 
+def a_restore_with_a_new_ca_reports_its_running_source() -> None:
+    source, restored = Machine().init(), Machine()
+    source.at("snapshot save running.db")
+    says(restored.init_line("--from running.db"), f"may still run, at\n  https://{source.address}:2380")
+    until("the finding", lambda: "other-cluster" in restored.findings())
+    source.kill()
+    until("the end of the finding", lambda: "other-cluster" not in restored.findings())
+    restored.kill()
+
+
 def an_old_source_brings_no_revoked_key_back(member: Machine) -> None:
     eve = f"cairnctl {member.add_user('eve')} --endpoints={member.address}:2379 get kept"
     member.at("snapshot save with-ca.db")
     keys = json.loads(member.at("certificate list --json"))["keys"]
     member.at(f"certificate revoke {next(key['id'] for key in keys if key['name'] == 'eve')}")
+    # The revocation is only in the WAL.
+    member.kill()
     sh("cairnctl restore with-ca.db --data-dir two-steps.etcd")
     for number, source in enumerate(["without-ca.db", "with-ca.db", "two-steps.etcd"]):
-        member.stop()
+        member.power_off()
         sh(f"mv {member.dir}/data/member {member.dir}/data/member.old{number}")
         says(member.init_line(f"--from {source} --copy"), "a copy needs its own", 1)
         says(member.init_line(f"--from {source}"), "of eve. It stays revoked")
@@ -83,6 +95,7 @@ def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> Non
     assert len(survivor.voters()) == 2
 
 
+a_restore_with_a_new_ca_reports_its_running_source()
 a_conversion_refuses_or_reports_running_members("https").kill()
 first = a_conversion_refuses_or_reports_running_members("http")
 an_old_source_brings_no_revoked_key_back(first)

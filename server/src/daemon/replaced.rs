@@ -10,7 +10,7 @@ mod predecessors;
 
 use crate::{
     api::ApiState,
-    enrollment::conversion::CONVERSION_FILE,
+    enrollment::former_members::FORMER_MEMBERS_FILE,
     enrollment::replacement::{PROOFS_MAX, PROOFS_PATH, ReplacementProof},
     member::{Member, MemberId, printable},
 };
@@ -41,10 +41,10 @@ pub(super) async fn check_at_start(api: &ApiState, member: &Member) -> Option<St
 /// Returns why the member must stop, once it must. Meanwhile looks for the clusters that came before this one.
 pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> String {
     let Some(pki) = api.pki() else { return std::future::pending().await };
-    let converted = pki.read_json(CONVERSION_FILE).unwrap_or_default();
+    let former = pki.read_json(FORMER_MEMBERS_FILE).unwrap_or_default();
     tokio::select! {
         reason = poll_for_proof(api, member) => reason,
-        never = predecessors::watch(member, &converted) => match never {},
+        never = predecessors::watch(member, &former) => match never {},
     }
 }
 

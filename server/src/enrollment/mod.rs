@@ -4,8 +4,8 @@
 //! Owns      what needs both the directory of `--pki-dir` and a running member.
 //! Never     authorizes a connection: `api::gate` does.
 
-pub(crate) mod conversion;
 pub(crate) mod departure;
+pub(crate) mod former_members;
 pub mod join;
 pub(crate) mod listed_clusters;
 pub(crate) mod member_list;

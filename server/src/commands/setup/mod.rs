@@ -17,6 +17,8 @@ mod flags;
 mod init;
 mod join;
 mod machine;
+mod old_cluster;
+mod old_stores;
 mod rebuild;
 mod relocate;
 mod service;

@@ -14,31 +14,24 @@ use super::{
     cluster::ClusterClient,
     error::SetupError,
     flags::InitFlags,
-    machine::{MEMBERS_TIMEOUT, Machine, peer_dialer},
+    machine::Machine,
+    old_cluster,
+    old_stores::OldStores,
     source::{SKIPPED_REVISIONS, STAGE_DIR, Source},
     stores::{self, StoreIdentity},
 };
 use crate::{
-    enrollment::{
-        conversion::{CONVERSION_FILE, ConvertedCluster},
-        revocations,
-    },
-    member::peers::members::fetch_members,
+    enrollment::revocations,
     security::pki::{MemberAddress, PkiDir},
 };
-use cairn_client::race;
-use cairn_host::net::urls::PeerUrl;
 use cairn_insight::text::shell_word;
-use cairn_member::internal::{ClusterOrigin, offline};
-use futures_util::future::join_all;
+use cairn_member::internal::ClusterOrigin;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeSet,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
 };
-use tokio::time::timeout;
 
 /// It exists from the moment at which the new store is whole until the cluster is set up. Its first line has the
 /// source, and its second an [`ExpectedStore`], which 0.3.0 did not write.
@@ -80,7 +73,7 @@ pub fn finish(machine: &Machine) -> Result<(), SetupError> {
 /// Removes what an interrupted restore has left on a machine that joins a cluster instead.
 pub fn abandon(machine: &Machine) -> Result<(), SetupError> {
     remove_stage(&machine.data_dir()?.join(STAGE_DIR))?;
-    machine.pki.remove(CONVERSION_FILE)?;
+    old_cluster::forget(&machine.pki)?;
     finish(machine)
 }
 
@@ -126,7 +119,7 @@ impl StoreRebuild<'_> {
         // The member's own directory may be among the sources.
         let was_running = self.machine.service.is_running();
         self.machine.service.stop().await?;
-        let staged = self.stage_store(member, &stage);
+        let staged = self.stage_store(member, &stage).await;
         if staged.is_err() {
             remove_stage(&stage)?;
             if was_running {
@@ -149,15 +142,17 @@ impl StoreRebuild<'_> {
         last.cluster_id != format!("{:x}", store.cluster_id) || last.endpoints.len() <= 1
     }
 
-    fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<CaChoice, SetupError> {
-        let (store, report) = self.build_above_old_stores(member, stage)?;
+    async fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<CaChoice, SetupError> {
+        let old_stores = OldStores::read(&self.machine.data_dir()?);
+        let (store, report) = self.build_above(old_stores.highest_revision(), member, stage)?;
+        eprintln!("{report}\n");
         let origin = self.origin(&report);
-        self.warn_of_other_losses(origin, &report);
+        self.warn_of_other_losses(origin, &report, &old_stores);
         let choice = self.choose_ca(stage, &store)?;
         if !self.flags.copy && choice != CaChoice::New {
-            self.inherit_revocations(&store)?;
+            self.inherit_revocations(&store, &old_stores)?;
         }
-        self.record_conversion(&store, origin)?;
+        self.look_for_old_members(&store, &choice).await?;
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
         let expected = ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision };
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
@@ -167,30 +162,30 @@ impl StoreRebuild<'_> {
 
     /// Builds the store, and builds it again with a larger bump if an old store here has used its revisions. The source's
     /// revision is unknown until the first build has read it. Returns the builder's report too.
-    fn build_above_old_stores(
+    fn build_above(
         &self,
+        highest: u64,
         member: &MemberAddress,
         stage: &Path,
     ) -> Result<(StoreIdentity, String), SetupError> {
         let skips_revisions = matches!(self.source, Source::Backup(_) | Source::Survivors(_));
-        let highest = stores::highest_revision(&self.machine.data_dir()?);
         let mut bump = None;
         for _ in 0..BUILDS_MAX {
             let report = self.run_builder(member, stage, bump)?;
             let store = StoreIdentity::read(stage)?.ok_or(SetupError::UnreadSource)?;
-            // The margin is for the writes after the last checkpoint of an old store.
+            // The margin is for the writes that only other members of that store's cluster had.
             let shortfall = highest.saturating_add(SKIPPED_REVISIONS / 2).saturating_sub(store.revision);
             if shortfall == 0 || !skips_revisions {
                 return Ok((store, report));
             }
-            eprintln!("A store here has reached revision {highest}, so that result is discarded.");
+            eprintln!("A store here has reached revision {highest}, so more revisions are skipped.");
             bump = Some(bump.unwrap_or(SKIPPED_REVISIONS) + shortfall.next_multiple_of(SKIPPED_REVISIONS));
         }
         Err(SetupError::UnreadSource)
     }
 
     /// The builder's report covers only the source as it is now.
-    fn warn_of_other_losses(&self, origin: Option<ClusterOrigin>, report: &str) {
+    fn warn_of_other_losses(&self, origin: Option<ClusterOrigin>, report: &str, old_stores: &OldStores) {
         if let Source::Survivors(dirs) = self.source {
             for file in dirs.iter().map(|dir| dir.join(SALVAGE_REPORT)).filter(|file| file.exists()) {
                 eprintln!(
@@ -200,6 +195,7 @@ impl StoreRebuild<'_> {
             }
         }
         let Some(origin) = origin.filter(|_| !self.flags.copy) else { return };
+        old_stores.warn_of_later_writes(origin);
         match self.source {
             Source::Survivors(_) => backups::compare_with_survivors(self.machine, origin),
             Source::Backup(_) if origin.cluster_id == 0 => eprintln!(
@@ -210,35 +206,29 @@ impl StoreRebuild<'_> {
         }
     }
 
-    /// Lets the new member look for the old ones, if those ran with etcd's flags.
-    fn record_conversion(
-        &self,
-        store: &StoreIdentity,
-        origin: Option<ClusterOrigin>,
-    ) -> Result<(), SetupError> {
-        let pki = &self.machine.pki;
-        match (self.source, origin) {
-            _ if self.flags.copy => Ok(pki.remove(CONVERSION_FILE)?),
-            (Source::Survivors(dirs), Some(origin)) if store.authority.is_none() => {
-                let peer_urls =
-                    BTreeSet::from_iter(dirs.iter().flat_map(|dir| stores::voter_urls(dir)).flatten());
-                let converted =
-                    ConvertedCluster { cluster_id: origin.cluster_id, peer_urls: Vec::from_iter(peer_urls) };
-                Ok(pki.write_json(CONVERSION_FILE, &converted)?)
-            }
-            _ => Ok(()),
+    async fn look_for_old_members(&self, store: &StoreIdentity, choice: &CaChoice) -> Result<(), SetupError> {
+        if self.flags.copy {
+            return old_cluster::forget(&self.machine.pki);
         }
+        let members = old_cluster::members_of(self.source, store);
+        old_cluster::warn_if_running(&members).await;
+        // With the CA of the source, every leader of the new cluster finds them in its registry.
+        if store.authority.is_some() && matches!(choice, CaChoice::Local(Lineage::Same) | CaChoice::Saved(_))
+        {
+            return Ok(());
+        }
+        old_cluster::remember(&self.machine.pki, members)
     }
 
     /// The source has the revocations of its time, and the stores on this machine may have later ones.
-    fn inherit_revocations(&self, store: &StoreIdentity) -> Result<(), SetupError> {
+    fn inherit_revocations(&self, store: &StoreIdentity, old_stores: &OldStores) -> Result<(), SetupError> {
         let admits_unrecorded = store.authority.as_ref().is_none_or(|authority| authority.admits_unrecorded);
         let would_work = |id: &String| match store.keys.get(id) {
             // The new cluster revokes the recorded keys of all machines by itself.
             Some(key) => !key.is_revoked() && !key.is_of_machine(),
             None => admits_unrecorded,
         };
-        let mut keys = stores::revoked_keys(&self.machine.data_dir()?);
+        let mut keys = old_stores.revoked_keys();
         keys.retain(|id, _| would_work(id));
         for (id, key) in &keys {
             eprintln!(
@@ -282,10 +272,14 @@ impl StoreRebuild<'_> {
         if machine.config()?.is_some_and(|config| config.wal_dir.is_some()) {
             return Err(SetupError::HasWalDir);
         }
-        if self.finds_live_cluster().await? || self.cluster_of_flags_has_quorum().await? {
+        if self.finds_live_cluster().await? || old_cluster::has_quorum_with_flags(machine).await? {
             return Err(SetupError::StillRuns);
         }
-        self.check_source_stopped().await?;
+        if let Source::Survivors(dirs) = self.source
+            && !self.flags.copy
+        {
+            old_cluster::check_stopped(dirs).await?;
+        }
         let data_dir = machine.data_dir()?;
         if self.source.has_dir(&data_dir) {
             return Ok(());
@@ -297,23 +291,6 @@ impl StoreRebuild<'_> {
             return Err(SetupError::OwnStore(data_dir));
         }
         machine.check_old_member(false).await
-    }
-
-    /// A cluster with etcd's flags has other certificates than this machine, and the new cluster could not find it later.
-    /// So an open peer port counts as a running member.
-    async fn check_source_stopped(&self) -> Result<(), SetupError> {
-        let Source::Survivors(dirs) = self.source else { return Ok(()) };
-        let is_of_flags =
-            |dir: &&PathBuf| matches!(StoreIdentity::read(dir), Ok(Some(store)) if store.authority.is_none());
-        for dir in dirs.iter().filter(|_| !self.flags.copy).filter(is_of_flags) {
-            let voters = stores::voter_urls(dir);
-            let running = join_all(voters.iter().map(|urls| first_open(urls))).await;
-            let running = Vec::from_iter(running.into_iter().flatten());
-            if voters.len() > 1 && running.len() > voters.len() / 2 {
-                return Err(SetupError::SourceRuns(running.join(", ")));
-            }
-        }
-        Ok(())
     }
 
     async fn finds_live_cluster(&self) -> Result<bool, SetupError> {
@@ -331,31 +308,7 @@ impl StoreRebuild<'_> {
         end.revision.unsigned_abs() <= built.map_or(EMPTY_REVISION, |built| built.revision)
     }
 
-    /// Returns whether the member here runs with etcd's flags, and most of several voters answer at their peer ports.
-    async fn cluster_of_flags_has_quorum(&self) -> Result<bool, SetupError> {
-        let Some(old) = self.machine.existing_member()? else { return Ok(false) };
-        if self.machine.is_set_up()? {
-            return Ok(false);
-        }
-        // Without its certificates, the member cannot run either.
-        let Ok(dialer) = peer_dialer(&old) else { return Ok(false) };
-        let recorded = offline::recorded_peers(&old.member).map(|record| record.urls);
-        let mut urls = recorded.unwrap_or_else(|| offline::peer_urls_in_store(&old.member));
-        urls.extend(old.advertise_peer.iter().cloned());
-        let responses = join_all(urls.iter().map(|url| fetch_members(&dialer, url, MEMBERS_TIMEOUT))).await;
-        let running = Vec::from_iter(
-            urls.iter().zip(responses).filter_map(|(url, response)| Some((url, response.ok()?))),
-        );
-        Ok(running.iter().any(|(_, (members, cluster_id))| {
-            let answers =
-                |url: &String| running.iter().any(|(asked, (_, id))| *asked == url && id == cluster_id);
-            let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
-            let answering = voters.iter().filter(|voter| voter.peer_urls.iter().any(answers)).count();
-            voters.len() > 1 && answering > voters.len() / 2
-        }))
-    }
-
-    /// Prints and returns the builder's report.
+    /// Returns the builder's report, and prints that of a failure.
     fn run_builder(
         &self,
         member: &MemberAddress,
@@ -373,15 +326,15 @@ impl StoreRebuild<'_> {
         ]);
         eprintln!("Reading the source.");
         let output = command.stderr(io::stderr()).output().map_err(SetupError::io("run cairnctl"))?;
-        // Its last one or two paragraphs tell how to start the member by hand.
         let report = String::from_utf8_lossy(&output.stdout);
         let report = report.trim_end();
-        let facts = report.rsplit_once("\n\n").map_or(report, |(facts, _)| facts);
-        let facts = facts.split("\n\nMake all new members").next().unwrap_or(facts);
-        eprintln!("{}\n", if output.status.success() { facts } else { report });
         if !output.status.success() {
+            eprintln!("{report}\n");
             return Err(SetupError::UnreadSource);
         }
+        // Its last one or two paragraphs tell how to start the member by hand.
+        let facts = report.rsplit_once("\n\n").map_or(report, |(facts, _)| facts);
+        let facts = facts.split("\n\nMake all new members").next().unwrap_or(facts);
         Ok(facts.to_owned())
     }
 
@@ -397,16 +350,6 @@ impl StoreRebuild<'_> {
         };
         install().map_err(SetupError::io(format_args!("move the new store into {}", data_dir.display())))
     }
-}
-
-async fn first_open(peer_urls: &[String]) -> Option<&str> {
-    for url in peer_urls {
-        let Ok(PeerUrl { authority, .. }) = PeerUrl::try_from(url.as_str()) else { continue };
-        if matches!(timeout(MEMBERS_TIMEOUT, race::connect(authority)).await, Ok(Ok(_))) {
-            return Some(url);
-        }
-    }
-    None
 }
 
 /// A CA from a backup waits here until it has been compared with that of this machine.

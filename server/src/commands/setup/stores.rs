@@ -8,23 +8,27 @@
 use super::{error::SetupError, source::cairnctl};
 use cairn_core::{
     internal::CLUSTER_ID,
-    registry::{AuthorityRecord, KeyRecord, Revocation},
+    registry::{AuthorityRecord, KeyRecord},
     repair::{recorded_members, store_file},
-    state::{members::peer_urls_of, stored_registry},
+    replay::replay,
+    state::stored_registry,
 };
 use cairn_engine::{
-    inspect::with_store,
+    View,
+    inspect::{Store, with_store},
     io::{StdVfs, Vfs},
+    wal::{LogBase, LogInspector, LogPart},
 };
 use cairn_member::internal::ClusterOrigin;
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
+use cairn_proto::membershippb::Member;
 use serde_json::Value;
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{collections::BTreeMap, error::Error, io, path::Path, sync::Arc};
 
 /// The last entry of an origin that is a backup.
 pub const NO_ENTRY: (u64, u64) = (0, 0);
 
-/// What the last checkpoint of a store says about its cluster.
+/// What a store says about its cluster.
 pub struct StoreIdentity {
     /// 0 if the store has none yet.
     pub cluster_id: u64,
@@ -33,57 +37,69 @@ pub struct StoreIdentity {
     pub keys: BTreeMap<String, KeyRecord>,
 }
 
+type ReadResult<T> = Result<T, Box<dyn Error>>;
+
 impl StoreIdentity {
-    /// Returns `None` if the data directory has no store. The member may run.
+    /// Reads the last checkpoint. Returns `None` if the data directory has no store. The member may run.
     pub fn read(data_dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
-        StoreIdentity::read_member(&data_dir.join("member"))
+        StoreIdentity::read_checkpoint(&data_dir.join("member"))
     }
 
-    fn read_member(dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
-        if !store_file(dir).exists() {
-            return Ok(None);
-        }
-        let unreadable =
-            |reason: String| SetupError::io(format_args!("read {}", dir.display()))(io::Error::other(reason));
-        let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
-        let stored = with_store(&vfs, dir, SCHEMA, |store| {
-            let store = InspectedStore::new(store.view())?;
-            Ok((store.revision().unsigned_abs(), store.small_scan(SmallTree::Meta)?))
-        });
-        let (revision, pairs) = stored.map_err(|error| unreadable(error.to_string()))?;
-        let registry = stored_registry(&pairs).map_err(|error| unreadable(error.to_string()))?;
+    /// `dir` is the folder `member`, under any name.
+    pub fn read_checkpoint(dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
+        read_if_any(dir, |vfs| {
+            StoreIdentity::decode(with_store(vfs, dir, SCHEMA, |store| read_metadata(store.view()))?)
+        })
+    }
+
+    /// Like `read_checkpoint`, but applies the WAL of a stopped member in memory.
+    pub fn read_with_wal(dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
+        read_if_any(dir, |vfs| {
+            let store = Store::open(vfs, dir, SCHEMA)?;
+            let meta = &store.slot().meta;
+            let install = store.superblock().install;
+            let base = LogBase { index: meta.applied_index, term: meta.applied_term, install };
+            let wal = LogInspector::open_after(&**vfs, &dir.join("wal"), base.index, || Ok(None))?;
+            let db = store.in_memory()?;
+            replay(&db, LogPart::behind(&wal, base)?.entries, |_| Ok(()))?;
+            StoreIdentity::decode(read_metadata(db.view())?)
+        })
+    }
+
+    fn decode((revision, pairs): Metadata) -> ReadResult<StoreIdentity> {
+        let registry = stored_registry(&pairs)?;
         let id = pairs.iter().find(|(key, _)| key == CLUSTER_ID).and_then(|(_, id)| id.first_chunk());
         let cluster_id = id.copied().map_or(0, u64::from_be_bytes);
-        Ok(Some(StoreIdentity { cluster_id, revision, authority: registry.authority, keys: registry.keys }))
+        Ok(StoreIdentity { cluster_id, revision, authority: registry.authority, keys: registry.keys })
     }
 }
 
-/// Returns the highest revision in the readable stores of a data directory, including those that were moved aside.
-pub fn highest_revision(data_dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
-    let warn = |error: &SetupError| {
-        eprintln!("Warning: {error}\nIf that store is newer than the source, its revisions may be reused.")
-    };
-    let stores =
-        entries.filter_map(|entry| StoreIdentity::read_member(&entry.path()).inspect_err(warn).ok()?);
-    stores.map(|store| store.revision).max().unwrap_or_default()
+/// The revision, and the pairs of the tree `Meta`.
+type Metadata = (u64, Vec<(bytes::Bytes, bytes::Bytes)>);
+
+fn read_metadata(view: View) -> cairn_engine::Result<Metadata> {
+    let store = InspectedStore::new(view)?;
+    Ok((store.revision().unsigned_abs(), store.small_scan(SmallTree::Meta)?))
 }
 
-/// Returns the keys that the last checkpoints in a data directory have revoked, including stores that were moved aside.
-pub fn revoked_keys(data_dir: &Path) -> BTreeMap<String, KeyRecord> {
-    let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
-    let stores = entries.filter_map(|entry| StoreIdentity::read_member(&entry.path()).ok()?);
-    // A restore to an earlier point has only suspended the keys of later users, which a later point may bring back.
-    let is_final = |key: &KeyRecord| key.is_of_machine() || key.revocation() != Revocation::Refounded;
-    stores.flat_map(|store| store.keys).filter(|(_, key)| key.is_revoked() && is_final(key)).collect()
+fn read_if_any(
+    dir: &Path,
+    read: impl FnOnce(&Arc<dyn Vfs>) -> ReadResult<StoreIdentity>,
+) -> Result<Option<StoreIdentity>, SetupError> {
+    if !store_file(dir).exists() {
+        return Ok(None);
+    }
+    let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
+    let store = read(&vfs).map_err(|error| io::Error::other(error.to_string()));
+    store.map(Some).map_err(SetupError::io(format_args!("read {}", dir.display())))
 }
 
-/// Returns the peer URLs of each voter that the last checkpoint of a store has.
-pub fn voter_urls(data_dir: &Path) -> Vec<Vec<String>> {
+/// Returns the voters that the last checkpoint of a store has.
+pub fn voters(data_dir: &Path) -> Vec<Member> {
     let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
     let mut members = recorded_members(&vfs, &data_dir.join("member"));
     members.retain(|member| member.raft_attributes.as_ref().is_some_and(|raft| !raft.is_learner));
-    members.iter().map(|member| peer_urls_of(member).to_vec()).collect()
+    members
 }
 
 /// Returns the cluster and the end of a stopped member, with its whole WAL applied.

@@ -1,0 +1,131 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds the members of the cluster that `cairn init --from` is about to succeed.
+//!
+//! Owns      their peer URLs for each kind of source, and the calls that show whether they still run.
+//! Holds     the new member learns of each one that its registry will not name, so `doctor` reports its return.
+//! Never     stops a member.
+
+use super::{
+    error::SetupError,
+    machine::{MEMBERS_TIMEOUT, Machine, peer_dialer},
+    source::Source,
+    stores::{self, StoreIdentity},
+};
+use crate::{
+    enrollment::former_members::{FORMER_MEMBERS_FILE, FormerMember, FormerMembers, recorded_peer_urls},
+    member::peers::members::fetch_members,
+    security::pki::PkiDir,
+};
+use cairn_client::race;
+use cairn_core::{etcd::EtcdDatabase, state::members::peer_urls_of};
+use cairn_host::net::urls::PeerUrl;
+use cairn_member::internal::offline;
+use cairn_proto::membershippb::Member;
+use futures_util::future::join_all;
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
+use tokio::time::timeout;
+
+/// Returns the members of the source, as far as it names them. `store` was built from it.
+pub fn members_of(source: &Source, store: &StoreIdentity) -> FormerMembers {
+    if let Some(authority) = &store.authority {
+        let urls = recorded_peer_urls(authority, &store.keys);
+        return urls.into_iter().map(|url| (url, FormerMember::OfInit)).collect();
+    }
+    let members = match source {
+        Source::Survivors(dirs) => dirs.iter().flat_map(|dir| stores::voters(dir)).collect(),
+        Source::StoppedEtcd(dirs) => {
+            dirs.iter().flat_map(|dir| members_in_database(&dir.join("member/snap/db"))).collect()
+        }
+        Source::Backup(address) => members_in_database(Path::new(address)),
+        Source::RunningEtcd(_) => Vec::new(),
+    };
+    let mut former = FormerMembers::new();
+    for member in &members {
+        former.extend(peer_urls_of(member).iter().map(|url| (url.clone(), FormerMember::WithId(member.id))));
+    }
+    former
+}
+
+/// Only etcd's database and an uncompressed snapshot have such a list.
+fn members_in_database(file: &Path) -> Vec<Member> {
+    let database = File::open(file).ok().and_then(|file| EtcdDatabase::open(file).ok());
+    database.and_then(|database| database.members().ok()).unwrap_or_default()
+}
+
+/// Adds them to those of earlier restores on this machine, which may return too.
+pub fn remember(pki: &PkiDir, members: FormerMembers) -> Result<(), SetupError> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    let mut all: FormerMembers = pki.read_json(FORMER_MEMBERS_FILE).unwrap_or_default();
+    all.extend(members);
+    Ok(pki.write_json(FORMER_MEMBERS_FILE, &all)?)
+}
+
+pub fn forget(pki: &PkiDir) -> Result<(), SetupError> {
+    Ok(pki.remove(FORMER_MEMBERS_FILE)?)
+}
+
+/// This is no error, because earlier releases made their staging copies in this way.
+pub async fn warn_if_running(members: &FormerMembers) {
+    let open = join_all(members.keys().map(|url| first_open(vec![url.clone()]))).await;
+    let open = Vec::from_iter(open.into_iter().flatten());
+    if !open.is_empty() {
+        eprintln!(
+            "Warning: members of the source may still run, at\n  {}\n\
+             Stop them, or two clusters accept writes. For a separate cluster beside the\n\
+             source, start over on a fresh machine with --copy.",
+            open.join("\n  ")
+        );
+    }
+}
+
+/// A cluster with etcd's flags has other certificates than this machine, so an open peer port counts as a running member.
+pub async fn check_stopped(survivors: &[PathBuf]) -> Result<(), SetupError> {
+    let is_of_flags =
+        |dir: &&PathBuf| matches!(StoreIdentity::read(dir), Ok(Some(store)) if store.authority.is_none());
+    for dir in survivors.iter().filter(is_of_flags) {
+        let voters = stores::voters(dir);
+        let running = join_all(voters.iter().map(|voter| first_open(peer_urls_of(voter)))).await;
+        let running = Vec::from_iter(running.into_iter().flatten());
+        if voters.len() > 1 && running.len() > voters.len() / 2 {
+            return Err(SetupError::SourceRuns(running.join(", ")));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the member here runs with etcd's flags, and most of several voters answer at their peer ports.
+pub async fn has_quorum_with_flags(machine: &Machine) -> Result<bool, SetupError> {
+    let Some(old) = machine.existing_member()? else { return Ok(false) };
+    if machine.is_set_up()? {
+        return Ok(false);
+    }
+    // Without its certificates, the member cannot run either.
+    let Ok(dialer) = peer_dialer(&old) else { return Ok(false) };
+    let recorded = offline::recorded_peers(&old.member).map(|record| record.urls);
+    let mut urls = recorded.unwrap_or_else(|| offline::peer_urls_in_store(&old.member));
+    urls.extend(old.advertise_peer.iter().cloned());
+    let responses = join_all(urls.iter().map(|url| fetch_members(&dialer, url, MEMBERS_TIMEOUT))).await;
+    let running =
+        Vec::from_iter(urls.iter().zip(responses).filter_map(|(url, response)| Some((url, response.ok()?))));
+    Ok(running.iter().any(|(_, (members, cluster_id))| {
+        let answers = |url: &String| running.iter().any(|(asked, (_, id))| *asked == url && id == cluster_id);
+        let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
+        let answering = voters.iter().filter(|voter| voter.peer_urls.iter().any(answers)).count();
+        voters.len() > 1 && answering > voters.len() / 2
+    }))
+}
+
+async fn first_open(peer_urls: Vec<String>) -> Option<String> {
+    for url in peer_urls {
+        let Ok(PeerUrl { authority, .. }) = PeerUrl::try_from(url.as_str()) else { continue };
+        if matches!(timeout(MEMBERS_TIMEOUT, race::connect(authority)).await, Ok(Ok(_))) {
+            return Some(url);
+        }
+    }
+    None
+}
