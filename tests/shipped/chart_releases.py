@@ -235,6 +235,19 @@ def a_restore_refuses_old_claims_and_running_members(release: Release) -> None:
     assert old.flags(NEVER_BOOTSTRAP) and not old.names("jobs")
 
 
+def an_install_warns_of_the_claims_of_a_larger_cluster(first: Release) -> None:
+    for release, replicas, warns in (first, 1, True), (first.another(), 2, False):
+        for number in range(3):
+            create_claim(release, f"data-store-{number}")
+        assert ("has had more members" in release.apply(f"--set replicas={replicas}")) == warns
+
+
+def the_members_enable_authentication_themselves(release: Release) -> None:
+    release.refuses("--set auth.enabled=true,image.tag=0.3.0", "needs an image of 0.4.0")
+    release.apply("--set auth.enabled=true")
+    assert release.flags("--enable-auth") and not release.names("jobs")
+
+
 def an_upgrade_from_0_3_0_changes_nothing_else(first: Release) -> None:
     """The new values are absent with --reuse-values, and have their defaults without it."""
     flags = f"{BACKUP} --set-string replicas=5 --set image.tag=3,console=true,s3.secret=keys,s3.caSecret=ca"
@@ -378,6 +391,8 @@ CHECKS = [
     a_shared_issuer_admits_only_named_certificates,
     a_failed_restore_never_becomes_an_empty_cluster,
     a_restore_refuses_old_claims_and_running_members,
+    an_install_warns_of_the_claims_of_a_larger_cluster,
+    the_members_enable_authentication_themselves,
     an_upgrade_from_0_3_0_changes_nothing_else,
     each_value_reaches_its_object,
     another_name_is_refused,

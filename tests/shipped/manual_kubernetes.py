@@ -226,17 +226,28 @@ def power_failure() -> None:
 def authentication() -> None:
     release = store()
     with section("kubernetes.md#enable-authentication-and-rbac") as steps:
-        for start in "helm upgrade", "kubectl exec", "mkdir":
-            run(steps.take(start))
+        run(steps.take("helm upgrade"), {"auth.enabled=true": "auth.enabled=true,console=true"})
+        run(steps.take("kubectl exec"))
+        run(steps.take("mkdir"))
     sh("mv certs shop")
     shop = "cairnctl --endpoints=store.default.svc:2379 --cacert=shop/ca.pem --cert=shop/shop.pem --key=shop/shop.key"
     says(f"{shop} put /shop/cart full", "OK")
     assert "permission denied" in sh(f"{shop} put /other full", None)
-    release.upgrade("--set console=true")
-    run("kubectl rollout status statefulset/store")
-    release.check("authentication and a rolling restart", 3)
+    release.check("enabling authentication", 3)
     files = "--cacert store-root/ca.crt --cert store-root/tls.crt --key store-root/tls.key"
     says(f"curl -sL {files} https://store.default.svc:2379/console", "<html")
+
+
+def an_empty_cluster_has_authentication() -> None:
+    remove_store()
+    run(f"helm install store {CHART} --set replicas=1,auth.enabled=true")
+    for step in "installing with authentication", "the loss of the only volume":
+        release = Release("store")
+        release.check(step, 1)
+        says(f"{release.client} auth status", "Status: true")
+        release.pause_writes()
+        run("kubectl delete pvc/data-store-0 pod/store-0")
+    remove("store")
 
 
 def backup_and_restore() -> None:
@@ -418,6 +429,7 @@ SCENES: list[Callable[[], None]] = [
     power_failure,
     authentication,
     backup_and_restore,
+    an_empty_cluster_has_authentication,
     applied_templates,
     upgrade,
     shared_issuer,

@@ -192,6 +192,12 @@ impl DaemonOptions {
     ) -> Result<DaemonOptions, ConfigError> {
         let of_clients: Vec<&ListenUrl> = at.listen_client.iter().chain(&at.listen_client_http).collect();
         let client_tls = tls::client(read, &of_clients, &at.listen_metrics, &member.data_dir, warnings)?;
+        let names_users = client_tls.as_ref().is_some_and(|tls| tls.settings.names_users);
+        if member.flags.enable_auth && !(names_users && at.listen_client.iter().any(|url| url.secure)) {
+            return refuse(
+                "--enable-auth needs --client-cert-auth and an https client URL, or root could not log in",
+            );
+        }
         let of_peers: Vec<&ListenUrl> = at.listen_peer.iter().collect();
         let (peer_tls, dialled_tls) = tls::peer(read, &of_peers, &member.data_dir, warnings)?;
         at.check(read)?;

@@ -6,6 +6,7 @@
 //! Never     serves a request itself.
 
 mod audit_log;
+mod auth_switch;
 mod bootstrap;
 mod data_dir_owner;
 pub mod discovery;

@@ -5,7 +5,7 @@
 //! Holds     the init system is notified that the daemon is ready only after the listeners for clients have started.
 //! Never     serves a request itself.
 
-use super::{RunningDaemon, replaced};
+use super::{RunningDaemon, auth_switch, replaced};
 use crate::{
     api::listen::{Listener, ListenerSecurity},
     api::{ApiState, UnhealthyReason, watch_leader, watch_progress},
@@ -49,13 +49,10 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
         },
         ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
-    if let Some(dir) = api.pki() {
-        let pki = MemberPki { dir: dir.clone(), member: member.clone() };
-        tokio::select! {
-            biased;
-            () = revocations::take_over(&pki) => {},
-            ended = member.ended() => return Ok(StopCause::Member(ended)),
-        }
+    tokio::select! {
+        biased;
+        () = restrict_access(api, member) => {},
+        ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
     let signalled = daemon.signalled.take().map_or_else(signals::install, Ok)?;
     open_to_clients(daemon, clients);
@@ -67,6 +64,16 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
         }
         ended = member.ended() => Ok(StopCause::Member(ended)),
         text = replaced::wait_for_proof(api, member) => Ok(StopCause::ClusterReplaced(text)),
+    }
+}
+
+/// Returns once the cluster has the restrictions that must precede this member's first client.
+pub(super) async fn restrict_access(api: &ApiState, member: &Member) {
+    if let Some(dir) = api.pki() {
+        revocations::take_over(&MemberPki { dir: dir.clone(), member: member.clone() }).await;
+    }
+    if api.options().flags.enable_auth {
+        auth_switch::enable(member).await;
     }
 }
 

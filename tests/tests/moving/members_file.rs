@@ -224,9 +224,9 @@ async fn the_survivor_of_a_lost_quorum_recovers_in_place_and_the_others_join_it(
     assert_eq!(old_stores(&servers[1]).len(), 1);
 }
 
-/// A pod has no shell and no `tar`, so each of these must be a single command that writes no file.
+/// A pod has no shell and no `tar`, so this must be a single command that writes no file.
 #[tokio::test]
-async fn one_command_enables_authentication_and_one_streams_a_snapshot() {
+async fn one_command_streams_a_snapshot() {
     let server = Server::start(Program::cairn()).await;
     let endpoints = format!("--endpoints={}", server.url());
     cairnctl(&format!("{endpoints} put kept value"));
@@ -235,36 +235,34 @@ async fn one_command_enables_authentication_and_one_streams_a_snapshot() {
     save.args([&endpoints, "snapshot", "save", "-"]).stdout(fs::File::create(&file).expect("ours"));
     assert!(save.status().expect("it runs").success());
     assert!(must(&tools::engine(), &format!("get {} kept", file.display())).contains("value"));
-
-    refused(&format!("{endpoints} auth enable --add-root"), 128, "needs --cert");
-    cairnctl(&format!("{endpoints} user add root:secret"));
-    for login in ["", " --user=root:secret"] {
-        cairnctl(&format!("{endpoints} auth enable --add-root{login}"));
-    }
-    refused(&format!("{endpoints} get kept"), 1, "user name is empty");
 }
 
 #[tokio::test]
-async fn a_root_user_is_added_only_for_a_certificate_that_works_as_root() {
+async fn with_enable_auth_no_client_is_served_without_authentication() {
     let dir = tempfile::tempdir().expect("a directory");
     let certs = dir.path();
     for line in ["init", "issue peer peer --hosts=127.0.0.1", "issue client root"] {
         must(&tools::cairn(), &format!("cert {line} --dir={}", certs.display()));
     }
+    let without_tls = format!("--enable-auth --data-dir={}/unused", certs.display());
+    let (status, output) = run(&tools::cairn(), &without_tls);
+    assert!(status != 0 && output.contains("--enable-auth needs --client-cert-auth"), "{output}");
+
     let mut server = Server::idle(Program::cairn());
     server.advertise_mtls(&certs.join("ca.pem"), &certs.join("peer.pem"), &certs.join("peer.key"));
-    server.restart().await;
-    let enable_as = |name: &str| {
-        let (url, certs) = (server.secure_url(), certs.display());
+    server.give(["--enable-auth", "--client-cert-auth"].map(str::to_owned));
+    let (url, certs) = (server.secure_url(), certs.display());
+    let client = |name: &str, line: &str| {
         let files = format!("--cacert={certs}/ca.pem --cert={certs}/{name}.pem --key={certs}/{name}.key");
-        format!("--endpoints={url} {files} auth enable --add-root")
+        format!("--endpoints={url} {files} {line}")
     };
-    let without_user = format!("--endpoints={} user list", server.url());
-
-    refused(&enable_as("peer"), 1, "authentication stays disabled");
-    assert_eq!(cairnctl(&without_user), "");
+    // The first start adds root. The second finds that user, but without its role.
     for _ in 0..2 {
-        cairnctl(&enable_as("root"));
+        server.restart().await;
+        refused(&client("peer", "put k v"), 1, "permission denied");
+        for line in ["put k v", "auth disable", "user revoke-role root root"] {
+            cairnctl(&client("root", line));
+        }
+        server.stop().await;
     }
-    refused(&without_user, 1, "user name is empty");
 }

@@ -342,6 +342,9 @@ flag_table! {
     flag("auth-failure-rate", Security, Uint32, "10", "auth-failure-rate", Own,
         "rate limit for failed logins, per second and client address, after a burst of 50; further logins wait; 0 = no limit")
         => auth_failures_s: u32,
+    flag("enable-auth", Security, Bool, "false", "enable-auth", Own,
+        "enable authentication at every start, before the first client is served; adds a missing root user, who logs in with a certificate whose CN is root; needs --client-cert-auth")
+        => enable_auth: bool,
     flag("auth-revoke-watches", Security, Bool, "true", "auth-revoke-watches", Own,
         "cancel a watch when its user loses the read permission; false behaves as etcd does"),
     flag("enable-pprof", Observing, Bool, "false", "enable-pprof", NoEffect("profiles in Go's format have no counterpart here, and /debug/pprof/ answers 404"),

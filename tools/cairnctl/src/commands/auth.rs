@@ -6,7 +6,7 @@
 
 use super::{CommandAction, CommandSpec, Invocation, certificate};
 use crate::{
-    connect::{Client, Connector},
+    connect::Client,
     failure::{Failure, Outcome},
     flags::{FlagSpec, switch, text},
     json::{Array, Base64, Object},
@@ -29,8 +29,6 @@ const INTERACTIVE: FlagSpec = FlagSpec::new(
     "Read password from stdin instead of interactive terminal",
 );
 
-const ADD_ROOT: FlagSpec = switch("add-root", "First add a missing root user, who logs in with --cert").own();
-
 /// A command without flags.
 macro_rules! command {
     ($name:literal, $arguments:literal, $about:literal, $run:expr) => {
@@ -48,7 +46,7 @@ macro_rules! command {
 }
 
 pub const AUTH: &[CommandSpec] = &[
-    command!("enable", "", "Enables authentication", &[ADD_ROOT], enable),
+    command!("enable", "", "Enables authentication", enable),
     command!("disable", "", "Disables authentication", disable),
     command!("status", "", "Returns authentication status", status),
 ];
@@ -144,7 +142,6 @@ fn two_arguments<'a>(call: &'a Invocation, needs: &str) -> Outcome<(&'a str, &'a
 async fn enable(call: Invocation) -> Outcome {
     no_arguments(&call, "auth enable command does not accept any arguments")?;
     let client = call.client().await?;
-    let password = if call.values.switch(ADD_ROOT.name) { add_root(&call, &client).await? } else { None };
     let enabled = client.soon(client.auth().auth_enable(pb::AuthEnableRequest {})).await;
     match enabled {
         // The user root may lack the role: it is made and granted, as etcdctl does it.
@@ -160,49 +157,7 @@ async fn enable(call: Invocation) -> Outcome {
         }
         other => other?,
     };
-    if let Some(password) = password {
-        verify_root_certificate(&call, &client, &password).await?;
-    }
     print::line("Authentication Enabled")
-}
-
-/// Returns the random password of the user root, if this call has added that user. It is never shown.
-async fn add_root(call: &Invocation, client: &Client) -> Outcome<Option<String>> {
-    let users = client.soon(client.auth().user_list(pb::AuthUserListRequest {})).await?.users;
-    if users.iter().any(|user| user == "root") {
-        return Ok(None);
-    }
-    if call.values.text("cert").is_empty() {
-        return Err(Failure::arguments(
-            "--add-root needs --cert with the common name root. For a password, run `user add root` instead",
-        ));
-    }
-    let mut secret = [0; 16];
-    getrandom::fill(&mut secret)
-        .map_err(|error| Failure::error(format!("cannot draw a password: {error}")))?;
-    let password = format!("{:032x}", u128::from_le_bytes(secret));
-    let root =
-        pb::AuthUserAddRequest { name: "root".into(), password: password.clone(), ..Default::default() };
-    client.with_long_timeout().soon(client.auth().user_add(root)).await?;
-    Ok(Some(password))
-}
-
-/// No request tells beforehand whether the members take a user from a certificate. If not, the password undoes it all.
-async fn verify_root_certificate(call: &Invocation, client: &Client, password: &str) -> Outcome {
-    let Err(error) = client.soon(client.auth().user_list(pb::AuthUserListRequest {})).await else {
-        return Ok(());
-    };
-    let mut values = call.values.clone();
-    values.overrule("user", "root".to_owned());
-    values.overrule("password", password.to_owned());
-    let root = Connector::new(&values)?.connect().await?.with_long_timeout();
-    root.soon(root.auth().auth_disable(pb::AuthDisableRequest {})).await?;
-    client.soon(client.auth().user_delete(pb::AuthUserDeleteRequest { name: "root".into() })).await?;
-    Err(Failure::error(format!(
-        "authentication stays disabled, because the certificate did not work as root: {}. It needs the common name \
-         root, and the members need --client-cert-auth",
-        error.text
-    )))
 }
 
 async fn disable(call: Invocation) -> Outcome {

@@ -60,6 +60,10 @@ spec:
         # If the restore has not filled the first volume, the members wait instead of starting an empty cluster.
         - --initial-cluster-state=existing
         {{- end }}
+        {{- if (.Values.auth).enabled }}
+        {{- if include "cairn.hasOldImage" . }}{{ fail "auth.enabled needs an image of 0.4.0 or later" }}{{ end }}
+        - --enable-auth
+        {{- end }}
         {{- if .Values.console }}
         - --enable-console
         {{- end }}

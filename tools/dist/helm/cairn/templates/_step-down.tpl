@@ -9,8 +9,7 @@
 
 {{/* Prints "true" if a surplus member of this revision leaves its cluster before it stops. */}}
 {{- define "cairn.surplusMembersLeave" -}}
-{{- $isOldImage := regexMatch "^v?0[.][0-3]([.]|$)" (toString .Values.image.tag) }}
-{{- if and (include "cairn.createsRoles" .) (not $isOldImage) }}true{{ end }}
+{{- if and (include "cairn.createsRoles" .) (not (include "cairn.hasOldImage" .)) }}true{{ end }}
 {{- end }}
 
 {{/* Prints the most replicas that the release is known to have had. So many members may still exist. */}}
