@@ -165,6 +165,26 @@ async fn a_backup_mends_a_damaged_object_by_a_new_base() {
 }
 
 #[tokio::test]
+async fn verify_covers_the_timelines_of_earlier_clusters() {
+    let earlier = Server::start(Program::cairn()).await;
+    let earlier_tool = Cairnctl::new([&earlier]);
+    let target = earlier_tool.path("shared");
+    let verify = format!("backup verify {}", target.display());
+    earlier_tool.start_backup("shared", "").await.stop();
+    let part = files(&target).into_iter().find(|path| path.ends_with("000001.part")).expect("a part");
+
+    let member = Server::start(Program::cairn()).await;
+    let tool = Cairnctl::new([&member]);
+    tool.start_backup(&target.display().to_string(), "").await.stop();
+    assert!(tool.ok(&verify).await.contains("as in the cluster"));
+
+    let mut bytes = fs::read(&part).expect("an object");
+    *bytes.last_mut().expect("it has a checksum") ^= 1;
+    fs::write(part, bytes).expect("it is ours");
+    tool.run(&verify).await.fails(7, &["is altered"]);
+}
+
+#[tokio::test]
 async fn a_file_of_metrics_that_cannot_be_written_ends_no_backup() {
     let member = Server::start(Program::cairn()).await;
     let tool = Cairnctl::new([&member]);

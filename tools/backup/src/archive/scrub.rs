@@ -32,7 +32,7 @@ pub struct ScrubReport {
 ///
 /// # Errors
 /// If the target fails.
-pub async fn scrub_line(reader: &BackupReader, verified: &Route) -> Result<ScrubReport> {
+pub async fn scrub_line(reader: &BackupReader, verified: Option<&Route>) -> Result<ScrubReport> {
     let mut ids = BTreeSet::from_iter(reader.objects.segments.keys().copied().map(ObjectId::Segment));
     for (base, objects) in &reader.objects.bases {
         // A base without an end is unfinished, and no point needs it.
@@ -41,7 +41,7 @@ pub async fn scrub_line(reader: &BackupReader, verified: &Route) -> Result<Scrub
         ids.extend(objects.parts.iter().map(|number| ObjectId::Part(*base, *number)));
         ids.extend(objects.missing_part().map(|number| ObjectId::Part(*base, number)));
     }
-    for id in verified.objects() {
+    for id in verified.into_iter().flat_map(Route::objects) {
         ids.remove(&id);
     }
 

@@ -4,7 +4,8 @@
 //! Owns      the comparison, and its exit code.
 //! Holds     exit code 0 means that every object of the point is intact and, unless `--offline` is given, that the
 //!           store has the cluster's `HashKV`. It also has the cluster's users, roles, limits and leases, unless those
-//!           have changed since the point. Without `--to`, the objects of all earlier points are intact too.
+//!           have changed since the point. Without `--to`, the objects of all earlier points are intact too, and
+//!           without `--line` those of all timelines.
 //! Never     leaves its store behind, unless it is killed.
 
 use super::source::{file_of, open_reader, refuse_flags, warn_of_faults};
@@ -20,6 +21,7 @@ use crate::{
     source,
 };
 use cairn_backup::archive::{
+    name::LineId,
     point::{RestorePoint, is_same_access},
     reader::{BackupReader, ReadError},
     rebuild::RebuiltPoint,
@@ -27,6 +29,7 @@ use cairn_backup::archive::{
 use cairn_backup::{
     internal::{ScrubReport, scrub_line},
     moment::Moment,
+    storage::BackupStorage,
 };
 use cairn_engine_tool::{
     cli::RestoreArgs,
@@ -136,11 +139,32 @@ async fn verify_at(
     warn_of_faults(&reader);
     let mut faults = reader.warnings().len();
     if goal.is_none() {
-        let scrub = scrub_line(&reader, &route).await?;
+        let scrub = scrub_line(&reader, Some(&route)).await?;
         warn_of_earlier_points(&scrub);
         faults += scrub.faults.len();
     }
+    if goal.is_none() && !call.values.is_set("line") {
+        faults += scrub_other_lines(call, address, reader.line).await?;
+    }
     Ok((verification, faults))
+}
+
+/// Returns the number of their faulty objects.
+async fn scrub_other_lines(call: &Invocation, address: &str, verified: LineId) -> Outcome<usize> {
+    let catalog = BackupStorage::open(address, false)?.list_all().await?;
+    let mut faults = 0;
+    for (line, objects) in &catalog.lines {
+        if *line == verified || objects.newest().is_none() {
+            continue;
+        }
+        eprintln!("Checking the objects of timeline {line}.");
+        let mut values = call.values.clone();
+        values.overrule("line", line.to_string());
+        let scrub = scrub_line(&open_reader(address, &values, None, None).await?, None).await?;
+        warn_of_earlier_points(&scrub);
+        faults += scrub.faults.len();
+    }
+    Ok(faults)
 }
 
 fn warn_of_earlier_points(scrub: &ScrubReport) {
