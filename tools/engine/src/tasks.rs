@@ -21,6 +21,7 @@ use cairn_core::mirror::UsersStep;
 use cairn_mvcc::{HashDone, StoredChange};
 
 use crate::cli::{MemberArgs, RestoreArgs};
+use crate::commands::founding::ClusterPlan;
 use crate::commands::rebuild::NewStore;
 use crate::commands::{etcd_dir, recover, restore, stopped};
 use crate::outcome::{Failure, Outcome};
@@ -145,7 +146,7 @@ pub fn hash_database(file: &Path, scratch: &Path, revision: i64) -> Result<HashD
 /// # Errors
 /// If the flags describe no cluster, or the directory has a member.
 pub fn begin_new_member(args: &RestoreArgs) -> Result<(), TaskError> {
-    let checked = interrupt::handle_signals().and_then(|()| restore::ClusterPlan::from_args(args));
+    let checked = interrupt::handle_signals().and_then(|()| ClusterPlan::from_args(args));
     checked.and_then(|_| target::refuse_member(&args.dir)).map_err(task_error)
 }
 

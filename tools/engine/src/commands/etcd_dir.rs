@@ -22,8 +22,8 @@ use cairn_takeover::internal::check_database_is_current;
 use cairn_takeover::{TakeoverError, list_segments, members_at};
 use serde::Serialize;
 
+use super::founding::ClusterPlan;
 use super::from_etcd::{ConvertedMember, EtcdLog, make, open, refused};
-use super::restore::ClusterPlan;
 use crate::bytes::grouped;
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};

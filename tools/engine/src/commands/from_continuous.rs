@@ -15,8 +15,8 @@ use cairn_backup::storage::BackupStorage;
 use cairn_backup::{BackupError, ErrorKind};
 use serde::Serialize;
 
+use super::founding::{ClusterPlan, NewCluster};
 use super::rebuild::NewStore;
-use super::restore::{ClusterPlan, NewCluster};
 use crate::bytes::grouped;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};

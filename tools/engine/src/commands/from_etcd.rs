@@ -18,7 +18,7 @@ use cairn_engine::Db;
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
-use super::restore::{ClusterPlan, NewCluster, found_on_loaded};
+use super::founding::{ClusterPlan, NewCluster, found_on_loaded};
 use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};

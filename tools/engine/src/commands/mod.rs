@@ -13,6 +13,7 @@ pub mod dump;
 pub mod etcd_dir;
 pub mod export;
 mod follow;
+pub mod founding;
 pub mod from_continuous;
 pub mod from_etcd;
 pub mod get;

@@ -20,7 +20,7 @@ use cairn_core::mirror::UsersStep;
 use cairn_engine::{Db, InstallId};
 use cairn_mvcc::{HashDone, InspectedStore, SCHEMA, StoredChange};
 
-use super::restore::{ClusterPlan, NewCluster, found_on_loaded};
+use super::founding::{ClusterPlan, NewCluster, found_on_loaded};
 use super::stopped;
 use crate::cli;
 use crate::outcome::{Failure, Outcome};

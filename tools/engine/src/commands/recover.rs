@@ -29,7 +29,7 @@ use serde::Serialize;
 use tempfile::TempDir;
 
 use super::backup::{CopyReporter, read_newest};
-use super::restore::{ClusterPlan, NewCluster, REQUEST, found};
+use super::founding::{ClusterPlan, NewCluster, REQUEST, found};
 use super::root_password::{PasswordReset, is_root_administrator};
 use super::start_flags::start_flags;
 use super::suspension::{SuspendedUser, Suspension};
@@ -276,23 +276,23 @@ impl Survivor {
         if let Some(by) = args.bump_revision {
             part.append(REQUEST, Command::Skip { by: by.get() }.encode(0));
         }
-        let mut new = found(&target, part, &founding, install)?;
-        if history_lost && new.compact_revision < self.revision {
-            target::edit_store(target.store(), |batch| Ok(batch.compact(self.revision)?))?;
-            new.compact_revision = self.revision;
-        }
-        // The password changes before the directory gets its name, so no member starts with the old one.
-        if let Some(reset) = reset {
-            reset.apply(target.store())?;
-        }
-        if suspends {
-            target::edit_store(target.store(), |batch| {
-                let auth = stored_auth(batch.small_scan(SmallTree::Auth)?)?;
-                suspension_of(&auth).apply(batch, auth.enabled())
-            })?;
-        }
-        target.finish()?;
-        Ok(new)
+        // These changes come before the directory gets its name, so no member starts with the old password.
+        found(target, part, &founding, install, |store, new| {
+            if history_lost && new.compact_revision < self.revision {
+                target::edit_store(store, |batch| Ok(batch.compact(self.revision)?))?;
+                new.compact_revision = self.revision;
+            }
+            if let Some(reset) = reset {
+                reset.apply(store)?;
+            }
+            if suspends {
+                target::edit_store(store, |batch| {
+                    let auth = stored_auth(batch.small_scan(SmallTree::Auth)?)?;
+                    suspension_of(&auth).apply(batch, auth.enabled())
+                })?;
+            }
+            Ok(())
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use cairn_engine::wal::Entry;
 use cairn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest, request_op::Request};
 use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
-use super::restore::REQUEST;
+use super::founding::REQUEST;
 use crate::bytes::{counted, escaped, put};
 use crate::outcome::{Failure, Outcome};
 use crate::output::{Column, left, right};

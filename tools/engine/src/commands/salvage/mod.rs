@@ -28,10 +28,10 @@ use cairn_proto::membershippb::Member;
 use prost::Message as _;
 
 use self::report::SalvageReport;
+use super::founding::{ClusterPlan, REQUEST, apply_log, refound};
 use super::join::{base_of, load_plan, refuse_foreign_log, verify};
 use super::peers::has_other_members;
 use super::requests::{RequestRow, earlier_leases, rows_of};
-use super::restore::{ClusterPlan, REQUEST, apply_log, found};
 use super::start_flags::start_flags;
 use super::surgery::LostEntries;
 use super::{embedded_kind_of, vfs};
@@ -97,7 +97,7 @@ pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
         apply_log(&target, LogPart { member_id: EmbeddedKind::Database as u64, ..part }, None, install)?;
         None
     } else {
-        Some(found(&target, part, &founding, install)?)
+        Some(refound(&target, part, &founding, install)?)
     };
     // A lost entry may have been a revocation too.
     let may_lack_rules = lost_entries.is_some()
