@@ -57,12 +57,52 @@ def an_old_source_brings_no_revoked_key_back(member: Machine) -> None:
     # The revocation is only in the WAL.
     member.kill()
     sh("cairnctl restore with-ca.db --data-dir two-steps.etcd")
-    for number, source in enumerate(["without-ca.db", "with-ca.db", "two-steps.etcd"]):
-        member.power_off()
-        sh(f"mv {member.dir}/data/member {member.dir}/data/member.old{number}")
+    for source in "without-ca.db", "with-ca.db", "two-steps.etcd":
+        give_up_store(member)
         says(member.init_line(f"--from {source} --copy"), "a copy needs its own", 1)
         says(member.init_line(f"--from {source}"), "of eve. It stays revoked")
         says(eve, "revoked", 1)
+
+
+def give_up_store(member: Machine) -> None:
+    member.power_off()
+    sh(f"mv {member.dir}/data/member $(mktemp -u {member.dir}/data/member.old-XXXX)")
+
+
+def members_that_joined_after_the_source_are_shut_out_and_reported(snapshot: str) -> None:
+    """With an empty name, the source is the cluster's own snapshot, which records its CA."""
+    first, later = Machine().init(snapshot and f"--from {snapshot}"), Machine()
+    if not snapshot:
+        snapshot = "before-the-join.db"
+        first.at(f"snapshot save {snapshot}")
+    later.join(first).at("put later v")
+    until("the write", lambda: "later" in first.ctl("get later"))
+    later.kill()
+    give_up_store(first)
+    says(first.init_line(f"--from {snapshot}"), "may have later writes")
+    says(f"cairnctl {later.as_root()} --endpoints={first.address}:2379 put k v", "revoked", 1)
+    later.power_on()
+    until("the finding", lambda: "other-cluster" in first.findings())
+    later.power_off()
+    later.join(first)
+    assert len(first.voters()) == 2
+    for member in first, later:
+        member.kill()
+
+
+def no_later_restore_brings_a_dropped_ca_back() -> None:
+    member = Machine().init()
+    sh(f"mkdir dropped; cp {member.dir}/pki/ca.{{pem,key}} dropped")
+    member.at("snapshot save before-the-rotation.db")
+    member.at("certificate rotate-ca --force")
+    restore = member.init_line("--from before-the-rotation.db")
+    for _ in range(2):
+        give_up_store(member)
+        says(restore, "this CA is newer than the source")
+        sh(f"rm -r {member.dir}/data/member.old-*")
+    give_up_store(member)
+    sh(f"cp dropped/* {member.dir}/pki")
+    says(restore, "a rotation has dropped the CA", 1)
 
 
 def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> None:
@@ -100,3 +140,6 @@ a_conversion_refuses_or_reports_running_members("https").kill()
 first = a_conversion_refuses_or_reports_running_members("http")
 an_old_source_brings_no_revoked_key_back(first)
 a_refused_token_starts_no_member_of_an_old_cluster(first)
+members_that_joined_after_the_source_are_shut_out_and_reported("")
+members_that_joined_after_the_source_are_shut_out_and_reported("without-ca.db")
+no_later_restore_brings_a_dropped_ca_back()

@@ -9,6 +9,7 @@
 use crate::{
     api::gate::AUTHORITY_PATH,
     config::DaemonOptions,
+    enrollment::ca_chain,
     enrollment::membership::{MemberPki, PkiError, machine_key},
     insight::Insight,
     log::LogThrottle,
@@ -112,9 +113,16 @@ impl PkiKeeper {
         let member = &self.pki.member;
         let mut hosts = self.hosts.clone();
         hosts.extend(current_settings(member).certificate_hosts.iter().cloned());
-        let chain = member.registry().authority.as_ref().map(|authority| authority.chain.concat());
-        let extras = CertificateExtras { hosts, chain: chain.unwrap_or_default() };
-        let follow = move |dir: &PkiDir| dir.set_extras(&extras).and_then(|()| dir.renew());
+        let recorded = member.registry().authority.clone();
+        let follow = move |dir: &PkiDir| {
+            // After a restore from before a rotation, only the directory has the chain of its CA.
+            let chain = match recorded {
+                Some(recorded) if dir.authority(&recorded.id)?.is_some() => recorded.chain,
+                _ => ca_chain::read(dir),
+            };
+            dir.set_extras(&CertificateExtras { hosts, chain: chain.concat() })?;
+            dir.renew()
+        };
         self.pki.with_files(follow).await?;
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! Holds     the cluster has recorded a key before anybody can present a certificate of it.
 //! Never     runs by itself: requests and `daemon::keeper` call it.
 
+use super::ca_chain;
 use crate::{
     member::{Member, RpcError},
     security::{
@@ -92,6 +93,7 @@ impl MemberPki {
             let record = message!(AuthorityRecord {
                 id: own.id.clone(),
                 certificate: own.pem(),
+                chain: self.with_files(ca_chain::read).await,
                 // A cluster that has recorded a CA has recorded its keys ever since, so only a later one can be missing.
                 admits_unrecorded: !is_new && recorded.is_none()
             });

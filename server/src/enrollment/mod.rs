@@ -4,6 +4,7 @@
 //! Owns      what needs both the directory of `--pki-dir` and a running member.
 //! Never     authorizes a connection: `api::gate` does.
 
+pub(crate) mod ca_chain;
 pub(crate) mod departure;
 pub(crate) mod former_members;
 pub mod join;

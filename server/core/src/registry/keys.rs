@@ -61,6 +61,11 @@ impl KeyRecord {
         !self.machine.is_empty()
     }
 
+    /// Returns whether a restore has only suspended this key of a user, because it was issued after the restored point.
+    fn is_suspended(&self) -> bool {
+        !self.is_of_machine() && self.revocation() == Revocation::Refounded
+    }
+
     /// Returns whether a machine has got this key by a token, and has not started with it.
     fn is_joining_at(&self, url: &str) -> bool {
         self.machine == url && self.member_id == 0 && !self.is_revoked()
@@ -118,7 +123,7 @@ impl Registry {
         if record.is_peer && member_ids.contains(&record.member_id) {
             return Err(KEY_OF_MEMBER);
         }
-        if !record.is_revoked() {
+        if !record.is_revoked() || record.is_suspended() {
             record.set_revocation(Revocation::Operator);
         }
         Ok(())
@@ -163,7 +168,7 @@ impl Registry {
 
     fn revoke_all(&mut self, reason: Revocation, is_meant: impl Fn(&KeyRecord) -> bool) {
         for record in self.keys.values_mut() {
-            if is_meant(record) && !record.is_revoked() {
+            if is_meant(record) && (!record.is_revoked() || record.is_suspended()) {
                 record.set_revocation(reason);
             }
         }

@@ -44,6 +44,19 @@ fn an_older_build_takes_an_entry_for_an_empty_checkpoint() {
 }
 
 #[test]
+fn a_key_that_a_restore_has_suspended_can_be_revoked_for_good() {
+    let mut registry = with_authority();
+    for name in ["alice", "bob"] {
+        let suspended = KeyRecord { revocation: Revocation::Refounded.into(), ..user(name) };
+        record(&mut registry, name, suspended).expect("recorded");
+    }
+    registry.revoke_key("alice", &[]).expect("it is known");
+    registry.revoke_user(b"bob");
+    let reasons = Vec::from_iter(registry.keys.values().map(KeyRecord::revocation));
+    assert_eq!(reasons, [Revocation::Operator, Revocation::UserDeleted]);
+}
+
+#[test]
 fn the_stored_pairs_give_the_same_registry() {
     let mut registry = with_authority();
     record(&mut registry, "k", user("alice")).expect("recorded");

@@ -2,19 +2,21 @@
 //! Which CA a cluster of `cairn init --from` gets.
 //!
 //! Owns      the comparison of the CA that the source has recorded with those whose keys are at hand.
-//! Holds     1. a CA that the source has dropped never comes back;
+//! Holds     1. a CA that the source or an old store here has dropped never comes back;
 //!           2. an unrelated CA never wins over that of the source;
 //!           3. a copy shares no CA with its source.
 //! Never     writes a file.
 
 use super::error::SetupError;
-use crate::security::pki::{
-    PkiDir,
-    authority::{Authority, authority_id},
+use crate::{
+    enrollment::ca_chain,
+    security::pki::{PkiDir, authority::Authority},
 };
 use cairn_core::registry::AuthorityRecord;
-use cairn_host::internal::ca_chain;
-use x509_parser::pem::Pem;
+use std::collections::BTreeMap;
+
+/// The CAs that rotations have dropped, by the id of the CA that has followed them.
+pub type Rotations = BTreeMap<String, Vec<String>>;
 
 #[derive(PartialEq, Debug)]
 pub enum CaChoice {
@@ -41,22 +43,26 @@ struct HeldCas {
     ids: Vec<String>,
     /// The CAs that have cross-signed them in rotations.
     predecessors: Vec<String>,
+    /// An old store on this machine has dropped one of them.
+    is_outdated: bool,
 }
 
 impl HeldCas {
-    fn read(dir: &PkiDir) -> Result<Option<HeldCas>, SetupError> {
+    fn read(dir: &PkiDir, rotations: &Rotations) -> Result<Option<HeldCas>, SetupError> {
         if !dir.has_authority() {
             return Ok(None);
         }
-        let ids = dir.authorities()?.into_iter().map(|authority: Authority| authority.id).collect();
-        let chain = ca_chain(dir);
-        let blocks = Pem::iter_from_buffer(chain.as_bytes()).map_while(Result::ok);
-        let issuers =
-            blocks.filter_map(|block| Some(authority_id(block.parse_x509().ok()?.issuer().as_raw())));
-        Ok(Some(HeldCas { dir: dir.clone(), ids, predecessors: issuers.collect() }))
+        let ids = Vec::from_iter(dir.authorities()?.into_iter().map(|authority: Authority| authority.id));
+        let mut predecessors = ca_chain::predecessors(&ca_chain::read(dir));
+        predecessors.extend(ids.iter().filter_map(|id| rotations.get(id)).flatten().cloned());
+        let is_outdated = rotations.values().flatten().any(|dropped| ids.contains(dropped));
+        Ok(Some(HeldCas { dir: dir.clone(), ids, predecessors, is_outdated }))
     }
 
     fn lineage(&self, recorded: Option<&AuthorityRecord>) -> Lineage {
+        if self.is_outdated {
+            return Lineage::Dropped;
+        }
         let Some(recorded) = recorded else { return Lineage::Same };
         let is_next = |id: &String| recorded.next.as_ref().is_some_and(|next| next.id == *id);
         if self.ids.contains(&recorded.id) {
@@ -76,13 +82,14 @@ pub fn choose(
     recorded: Option<&AuthorityRecord>,
     local: &PkiDir,
     saved: &[PkiDir],
+    rotations: &Rotations,
     is_copy: bool,
 ) -> Result<CaChoice, SetupError> {
     let mut held = Vec::new();
     for dir in saved {
-        held.extend(HeldCas::read(dir)?);
+        held.extend(HeldCas::read(dir, rotations)?);
     }
-    decide(recorded, HeldCas::read(local)?, held, is_copy)
+    decide(recorded, HeldCas::read(local, rotations)?, held, is_copy)
 }
 
 fn decide(
@@ -120,6 +127,7 @@ mod tests {
             dir: PkiDir(id.into()),
             ids: vec![id.to_owned()],
             predecessors: if id == "later" { vec!["present".to_owned()] } else { Vec::new() },
+            is_outdated: false,
         };
         let recorded = message!(AuthorityRecord { id: "present".into(), dropped: vec!["dropped".into()] });
         let saved = saved.iter().map(|id| held(id)).collect();

@@ -56,12 +56,17 @@ pub enum SetupError {
         "{0} is no source: name one backup, the data directories of members, or the URLs of etcd with http:// or https://"
     )]
     NoSource(String),
+    #[error(
+        "{0} is a store that was moved aside: put it into an empty directory under the name `member`, and give that \
+         directory to --from"
+    )]
+    BareStore(String),
     #[error("--{0} does not fit this kind of source: see `cairn init --help`")]
     UnfitFlag(&'static str),
     #[error("the source was not read, for the reason above. No store here was changed.")]
     UnreadSource,
     #[error(
-        "the source has dropped the CA in {dir} by a rotation. Nothing was changed.\n\
+        "a rotation has dropped the CA in {dir}. Nothing was changed.\n\
          Move ca.pem and ca.key out of that directory, and run the same command again.",
         dir = .0.display()
     )]

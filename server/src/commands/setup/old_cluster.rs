@@ -17,21 +17,29 @@ use crate::{
     security::pki::PkiDir,
 };
 use cairn_client::race;
-use cairn_core::{etcd::EtcdDatabase, state::members::peer_urls_of};
+use cairn_core::{etcd::EtcdDatabase, registry::KeyRecord, state::members::peer_urls_of};
 use cairn_host::net::urls::PeerUrl;
 use cairn_member::internal::offline;
 use cairn_proto::membershippb::Member;
 use futures_util::future::join_all;
 use std::{
+    collections::BTreeMap,
     fs::File,
     path::{Path, PathBuf},
 };
 use tokio::time::timeout;
 
-/// Returns the members of the source, as far as it names them. `store` was built from it.
-pub fn members_of(source: &Source, store: &StoreIdentity) -> FormerMembers {
+/// Returns the members of the source, as far as it names them. `store` was built from it. The old stores here may
+/// have the keys of later members.
+pub fn members_of(
+    source: &Source,
+    store: &StoreIdentity,
+    ended_keys: &BTreeMap<String, KeyRecord>,
+) -> FormerMembers {
     if let Some(authority) = &store.authority {
-        let urls = recorded_peer_urls(authority, &store.keys);
+        let mut keys = store.keys.clone();
+        keys.extend(ended_keys.clone());
+        let urls = recorded_peer_urls(authority, &keys);
         return urls.into_iter().map(|url| (url, FormerMember::OfInit)).collect();
     }
     let members = match source {

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the stores in this machine's data directory know beyond the source of `cairn init --from`.
 //!
-//! Owns      their highest revision, their revocations, and the warnings about their later writes.
+//! Owns      their highest revision, their rotations, the keys that must not work again, and the warnings about their later writes.
 //! Holds     a store counts with its whole WAL, also one that was moved aside. What cannot be read gets a warning.
 //! Never     changes a store.
 
-use super::stores::StoreIdentity;
+use super::{ca_choice::Rotations, stores::StoreIdentity};
+use crate::enrollment::ca_chain;
 use cairn_core::registry::{KeyRecord, Revocation};
-use cairn_member::internal::ClusterOrigin;
 use std::{
     collections::BTreeMap,
     fs,
@@ -27,20 +27,38 @@ impl OldStores {
         self.0.values().map(|store| store.revision).max().unwrap_or_default()
     }
 
-    pub fn revoked_keys(&self) -> BTreeMap<String, KeyRecord> {
-        // A restore to an earlier point has only suspended the keys of later users, which a later point may bring back.
-        let is_final = |key: &KeyRecord| key.is_of_machine() || key.revocation() != Revocation::Refounded;
-        let keys = self.0.values().flat_map(|store| store.keys.clone());
-        keys.filter(|(_, key)| key.is_revoked() && is_final(key)).collect()
+    pub fn rotations(&self) -> Rotations {
+        let authorities = self.0.values().filter_map(|store| store.authority.as_ref());
+        let rotated = authorities.filter(|authority| !authority.chain.is_empty());
+        rotated.map(|authority| (authority.id.clone(), ca_chain::predecessors(&authority.chain))).collect()
     }
 
-    pub fn warn_of_later_writes(&self, origin: ClusterOrigin) {
-        let is_later = |store: &StoreIdentity| {
-            store.cluster_id == origin.cluster_id && store.revision > origin.revision.unsigned_abs()
-        };
-        for (dir, store) in self.0.iter().filter(|(_, store)| is_later(store)) {
+    /// Returns the revoked keys, and those of all other machines, whose membership the restore ends.
+    pub fn ended_keys(&self, own_peer_url: Option<&str>) -> BTreeMap<String, KeyRecord> {
+        let mut ended = BTreeMap::new();
+        for (id, mut key) in self.0.values().flat_map(|store| store.keys.clone()) {
+            let is_of_other_machine = key.is_of_machine() && Some(key.machine.as_str()) != own_peer_url;
+            match key.revocation() {
+                Revocation::None if is_of_other_machine => key.set_revocation(Revocation::Refounded),
+                Revocation::None => continue,
+                // A restore to an earlier point has only suspended this key, and a later point may bring it back.
+                Revocation::Refounded if !key.is_of_machine() => continue,
+                _ => {}
+            }
+            // A machine that one store has removed is no member of a second cluster.
+            if key.revocation() != Revocation::Refounded || !ended.contains_key(&id) {
+                ended.insert(id, key);
+            }
+        }
+        ended
+    }
+
+    /// The source ends at `revision`. Its cluster is 0 if it names none.
+    pub fn warn_of_later_writes(&self, cluster_id: u64, revision: u64) {
+        for (dir, store) in self.0.iter().filter(|(_, store)| store.revision > revision) {
+            let has = if store.cluster_id == cluster_id { "has" } else { "may have" };
             eprintln!(
-                "Warning: {} has later writes, up to revision {}.\n\
+                "Warning: {} {has} later writes, up to revision {}.\n\
                  They are left out. That store is kept: see \"Writes in an old store\" in docs/recovery.md.",
                 dir.display(),
                 store.revision

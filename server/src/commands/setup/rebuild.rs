@@ -24,10 +24,12 @@ use crate::{
     enrollment::revocations,
     security::pki::{MemberAddress, PkiDir},
 };
+use cairn_core::registry::KeyRecord;
 use cairn_insight::text::shell_word;
 use cairn_member::internal::ClusterOrigin;
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -56,6 +58,14 @@ pub struct ExpectedStore {
     /// The revision at which the store was built.
     #[serde(default)]
     revision: u64,
+}
+
+struct BuiltStore {
+    store: StoreIdentity,
+    /// What the builder has printed.
+    report: String,
+    /// The revisions that it has skipped. From a continuous backup it may have skipped more.
+    bump: u64,
 }
 
 pub fn expected_store(machine: &Machine) -> Option<ExpectedStore> {
@@ -105,7 +115,7 @@ impl StoreRebuild<'_> {
             let was_source_moved = self.source.has_dir(&data_dir) && !data_dir.join("member").exists();
             if was_source_moved && let Some(store) = self.expected_store_in(&stage)? {
                 self.check_place().await?;
-                return self.choose_ca(&stage, &store).map(Some);
+                return self.choose_ca(&stage, &store, &OldStores::read(&data_dir)).map(Some);
             }
             // A marker of 0.3.0 expects any store, so the one in place counts only once the staged one has gone.
             if !stage.join("member").exists()
@@ -144,15 +154,28 @@ impl StoreRebuild<'_> {
 
     async fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<CaChoice, SetupError> {
         let old_stores = OldStores::read(&self.machine.data_dir()?);
-        let (store, report) = self.build_above(old_stores.highest_revision(), member, stage)?;
+        let BuiltStore { store, report, bump } =
+            self.build_above(old_stores.highest_revision(), member, stage)?;
         eprintln!("{report}\n");
         let origin = self.origin(&report);
-        self.warn_of_other_losses(origin, &report, &old_stores);
-        let choice = self.choose_ca(stage, &store)?;
-        if !self.flags.copy && choice != CaChoice::New {
-            self.inherit_revocations(&store, &old_stores)?;
+        self.warn_of_other_losses(origin, &report);
+        let choice = self.choose_ca(stage, &store, &old_stores)?;
+        if self.flags.copy {
+            old_cluster::forget(&self.machine.pki)?;
+        } else {
+            match origin.filter(|origin| origin.cluster_id != 0) {
+                Some(origin) => {
+                    old_stores.warn_of_later_writes(origin.cluster_id, origin.revision.unsigned_abs())
+                }
+                None => old_stores.warn_of_later_writes(0, store.revision.saturating_sub(bump)),
+            }
+            let own_url = self.machine.pki.settings_if_any()?.map(|earlier| earlier.member.peer_url());
+            let ended_keys = old_stores.ended_keys(own_url.as_deref());
+            self.look_for_old_members(&store, &choice, &ended_keys).await?;
+            if choice != CaChoice::New {
+                self.inherit_revocations(&store, ended_keys)?;
+            }
         }
-        self.look_for_old_members(&store, &choice).await?;
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
         let expected = ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision };
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
@@ -161,13 +184,13 @@ impl StoreRebuild<'_> {
     }
 
     /// Builds the store, and builds it again with a larger bump if an old store here has used its revisions. The source's
-    /// revision is unknown until the first build has read it. Returns the builder's report too.
+    /// revision is unknown until the first build has read it.
     fn build_above(
         &self,
         highest: u64,
         member: &MemberAddress,
         stage: &Path,
-    ) -> Result<(StoreIdentity, String), SetupError> {
+    ) -> Result<BuiltStore, SetupError> {
         let skips_revisions = matches!(self.source, Source::Backup(_) | Source::Survivors(_));
         let mut bump = None;
         for _ in 0..BUILDS_MAX {
@@ -176,7 +199,8 @@ impl StoreRebuild<'_> {
             // The margin is for the writes that only other members of that store's cluster had.
             let shortfall = highest.saturating_add(SKIPPED_REVISIONS / 2).saturating_sub(store.revision);
             if shortfall == 0 || !skips_revisions {
-                return Ok((store, report));
+                let bump = if skips_revisions { bump.unwrap_or(SKIPPED_REVISIONS) } else { 0 };
+                return Ok(BuiltStore { store, report, bump });
             }
             eprintln!("A store here has reached revision {highest}, so more revisions are skipped.");
             bump = Some(bump.unwrap_or(SKIPPED_REVISIONS) + shortfall.next_multiple_of(SKIPPED_REVISIONS));
@@ -185,7 +209,7 @@ impl StoreRebuild<'_> {
     }
 
     /// The builder's report covers only the source as it is now.
-    fn warn_of_other_losses(&self, origin: Option<ClusterOrigin>, report: &str, old_stores: &OldStores) {
+    fn warn_of_other_losses(&self, origin: Option<ClusterOrigin>, report: &str) {
         if let Source::Survivors(dirs) = self.source {
             for file in dirs.iter().map(|dir| dir.join(SALVAGE_REPORT)).filter(|file| file.exists()) {
                 eprintln!(
@@ -195,7 +219,6 @@ impl StoreRebuild<'_> {
             }
         }
         let Some(origin) = origin.filter(|_| !self.flags.copy) else { return };
-        old_stores.warn_of_later_writes(origin);
         match self.source {
             Source::Survivors(_) => backups::compare_with_survivors(self.machine, origin),
             Source::Backup(_) if origin.cluster_id == 0 => eprintln!(
@@ -206,11 +229,13 @@ impl StoreRebuild<'_> {
         }
     }
 
-    async fn look_for_old_members(&self, store: &StoreIdentity, choice: &CaChoice) -> Result<(), SetupError> {
-        if self.flags.copy {
-            return old_cluster::forget(&self.machine.pki);
-        }
-        let members = old_cluster::members_of(self.source, store);
+    async fn look_for_old_members(
+        &self,
+        store: &StoreIdentity,
+        choice: &CaChoice,
+        ended_keys: &BTreeMap<String, KeyRecord>,
+    ) -> Result<(), SetupError> {
+        let members = old_cluster::members_of(self.source, store, ended_keys);
         old_cluster::warn_if_running(&members).await;
         // With the CA of the source, every leader of the new cluster finds them in its registry.
         if store.authority.is_some() && matches!(choice, CaChoice::Local(Lineage::Same) | CaChoice::Saved(_))
@@ -221,16 +246,19 @@ impl StoreRebuild<'_> {
     }
 
     /// The source has the revocations of its time, and the stores on this machine may have later ones.
-    fn inherit_revocations(&self, store: &StoreIdentity, old_stores: &OldStores) -> Result<(), SetupError> {
+    fn inherit_revocations(
+        &self,
+        store: &StoreIdentity,
+        mut keys: BTreeMap<String, KeyRecord>,
+    ) -> Result<(), SetupError> {
         let admits_unrecorded = store.authority.as_ref().is_none_or(|authority| authority.admits_unrecorded);
-        let would_work = |id: &String| match store.keys.get(id) {
+        keys.retain(|id, ended| match store.keys.get(id) {
             // The new cluster revokes the recorded keys of all machines by itself.
             Some(key) => !key.is_revoked() && !key.is_of_machine(),
-            None => admits_unrecorded,
-        };
-        let mut keys = old_stores.revoked_keys();
-        keys.retain(|id, _| would_work(id));
-        for (id, key) in &keys {
+            // The record of a machine's key is also how the new cluster recognizes an old member.
+            None => admits_unrecorded || ended.is_of_machine(),
+        });
+        for (id, key) in keys.iter().filter(|(_, key)| !key.is_of_machine()) {
             eprintln!(
                 "An old store here has revoked the key {id} of {}. It stays revoked.",
                 shell_word(&key.name)
@@ -239,10 +267,22 @@ impl StoreRebuild<'_> {
         Ok(revocations::hand_over(&self.machine.pki, store.cluster_id, keys)?)
     }
 
-    fn choose_ca(&self, stage: &Path, store: &StoreIdentity) -> Result<CaChoice, SetupError> {
+    fn choose_ca(
+        &self,
+        stage: &Path,
+        store: &StoreIdentity,
+        old_stores: &OldStores,
+    ) -> Result<CaChoice, SetupError> {
         let mut saved = self.source.ca_dirs_beside();
         saved.push(staged_ca_dir(stage));
-        let choice = ca_choice::choose(store.authority.as_ref(), &self.machine.pki, &saved, self.flags.copy)?;
+        let rotations = old_stores.rotations();
+        let choice = ca_choice::choose(
+            store.authority.as_ref(),
+            &self.machine.pki,
+            &saved,
+            &rotations,
+            self.flags.copy,
+        )?;
         if self.flags.replace && (store.authority.is_none() || choice == CaChoice::Local(Lineage::Unrelated))
         {
             return Err(SetupError::ForeignReplacement);

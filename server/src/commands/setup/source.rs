@@ -6,6 +6,7 @@
 
 use super::{error::SetupError, flags::SourceFlags};
 use crate::security::pki::PkiDir;
+use cairn_core::repair::store_file;
 use cairn_takeover::internal::resolve_data_dir;
 use std::{
     ffi::OsString,
@@ -62,6 +63,9 @@ impl Source {
             (urls, _) if urls.iter().all(is_url) => Source::RunningEtcd(urls.join(",")),
             (_, Some(dirs)) if dirs.iter().any(|dir| is_of_etcd(dir)) => Source::StoppedEtcd(dirs),
             (_, Some(dirs)) => Source::Survivors(dirs),
+            ([path], _) if store_file(Path::new(path)).exists() => {
+                return Err(SetupError::BareStore(path.clone()));
+            }
             ([address], _) if address.contains("://") || Path::new(address).exists() => {
                 Source::Backup(address.clone())
             }
