@@ -250,7 +250,7 @@ async fn with_enable_auth_no_client_is_served_without_authentication() {
 
     let mut server = Server::idle(Program::cairn());
     server.advertise_mtls(&certs.join("ca.pem"), &certs.join("peer.pem"), &certs.join("peer.key"));
-    server.give(["--enable-auth", "--client-cert-auth"].map(str::to_owned));
+    server.give(["--client-cert-auth".to_owned()]);
     let (url, certs) = (server.secure_url(), certs.display());
     let client = |name: &str, line: &str| {
         let files = format!("--cacert={certs}/ca.pem --cert={certs}/{name}.pem --key={certs}/{name}.key");
@@ -258,9 +258,16 @@ async fn with_enable_auth_no_client_is_served_without_authentication() {
     };
     // The first start adds root. The second finds that user, but without its role.
     for _ in 0..2 {
+        server.give(["--enable-auth".to_owned()]);
         server.restart().await;
         refused(&client("peer", "put k v"), 1, "permission denied");
-        for line in ["put k v", "auth disable", "user revoke-role root root"] {
+        cairnctl(&client("root", "put k v"));
+        refused(&client("root", "auth disable"), 1, "runs with --enable-auth");
+        server.stop().await;
+
+        server.give(["--enable-auth=false".to_owned()]);
+        server.restart().await;
+        for line in ["auth disable", "user revoke-role root root"] {
             cairnctl(&client("root", line));
         }
         server.stop().await;

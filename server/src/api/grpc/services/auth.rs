@@ -5,9 +5,15 @@
 //! Never     changes a user or a role itself.
 
 use super::{ServiceResult, authorize, respond, service::service};
-use crate::api::grpc::auth::authenticate;
+use crate::{api::grpc::auth::authenticate, member::RpcError};
 use cairn_proto::etcdserverpb::*;
-use tonic::Request;
+use tonic::{Code, Request};
+
+const AUTH_REQUIRED: RpcError = RpcError {
+    symbol: "AuthRequired",
+    code: Code::FailedPrecondition as u32,
+    text: "cairn: this member runs with --enable-auth: first remove that flag, or the chart's auth.enabled, from all members",
+};
 
 pub(super) struct AuthService;
 
@@ -18,7 +24,11 @@ service!(
         }
 
         async fn auth_disable(&self, request: Request<AuthDisableRequest>) -> ServiceResult<AuthDisableResponse> {
-            respond(authorize(&request)?.member.auth_disable(request.into_inner()).await)
+            let call = authorize(&request)?;
+            if call.api.options().flags.enable_auth {
+                return respond(Err(AUTH_REQUIRED));
+            }
+            respond(call.member.auth_disable(request.into_inner()).await)
         }
 
         async fn auth_status(&self, request: Request<AuthStatusRequest>) -> ServiceResult<AuthStatusResponse> {
