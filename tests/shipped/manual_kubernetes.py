@@ -172,12 +172,16 @@ def lost_volumes() -> None:
 
 
 def changes_at_bad_moments() -> None:
-    """Neither change may cost the quorum, so the members that Kubernetes stops must wait for the others."""
+    """No change may cost the quorum, so the members that Kubernetes stops must wait for the others."""
     release = store()
     run("kubectl scale statefulset/store --replicas=1")
     eventually("the stops", lambda: sum("deletionTimestamp" in pod["metadata"] for pod in release.pods().values()))
     release.upgrade("--set replicas=3 --force-conflicts")
     release.check("reversing a scale-down at once", 3)
+
+    run("kubectl delete pods store-1 store-2 --wait=false")
+    eventually("one to wait", lambda: "the quorum depends on this member" in log_of("store-1") + log_of("store-2"))
+    release.check("deleting two pods at once", 3)
 
     signal_member("store-0", "STOP")
     release.upgrade("--set podAnnotations.restart=once")

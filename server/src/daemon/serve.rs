@@ -84,10 +84,9 @@ pub(super) fn hold_signal(api: Arc<ApiState>) -> io::Result<oneshot::Receiver<St
     tokio::spawn(async move {
         let Ok(signal) = signalled.await else { return };
         if let Some(file) = api.members_file.as_ref().filter(|file| !file.is_empty()) {
-            let signalled_at = tokio::time::Instant::now();
             departure::leave_if_excluded(&file.list, || api.running()).await;
             if let Some(member) = api.member().filter(|member| !member.has_ended()) {
-                pod_stop::wait_until_spare(&file.list, member, signalled_at).await;
+                pod_stop::wait_until_spare(file, member).await;
             }
         }
         if api.running().is_some_and(Member::has_ended) {

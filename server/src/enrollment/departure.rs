@@ -8,7 +8,7 @@
 //! Never     removes another member: `members_file` removes those that are gone.
 
 use super::{
-    listed_clusters::ask_for_store,
+    listed_clusters::{StoreQueryError, fetch_store},
     member_list::{ListError, MemberList},
     members_file::has_urls,
 };
@@ -115,7 +115,7 @@ async fn try_to_leave(member: &Member, list: &MemberList, listed: &InitialCluste
     let attempt = async {
         let request = pb::MemberListRequest { linearizable: true };
         let members = member.member_list(request).await.map_err(Obstacle::Refused)?.members;
-        let current = current_members(&member, &members).await;
+        let current = members_at(replicated_index(&member).await, &member, &members).await;
         let is_current = |id: u64| current.contains(&id);
         if member.status().is_leader {
             // A listed leader removes the surplus members that are gone.
@@ -134,10 +134,16 @@ async fn try_to_leave(member: &Member, list: &MemberList, listed: &InitialCluste
     timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or(Err(Obstacle::Late))
 }
 
-/// Returns the ids of the members that are connected and keep up. One that receives a snapshot cannot acknowledge writes.
-pub(super) async fn current_members(member: &Member, members: &[pb::Member]) -> Vec<u64> {
-    let target = member.status().committed_index;
+/// Returns an index that every member has reached by now, if it keeps up.
+pub(super) async fn replicated_index(member: &Member) -> u64 {
+    let committed = member.status().committed_index;
     sleep(REPLICATION_TIME).await;
+    committed
+}
+
+/// Returns the ids of the members that are connected, have this index, and are not about to stop. One that receives a
+/// snapshot cannot acknowledge writes.
+pub(super) async fn members_at(target: u64, member: &Member, members: &[pb::Member]) -> Vec<u64> {
     let id_if_current = async |other: &pb::Member| {
         if other.id == member.member_id().0 {
             return Some(other.id);
@@ -145,11 +151,10 @@ pub(super) async fn current_members(member: &Member, members: &[pb::Member]) -> 
         if !member.is_connected_to(MemberId(other.id)) {
             return None;
         }
-        match ask_for_store(member, &other.peer_urls).await {
-            StoreState::Open { index, .. } => (index >= target).then_some(other.id),
-            StoreState::Empty => None,
-            // 0.3.0 does not report its store.
-            StoreState::Unknown { .. } => member.is_connected_to(MemberId(other.id)).then_some(other.id),
+        match fetch_store(member, &other.peer_urls).await {
+            Ok(StoreState::Open { index, .. }) => (index >= target).then_some(other.id),
+            Err(StoreQueryError::Unreported(_)) => Some(other.id),
+            _ => None,
         }
     };
     join_all(members.iter().map(id_if_current)).await.into_iter().flatten().collect()

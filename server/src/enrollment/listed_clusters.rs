@@ -90,6 +90,7 @@ pub(crate) fn store_state(file: &MembersFile, running: Option<&Member>) -> Store
     let unknown = |reason: &str| StoreState::Unknown { reason: reason.to_owned() };
     match running {
         _ if file.is_recovering() => unknown("it is being recovered"),
+        _ if file.is_stopping() => unknown("it is about to stop"),
         Some(member) => {
             let (term, index) = last_entry(member);
             let cluster_id = member.cluster_id().to_string();
@@ -102,18 +103,35 @@ pub(crate) fn store_state(file: &MembersFile, running: Option<&Member>) -> Store
     }
 }
 
-pub(crate) async fn ask_for_store(member: &Member, peer_urls: &[String]) -> StoreState {
-    let mut reason = "it has no peer URL".to_owned();
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StoreQueryError {
+    #[error("{0}")]
+    Unreachable(String),
+    /// It runs 0.3.0.
+    #[error("it does not report its store ({0})")]
+    Unreported(StatusCode),
+}
+
+pub(super) async fn fetch_store(
+    member: &Member,
+    peer_urls: &[String],
+) -> Result<StoreState, StoreQueryError> {
+    let mut failure = StoreQueryError::Unreachable("it has no peer URL".to_owned());
     for url in peer_urls {
-        reason = match member.ask_peer_url(url, ADMISSION_PATH).await {
+        failure = match member.ask_peer_url(url, ADMISSION_PATH).await {
             Ok(response) => match serde_json::from_slice(&response.body) {
-                Ok(state) => return state,
-                Err(_) => format!("it does not report its store ({})", response.status),
+                Ok(state) => return Ok(state),
+                Err(_) => StoreQueryError::Unreported(response.status),
             },
-            Err(error) => error.to_string(),
+            Err(error) => StoreQueryError::Unreachable(error.to_string()),
         };
     }
-    StoreState::Unknown { reason }
+    Err(failure)
+}
+
+pub(crate) async fn ask_for_store(member: &Member, peer_urls: &[String]) -> StoreState {
+    let unknown = |error: StoreQueryError| StoreState::Unknown { reason: error.to_string() };
+    fetch_store(member, peer_urls).await.unwrap_or_else(unknown)
 }
 
 /// Names this member's cluster and its leader. A member without a leader serves no clients, so it need not keep others from them.

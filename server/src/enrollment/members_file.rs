@@ -62,6 +62,8 @@ pub(crate) struct MembersFile {
     is_empty: AtomicBool,
     /// True once this process has closed its store for `cairnctl recover --in-place`.
     is_recovering: AtomicBool,
+    /// True while the other members must not count on this one for their quorum.
+    is_stopping: AtomicBool,
     /// The data directory has a store that was set aside, which may be the last copy of a cluster's data.
     pub has_old_store: bool,
     pub dialer: PeerDialer,
@@ -78,6 +80,7 @@ impl MembersFile {
             list,
             is_empty: AtomicBool::new(is_empty),
             is_recovering: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             has_old_store,
             dialer,
             clusters: ListedClusters::default(),
@@ -98,6 +101,14 @@ impl MembersFile {
 
     pub fn begin_recovery(&self) {
         self.is_recovering.store(true, SeqCst);
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(SeqCst)
+    }
+
+    pub fn set_stopping(&self, is_stopping: bool) {
+        self.is_stopping.store(is_stopping, SeqCst);
     }
 
     /// Answers a member without data: with the members after its admission, or with "no content" if this one has no

@@ -4,48 +4,49 @@
 //! A rolling update of parallel pods ignores the PodDisruptionBudget, and does not wait for a pod with a lower ordinal.
 //!
 //! Owns      how long such a stop waits.
-//! Holds     it does not wait if the StatefulSet is gone, has fewer than three replicas, or has lost its quorum.
+//! Holds     1. it announces its stop before it asks the others, and counts none that has announced one. So of several
+//!              members that stop together, the last has seen all the others;
+//!           2. it does not wait if the StatefulSet is gone, has fewer than three replicas, or has lost its quorum.
 //! Never     changes the membership: `departure` does.
 
-use super::{departure::current_members, member_list::MemberList};
+use super::{
+    departure::{members_at, replicated_index},
+    members_file::MembersFile,
+};
 use crate::member::{Caller, Member};
 use cairn_proto::etcdserverpb as pb;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
-/// Pods that a reversed scale-down has released together look at the quorum this far apart.
-const STAGGER: Duration = Duration::from_secs(3);
-/// A stop that has waited this long may have been released together with others.
-const SHARED_RELEASE_TIME: Duration = Duration::from_millis(400);
+/// Members that have given way to each other try again at different times.
+const BACKOFF_MS_MAX: u64 = 1_000;
 
-/// `signalled_at` is when the process was asked to stop.
-pub(crate) async fn wait_until_spare(list: &MemberList, member: &Member, signalled_at: Instant) {
-    if !list.knows_replicas() {
+pub(crate) async fn wait_until_spare(file: &MembersFile, member: &Member) {
+    if !file.list.knows_replicas() {
         return;
     }
-    let was_held = signalled_at.elapsed() > SHARED_RELEASE_TIME;
     let wait = async {
-        if was_held {
-            let place = list.read().unwrap_or_default().keys().position(|name| name == list.own_name());
-            sleep(STAGGER * place.unwrap_or_default() as u32).await;
-        }
         let mut has_logged = false;
-        while is_needed(list, member).await {
+        while is_needed(file, member).await {
+            file.set_stopping(false);
             if !has_logged {
                 info!("the quorum depends on this member, so it waits for another one before it stops");
                 has_logged = true;
             }
+            sleep(Duration::from_millis(fastrand::u64(..BACKOFF_MS_MAX))).await;
         }
     };
     if timeout(WAIT_MAX, wait).await.is_err() {
         warn!("this member stops although the quorum depends on it");
     }
+    file.set_stopping(true);
 }
 
-/// Takes the time that `current_members` does, unless it returns false.
-async fn is_needed(list: &MemberList, member: &Member) -> bool {
+/// Announces the stop if it asks the others.
+async fn is_needed(file: &MembersFile, member: &Member) -> bool {
+    let list = &file.list;
     let has_three = list.refresh().await.is_ok() && list.read().is_ok_and(|listed| listed.len() >= 3);
     if !has_three || !member.has_leader() || member.has_ended() {
         return false;
@@ -56,6 +57,8 @@ async fn is_needed(list: &MemberList, member: &Member) -> bool {
     };
     let voters = Vec::from_iter(response.members.into_iter().filter(|member| !member.is_learner));
     let own_id = member.member_id().0;
-    let others = current_members(&member, &voters).await.into_iter().filter(|id| *id != own_id).count();
+    let index = replicated_index(&member).await;
+    file.set_stopping(true);
+    let others = members_at(index, &member, &voters).await.into_iter().filter(|id| *id != own_id).count();
     voters.iter().any(|voter| voter.id == own_id) && others <= voters.len() / 2
 }
