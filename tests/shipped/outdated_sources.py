@@ -105,6 +105,32 @@ def no_later_restore_brings_a_dropped_ca_back() -> None:
     says(restore, "a rotation has dropped the CA", 1)
 
 
+def a_restore_keeps_the_rotation_and_the_revocations_that_came_later() -> None:
+    member = Machine().init()
+    app = f"cairnctl {member.add_user('app')} --endpoints={member.address}:2379 put k v"
+    member.at("snapshot save early.db")
+    leaked = f"cairnctl {member.add_user('leaked')} --endpoints={member.address}:2379 put k v"
+    leaked = leaked.replace("leaked.certs", "stolen.certs")
+    sh("cp -r leaked.certs stolen.certs")
+    member.at("user delete leaked")
+    member.at("certificate rotate-ca", None)
+    member.add_user("app")
+    member.at("snapshot save rotating.db")
+    give_up_store(member)
+    says(member.init_line("--from early.db"), "A CA rotation was under way")
+    sh(app)
+    member.add_user("leaked")
+    says(leaked, "revoked", 1)
+
+    member.at("certificate rotate-ca --abort --force")
+    member.add_user("app")
+    give_up_store(member)
+    member.init("--from rotating.db")
+    sh(app)
+    assert "rotation-unfinished" not in member.findings()
+    member.kill()
+
+
 def a_refused_token_starts_no_member_of_an_old_cluster(survivor: Machine) -> None:
     lost = Machine()
     first_join = lost.join_line(survivor)
@@ -143,3 +169,4 @@ a_refused_token_starts_no_member_of_an_old_cluster(first)
 members_that_joined_after_the_source_are_shut_out_and_reported("")
 members_that_joined_after_the_source_are_shut_out_and_reported("without-ca.db")
 no_later_restore_brings_a_dropped_ca_back()
+a_restore_keeps_the_rotation_and_the_revocations_that_came_later()

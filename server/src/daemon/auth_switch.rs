@@ -6,6 +6,7 @@
 //! Never     changes a cluster in which authentication is on, or the password of an existing user.
 
 use crate::{
+    api::ApiState,
     member::{Caller, Member, RpcError},
     security::pki::token::random_secret,
 };
@@ -16,10 +17,10 @@ use tracing::{info, warn};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns once authentication is on.
-pub(super) async fn enable(member: &Member) {
+/// With the flag, returns once authentication is on.
+pub(super) async fn enable_if_asked(api: &ApiState, member: &Member) {
     let member = member.called_by(Caller::Itself);
-    while !member.auth_enabled() {
+    while api.options().flags.enable_auth && !member.auth_enabled() {
         match try_to_enable(&member).await {
             Ok(()) => return info!("enabled authentication, as --enable-auth demands"),
             // Another member has been faster, and this one has no user to continue as.

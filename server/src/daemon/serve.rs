@@ -9,7 +9,7 @@ use super::{RunningDaemon, auth_switch, replaced};
 use crate::{
     api::listen::{Listener, ListenerSecurity},
     api::{ApiState, UnhealthyReason, watch_leader, watch_progress},
-    enrollment::{departure, membership::MemberPki, pod_stop, revocations},
+    enrollment::{departure, pod_stop},
     member::{DiskShortage, EndReason, HungWrite, Member},
     process::signals::{self, StopSignal},
     process::systemd,
@@ -51,7 +51,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     }
     tokio::select! {
         biased;
-        () = restrict_access(api, member) => {},
+        () = auth_switch::enable_if_asked(api, member) => {},
         ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
     let signalled = daemon.signalled.take().map_or_else(signals::install, Ok)?;
@@ -64,16 +64,6 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
         }
         ended = member.ended() => Ok(StopCause::Member(ended)),
         text = replaced::wait_for_proof(api, member) => Ok(StopCause::ClusterReplaced(text)),
-    }
-}
-
-/// Returns once the cluster has the restrictions that must precede this member's first client.
-pub(super) async fn restrict_access(api: &ApiState, member: &Member) {
-    if let Some(dir) = api.pki() {
-        revocations::take_over(&MemberPki { dir: dir.clone(), member: member.clone() }).await;
-    }
-    if api.options().flags.enable_auth {
-        auth_switch::enable(member).await;
     }
 }
 

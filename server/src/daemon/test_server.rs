@@ -159,7 +159,7 @@ async fn run(
         Ok(Ok((mut daemon, clients))) => {
             let url =
                 clients.first().map(url_of).ok_or_else(|| io::Error::other("it has no listener for clients"));
-            serve::restrict_access(&daemon.api, &daemon.member).await;
+            super::auth_switch::enable_if_asked(&daemon.api, &daemon.member).await;
             serve::open_to_clients(&mut daemon, clients);
             report.send(url).expect("the caller waits");
             tokio::select! {

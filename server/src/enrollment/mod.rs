@@ -14,4 +14,3 @@ pub(crate) mod members_file;
 pub mod membership;
 pub(crate) mod pod_stop;
 pub(crate) mod replacement;
-pub(crate) mod revocations;

@@ -62,7 +62,7 @@ impl KeyRecord {
     }
 
     /// Returns whether a restore has only suspended this key of a user, because it was issued after the restored point.
-    fn is_suspended(&self) -> bool {
+    pub(super) fn is_suspended(&self) -> bool {
         !self.is_of_machine() && self.revocation() == Revocation::Refounded
     }
 

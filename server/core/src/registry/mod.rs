@@ -10,6 +10,7 @@ pub(crate) mod abort;
 mod authority;
 mod entry;
 mod keys;
+pub(crate) mod succession;
 
 pub use authority::{AuthorityRecord, NextAuthority, authority_id};
 pub use entry::{KeysChange, MemberProgress, RegistryChange, SettingsChange};

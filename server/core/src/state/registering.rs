@@ -12,10 +12,11 @@ use super::{
 };
 use crate::{
     RpcError,
+    registry::succession::write_registry,
     registry::{Registry, RegistryChange},
 };
 use bytes::Bytes;
-use cairn_mvcc::{Batch, OpError, SmallTree};
+use cairn_mvcc::{Batch, OpError};
 use std::sync::Arc;
 
 /// Returns the registry among the pairs of the tree of single values.
@@ -36,12 +37,7 @@ pub(super) fn replace(
         return Ok(false);
     }
     new.version += 1;
-    for (key, value) in new.writes_since(present) {
-        match value {
-            Some(value) => batch.small_put(SmallTree::Meta, &key, value)?,
-            None => batch.small_delete(SmallTree::Meta, &key)?,
-        }
-    }
+    write_registry(batch, present, &new)?;
     *present = Arc::new(new);
     Ok(true)
 }

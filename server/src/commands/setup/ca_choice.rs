@@ -26,6 +26,18 @@ pub enum CaChoice {
     New,
 }
 
+impl CaChoice {
+    /// Returns the ids of the existing CAs whose keys the new cluster gets. There are two during a rotation.
+    pub fn held_ids(&self, local: &PkiDir) -> Result<Vec<String>, SetupError> {
+        let authorities = match self {
+            CaChoice::Local(_) => local.authorities()?,
+            CaChoice::Saved(dir) => dir.authorities()?,
+            CaChoice::New => Vec::new(),
+        };
+        Ok(authorities.into_iter().map(|authority| authority.id).collect())
+    }
+}
+
 /// How a CA is related to the one that the source has recorded.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Lineage {

@@ -27,6 +27,7 @@ mod source;
 mod stores;
 mod summary;
 mod tokens;
+mod trust;
 
 use crate::process::exit::ExitStatus;
 use clap::Parser as _;

@@ -17,31 +17,25 @@ use crate::{
     security::pki::PkiDir,
 };
 use cairn_client::race;
-use cairn_core::{etcd::EtcdDatabase, registry::KeyRecord, state::members::peer_urls_of};
+use cairn_core::{etcd::EtcdDatabase, registry::Registry, state::members::peer_urls_of};
 use cairn_host::net::urls::PeerUrl;
 use cairn_member::internal::offline;
 use cairn_proto::membershippb::Member;
 use futures_util::future::join_all;
 use std::{
-    collections::BTreeMap,
     fs::File,
     path::{Path, PathBuf},
 };
 use tokio::time::timeout;
 
-/// Returns the members of the source, as far as it names them. `store` was built from it. The old stores here may
-/// have the keys of later members.
-pub fn members_of(
-    source: &Source,
-    store: &StoreIdentity,
-    ended_keys: &BTreeMap<String, KeyRecord>,
-) -> FormerMembers {
-    if let Some(authority) = &store.authority {
-        let mut keys = store.keys.clone();
-        keys.extend(ended_keys.clone());
-        let urls = recorded_peer_urls(authority, &keys);
-        return urls.into_iter().map(|url| (url, FormerMember::OfInit)).collect();
-    }
+/// Returns the members whose keys a restore has ended.
+pub fn recorded_members(registry: &Registry) -> FormerMembers {
+    let urls = registry.authority.iter().flat_map(|authority| recorded_peer_urls(authority, &registry.keys));
+    urls.map(|url| (url, FormerMember::OfInit)).collect()
+}
+
+/// Returns the members of a source that records no CA, as far as it names them.
+pub fn members_with_flags(source: &Source) -> FormerMembers {
     let members = match source {
         Source::Survivors(dirs) => dirs.iter().flat_map(|dir| stores::voters(dir)).collect(),
         Source::StoppedEtcd(dirs) => {
@@ -93,8 +87,7 @@ pub async fn warn_if_running(members: &FormerMembers) {
 
 /// A cluster with etcd's flags has other certificates than this machine, so an open peer port counts as a running member.
 pub async fn check_stopped(survivors: &[PathBuf]) -> Result<(), SetupError> {
-    let is_of_flags =
-        |dir: &&PathBuf| matches!(StoreIdentity::read(dir), Ok(Some(store)) if store.authority.is_none());
+    let is_of_flags = |dir: &&PathBuf| matches!(StoreIdentity::read(dir), Ok(Some(store)) if store.registry.authority.is_none());
     for dir in survivors.iter().filter(is_of_flags) {
         let voters = stores::voters(dir);
         let running = join_all(voters.iter().map(|voter| first_open(peer_urls_of(voter)))).await;

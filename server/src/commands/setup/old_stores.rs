@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the stores in this machine's data directory know beyond the source of `cairn init --from`.
 //!
-//! Owns      their highest revision, their rotations, the keys that must not work again, and the warnings about their later writes.
+//! Owns      their highest revision, their rotations and registries, and the warnings about their later writes.
 //! Holds     a store counts with its whole WAL, also one that was moved aside. What cannot be read gets a warning.
 //! Never     changes a store.
 
 use super::{ca_choice::Rotations, stores::StoreIdentity};
 use crate::enrollment::ca_chain;
-use cairn_core::registry::{KeyRecord, Revocation};
+use cairn_core::registry::Registry;
 use std::{
     collections::BTreeMap,
     fs,
@@ -28,29 +28,16 @@ impl OldStores {
     }
 
     pub fn rotations(&self) -> Rotations {
-        let authorities = self.0.values().filter_map(|store| store.authority.as_ref());
+        let authorities = self.0.values().filter_map(|store| store.registry.authority.as_ref());
         let rotated = authorities.filter(|authority| !authority.chain.is_empty());
         rotated.map(|authority| (authority.id.clone(), ca_chain::predecessors(&authority.chain))).collect()
     }
 
-    /// Returns the revoked keys, and those of all other machines, whose membership the restore ends.
-    pub fn ended_keys(&self, own_peer_url: Option<&str>) -> BTreeMap<String, KeyRecord> {
-        let mut ended = BTreeMap::new();
-        for (id, mut key) in self.0.values().flat_map(|store| store.keys.clone()) {
-            let is_of_other_machine = key.is_of_machine() && Some(key.machine.as_str()) != own_peer_url;
-            match key.revocation() {
-                Revocation::None if is_of_other_machine => key.set_revocation(Revocation::Refounded),
-                Revocation::None => continue,
-                // A restore to an earlier point has only suspended this key, and a later point may bring it back.
-                Revocation::Refounded if !key.is_of_machine() => continue,
-                _ => {}
-            }
-            // A machine that one store has removed is no member of a second cluster.
-            if key.revocation() != Revocation::Refounded || !ended.contains_key(&id) {
-                ended.insert(id, key);
-            }
-        }
-        ended
+    /// The store with the highest revision comes last.
+    pub fn registries(&self) -> Vec<&Registry> {
+        let mut stores = Vec::from_iter(self.0.values());
+        stores.sort_by_key(|store| store.revision);
+        stores.into_iter().map(|store| &store.registry).collect()
     }
 
     /// The source ends at `revision`. Its cluster is 0 if it names none.

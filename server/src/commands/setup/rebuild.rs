@@ -19,17 +19,13 @@ use super::{
     old_stores::OldStores,
     source::{SKIPPED_REVISIONS, STAGE_DIR, Source},
     stores::{self, StoreIdentity},
+    trust,
 };
-use crate::{
-    enrollment::revocations,
-    security::pki::{MemberAddress, PkiDir},
-};
-use cairn_core::registry::KeyRecord;
-use cairn_insight::text::shell_word;
+use crate::security::pki::{MemberAddress, PkiDir};
+use cairn_core::registry::Registry;
 use cairn_member::internal::ClusterOrigin;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -169,12 +165,9 @@ impl StoreRebuild<'_> {
                 }
                 None => old_stores.warn_of_later_writes(0, store.revision.saturating_sub(bump)),
             }
-            let own_url = self.machine.pki.settings_if_any()?.map(|earlier| earlier.member.peer_url());
-            let ended_keys = old_stores.ended_keys(own_url.as_deref());
-            self.look_for_old_members(&store, &choice, &ended_keys).await?;
-            if choice != CaChoice::New {
-                self.inherit_revocations(&store, ended_keys)?;
-            }
+            let held_ids = choice.held_ids(&self.machine.pki)?;
+            let registry = trust::inherit(stage, &store.registry, &old_stores, &held_ids)?;
+            self.look_for_old_members(&store.registry, &registry, &held_ids).await?;
         }
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
         let expected = ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision };
@@ -231,40 +224,21 @@ impl StoreRebuild<'_> {
 
     async fn look_for_old_members(
         &self,
-        store: &StoreIdentity,
-        choice: &CaChoice,
-        ended_keys: &BTreeMap<String, KeyRecord>,
+        of_source: &Registry,
+        inherited: &Registry,
+        held_ids: &[String],
     ) -> Result<(), SetupError> {
-        let members = old_cluster::members_of(self.source, store, ended_keys);
+        let mut members = old_cluster::recorded_members(of_source);
+        members.extend(old_cluster::recorded_members(inherited));
+        if of_source.authority.is_none() {
+            members.extend(old_cluster::members_with_flags(self.source));
+        }
         old_cluster::warn_if_running(&members).await;
         // With the CA of the source, every leader of the new cluster finds them in its registry.
-        if store.authority.is_some() && matches!(choice, CaChoice::Local(Lineage::Same) | CaChoice::Saved(_))
-        {
+        if of_source.authority.as_ref().is_some_and(|authority| held_ids.contains(&authority.id)) {
             return Ok(());
         }
         old_cluster::remember(&self.machine.pki, members)
-    }
-
-    /// The source has the revocations of its time, and the stores on this machine may have later ones.
-    fn inherit_revocations(
-        &self,
-        store: &StoreIdentity,
-        mut keys: BTreeMap<String, KeyRecord>,
-    ) -> Result<(), SetupError> {
-        let admits_unrecorded = store.authority.as_ref().is_none_or(|authority| authority.admits_unrecorded);
-        keys.retain(|id, ended| match store.keys.get(id) {
-            // The new cluster revokes the recorded keys of all machines by itself.
-            Some(key) => !key.is_revoked() && !key.is_of_machine(),
-            // The record of a machine's key is also how the new cluster recognizes an old member.
-            None => admits_unrecorded || ended.is_of_machine(),
-        });
-        for (id, key) in keys.iter().filter(|(_, key)| !key.is_of_machine()) {
-            eprintln!(
-                "An old store here has revoked the key {id} of {}. It stays revoked.",
-                shell_word(&key.name)
-            );
-        }
-        Ok(revocations::hand_over(&self.machine.pki, store.cluster_id, keys)?)
     }
 
     fn choose_ca(
@@ -277,19 +251,20 @@ impl StoreRebuild<'_> {
         saved.push(staged_ca_dir(stage));
         let rotations = old_stores.rotations();
         let choice = ca_choice::choose(
-            store.authority.as_ref(),
+            store.registry.authority.as_ref(),
             &self.machine.pki,
             &saved,
             &rotations,
             self.flags.copy,
         )?;
-        if self.flags.replace && (store.authority.is_none() || choice == CaChoice::Local(Lineage::Unrelated))
+        if self.flags.replace
+            && (store.registry.authority.is_none() || choice == CaChoice::Local(Lineage::Unrelated))
         {
             return Err(SetupError::ForeignReplacement);
         }
         // A source that records no CA may have had this one later. A repeated command has made the CA itself.
         let pki = &self.machine.pki;
-        let is_unknown = store.authority.is_none() && pki.has_authority() && !self.has_mark();
+        let is_unknown = store.registry.authority.is_none() && pki.has_authority() && !self.has_mark();
         if self.flags.copy && is_unknown && pki.settings_if_any()?.is_some() {
             return Err(SetupError::SharedCa(pki.0.clone()));
         }

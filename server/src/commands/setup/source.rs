@@ -66,6 +66,9 @@ impl Source {
             ([path], _) if store_file(Path::new(path)).exists() => {
                 return Err(SetupError::BareStore(path.clone()));
             }
+            ([path], _) if path.ends_with("member/snap/db") => {
+                return Err(SetupError::BareDatabase(path.clone()));
+            }
             ([address], _) if address.contains("://") || Path::new(address).exists() => {
                 Source::Backup(address.clone())
             }

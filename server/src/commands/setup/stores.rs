@@ -8,7 +8,7 @@
 use super::{error::SetupError, source::cairnctl};
 use cairn_core::{
     internal::CLUSTER_ID,
-    registry::{AuthorityRecord, KeyRecord},
+    registry::Registry,
     repair::{recorded_members, store_file},
     replay::replay,
     state::stored_registry,
@@ -23,7 +23,7 @@ use cairn_member::internal::ClusterOrigin;
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use serde_json::Value;
-use std::{collections::BTreeMap, error::Error, io, path::Path, sync::Arc};
+use std::{error::Error, io, path::Path, sync::Arc};
 
 /// The last entry of an origin that is a backup.
 pub const NO_ENTRY: (u64, u64) = (0, 0);
@@ -33,8 +33,7 @@ pub struct StoreIdentity {
     /// 0 if the store has none yet.
     pub cluster_id: u64,
     pub revision: u64,
-    pub authority: Option<AuthorityRecord>,
-    pub keys: BTreeMap<String, KeyRecord>,
+    pub registry: Registry,
 }
 
 type ReadResult<T> = Result<T, Box<dyn Error>>;
@@ -70,7 +69,7 @@ impl StoreIdentity {
         let registry = stored_registry(&pairs)?;
         let id = pairs.iter().find(|(key, _)| key == CLUSTER_ID).and_then(|(_, id)| id.first_chunk());
         let cluster_id = id.copied().map_or(0, u64::from_be_bytes);
-        Ok(StoreIdentity { cluster_id, revision, authority: registry.authority, keys: registry.keys })
+        Ok(StoreIdentity { cluster_id, revision, registry })
     }
 }
 

@@ -180,6 +180,8 @@ fn warn_of_earlier_points(scrub: &ScrubReport) {
         eprintln!("{objects} cannot be read. These revisions can still be restored:");
     } else if scrub.spans.len() > 1 {
         eprintln!("The backup has gaps, from retention, a pause or deleted objects. It can restore:");
+    } else if scrub.spans.is_empty() {
+        eprintln!("Warning: no point of this timeline can be restored, because no base is complete.");
     } else {
         return;
     }

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Writes the CA and the revocations that this machine's old stores know into the store that `cairn init --from` has built.
+//!
+//! Owns      that change of the staged store, and what the command says about it.
+//! Holds     every checkpoint that the member could start from has the change.
+//! Never     decides what is newer: `cairn_core::registry` does.
+
+use super::{error::SetupError, old_stores::OldStores, stores::StoreIdentity};
+use cairn_core::{
+    internal::{inherit_trust, write_registry},
+    registry::{Registry, Revocation},
+};
+use cairn_engine::{Db, Options};
+use cairn_insight::text::shell_word;
+use cairn_mvcc::{SCHEMA, Store};
+use std::{error::Error, io, path::Path};
+
+/// A store has this many commit slots.
+const CHECKPOINTS: usize = 4;
+
+/// Returns the registry that the store in `stage` now has. `held_ids` are the CAs of the new cluster.
+pub fn inherit(
+    stage: &Path,
+    restored: &Registry,
+    old_stores: &OldStores,
+    held_ids: &[String],
+) -> Result<Registry, SetupError> {
+    let merged = inherit_trust(restored, &old_stores.registries(), held_ids);
+    warn_of_rotation(&merged, held_ids);
+    if merged == *restored {
+        return Ok(merged);
+    }
+    let failed =
+        |reason: String| SetupError::io("record the revocations of the old stores")(io::Error::other(reason));
+    write(&stage.join("member"), restored, &merged).map_err(|error| failed(error.to_string()))?;
+    if StoreIdentity::read(stage)?.is_none_or(|store| store.registry != merged) {
+        return Err(failed("the new store does not have them".to_owned()));
+    }
+    report(restored, &merged);
+    Ok(merged)
+}
+
+fn write(dir: &Path, present: &Registry, new: &Registry) -> Result<(), Box<dyn Error>> {
+    let (db, _) = Db::open(dir, SCHEMA, Options::default())?;
+    let meta = db.view().meta().clone();
+    let mut store = Store::open(db.clone())?;
+    for _ in 0..CHECKPOINTS {
+        let mut batch = store.batch()?;
+        write_registry(&mut batch, present, new)?;
+        batch.commit(meta.applied_index, meta.applied_term)?;
+        db.checkpoint()?;
+    }
+    Ok(db.confirm()?)
+}
+
+fn report(restored: &Registry, merged: &Registry) {
+    let is_changed =
+        |id: &String, revocation| restored.keys.get(id).map(|key| key.revocation()) != Some(revocation);
+    for (id, key) in merged.keys.iter().filter(|(_, key)| key.is_revoked() && !key.is_of_machine()) {
+        let name = shell_word(&key.name);
+        match key.revocation() {
+            revocation if !is_changed(id, revocation) => {}
+            Revocation::Refounded => {
+                eprintln!("The key {id} of {name} is newer than the source, so it is revoked.")
+            }
+            _ => eprintln!("An old store here has revoked the key {id} of {name}. It stays revoked."),
+        }
+    }
+}
+
+fn warn_of_rotation(merged: &Registry, held_ids: &[String]) {
+    let Some(authority) = &merged.authority else { return };
+    let is_unknown = |id: &String| *id != authority.id && !authority.dropped.contains(id);
+    if authority.next.is_some() {
+        eprintln!("A CA rotation was under way. `cairnctl doctor` tells how to end it.");
+    } else if held_ids.contains(&authority.id) && held_ids.iter().any(is_unknown) {
+        eprintln!(
+            "Warning: no store here knows of the unfinished CA rotation, so it is discarded.\n\
+             Clients that were renewed during it need new certificates."
+        );
+    }
+}
