@@ -54,6 +54,8 @@ const ADVERTISED: &str = "--advertise-client-urls=https://127.0.0.1:1";
 const HTTPS_PEER: &str = "--listen-peer-urls=https://127.0.0.1:1";
 const SHOWN: &[&str] = &["--cert-file=c", "--key-file=k", HTTPS, ADVERTISED];
 const CHECKED: &[&str] = &["--trusted-ca-file=ca", "--cert-file=c", "--key-file=k", HTTPS, ADVERTISED];
+const NAMED_USERS: &[&str] =
+    &["--client-cert-auth", "--trusted-ca-file=ca", "--cert-file=c", "--key-file=k", HTTPS, ADVERTISED];
 const DISCOVERED: &[&str] = &["--discovery-token=t", "--discovery-endpoints=http://127.0.0.1:1"];
 const CHECKED_PEERS: &[&str] =
     &["--peer-trusted-ca-file=ca", "--peer-cert-file=c", "--peer-key-file=k", HTTPS_PEER];
@@ -116,6 +118,7 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
         "key-file" => ("other", &["--cert-file=c", HTTPS, ADVERTISED]),
         "trusted-ca-file" => ("other", SHOWN),
         "client-cert-auth" => ("true", CHECKED),
+        "enable-auth" => ("true", NAMED_USERS),
         "client-crl-file" | "client-cert-allowed-hostname" | "client-cert-allowed-cn" => ("other", CHECKED),
         "cipher-suites" => ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", SHOWN),
         "tls-min-version" => ("TLS1.3", SHOWN),
