@@ -45,6 +45,38 @@ async fn a_shared_directory_gets_private_files_and_its_other_entries_are_named()
 }
 
 #[tokio::test]
+async fn snapshots_beside_a_continuous_backup_are_compared_with_it_and_verified() {
+    let member = Server::start(Program::cairn()).await;
+    let tool = Cairnctl::new([&member]);
+    tool.ok("backup b").await;
+    tool.put("k old").await;
+    tool.start_backup("b", "").await.stop();
+    assert_eq!(tool.run("restore b --data-dir=unrivalled").await.err, "");
+
+    tool.put("k new").await;
+    tool.ok("backup b").await;
+    let list = tool.json("backup list b").await;
+    let line = list["lines"][0]["line"].as_str().expect("an id");
+    let [newer, older] = [0, 1].map(|n| list["snapshots"][n]["name"].as_str().expect("a name"));
+    for command in ["restore b --data-dir=new", "snapshot restore b --data-dir=new", "restore b --snapshot=s"]
+    {
+        let refused = tool.run(command).await;
+        assert!(refused.code != 0 && refused.err.contains(newer), "{command}: {}", refused.err);
+    }
+    let chosen = tool.run(&format!("restore b --data-dir=new --line={line}")).await;
+    assert!(chosen.code == 0 && chosen.err.contains(newer), "{}", chosen.err);
+
+    tool.ok("backup verify b").await;
+    let older_file = tool.path("b").join(older);
+    let mut bytes = fs::read(&older_file).expect("it is there");
+    *bytes.last_mut().expect("it ends with its checksum") ^= 1;
+    fs::write(older_file, bytes).expect("it is ours");
+    tool.run("backup verify b").await.fails(7, &[older]);
+    fs::remove_dir_all(tool.path("b").join(line)).expect("it is ours");
+    tool.run("backup verify b").await.fails(7, &[older]);
+}
+
+#[tokio::test]
 async fn a_huge_file_in_the_place_of_an_object_is_named_and_not_read() {
     let member = Server::start(Program::cairn()).await;
     let tool = Cairnctl::new([&member]);

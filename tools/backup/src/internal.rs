@@ -7,4 +7,5 @@
 pub use crate::archive::{
     lines::cluster_name,
     scrub::{ScrubReport, scrub_line},
+    snapshots_beside::compare_with_snapshots,
 };

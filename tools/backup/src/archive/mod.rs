@@ -17,6 +17,7 @@ pub mod rebuild;
 mod refusal;
 pub mod retention;
 pub(crate) mod scrub;
+pub(crate) mod snapshots_beside;
 mod times;
 mod trust;
 

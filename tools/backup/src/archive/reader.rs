@@ -121,6 +121,8 @@ pub struct BackupReader {
     pub(super) objects: LineCatalog,
     /// The revision or the second to restore. `None` means the newest point.
     goal: Option<Moment>,
+    /// The caller has named a point or a timeline.
+    pub(super) is_chosen: bool,
     /// It becomes a revision if the marks put a time before the route that the names have led to.
     pub(super) target: Target,
     bracket: Option<TimeBracket>,
@@ -175,6 +177,7 @@ impl BackupReader {
             line,
             objects,
             goal,
+            is_chosen: goal.is_some() || options.line.is_some(),
             target,
             bracket: if let Target::Time(bracket) = target { Some(bracket) } else { None },
             highest_revision,

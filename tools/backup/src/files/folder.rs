@@ -36,6 +36,12 @@ pub fn name(cluster_id: u64) -> String {
     format!("cairn-{cluster_id:016x}-{}.db", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"))
 }
 
+/// Returns the time in the name of a backup. Unlike that of the file, it survives a copy.
+pub(crate) fn saved_ms(name: &str) -> Option<i64> {
+    let time = name.get(CLUSTER_BYTES + 1..)?.strip_suffix(".db")?;
+    time.parse().ok().map(jiff::Timestamp::as_millisecond)
+}
+
 /// Returns whether two names of backups have the same cluster id.
 pub fn same_cluster(first: &str, second: &str) -> bool {
     first[..CLUSTER_BYTES] == second[..CLUSTER_BYTES]

@@ -22,6 +22,7 @@ use crate::{
 };
 use cairn_backup::{
     archive::{point::RestorePoint, reader::BackupReader, rebuild::RebuiltPoint},
+    internal::compare_with_snapshots,
     moment::{Moment, local_time, utc_time},
 };
 use cairn_core::Version;
@@ -170,6 +171,9 @@ async fn make_snapshot(
         Ok((store.load_point(reader, &point).await?, store))
     };
     let mut reader = open_reader(address, values, goal, None).await?;
+    for warning in compare_with_snapshots(&reader)? {
+        eprintln!("{warning}");
+    }
     let (point, store) = reader.with_point(build).await?;
     warn_of_faults(&reader);
     let report = PointReport::new(&point);

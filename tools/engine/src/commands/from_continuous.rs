@@ -11,6 +11,7 @@ use std::num::NonZeroU64;
 use cairn_backup::archive::point::RestorePoint;
 use cairn_backup::archive::reader::{BackupReader, ReadOptions};
 use cairn_backup::archive::rebuild::{RebuiltPoint, default_bump};
+use cairn_backup::internal::compare_with_snapshots;
 use cairn_backup::storage::BackupStorage;
 use cairn_backup::{BackupError, ErrorKind};
 use serde::Serialize;
@@ -59,6 +60,9 @@ pub async fn restore_point(
     args: &cli::RestoreArgs,
     bumps_by_default: bool,
 ) -> Result<RestoredMember, BackupError> {
+    for warning in compare_with_snapshots(reader)? {
+        eprintln!("{warning}");
+    }
     let make = async |reader: &BackupReader, point: RestorePoint| {
         let mut args = args.clone();
         if bumps_by_default {

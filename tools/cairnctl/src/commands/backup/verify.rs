@@ -5,7 +5,7 @@
 //! Holds     exit code 0 means that every object of the point is intact and, unless `--offline` is given, that the
 //!           store has the cluster's `HashKV`. It also has the cluster's users, roles, limits and leases, unless those
 //!           have changed since the point. Without `--to`, the objects of all earlier points are intact too, and
-//!           without `--line` those of all timelines.
+//!           without `--line` those of all timelines. So are the other snapshots in a directory.
 //! Never     leaves its store behind, unless it is killed.
 
 use super::source::{file_of, open_reader, refuse_flags, warn_of_faults};
@@ -27,6 +27,7 @@ use cairn_backup::archive::{
     rebuild::RebuiltPoint,
 };
 use cairn_backup::{
+    files::{SnapshotFile, folder},
     internal::{ScrubReport, scrub_line},
     moment::Moment,
     storage::BackupStorage,
@@ -129,7 +130,7 @@ async fn verify_at(
     if let Some(file) = file_of(address)? {
         refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
         let verification = verify_file(&file, client.as_ref(), work_dir).await?;
-        return Ok((verification, 0));
+        return Ok((verification, check_snapshots(address, Some(&file), work_dir)));
     }
     let mut reader = open_reader(address, &call.values, goal, client.as_ref()).await?;
     let verify_point = async |reader: &BackupReader, point: RestorePoint| {
@@ -145,8 +146,27 @@ async fn verify_at(
     }
     if goal.is_none() && !call.values.is_set("line") {
         faults += scrub_other_lines(call, address, reader.line).await?;
+        faults += check_snapshots(address, None, work_dir);
     }
     Ok((verification, faults))
+}
+
+/// Compares the snapshots in a directory with their checksums. Returns the number of those that fail.
+fn check_snapshots(address: &str, verified: Option<&Path>, work_dir: &Path) -> usize {
+    let dir = Path::new(address);
+    let files = folder::list(dir).unwrap_or_default().into_iter().map(|snapshot| dir.join(snapshot.name));
+    let mut faults = 0;
+    for file in files.filter(|file| Some(file.as_path()) != verified) {
+        let checked = SnapshotFile::open(&file, work_dir).and_then(|snapshot| snapshot.check());
+        // Retention may have removed it meanwhile.
+        if let Err(error) = checked
+            && file.exists()
+        {
+            eprintln!("Warning: {error}.");
+            faults += 1;
+        }
+    }
+    faults
 }
 
 /// Returns the number of their faulty objects.
