@@ -105,6 +105,24 @@ def no_later_restore_brings_a_dropped_ca_back() -> None:
     says(restore, "a rotation has dropped the CA", 1)
 
 
+def a_new_ca_forgets_no_rotation_but_a_forgotten_ca_can_return() -> None:
+    source, restored = Machine().init(), Machine()
+    sh(f"mkdir rotated-out; cp {source.dir}/pki/ca.{{pem,key}} rotated-out")
+    source.at("snapshot save first-ca.db")
+    source.at("certificate rotate-ca --force")
+    app = f"cairnctl {source.add_user('current')} --endpoints={restored.address}:2379 put k v"
+    source.at("snapshot save second-ca.db")
+    source.kill()
+    says(restored.init_line("--from second-ca.db"), "each client needs new certificates")
+    give_up_store(restored)
+    sh(f"cp rotated-out/* {restored.dir}/pki")
+    says(restored.init_line("--from first-ca.db"), "a rotation has dropped the CA", 1)
+    sh(f"cp {source.dir}/pki/ca.{{pem,key}} {restored.dir}/pki")
+    restored.init("--from second-ca.db")
+    sh(app)
+    restored.kill()
+
+
 def a_restore_keeps_the_rotation_and_the_revocations_that_came_later() -> None:
     member = Machine().init()
     app = f"cairnctl {member.add_user('app')} --endpoints={member.address}:2379 put k v"
@@ -169,4 +187,5 @@ a_refused_token_starts_no_member_of_an_old_cluster(first)
 members_that_joined_after_the_source_are_shut_out_and_reported("")
 members_that_joined_after_the_source_are_shut_out_and_reported("without-ca.db")
 no_later_restore_brings_a_dropped_ca_back()
+a_new_ca_forgets_no_rotation_but_a_forgotten_ca_can_return()
 a_restore_keeps_the_rotation_and_the_revocations_that_came_later()

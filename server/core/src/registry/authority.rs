@@ -51,6 +51,10 @@ pub struct AuthorityRecord {
     /// The ids of the CAs that were to succeed this one, and whose rotations were aborted, the newest first.
     #[prost(string, repeated, tag = "9")]
     pub aborted: Vec<String>,
+    /// The dropped CAs that no rotation has ended: a restore lacked their keys. Only a later restore reads this, and no
+    /// entry depends on it, so 0.3.0 may drop it.
+    #[prost(string, repeated, tag = "10")]
+    pub displaced: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -92,6 +96,11 @@ impl AuthorityRecord {
         }
     }
 
+    /// Returns the ids of the earlier CAs that finished rotations have ended. No restore may bring them back.
+    pub fn rotated_out(&self) -> impl Iterator<Item = &String> {
+        self.dropped.iter().filter(|id| !self.displaced.contains(id) && !self.aborted.contains(id))
+    }
+
     fn is_aborting(&self) -> bool {
         self.next.as_ref().is_some_and(|next| next.is_aborting)
     }
@@ -100,8 +109,15 @@ impl AuthorityRecord {
         new.dropped = [std::slice::from_ref(&self.id), &self.dropped].concat();
         new.dropped.retain(|id| *id != new.id);
         new.dropped.truncate(DROPPED_MAX);
+        new.displaced.extend(self.displaced.iter().filter(|id| new.dropped.contains(id)).cloned());
         new.reconnects = self.reconnects;
         *self = new;
+    }
+
+    /// Follows a restore that has brought the CA `new`. One with a chain has come from a rotation after the source ended.
+    fn displace_by(&mut self, mut new: AuthorityRecord) {
+        new.displaced = Vec::from_iter(new.chain.is_empty().then(|| self.id.clone()));
+        self.replace_by(new);
     }
 }
 
@@ -110,7 +126,7 @@ impl Registry {
     pub(crate) fn adopt_authority(&mut self, new: AuthorityRecord, member_ids: &[u64]) {
         match &mut self.authority {
             None => self.authority = Some(new),
-            Some(old) if old.id != new.id && member_ids.len() == 1 => old.replace_by(new),
+            Some(old) if old.id != new.id && member_ids.len() == 1 => old.displace_by(new),
             Some(_) => {}
         }
     }

@@ -83,6 +83,7 @@ impl Registry {
             && earlier.id != authority.id
             && !authority.dropped.contains(&earlier.id)
         {
+            authority.displaced.push(earlier.id.clone());
             authority.dropped.insert(0, earlier.id);
         }
         self.authority = Some(authority);

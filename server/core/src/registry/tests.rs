@@ -149,6 +149,28 @@ fn each_phase_of_a_rotation_waits_for_every_member() {
 }
 
 #[test]
+fn only_a_rotation_ends_a_ca_for_good() {
+    let ca = |id: &str| AuthorityRecord { id: id.into(), ..Default::default() };
+    let rotate = |registry: &mut Registry, id: &str| {
+        let next = NextAuthority { id: id.into(), switched: vec![1], ..NextAuthority::default() };
+        registry.begin_rotation(next).expect("begun");
+        registry.finish_rotation(id, &[1]).expect("finished");
+    };
+    let ended = |registry: &Registry| {
+        Vec::from_iter(registry.authority.iter().flat_map(AuthorityRecord::rotated_out).cloned())
+    };
+    let mut registry = with_authority();
+    rotate(&mut registry, "forgotten");
+    registry.adopt_authority(ca("makeshift"), &[1]);
+    rotate(&mut registry, "later");
+    assert_eq!(ended(&registry), ["makeshift", "old"]);
+
+    registry.adopt_authority(ca("forgotten"), &[1]);
+    registry.adopt_authority(AuthorityRecord { chain: vec!["cross-signed".into()], ..ca("last") }, &[1]);
+    assert_eq!(ended(&registry), ["forgotten", "makeshift", "old"]);
+}
+
+#[test]
 fn a_rotation_remembers_that_a_holder_of_the_new_key_has_left() {
     let has_lost_holder = |remaining: &[u64]| {
         let mut registry = with_authority();

@@ -62,7 +62,8 @@ pub fn compare_with_point(address: &str, report: &str) {
 fn warn_of_other_timeline(Timeline { line, newest_revision }: &Timeline) {
     eprintln!(
         "Warning: timeline {line} ends at the higher revision {newest_revision}. If its cluster came after this one,\n\
-         its writes are left out, and the certificates that it revoked may work again."
+         its writes are left out, and the certificates that it revoked may work again.\n\
+         If it rotated the CA, rotate it again."
     );
 }
 

@@ -15,8 +15,14 @@ use crate::{
 use cairn_core::registry::AuthorityRecord;
 use std::collections::BTreeMap;
 
-/// The CAs that rotations have dropped, by the id of the CA that has followed them.
-pub type Rotations = BTreeMap<String, Vec<String>>;
+/// What the old stores on this machine know of rotations.
+#[derive(Default)]
+pub struct Rotations {
+    /// The CAs that rotations have dropped, by the id of a CA that has followed them.
+    pub finished: BTreeMap<String, Vec<String>>,
+    /// The new CAs of aborted rotations.
+    pub aborted: Vec<String>,
+}
 
 #[derive(PartialEq, Debug)]
 pub enum CaChoice {
@@ -57,6 +63,8 @@ struct HeldCas {
     predecessors: Vec<String>,
     /// An old store on this machine has dropped one of them.
     is_outdated: bool,
+    /// An old store on this machine has aborted the rotation to one of them.
+    is_aborted: bool,
 }
 
 impl HeldCas {
@@ -66,9 +74,17 @@ impl HeldCas {
         }
         let ids = Vec::from_iter(dir.authorities()?.into_iter().map(|authority: Authority| authority.id));
         let mut predecessors = ca_chain::predecessors(&ca_chain::read(dir));
-        predecessors.extend(ids.iter().filter_map(|id| rotations.get(id)).flatten().cloned());
-        let is_outdated = rotations.values().flatten().any(|dropped| ids.contains(dropped));
-        Ok(Some(HeldCas { dir: dir.clone(), ids, predecessors, is_outdated }))
+        predecessors.extend(ids.iter().filter_map(|id| rotations.finished.get(id)).flatten().cloned());
+        let is_outdated = rotations.finished.values().flatten().any(|dropped| ids.contains(dropped));
+        let is_aborted = rotations.aborted.iter().any(|aborted| ids.contains(aborted));
+        Ok(Some(HeldCas { dir: dir.clone(), ids, predecessors, is_outdated, is_aborted }))
+    }
+
+    /// Returns whether it has the CAs of `other`, and also the new one of a rotation that is still under way.
+    fn extends(&self, other: &HeldCas) -> bool {
+        !self.is_aborted
+            && self.ids.len() > other.ids.len()
+            && other.ids.iter().all(|id| self.ids.contains(id))
     }
 
     fn lineage(&self, recorded: Option<&AuthorityRecord>) -> Lineage {
@@ -124,6 +140,10 @@ fn decide(
         _ if is_copy && recorded.is_some() => Err(SetupError::SharedCa(local.dir.0)),
         Lineage::Dropped => Err(SetupError::DroppedCa(local.dir.0)),
         Lineage::Unrelated if saved.is_some() => Err(SetupError::UnrelatedCa(local.dir.0)),
+        Lineage::Same if !is_copy => Ok(match saved.filter(|saved| saved.extends(&local)) {
+            Some(saved) => CaChoice::Saved(saved.dir),
+            None => CaChoice::Local(lineage),
+        }),
         _ => Ok(CaChoice::Local(lineage)),
     }
 }
@@ -133,13 +153,14 @@ mod tests {
     use super::*;
     use cairn_insight::message;
 
-    /// Each name is the id of a CA. The CA `later` has followed `present`.
+    /// Each name has the ids of CAs, with `+` between them. The CA `later` has followed `present`.
     fn outcome(local: Option<&str>, saved: &[&str], is_copy: bool) -> String {
         let held = |id: &str| HeldCas {
             dir: PkiDir(id.into()),
-            ids: vec![id.to_owned()],
+            ids: id.split('+').map(str::to_owned).collect(),
             predecessors: if id == "later" { vec!["present".to_owned()] } else { Vec::new() },
             is_outdated: false,
+            is_aborted: id.ends_with("aborted"),
         };
         let recorded = message!(AuthorityRecord { id: "present".into(), dropped: vec!["dropped".into()] });
         let saved = saved.iter().map(|id| held(id)).collect();
@@ -152,6 +173,11 @@ mod tests {
         assert_eq!(outcome(None, &["dropped"], false), "Ok(New)");
         assert_eq!(outcome(Some("later"), &["present"], false), "Ok(Local(Later))");
         assert_eq!(outcome(Some("dropped"), &[], false), r#"Err(DroppedCa("dropped"))"#);
+        assert_eq!(
+            outcome(Some("present"), &["present+next"], false),
+            r#"Ok(Saved(PkiDir("present+next")))"#
+        );
+        assert_eq!(outcome(Some("present"), &["present+aborted"], false), "Ok(Local(Same))");
     }
 
     #[test]

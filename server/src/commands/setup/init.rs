@@ -26,7 +26,7 @@ use crate::enrollment::replacement::{PROOFS_MAX, ReplacementProof, read_proofs_e
 use crate::security::pki::{MemberAddress, PkiSettings, SETTINGS_FILE};
 use cairn_host::internal::is_ca_key_missing;
 use cairn_insight::text::{listed, shell_word};
-use std::os::unix::process::CommandExt as _;
+use std::{fs::File, os::unix::process::CommandExt as _};
 
 /// A certificate is renewed with 60 days left, so the warnings at 30 and 14 days mean trouble.
 const CERTIFICATE_TTL_S: u64 = 90 * 24 * 3600;
@@ -60,7 +60,7 @@ pub async fn run(flags: &InitFlags) -> Result<(), SetupError> {
     let founder = Founder { machine: &machine, flags, earlier: machine.pki.settings_if_any()? };
     let member = match &source {
         None | Some(Source::RunningEtcd(_)) => founder.prepare().await?,
-        Some(source) => founder.prepare_from(source).await?,
+        Some(source) => founder.prepare_from(source, &lock).await?,
     };
     let client = founder.start(&member).await?;
     let list = client.members(None).await?;
@@ -113,11 +113,11 @@ impl Founder<'_> {
         Ok(member)
     }
 
-    async fn prepare_from(&self, source: &Source) -> Result<MemberAddress, SetupError> {
+    async fn prepare_from(&self, source: &Source, lock: &File) -> Result<MemberAddress, SetupError> {
         let machine = self.machine;
         let earlier = self.earlier.as_ref().map(|settings| &settings.member);
         let member = address::choose(&self.flags.member, earlier, address::find_host)?;
-        let rebuild = StoreRebuild { machine, source, flags: self.flags };
+        let rebuild = StoreRebuild { machine, lock, source, flags: self.flags };
         // The new member changes the key that signs, so this comes before its start.
         let sign = || {
             ReplacementProof::of_machine(&machine.pki).ok_or(SetupError::NoMemberKey(machine.pki.0.clone()))

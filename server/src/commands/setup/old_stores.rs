@@ -28,9 +28,14 @@ impl OldStores {
     }
 
     pub fn rotations(&self) -> Rotations {
-        let authorities = self.0.values().filter_map(|store| store.registry.authority.as_ref());
-        let rotated = authorities.filter(|authority| !authority.chain.is_empty());
-        rotated.map(|authority| (authority.id.clone(), ca_chain::predecessors(&authority.chain))).collect()
+        let mut rotations = Rotations::default();
+        for authority in self.0.values().filter_map(|store| store.registry.authority.as_ref()) {
+            let predecessors = rotations.finished.entry(authority.id.clone()).or_default();
+            predecessors.extend(ca_chain::predecessors(&authority.chain));
+            predecessors.extend(authority.rotated_out().cloned());
+            rotations.aborted.extend_from_slice(&authority.aborted);
+        }
+        rotations
     }
 
     /// The store with the highest revision comes last.

@@ -41,6 +41,8 @@ const EMPTY_REVISION: u64 = 1;
 
 pub struct StoreRebuild<'a> {
     pub machine: &'a Machine,
+    /// The result of [`Machine::lock`].
+    pub lock: &'a File,
     pub source: &'a Source,
     pub flags: &'a InitFlags,
 }
@@ -215,7 +217,8 @@ impl StoreRebuild<'_> {
         match self.source {
             Source::Survivors(_) => backups::compare_with_survivors(self.machine, origin),
             Source::Backup(_) if origin.cluster_id == 0 => eprintln!(
-                "Warning: a snapshot lacks later revocations. Check `cairnctl certificate list`, and repeat them."
+                "Warning: a snapshot lacks later revocations and CA rotations. Check\n\
+                 `cairnctl certificate list`, and repeat them."
             ),
             Source::Backup(address) => backups::compare_with_point(address, report),
             Source::StoppedEtcd(_) | Source::RunningEtcd(_) => {}
@@ -339,6 +342,8 @@ impl StoreRebuild<'_> {
             // The new cluster gets another id, so that the members of the old one cannot take it for theirs.
             format!("--initial-cluster-token=cairn-{:016x}", fastrand::u64(..)),
         ]);
+        // The builder outlives a killed `init`. It then keeps the lock, so that no other run shares its stage.
+        command.stdin(self.lock.try_clone().map_err(SetupError::io("pass the lock to cairnctl"))?);
         eprintln!("Reading the source.");
         let output = command.stderr(io::stderr()).output().map_err(SetupError::io("run cairnctl"))?;
         let report = String::from_utf8_lossy(&output.stdout);

@@ -122,8 +122,11 @@ pub fn lost_writes_warning(end: Option<ClusterOrigin>, origin: Option<ClusterOri
             && (origin.last_entry != NO_ENTRY || end.revision > origin.revision)
     };
     let Some(origin) = origin.filter(is_comparable) else {
+        let is_of_source = origin.is_some_and(|origin| origin.cluster_id == end.cluster_id);
+        let doubt =
+            if is_of_source { "cannot be compared with a backup" } else { "is not from this cluster" };
         return Some(format!(
-            "that store is not from this cluster, and may have writes that this one lacks.\n\
+            "that store {doubt}, and may have writes that this one lacks.\n\
              It ends at revision {}.",
             end.revision
         ));

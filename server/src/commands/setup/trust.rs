@@ -71,12 +71,16 @@ fn report(restored: &Registry, merged: &Registry) {
 fn warn_of_rotation(merged: &Registry, held_ids: &[String]) {
     let Some(authority) = &merged.authority else { return };
     let is_unknown = |id: &String| *id != authority.id && !authority.dropped.contains(id);
-    if authority.next.is_some() {
-        eprintln!("A CA rotation was under way. `cairnctl doctor` tells how to end it.");
-    } else if held_ids.contains(&authority.id) && held_ids.iter().any(is_unknown) {
-        eprintln!(
-            "Warning: no store here knows of the unfinished CA rotation, so it is discarded.\n\
-             Clients that were renewed during it need new certificates."
-        );
-    }
+    let next = authority.next.as_ref().filter(|_| held_ids.contains(&authority.id));
+    let cause = match next {
+        Some(next) if held_ids.contains(&next.id) => {
+            return eprintln!("A CA rotation was under way. `cairnctl doctor` tells how to end it.");
+        }
+        Some(_) => "a CA rotation was under way, and the key of its new CA is not here",
+        None if held_ids.len() > 1 && held_ids.iter().any(is_unknown) => {
+            "no store here knows of the unfinished CA rotation, so it is discarded"
+        }
+        None => return,
+    };
+    eprintln!("Warning: {cause}.\nClients that were renewed during it need new certificates.");
 }
