@@ -74,6 +74,27 @@ async fn snapshots_beside_a_continuous_backup_are_compared_with_it_and_verified(
     tool.run("backup verify b").await.fails(7, &[older]);
     fs::remove_dir_all(tool.path("b").join(line)).expect("it is ours");
     tool.run("backup verify b").await.fails(7, &[older]);
+    tool.run(&format!("backup verify b/{older}")).await.fails(7, &[older]);
+}
+
+#[tokio::test]
+async fn no_restore_passes_over_a_snapshot_with_another_name_or_of_another_cluster() {
+    let members = [Server::start(Program::cairn()).await, Server::start(Program::cairn()).await];
+    let mut tool = Cairnctl::new([&members[0]]);
+    tool.start_backup("b", "").await.stop();
+    tool.ok("backup scheduled").await;
+    tool.put("k new").await;
+    for dir in ["b", "scheduled"] {
+        tool.ok(&format!("snapshot save {dir}/last.db")).await;
+    }
+    tool.run("restore b --data-dir=new").await.fails(128, &["has revision 2", "b/last.db"]);
+    let warned = tool.run("restore scheduled --data-dir=warned").await;
+    assert!(warned.code == 0 && warned.err.contains("last.db was not compared"), "{warned:?}");
+
+    fs::remove_file(tool.path("b/last.db")).expect("it is ours");
+    tool.aim_at([&members[1]]);
+    tool.ok("backup b").await;
+    tool.run("restore b --data-dir=new").await.fails(128, &["is of another cluster"]);
 }
 
 #[tokio::test]

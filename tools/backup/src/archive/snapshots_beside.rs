@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 /// Returns a warning for each snapshot that may have more than the timeline of `reader`.
 ///
 /// # Errors
-/// If one has a higher revision, and the operator has chosen neither a point nor a timeline.
+/// If one has a higher revision or is of another cluster, and the operator has chosen neither a point nor a timeline.
 pub fn compare_with_snapshots(reader: &BackupReader) -> Result<Vec<String>> {
     let Some(end) = reader.objects.newest() else { return Ok(Vec::new()) };
     let address = &reader.storage.address;
     let dir = Path::new(address.strip_prefix("file://").unwrap_or(address));
     let mut warnings = Vec::new();
-    for (file, saved_ms) in newest_of_each_cluster(dir) {
+    for Snapshot { file, saved_ms, cluster_id } in candidates(dir) {
         let name = file.display();
         let revision = match read_pairs(&file, None, |_| false) {
             Ok((revision, _)) => revision,
@@ -30,9 +30,15 @@ pub fn compare_with_snapshots(reader: &BackupReader) -> Result<Vec<String>> {
                 continue;
             }
         };
-        if revision > end.revision && !reader.is_chosen {
+        let is_foreign = cluster_id.is_some_and(|id| id != reader.line.cluster_id);
+        if (is_foreign || revision > end.revision) && !reader.is_chosen {
+            let rival = if is_foreign {
+                "is of another cluster".to_owned()
+            } else {
+                format!("has revision {revision}")
+            };
             return Err(BackupError::usage(format!(
-                "the continuous backup ends at revision {}, but a snapshot beside it has revision {revision}.\n\
+                "the continuous backup ends at revision {}, but a snapshot beside it {rival}.\n\
                  To restore the snapshot, name its file: {name}\n\
                  To restore the continuous backup, add --line {} to `cairnctl restore` or `cairn init`.",
                 end.revision, reader.line
@@ -49,10 +55,28 @@ pub fn compare_with_snapshots(reader: &BackupReader) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// Returns each file with the time in its name.
-fn newest_of_each_cluster(dir: &Path) -> Vec<(PathBuf, i64)> {
+struct Snapshot {
+    file: PathBuf,
+    saved_ms: i64,
+    /// Only the name of a scheduled snapshot tells it.
+    cluster_id: Option<u64>,
+}
+
+/// Returns the newest scheduled snapshot of each cluster, and all that an operator has named.
+fn candidates(dir: &Path) -> Vec<Snapshot> {
     let mut names = Vec::from_iter(folder::list(dir).unwrap_or_default().into_iter().map(|file| file.name));
     names.sort_by(|one, other| other.cmp(one));
     names.dedup_by(|one, other| folder::same_cluster(one, other));
-    names.iter().map(|name| (dir.join(name), folder::saved_ms(name).unwrap_or(i64::MAX))).collect()
+    let scheduled = names.iter().map(|name| Snapshot {
+        file: dir.join(name),
+        saved_ms: folder::saved_ms(name).unwrap_or(i64::MAX),
+        cluster_id: folder::cluster_id(name),
+    });
+    let named = folder::list_others(dir).into_iter().map(|file| Snapshot {
+        file: dir.join(&file.name),
+        saved_ms: jiff::Timestamp::try_from(file.created_at)
+            .map_or(i64::MAX, jiff::Timestamp::as_millisecond),
+        cluster_id: None,
+    });
+    scheduled.chain(named).collect()
 }

@@ -2,8 +2,9 @@
 //! The names in a folder of snapshots.
 //!
 //! Owns      the form of such a name, and of the note that holds a snapshot.
-//! Never     opens or removes a snapshot.
+//! Never     reads the content of a snapshot, or removes one.
 
+use super::FileFormat;
 use std::{fs, io, path::Path, time::SystemTime};
 
 /// The form of a name: the cluster's id, and the time in UTC. `#` stands for a hexadecimal digit.
@@ -42,6 +43,11 @@ pub(crate) fn saved_ms(name: &str) -> Option<i64> {
     time.parse().ok().map(jiff::Timestamp::as_millisecond)
 }
 
+/// Returns the cluster id in the name of a backup.
+pub(crate) fn cluster_id(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.get("cairn-".len()..CLUSTER_BYTES)?, 16).ok()
+}
+
 /// Returns whether two names of backups have the same cluster id.
 pub fn same_cluster(first: &str, second: &str) -> bool {
     first[..CLUSTER_BYTES] == second[..CLUSTER_BYTES]
@@ -68,4 +74,17 @@ pub fn list(dir: &Path) -> io::Result<Vec<BackupFile>> {
     }
     backups.sort_by(|a, b| (b.created_at, &b.name).cmp(&(a.created_at, &a.name)));
     Ok(backups)
+}
+
+/// Lists the snapshots and member backups that lack the name of a backup, such as those of `snapshot save`.
+pub(crate) fn list_others(dir: &Path) -> Vec<BackupFile> {
+    let is_snapshot = |path: &Path| {
+        let format = fs::File::open(path).and_then(|file| FileFormat::of_file(&file));
+        matches!(format, Ok(FileFormat::Bbolt | FileFormat::Backup | FileFormat::Gzip | FileFormat::Zip))
+    };
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = paths.filter(|path| path.is_file() && is_snapshot(path));
+    let files = files.filter_map(|path| BackupFile::at(&path).ok());
+    // A backup that is being written, or was interrupted, ends with `.part`.
+    files.filter(|file| !is_name(&file.name) && !file.name.ends_with(".part")).collect()
 }

@@ -78,6 +78,11 @@ impl BackupSource {
         notes.extend(
             held.iter().map(|held| format!("Warning: it lacks much of what {} has.", held.display())),
         );
+        let dir = newest.parent().unwrap_or(newest);
+        for other in folder::list_others(dir) {
+            let file = dir.join(other.name);
+            notes.push(format!("Warning: {} was not compared, and may be newer.", file.display()));
+        }
         notes
     }
 }

@@ -304,7 +304,12 @@ async fn verify_file(file: &Path, client: Option<&Client>, work_dir: &Path) -> O
         mark_compacted: false,
         skip_hash_check: false,
     };
-    tasks::restore_with_report(&args)?;
+    if let Err(error) = tasks::restore_with_report(&args) {
+        let checked = SnapshotFile::open(file, work_dir).and_then(|snapshot| snapshot.check());
+        let is_damaged = checked.is_err_and(|error| error.is_damage());
+        let code = if is_damaged { FailureCode::Different } else { FailureCode::Error };
+        return Err(Failure::new(code, error.to_string()));
+    }
     let restored = tasks::hash_member(&args.dir, 0)?;
     let revision = restored.hash_revision;
     let expected = match client {
