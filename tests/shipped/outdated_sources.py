@@ -123,6 +123,21 @@ def a_new_ca_forgets_no_rotation_but_a_forgotten_ca_can_return() -> None:
     restored.kill()
 
 
+def a_member_with_an_unknown_ca_joins_and_keeps_its_store() -> None:
+    former = Machine().init()
+    former.at("snapshot save outrotated.db")
+    former.at("certificate rotate-ca --force")
+    former.at("put only here")
+    former.kill()
+    restored = Machine().init("--from outrotated.db")
+    says(former.join_line(restored), "Keep the old store", 1)
+    sh(f"cd {former.dir}; mv pki pki.old; mv data/member data/member.old")
+    former.join(restored)
+    sh(f"cairnctl recover {former.dir}/data/member.old")
+    for member in former, restored:
+        member.kill()
+
+
 def a_restore_keeps_the_rotation_and_the_revocations_that_came_later() -> None:
     member = Machine().init()
     app = f"cairnctl {member.add_user('app')} --endpoints={member.address}:2379 put k v"
@@ -188,4 +203,5 @@ members_that_joined_after_the_source_are_shut_out_and_reported("")
 members_that_joined_after_the_source_are_shut_out_and_reported("without-ca.db")
 no_later_restore_brings_a_dropped_ca_back()
 a_new_ca_forgets_no_rotation_but_a_forgotten_ca_can_return()
+a_member_with_an_unknown_ca_joins_and_keeps_its_store()
 a_restore_keeps_the_rotation_and_the_revocations_that_came_later()

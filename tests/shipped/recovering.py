@@ -157,6 +157,9 @@ def members_of_a_replaced_cluster_stop_until_the_operator_lifts_that() -> None:
     survivor.kill()
     newcomer.kill()
     says(stopped, "was replaced by `cairn init --replace`", 5)
+    dirs = " ".join(f"{member.dir}/data" for member in lost)
+    says(lost[0].init_line(f"--from {dirs}"), "another cluster has replaced this one", 1)
+    says(f"cairnctl recover {dirs}", "another cluster has replaced this one")
 
     for line, member in zip(lines, lost, strict=True):
         sh(f"rm -f {member.dir}/data/member/replaced")

@@ -14,20 +14,18 @@ use crate::{
     enrollment::replacement::{PROOFS_MAX, PROOFS_PATH, ReplacementProof},
     member::{Member, MemberId, printable},
 };
-use cairn_core::state::members::peer_urls_of;
+use cairn_core::{internal::REPLACED_FILE, state::members::peer_urls_of};
 use cairn_engine::internal::{ReplaceOptions, replace_file};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{fs, path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-/// It has the peer URL of the member that has signed. It moves aside together with the store.
-const STOP_FILE: &str = "member/replaced";
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Refuses the start of a member that a proof has stopped.
 pub(super) fn check_not_stopped(data_dir: &Path) -> Result<(), String> {
-    let file = data_dir.join(STOP_FILE);
+    let file = data_dir.join("member").join(REPLACED_FILE);
     if file.exists() { Err(describe_stop(&file, &fs::read(&file).unwrap_or_default())) } else { Ok(()) }
 }
 
@@ -96,7 +94,7 @@ async fn confirm(member: &Member, mut proof: ReplacementProof) -> Option<String>
 }
 
 fn record_stop(api: &ApiState, signer: &str) -> String {
-    let file = api.options().data_dir.join(STOP_FILE);
+    let file = api.options().data_dir.join("member").join(REPLACED_FILE);
     if let Err(error) = replace_file(&file, signer.as_bytes(), ReplaceOptions::default()) {
         warn!(%error, "cannot record that the cluster was replaced, so the next start must find the proof again");
     }

@@ -9,6 +9,9 @@
 use super::{AuthorityRecord, KeyRecord, Registry, Revocation};
 use cairn_mvcc::{Batch, OpError, SmallTree};
 
+/// This file beside a store says that its cluster was replaced. It has the peer URL of the member that has signed that.
+pub const REPLACED_FILE: &str = "replaced";
+
 /// Returns the registry of a single founder that has the CAs `held_ids`, and the data of `restored`.
 pub fn inherit_trust(restored: &Registry, others: &[&Registry], held_ids: &[String]) -> Registry {
     let mut merged = restored.clone();

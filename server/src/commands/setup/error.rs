@@ -38,7 +38,13 @@ pub enum SetupError {
     NotSetUp,
     #[error("{} belongs to a cluster that this machine has joined: run `cairn join` again. If that cluster is lost, give --from", .0.display())]
     HasJoined(PathBuf),
-    #[error("{} has the authority of another cluster. If that cluster is gone, remove it and the member's data", .0.display())]
+    #[error(
+        "{} has the authority of another cluster. Nothing was changed.\n\
+         If that cluster is gone, stop its member here, rename that directory, and rename `member` in the data\n\
+         directory to `member.old`. Then join with a new token.\n\
+         Keep the old store, because it may have writes that this cluster lacks.",
+        .0.display()
+    )]
     OtherCluster(PathBuf),
     #[error(
         "the member here {0}. Nothing was changed.\n\
@@ -90,6 +96,13 @@ pub enum SetupError {
          Stop the members at {0}. For a separate cluster beside them, add --copy."
     )]
     SourceRuns(String),
+    #[error(
+        "{} records that another cluster has replaced this one. Nothing was changed.\n\
+         The source lacks the writes and revocations of that cluster, so recover that one, or restore its backup.\n\
+         If nothing is left of it, see \"Members of a replaced cluster\" in docs/recovery.md.",
+        .0.display()
+    )]
+    ReplacedSource(PathBuf),
     #[error(
         "the member here serves cluster {found:x}, and not the restored cluster {expected:x}: stop it, and run the same command again"
     )]

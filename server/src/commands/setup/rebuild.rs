@@ -22,7 +22,7 @@ use super::{
     trust,
 };
 use crate::security::pki::{MemberAddress, PkiDir};
-use cairn_core::registry::Registry;
+use cairn_core::{internal::REPLACED_FILE, registry::Registry};
 use cairn_member::internal::ClusterOrigin;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -296,6 +296,10 @@ impl StoreRebuild<'_> {
         if let Source::Survivors(dirs) = self.source
             && !self.flags.copy
         {
+            let mut records = dirs.iter().map(|dir| dir.join("member").join(REPLACED_FILE));
+            if let Some(record) = records.find(|record| record.exists()) {
+                return Err(SetupError::ReplacedSource(record));
+            }
             old_cluster::check_stopped(dirs).await?;
         }
         let data_dir = machine.data_dir()?;

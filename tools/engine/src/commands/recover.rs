@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use cairn_core::Command;
 use cairn_core::auth::{Auth, ROOT};
 use cairn_core::founders::name_of;
+use cairn_core::internal::REPLACED_FILE;
 use cairn_core::replay::replay;
 use cairn_core::state::stored_auth;
 use cairn_engine::Options;
@@ -105,8 +106,11 @@ struct RecoveryReport {
     _rebuilt: Option<TempDir>,
     /// The ids of the voters whose directories were not read.
     missing_voters: BTreeSet<String>,
-    /// Whether the missing voters are a quorum.
+    /// Whether the missing voters are a quorum, or the cluster was replaced.
     may_have_lost_writes: bool,
+    /// A directory records that `cairn init --replace` has made a successor, whose writes none of them has.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    was_replaced: bool,
     /// Damage is among the reasons, and may have taken a revocation.
     #[serde(skip)]
     may_lack_revocations: bool,
@@ -165,6 +169,8 @@ pub fn run(
         };
     }
     let mut report = report?;
+    report.was_replaced = members.iter().any(|member| member.store.join(REPLACED_FILE).exists());
+    report.may_have_lost_writes |= report.was_replaced;
     report.print_comparison(new, output)?;
     if let Some(args) = new {
         let newest = &report.survivors[0];
@@ -416,6 +422,7 @@ impl RecoveryReport {
             _rebuilt: None,
             missing_voters,
             may_have_lost_writes,
+            was_replaced: false,
             new_cluster: None,
             start_flags: Vec::new(),
             root_password_reset: false,
@@ -478,10 +485,12 @@ impl RecoveryReport {
             return facts;
         }
         let revision = newest.revision;
-        facts.add(
-            "may be lost",
-            format!("writes after revision {revision}: the missing voters were a quorum"),
-        );
+        let cause = if self.was_replaced {
+            "another cluster has replaced this one"
+        } else {
+            "the missing voters were a quorum"
+        };
+        facts.add("may be lost", format!("writes after revision {revision}: {cause}"));
         facts.add("", "so may later changes of leases, users and roles");
         for user in &self.suspended {
             user.add_to(&mut facts);
