@@ -84,6 +84,11 @@ def members_that_joined_after_the_source_are_shut_out_and_reported(snapshot: str
     later.power_on()
     until("the finding", lambda: "other-cluster" in first.findings())
     later.power_off()
+    first.at("certificate rotate-ca --force")
+    until("the end of the finding", lambda: "other-cluster" not in first.findings())
+    later.power_on()
+    until("the finding after a rotation", lambda: "other-cluster" in first.findings())
+    later.power_off()
     later.join(first)
     assert len(first.voters()) == 2
     for member in first, later:

@@ -5,6 +5,7 @@
 //!           that the new cluster's registry does not name, because their cluster had another CA or none.
 //! Never     contacts those members: `daemon::replaced` does.
 
+use super::ca_chain;
 use cairn_core::registry::{AuthorityRecord, KeyRecord, Revocation};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,16 +25,19 @@ pub(crate) enum FormerMember {
     WithId(u64),
 }
 
-/// Returns the peer URLs of the members that a restore has ended, and that serve the clients of this CA.
+/// Returns the peer URLs of the members that a restore has ended, and that serve the clients of this CA or of one from
+/// which it was rotated. No rotation leads from the CA of a source to that of its copy.
 pub(crate) fn recorded_peer_urls(
     authority: &AuthorityRecord,
     keys: &BTreeMap<String, KeyRecord>,
 ) -> BTreeSet<String> {
     let next_id = authority.next.as_ref().map(|next| &next.id);
+    let predecessors = ca_chain::predecessors(&authority.chain);
     let is_former_peer = |key: &&KeyRecord| {
         // Members that were lost during a rotation still serve the clients of the CA that an abort has kept.
         let shares_clients = key.authority == authority.id
             || Some(&key.authority) == next_id
+            || predecessors.contains(&key.authority)
             || authority.aborted.contains(&key.authority);
         key.is_peer && key.revocation() == Revocation::Refounded && shares_clients
     };
