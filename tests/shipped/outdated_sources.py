@@ -7,6 +7,7 @@ Never     uses a continuous backup: recovering.py does.
 """
 
 import json
+import socket
 import subprocess
 
 from machines import Machine
@@ -143,6 +144,22 @@ def a_member_with_an_unknown_ca_joins_and_keeps_its_store() -> None:
         member.kill()
 
 
+def a_resumed_restore_warns_that_its_source_may_have_changed() -> None:
+    source, restored = Machine().init(), Machine()
+    source.at("snapshot save changing.db")
+    restore = restored.init_line("--from changing.db")
+    with socket.create_server((restored.address, 2379)):
+        sh(restore, 1)
+    source.at("put later v")
+    source.at("snapshot save changing.db")
+    source.kill()
+    says(restore, "the source is not read again")
+    give_up_store(restored)
+    sh(restore)
+    assert "later" in restored.ctl("get later")
+    restored.kill()
+
+
 def a_restore_keeps_the_rotation_and_the_revocations_that_came_later() -> None:
     member = Machine().init()
     app = f"cairnctl {member.add_user('app')} --endpoints={member.address}:2379 put k v"
@@ -209,4 +226,5 @@ members_that_joined_after_the_source_are_shut_out_and_reported("without-ca.db")
 no_later_restore_brings_a_dropped_ca_back()
 a_new_ca_forgets_no_rotation_but_a_forgotten_ca_can_return()
 a_member_with_an_unknown_ca_joins_and_keeps_its_store()
+a_resumed_restore_warns_that_its_source_may_have_changed()
 a_restore_keeps_the_rotation_and_the_revocations_that_came_later()

@@ -81,6 +81,7 @@ pub enum SetupError {
     DroppedCa(PathBuf),
     #[error(
         "{dir} has another CA than the source, so no client could connect. Nothing was changed.\n\
+         For a staging copy, add --copy.\n\
          To use the CA of the source, move ca.pem and ca.key out of that directory, and run the same command again.",
         dir = .0.display()
     )]

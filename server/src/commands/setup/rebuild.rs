@@ -120,6 +120,7 @@ impl StoreRebuild<'_> {
                 && let Some(store) = self.expected_store_in(&data_dir)?
                 && (self.is_alone_in(&store) || self.finds_live_cluster().await?)
             {
+                self.warn_of_resumed_store(&data_dir);
                 return Ok(None);
             }
         }
@@ -135,6 +136,20 @@ impl StoreRebuild<'_> {
             }
         }
         staged.map(Some)
+    }
+
+    /// Clients may have used that store, so it is not built again. A source in the same place has become that store.
+    fn warn_of_resumed_store(&self, data_dir: &Path) {
+        if self.source.has_dir(data_dir) {
+            return;
+        }
+        eprintln!(
+            "Warning: an earlier run has restored the store, so the source is not read again.\n\
+             If the source has changed since, its later writes and revocations are missing.\n\
+             To get them, stop the member, move {} away,\n\
+             and run the same command again.",
+            data_dir.join("member").display()
+        );
     }
 
     fn expected_store_in(&self, dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {

@@ -114,7 +114,9 @@ pub fn read_end(data_dir: &Path) -> Option<ClusterOrigin> {
 /// Returns a warning unless a cluster with this `origin` has all writes of a store with this `end`.
 pub fn lost_writes_warning(end: Option<ClusterOrigin>, origin: Option<ClusterOrigin>) -> Option<String> {
     let Some(end) = end else {
-        return Some("that store cannot be read, and may have writes that this cluster lacks.".to_owned());
+        return Some(
+            "that store is in use or unreadable, and may have writes that this cluster lacks.".to_owned(),
+        );
     };
     // A backup has no position in the Raft log, so only a higher revision says something about the store.
     let is_comparable = |origin: &ClusterOrigin| {
