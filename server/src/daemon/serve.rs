@@ -75,7 +75,7 @@ pub(super) fn hold_signal(api: Arc<ApiState>) -> io::Result<oneshot::Receiver<St
         let Ok(signal) = signalled.await else { return };
         if let Some(file) = api.members_file.as_ref().filter(|file| !file.is_empty()) {
             departure::leave_if_excluded(&file.list, || api.running()).await;
-            if let Some(member) = api.member().filter(|member| !member.has_ended()) {
+            if let Some(member) = api.running().filter(|member| !member.has_ended()) {
                 pod_stop::wait_until_spare(file, member).await;
             }
         }

@@ -59,7 +59,7 @@ async fn excluding_list(list: &MemberList) -> Result<Option<InitialCluster>, Lis
     Ok((!listed.contains_key(list.own_name())).then_some(listed))
 }
 
-fn is_last_known_as_surplus(list: &MemberList) -> bool {
+pub(super) fn is_last_known_as_surplus(list: &MemberList) -> bool {
     matches!(list.read_with(list.own_name()), Err(ListError::Surplus(_)))
 }
 

@@ -9,6 +9,7 @@
 //! Never     bootstraps a cluster: `daemon::listed` does.
 
 use super::{
+    departure,
     listed_clusters::{self, ListedClusters},
     member_list::{ListError, MemberList},
 };
@@ -226,6 +227,11 @@ async fn follow_list(
             |(id, matched): &(u64, u64)| *id == learner.id && matched + PROMOTION_LAG_MAX >= committed;
         if !leader.progress().await?.iter().any(is_near) {
             debug!(name = learner.name, "a listed learner is still behind");
+            continue;
+        }
+        // As a voter, a learner that is about to stop could take the quorum with it.
+        if departure::members_at(0, leader, std::slice::from_ref(learner)).await.is_empty() {
+            debug!(name = learner.name, "a listed learner is about to stop, or does not respond");
             continue;
         }
         leader.member_promote(pb::MemberPromoteRequest { id: learner.id }).await?;
