@@ -235,11 +235,14 @@ def a_restore_refuses_old_claims_and_running_members(release: Release) -> None:
     assert old.flags(NEVER_BOOTSTRAP) and not old.names("jobs")
 
 
-def an_install_warns_of_the_claims_of_a_larger_cluster(first: Release) -> None:
+def a_start_warns_of_the_claims_of_a_larger_cluster(first: Release) -> None:
     for release, replicas, warns in (first, 1, True), (first.another(), 2, False):
         for number in range(3):
             create_claim(release, f"data-store-{number}")
         assert ("has had more members" in release.apply(f"--set replicas={replicas}")) == warns
+        assert "has had more members" not in release.apply("--reuse-values")
+        release.patch("statefulsets", "store", {"spec": {"replicas": 0}})
+        assert ("has had more members" in release.apply("--reuse-values --force-conflicts")) == warns
 
 
 def the_members_enable_authentication_themselves(release: Release) -> None:
@@ -292,7 +295,7 @@ def each_value_reaches_its_object(release: Release) -> None:
         "affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [term]}},
         "topologySpreadConstraints": [{"topologyKey": "zone", "maxSkew": 2}],
         "startupProbe": {"failureThreshold": 360},
-        "storage": {"retentionPolicy": {"whenScaled": "Delete"}},
+        "storage": {"retentionPolicy": {"whenDeleted": "Delete"}},
         "service": {"type": "NodePort", "annotations": {"note": "c"}},
         "networkPolicy": {"enabled": True, "clientsFrom": clients},
         "backup": extras | {"target": "/more"},
@@ -311,7 +314,7 @@ def each_value_reaches_its_object(release: Release) -> None:
     assert (spread["topologyKey"], spread["maxSkew"], spread["labelSelector"]) == ("zone", 2, members["selector"])
     assert pod["affinity"] == values["affinity"]
     assert_kept({"failureThreshold": 360, "periodSeconds": 5}, pod["containers"][0]["startupProbe"])
-    assert members["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Retain", "whenScaled": "Delete"}
+    assert members["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Delete", "whenScaled": "Retain"}
     service = release.get("services", "db")
     assert service["spec"]["type"] == "NodePort" and service["metadata"]["annotations"]["note"] == "c"
     peer_port, client_port, _ = release.get("networkpolicies", "db")["spec"]["ingress"]
@@ -326,6 +329,7 @@ def another_name_is_refused(release: Release) -> None:
 
 
 def a_wrong_value_is_refused_and_an_unknown_key_is_named(release: Release) -> None:
+    release.refuses("--set storage.retentionPolicy.whenScaled=Delete", "could not leave its cluster")
     for wrong in "replicas=0", "replicas=many", "compaction.retention=soon", "backup.keepFor=7", "tls.clientMatch=cn":
         release.refuses(f"--set {wrong}", "schema")
     assert "WARNING" not in release.apply("--set global.a=b,podLabels.a=b"), "the schema has each key of values.yaml"
@@ -391,7 +395,7 @@ CHECKS = [
     a_shared_issuer_admits_only_named_certificates,
     a_failed_restore_never_becomes_an_empty_cluster,
     a_restore_refuses_old_claims_and_running_members,
-    an_install_warns_of_the_claims_of_a_larger_cluster,
+    a_start_warns_of_the_claims_of_a_larger_cluster,
     the_members_enable_authentication_themselves,
     an_upgrade_from_0_3_0_changes_nothing_else,
     each_value_reaches_its_object,

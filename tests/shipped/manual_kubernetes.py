@@ -192,6 +192,33 @@ def changes_at_bad_moments() -> None:
     release.check("a rolling update beside a frozen member", 3)
 
 
+def scaling_down_while_pods_wait_to_stop() -> None:
+    release = store()
+    signal_member("store-0", "STOP")
+    run("kubectl delete pods store-1 store-2 --wait=false")
+    eventually("both to wait", lambda: all("quorum depends on this member" in log_of(f"store-{n}") for n in (1, 2)))
+    run("kubectl scale statefulset/store --replicas=1")
+    eventually("both to notice", lambda: all("may have to leave" in log_of(f"store-{n}") for n in (1, 2)))
+    signal_member("store-0", "CONT")
+    release.check("scaling down while two pods wait to stop", 1)
+    release.upgrade("--set replicas=3 --force-conflicts")
+    release.check("scaling back", 3)
+
+
+def leaked_ca() -> None:
+    release = store()
+    release.pause_writes()
+    sh("cp store-root/tls.crt leaked.pem; cp store-root/tls.key leaked.key")
+    assert accepts(release, 2379, "leaked")
+    with section("kubernetes.md#tls-certificates") as steps:
+        run(steps.take("kubectl delete secret"))
+    global running
+    running = Release("store")
+    running.resume_writes(release.writer)
+    running.check("replacing the CA", 3)
+    assert not accepts(running, 2379, "leaked")
+
+
 def lost_quorum() -> None:
     release = store()
     with section("kubernetes.md#recover-from-quorum-loss") as steps:
@@ -429,6 +456,8 @@ SCENES: list[Callable[[], None]] = [
     first_volume_lost_while_shrinking,
     lost_volumes,
     changes_at_bad_moments,
+    scaling_down_while_pods_wait_to_stop,
+    leaked_ca,
     lost_quorum,
     power_failure,
     authentication,

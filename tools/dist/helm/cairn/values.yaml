@@ -23,7 +23,7 @@ storage:
   size: 8Gi
   # The StorageClass. If empty, the Kubernetes cluster's default is used.
   className: ""
-  # The PVC retention policy, such as { whenDeleted: Retain, whenScaled: Delete }. By default, PVCs are kept.
+  # The PVC retention policy, such as { whenDeleted: Delete }. By default, PVCs are kept. A scale-down always keeps them.
   retentionPolicy: {}
 
 # The Service that clients connect to.

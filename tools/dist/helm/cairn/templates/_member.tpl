@@ -13,6 +13,8 @@ spec:
   serviceAccountName: {{ .Values.serviceAccountName | default "default" | quote }}
   # A surplus member waits up to an hour for a safe moment to leave its cluster. Any other waits a few minutes at most.
   terminationGracePeriodSeconds: 3660
+  # As process 1, a member that has only just started would lose its SIGTERM, and run for all of that time.
+  shareProcessNamespace: true
   {{- with .Values.affinity }}
   affinity: {{ toJson . }}
   {{- end }}

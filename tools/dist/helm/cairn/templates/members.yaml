@@ -6,6 +6,9 @@
 {{- if lt $replicas 1 }}
 {{- fail "replicas must be 1 or more" }}
 {{- end }}
+{{- if eq (dig "whenScaled" "" (.Values.storage.retentionPolicy | default dict)) "Delete" }}
+{{- fail "storage.retentionPolicy.whenScaled=Delete would also delete the volume of a member that could not leave its cluster, and with it the quorum. Remove that value, and delete surplus PVCs after a scale-down" }}
+{{- end }}
 {{- /* Under another name the members would get new volumes, and start an empty cluster. */}}
 {{- if and .Release.IsUpgrade (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
