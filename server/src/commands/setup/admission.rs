@@ -255,7 +255,8 @@ impl Applicant<'_> {
                 stores::lost_writes_warning(end, ClusterOrigin::parse(&grant.recovered_from))
             {
                 eprintln!(
-                    "Warning: {warning}\nKeep it, and see \"Writes in an old store\" in docs/recovery.md."
+                    "Warning: {warning}\nIf its cluster has revoked certificates or rotated the CA, repeat that here.\n\
+                     Keep the store, and see \"Writes in an old store\" in docs/recovery.md."
                 );
             }
         }

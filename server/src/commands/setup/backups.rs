@@ -67,10 +67,14 @@ fn warn_of_other_timeline(Timeline { line, newest_revision }: &Timeline) {
     );
 }
 
-/// Prints whether the backup service of this machine has later writes than the survivors, which end at `origin`.
-pub fn compare_with_survivors(machine: &Machine, origin: ClusterOrigin) {
+/// Prints whether the backup service of this machine has later writes than the source, which ends at `origin`. If the
+/// source is a backup, `address` names it.
+pub fn compare_with_service(machine: &Machine, origin: ClusterOrigin, address: Option<&str>) {
     let is_own = |timeline: &&Timeline| cluster_of(&timeline.line) == Some(origin.cluster_id);
     let (target, timelines) = list_service_target(machine).unwrap_or_default();
+    if address.is_some_and(|address| target.is_empty() || is_same_target(address, &target)) {
+        return;
+    }
     let later =
         timelines.iter().filter(|timeline| !is_own(timeline) && timeline.newest_revision > origin.revision);
     later.for_each(warn_of_other_timeline);
@@ -79,11 +83,21 @@ pub fn compare_with_survivors(machine: &Machine, origin: ClusterOrigin) {
             "Warning: the backup in {target} has later writes, up to revision {newest_revision}.\n\
              To keep them, restore it with `--line {line}` before clients connect: see docs/recovery.md."
         ),
+        Some(Timeline { newest_revision, .. }) if *newest_revision == origin.revision => eprintln!(
+            "The backup in {target} ends at revision {newest_revision}.\n\
+             It may still have later revocations and changes of users, which raise no revision."
+        ),
         Some(timeline) => eprintln!("The backup in {target} ends at revision {}.", timeline.newest_revision),
         None => eprintln!(
             "A continuous backup may have later writes: compare with `cairnctl backup list TARGET`."
         ),
     }
+}
+
+fn is_same_target(one: &str, other: &str) -> bool {
+    let canonical =
+        |target: &str| fs::canonicalize(target).unwrap_or_else(|_| target.trim_end_matches('/').into());
+    canonical(one) == canonical(other)
 }
 
 /// Returns the timeline and the revision.

@@ -230,12 +230,15 @@ impl StoreRebuild<'_> {
         }
         let Some(origin) = origin.filter(|_| !self.flags.copy) else { return };
         match self.source {
-            Source::Survivors(_) => backups::compare_with_survivors(self.machine, origin),
+            Source::Survivors(_) => backups::compare_with_service(self.machine, origin, None),
             Source::Backup(_) if origin.cluster_id == 0 => eprintln!(
                 "Warning: a snapshot lacks later revocations and CA rotations. Check\n\
                  `cairnctl certificate list`, and repeat them."
             ),
-            Source::Backup(address) => backups::compare_with_point(address, report),
+            Source::Backup(address) => {
+                backups::compare_with_point(address, report);
+                backups::compare_with_service(self.machine, origin, Some(address));
+            }
             Source::StoppedEtcd(_) | Source::RunningEtcd(_) => {}
         }
     }
