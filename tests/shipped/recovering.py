@@ -199,6 +199,28 @@ def an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts() -> None:
     member.kill()
 
 
+def a_restore_warns_if_a_gap_may_hide_a_revocation() -> None:
+    member = Machine().init()
+    saving = start(f"{member.env} cairnctl backup gap --continuous --interval=100ms", "gap")
+
+    def save_to_gap(value: str) -> int:
+        revision = put(member, f"k {value}")
+        until("the backup", lambda: is_saved(revision, "gap"))
+        return revision
+
+    point = save_to_gap("point")
+    before = set(sh("find gap -path '*/changes/*' -type f").split())
+    save_to_gap("lost")
+    lost = set(sh("find gap -path '*/changes/*' -type f").split()) - before
+    save_to_gap("after")
+    saving.kill()
+    saving.wait()
+    member.kill()
+    assert "valid again" not in sh(f"cairnctl restore gap --to={point} --data-dir=without-gap")
+    sh(f"rm {' '.join(lost)}")
+    says(f"cairnctl restore gap --to={point} --data-dir=with-gap", "valid again")
+
+
 def a_recovery_names_what_the_backup_has_beyond_its_source() -> None:
     member = Machine().init()
     member.stop()
@@ -349,6 +371,7 @@ a_second_restore_of_a_snapshot_reuses_no_revision()
 two_restores_of_one_member_are_two_clusters()
 an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
 a_recovery_names_what_the_backup_has_beyond_its_source()
+a_restore_warns_if_a_gap_may_hide_a_revocation()
 a_restore_on_another_machine_finds_the_members_of_its_source()
 members_that_were_lost_during_a_rotation_are_found_after_its_abort()
 a_copy_takes_no_member_from_its_running_source()

@@ -126,6 +126,8 @@ pub struct BackupReader {
     /// It becomes a revision if the marks put a time before the route that the names have led to.
     pub(super) target: Target,
     bracket: Option<TimeBracket>,
+    /// The newest position of the timeline when it was first listed, also if its objects cannot be read.
+    pub(super) listed_end: Position,
     /// The highest revision in any timeline of the target.
     pub(super) highest_revision: i64,
     /// The other timelines that have the goal.
@@ -180,6 +182,7 @@ impl BackupReader {
             is_chosen: goal.is_some() || options.line.is_some(),
             target,
             bracket: if let Target::Time(bracket) = target { Some(bracket) } else { None },
+            listed_end: newest,
             highest_revision,
             other_lines,
             has_later_line: ends.iter().any(|end| end.time_ms > newest.time_ms),

@@ -59,8 +59,9 @@ pub struct RebuiltPoint {
 
 const STATE_IN_DOUBT: &str = "Warning: leases, users, roles or limits may have changed around this point, and\n\
                               the backup does not know on which side. It restores them as they were before.";
-const TRUST_IN_DOUBT: &str = "Warning: the target has later changes that are damaged or in another line. A\n\
-                              certificate that they revoke is valid again: check `cairnctl certificate list`.";
+const TRUST_IN_DOUBT: &str = "Warning: the target has later changes that cannot be read or are in another line.\n\
+                              A certificate that they revoke is valid again, and so is a CA that they rotate\n\
+                              out: check `cairnctl certificate list`.";
 static BOTH_IN_DOUBT: LazyLock<String> = LazyLock::new(|| format!("{STATE_IN_DOUBT}\n{TRUST_IN_DOUBT}"));
 
 impl RebuiltPoint {

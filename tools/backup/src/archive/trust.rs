@@ -35,7 +35,7 @@ impl RestoredTrust {
     pub async fn read(reader: &BackupReader, point: &RestorePoint) -> Result<RestoredTrust> {
         let mut newest_registry = None;
         let mut newest_authority = None;
-        let mut is_in_doubt = reader.has_later_line;
+        let mut is_in_doubt = reader.has_later_line || !reaches_end(reader);
         let mut objects = pin!(reader.read_each(later_objects(reader, point)));
         while let Some((id, result)) = objects.next().await {
             let content = match result {
@@ -66,7 +66,7 @@ impl RestoredTrust {
         Ok(RestoredTrust {
             is_newer: registry != of_point,
             authority: newest_authority.or_else(|| point.authority.clone()),
-            is_in_doubt: registry.authority.is_some() && (is_in_doubt || has_later_fault(reader, point)),
+            is_in_doubt: registry.authority.is_some() && is_in_doubt,
             registry,
         })
     }
@@ -89,11 +89,10 @@ fn later_objects(reader: &BackupReader, point: &RestorePoint) -> Vec<ObjectId> {
     later.into_iter().map(|(_, id)| id).collect()
 }
 
-/// The reader no longer lists a segment in which it has found a fault.
-fn has_later_fault(reader: &BackupReader, point: &RestorePoint) -> bool {
-    let is_later =
-        |id: ObjectId| matches!(id, ObjectId::Segment(segment) if segment.to.revision > point.revision);
-    reader.faults.iter().any(|(id, _)| is_later(*id))
+/// Returns whether a base and an unbroken run of segments lead to the end of the timeline. Otherwise a revocation may be
+/// in an object that is missing, or that the reader has excluded as faulty or encrypted for another key.
+fn reaches_end(reader: &BackupReader) -> bool {
+    reader.objects.spans().iter().any(|span| span.to.includes(reader.listed_end))
 }
 
 fn with_trust_of(mut registry: Registry, mut newest: Registry) -> Registry {
