@@ -21,7 +21,7 @@ pub fn inherit_trust(restored: &Registry, others: &[&Registry], held_ids: &[Stri
     for (id, key) in others.iter().flat_map(|other| &other.keys) {
         let is_final = key.is_revoked() && !key.is_suspended();
         let known = merged.keys.get(id);
-        // A machine that one store has removed is no member of a second cluster.
+        // If a cluster has removed a machine, its key stays marked as removed, so `doctor` does not look for it.
         let is_weaker =
             |known: &KeyRecord| matches!(known.revocation(), Revocation::None | Revocation::Refounded);
         if (is_final && known.is_none_or(is_weaker)) || (key.is_of_machine() && known.is_none()) {
