@@ -76,7 +76,7 @@ pub enum BenchCommand {
     Cluster(ClusterArgs),
     /// Catch-up of a lagging follower under load
     CatchUp(CatchUpArgs),
-    /// All workloads, on one server or on two in turn
+    /// All workloads, on one server or on several in turn
     Matrix(MatrixArgs),
     /// A simulated Kubernetes workload, at fixed request rates
     Kubernetes(KubernetesArgs),

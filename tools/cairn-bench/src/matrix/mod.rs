@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The matrix: every workload on two servers in turn.
+//! The matrix: every workload on several servers in turn.
 //!
 //! Owns      the order of rounds, groups and servers.
-//! Holds     1. one server runs at a time, and the two take turns within each group, so that a change on the machine
-//!              affects both;
+//! Holds     1. one server runs at a time, and they take turns within each group, so that a change on the machine
+//!              affects all;
 //!           2. a failure costs only the metrics that depend on it.
 //! Never     knows what a workload does.
 

@@ -17,9 +17,9 @@ use crate::server::ServerSpec;
 
 const NOTES: &str = "\
 Each group of workloads starts one server in an empty directory, and then the
-other. Results are medians over rounds, ± the largest deviation. The ratio is
---server to --vs, and goals are for the ratio, unless they have a unit. A
-workload that fails is reported, and the run continues.
+next. Results are medians over rounds, ± the largest deviation. The ratio is
+--server to the first --vs, and goals are for the ratio, unless they have a
+unit. A workload that fails is reported, and the run continues.
 
 The groups `floods` and `cluster-floods` run once unless --rounds is given.
 Their failures, elections and peak memory are those of the worst round.
@@ -32,9 +32,9 @@ With its defaults a run takes about 13 minutes. --quick and --full change them."
 #[derive(Args)]
 #[command(after_help = NOTES)]
 pub struct MatrixArgs {
-    /// The server to compare with (default: none)
+    /// A server to compare with; repeat it for several
     #[arg(long, value_name = "CMD")]
-    vs: Option<ServerSpec>,
+    vs: Vec<ServerSpec>,
     /// The server under test
     #[arg(long, value_name = "CMD", default_value = "cairn")]
     server: ServerSpec,
@@ -91,12 +91,8 @@ impl From<&MatrixArgs> for MatrixPlan {
             (_, true) => RunSize::Full,
             _ => RunSize::Usual,
         };
-        let mut other = args.vs.clone();
-        if let Some(other) = other.as_mut().filter(|other| other.name == args.server.name) {
-            other.name += " (vs)";
-        }
         MatrixPlan {
-            sides: other.into_iter().chain([args.server.clone()]).collect(),
+            sides: sides_of(args),
             workloads: args.only.clone().unwrap_or_else(|| {
                 WORKLOADS
                     .iter()
@@ -121,8 +117,21 @@ impl From<&MatrixArgs> for MatrixPlan {
     }
 }
 
+/// Returns the servers, each with a name of its own.
+fn sides_of(args: &MatrixArgs) -> Vec<ServerSpec> {
+    let mut sides: Vec<ServerSpec> = Vec::new();
+    for (number, mut other) in (1..).zip(args.vs.clone()) {
+        if sides.iter().chain([&args.server]).any(|side| side.name == other.name) {
+            other.name += &if number == 1 { " (vs)".to_owned() } else { format!(" (vs {number})") };
+        }
+        sides.push(other);
+    }
+    sides.push(args.server.clone());
+    sides
+}
+
 pub struct MatrixPlan {
-    /// One or two servers. The goals are for the last one.
+    /// The ratios and the goals are for the last server, compared with the first.
     pub sides: Vec<ServerSpec>,
     pub workloads: Workloads,
     pub size: RunSize,

@@ -62,7 +62,7 @@ impl ReportRow<'_> {
     }
 
     pub fn ratio(&self) -> Option<f64> {
-        let [other, own] = self.reliable_medians()[..] else { return None };
+        let [other, .., own] = self.reliable_medians()[..] else { return None };
         Some(own? / other?).filter(|ratio| ratio.is_finite())
     }
 
@@ -90,7 +90,7 @@ impl ReportRow<'_> {
     }
 
     fn is_behind(&self) -> bool {
-        matches!(self.reliable_medians()[..], [Some(other), Some(own)] if !self.satisfies(own, other))
+        matches!(self.reliable_medians()[..], [Some(other), .., Some(own)] if !self.satisfies(own, other))
     }
 
     pub fn status(&self) -> String {
@@ -172,7 +172,7 @@ impl<'a> MatrixReport<'a> {
             self.rows.iter().filter(|row| row.is_behind()).map(|row| row.workload.name).collect();
         behind.dedup();
         match self.servers[..] {
-            [other, own] if !behind.is_empty() => {
+            [other, .., own] if !behind.is_empty() => {
                 format!("{met} {own} is behind {other} in: {}.", behind.join(", "))
             }
             _ => met,
@@ -263,6 +263,15 @@ mod tests {
             assert_eq!(row.ratio(), None);
             assert_eq!(row.status(), "");
         }
+    }
+
+    #[test]
+    fn a_server_between_the_first_and_the_last_changes_no_ratio() {
+        let workload = select("put-64").expect("it exists")[0];
+        let (metric, goal) = workload.metrics[0];
+        let row = ReportRow { workload, metric, goal, rounds: vec![&[10.0], &[1.0, 50.0, 200.0], &[40.0]] };
+        assert_eq!(row.ratio(), Some(4.0));
+        assert_eq!(row.status(), "ok");
     }
 
     #[test]
