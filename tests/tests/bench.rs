@@ -198,8 +198,8 @@ fn the_matrix_has_every_figure_of_a_single_member_and_a_new_one_is_small() {
 
 #[test]
 fn the_matrix_has_every_figure_of_the_floods_on_one_member_and_through_a_follower() {
-    let rows = quick_matrix(&["--only", "flood-all,follower-flood-puts"]);
-    assert_eq!(rows.len(), 15);
+    let rows = quick_matrix(&["--only", "flood-large-1-conn,flood-all,follower-flood-puts"]);
+    assert_eq!(rows.len(), 21);
     let failures = rows.iter().find(|row| row["figure"] == "steady_failures").expect("a row");
     assert_eq!(failures["met"], true, "{failures}");
 }
@@ -208,7 +208,8 @@ fn the_matrix_has_every_figure_of_the_floods_on_one_member_and_through_a_followe
 fn the_matrix_compares_only_the_chosen_workloads_with_etcd() {
     let Some(etcd) = tools::etcd() else { return };
     let program = etcd.etcd.to_str().expect("a path in the build directory");
-    let rows = quick_matrix(&["--vs", program, "--only", "list-keys,disk-puts"]);
+    let rows = quick_matrix(&["--vs", program, "--vs", program, "--only", "list-keys,disk-puts"]);
+    assert_eq!(rows[0]["medians"].as_array().map(Vec::len), Some(3));
     assert_eq!(rows.iter().map(|row| &row["workload"]).collect::<Vec<_>>(), ["list-keys", "disk-puts"]);
     assert_eq!(rows[1]["met"], true, "the directory is smaller than etcd's: {}", rows[1]);
 }

@@ -7,6 +7,7 @@
 //! Never     measures.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -86,7 +87,7 @@ pub struct StorageClient {
     policy: RetryPolicy,
     /// The place of the endpoint in use.
     current: Cell<usize>,
-    connection: RefCell<Option<Connection>>,
+    connection: RefCell<Option<Rc<Connection>>>,
     connecting: Mutex<()>,
     /// When the first request after the last response was sent.
     unanswered_since: Cell<Option<Instant>>,
@@ -189,11 +190,18 @@ impl StorageClient {
         Ok(id)
     }
 
-    /// Returns a caller on the current connection. Without one, it tries the endpoints in turn.
+    /// Returns a caller on the current connection.
     pub async fn caller(&self, path: &'static str) -> Result<(RpcCaller, ConnectionId)> {
+        let caller = self.connection().await?.caller(path);
+        Ok((caller, ConnectionId(self.failovers.get())))
+    }
+
+    /// Returns the current connection. Without one, it tries the endpoints in turn. A connection that the client has
+    /// left stays open until the result is dropped.
+    pub async fn connection(&self) -> Result<Rc<Connection>> {
         loop {
-            if let Some(connection) = self.connection.borrow().as_ref() {
-                return Ok((connection.caller(path), ConnectionId(self.failovers.get())));
+            if let Some(connection) = self.connection.borrow().clone() {
+                return Ok(connection);
             }
             self.connect().boxed_local().await?;
         }
@@ -244,7 +252,7 @@ impl StorageClient {
         let opened =
             tokio::time::timeout(CONNECT_TIMEOUT, Connection::open(&self.endpoints[self.current.get()]));
         match opened.await.unwrap_or(Err(BenchError::RequestTimeout(CONNECT_TIMEOUT))) {
-            Ok(connection) => *self.connection.borrow_mut() = Some(connection),
+            Ok(connection) => *self.connection.borrow_mut() = Some(Rc::new(connection)),
             Err(error) if self.policy == RetryPolicy::Never => return Err(error),
             Err(_) => {
                 self.current.update(|current| (current + 1) % self.endpoints.len());

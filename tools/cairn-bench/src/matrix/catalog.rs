@@ -246,7 +246,13 @@ pub static WORKLOADS: &[Workload] = &[
     row(Floods, "flood-lists", "the same beside 4 lists of 80 MB at a time", &flood_metrics(FloodLists)),
     row(Floods, "flood-puts", "the same beside 2,000 small puts at a time", &flood_metrics(FloodPuts)),
     row(Floods, "flood-large", "the same beside 64 puts of 500 KB at a time", &flood_metrics(FloodLarge)),
-    row(Floods, "flood-all", "the same beside all three floods", ALL_FLOODS),
+    row(
+        Floods,
+        "flood-large-1-conn",
+        "the same, with both clients on one connection",
+        &flood_metrics(FloodLarge),
+    ),
+    row(Floods, "flood-all", "the steady load beside all three floods", ALL_FLOODS),
     row(ClusterFloods, "cluster-flood-none", "`flood-none` on the leader of three members", NO_FLOOD),
     row(ClusterFloods, "leader-flood-lists", "`flood-lists` on the leader", &flood_metrics(FloodLists)),
     row(

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::requests::SMALL_SHAPE;
-use crate::client::{Connection, Endpoint};
+use crate::client::Connection;
 use crate::driver::run_all;
 use crate::error::{BenchError, CallError, ErrorContext as _, Result};
 use crate::kubernetes::model::KubeResource;
@@ -46,7 +46,6 @@ impl FloodKind {
 
 pub struct FloodClient {
     pub flood: FloodKind,
-    pub endpoint: Endpoint,
     pub listed: KubeResource,
     /// The rate counts what arrives in this time.
     pub window: Range<Instant>,
@@ -70,14 +69,13 @@ struct FloodCounters {
 }
 
 impl FloodClient {
-    pub async fn run(self) -> Result<FloodStats> {
-        let connection = Connection::open(&self.endpoint).await?;
+    pub async fn run(self, connection: &Connection) -> Result<FloodStats> {
         let counts = FloodCounters::default();
         let template = RequestTemplate::new(
             Operation::Put,
             if self.flood == FloodKind::LargePuts { &LARGE_SHAPE } else { &SMALL_SHAPE },
         );
-        let requests = (0..self.flood.in_flight()).map(|n| self.repeat(&connection, &template, n, &counts));
+        let requests = (0..self.flood.in_flight()).map(|n| self.repeat(connection, &template, n, &counts));
         let drain_limit = async {
             // If the sender is gone, the flood has been cancelled.
             self.stopped.clone().wait_for(|stopped| *stopped).await.ok();

@@ -2,7 +2,8 @@
 //! The workloads of a steady client beside a greedy one.
 //!
 //! Owns      the groups `floods` and `cluster-floods`, their store, and the threads of their clients.
-//! Holds     1. the steady client and each flood have a thread and a connection of their own;
+//! Holds     1. the steady client and each flood have a thread and a connection of their own, unless the row
+//!              shares them;
 //!           2. the floods continue until the last steady request has ended;
 //!           3. the workloads of a group share one store, so those that write least come first;
 //!           4. a workload begins only when each member has applied the writes of the one before.
@@ -12,7 +13,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
+use futures_util::future::{FutureExt as _, try_join_all};
 use tokio::sync::watch;
 
 use super::flood_client::{FloodClient, FloodKind};
@@ -21,7 +22,7 @@ use super::plan::MatrixPlan;
 use super::requests::put_in_batches;
 use super::steady::SteadyClient;
 use super::watches::WatcherSet;
-use crate::client::Endpoint;
+use crate::client::{Connection, Endpoint};
 use crate::cluster::{Cluster, fetch_status};
 use crate::driver::{LoadTarget, on_thread, run_all};
 use crate::error::{BenchError, ErrorContext as _, Result};
@@ -44,11 +45,13 @@ const DELIVERY_MAX: Duration = Duration::from_secs(60);
 /// A workload fails before it fills the disk.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// The member that receives the floods. The steady client always talks to the leader.
-#[derive(Clone, Copy)]
+/// The way of the floods. The steady client always talks to the leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum FloodRoute {
     Leader,
     Follower,
+    /// The connection of the steady client.
+    SharedConnection,
 }
 
 type FloodRow = (&'static str, &'static [FloodKind], FloodRoute);
@@ -56,11 +59,12 @@ type FloodRow = (&'static str, &'static [FloodKind], FloodRoute);
 const ALL: &[FloodKind] = &[Lists, SmallPuts, LargePuts];
 
 pub async fn floods(run: &mut GroupRun<'_>) -> Result {
-    let rows: [FloodRow; 5] = [
+    let rows: [FloodRow; 6] = [
         ("flood-none", &[], FloodRoute::Leader),
         ("flood-lists", &[Lists], FloodRoute::Leader),
         ("flood-puts", &[SmallPuts], FloodRoute::Leader),
         ("flood-large", &[LargePuts], FloodRoute::Leader),
+        ("flood-large-1-conn", &[LargePuts], FloodRoute::SharedConnection),
         ("flood-all", ALL, FloodRoute::Leader),
     ];
     measure_rows(run, 1, &rows).await
@@ -130,7 +134,7 @@ async fn measure_row(
     let leader = cluster.leader().await?;
     let endpoints = cluster.endpoints();
     let flooded = match route {
-        FloodRoute::Leader => &endpoints[leader],
+        FloodRoute::Leader | FloodRoute::SharedConnection => &endpoints[leader],
         FloodRoute::Follower => &endpoints[(leader + 1) % endpoints.len()],
     };
     let target = LoadTarget {
@@ -144,19 +148,29 @@ async fn measure_row(
 
     let (stop, stopped) = watch::channel(false);
     let begin = Instant::now() + warmup;
-    let flooders = floods.iter().map(|&flood| {
+    let (sharing, separate): (Vec<_>, Vec<_>) = floods
+        .iter()
+        .map(|&flood| FloodClient {
+            flood,
+            listed: pods,
+            window: begin..begin + length,
+            stopped: stopped.clone(),
+        })
+        .partition(|_| route == FloodRoute::SharedConnection);
+    let flooders = separate.into_iter().map(|flooder| {
         let endpoint = flooded.clone();
-        let stopped = stopped.clone();
-        let flooder = FloodClient { flood, endpoint, listed: pods, window: begin..begin + length, stopped };
-        on_thread("flood", async move || flooder.run().await)
+        on_thread("flood", async move || flooder.run(&Connection::open(&endpoint).await?).await)
     });
-    let steady = async {
-        let outcome = on_thread("steady", async move || steady.run(warmup, length).await).await;
-        stop.send_replace(true);
-        outcome
-    };
+    let steady = on_thread("steady", async move || {
+        let client = steady.client();
+        // The connection must be open before the first request is due.
+        let connection = &client.connection().await?;
+        let load = steady.run(&client, warmup, length).inspect(|_| _ = stop.send_replace(true));
+        tokio::try_join!(load, try_join_all(sharing.into_iter().map(|flooder| flooder.run(connection))))
+    });
     let clients = async {
-        let (steady, floods) = tokio::try_join!(steady, try_join_all(flooders))?;
+        let ((steady, mut floods), separate) = tokio::try_join!(steady, try_join_all(flooders))?;
+        floods.extend(separate);
         errors.extend(steady.first_error.iter().map(|error| format!("a steady request failed: {error}")));
         let of_floods = floods.iter().flat_map(|flood| &flood.first_error);
         errors.extend(of_floods.map(|error| format!("a flood request failed: {error}")));

@@ -10,6 +10,7 @@
 //! Never     knows what else the server does.
 
 use std::future::pending;
+use std::slice;
 use std::time::Duration;
 
 use super::lists::check_count;
@@ -23,7 +24,6 @@ use crate::kubernetes::model::{KubeRequest, KubeResource, LoadModel};
 use crate::kubernetes::schedule::{REQUEST_TIMEOUT, RequestOutcome, send_on_schedule};
 use crate::kubernetes::storage_client::{RetryPolicy, StorageClient};
 use crate::measurement::{Metric, Metrics};
-use crate::request::Operation;
 use crate::table::as_millis;
 
 const NODES: u64 = 10_000;
@@ -84,13 +84,20 @@ impl SteadyClient {
         Ok(SteadyClient { endpoint: target.endpoints[0].clone(), cluster })
     }
 
-    pub async fn run(self, warmup: Duration, length: Duration) -> Result<SteadyStats> {
-        let SteadyClient { endpoint, cluster } = self;
-        let client = StorageClient::new(&[endpoint], 0, RetryPolicy::Never);
-        // The connection must be open before the first request is due.
-        client.caller(Operation::Txn.path()).await?;
+    /// Returns the client for [`SteadyClient::run`].
+    pub fn client(&self) -> StorageClient {
+        StorageClient::new(slice::from_ref(&self.endpoint), 0, RetryPolicy::Never)
+    }
+
+    pub async fn run(
+        self,
+        client: &StorageClient,
+        warmup: Duration,
+        length: Duration,
+    ) -> Result<SteadyStats> {
+        let cluster = self.cluster;
         let schedule = cluster.schedule().take_while(|(due, _)| *due < warmup + length);
-        let send = async |request, number| cluster.send(&client, request, number).await;
+        let send = async |request, number| cluster.send(client, request, number).await;
         let mut stats = SteadyStats::default();
         send_on_schedule(schedule, REQUEST_TIMEOUT, pending(), send, |outcome| stats.record(outcome, warmup))
             .await?;
