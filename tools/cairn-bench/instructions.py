@@ -31,8 +31,10 @@ WINDOW_S = 2
 # Members without valgrind serve more requests in less time.
 NATIVE_WINDOW_S = 0.6
 WARM_UP_S = 0.5
-# A checkpoint may fall into a window, so the least count of this many rounds stands.
+# The least count of this many rounds stands, because a checkpoint or a new WAL segment may fall into a window. Those
+# come after the same number of writes in each round, so the rounds take the writes in different orders.
 ROUNDS = 3
+WRITE_ORDERS = [["put", "txn"], ["txn", "put"]]
 REQUESTS_PER_SECOND = 150
 KEYS = 100
 START_TIMEOUT_S = 300
@@ -297,18 +299,20 @@ def warm_up(bench: str, members: list[Member]) -> list[Window]:
     send(bench, members[0], "txn", WARM_UP_S)
     for member in members:
         send(bench, member, "get", WARM_UP_S)
+    # A follower's get is work for the leader too, so no window begins before the last of them.
+    for member in members:
         member.begin_window()
     time.sleep(members[0].window_s)
     return [member.end_window() for member in members]
 
 
-def count_roles(bench: str, roles: dict[str, Member]) -> dict[str, Column]:
+def count_roles(bench: str, roles: dict[str, Member], writes: list[str]) -> dict[str, Column]:
     """Writes go to the leader. Each member gets its own gets."""
     leader = next(iter(roles.values()))
     idle = dict(zip(roles, warm_up(bench, list(roles.values())), strict=True))
     columns = {}
     runs = [("get", member, [role]) for role, member in roles.items()]
-    runs += [("put", leader, list(roles)), ("txn", leader, list(roles))]
+    runs += [(operation, leader, list(roles)) for operation in writes]
     for operation, target, counted in runs:
         for role in counted:
             roles[role].begin_window()
@@ -332,22 +336,23 @@ def count_together(bench: str, members: list[Member]) -> dict[str, Column]:
     return columns
 
 
-def count_with(kind: type[Member], bench: str, cairn: str) -> dict[str, Column]:
+def count_with(kind: type[Member], bench: str, cairn: str, round_number: int) -> dict[str, Column]:
+    writes = WRITE_ORDERS[round_number % len(WRITE_ORDERS)]
     with cluster(cairn, [kind]) as (alone,):
-        columns = count_roles(bench, {"alone": alone})
+        columns = count_roles(bench, {"alone": alone}, writes)
     with cluster(cairn, [kind, kind, Member]) as (leader, follower, _):
-        columns |= count_roles(bench, {"leader": leader, "follower": follower})
+        columns |= count_roles(bench, {"leader": leader, "follower": follower}, writes)
     with cluster(cairn, [kind] * 3, has_mtls=True) as members:
         return columns | count_together(bench, members)
 
 
 def least_counts(kind: type[Member], bench: str, cairn: str, page: str | None) -> dict[str, Column]:
     """Returns the least counts of several rounds. Ends early once they are within the tolerances of `page`."""
-    columns = count_with(kind, bench, cairn)
-    for _ in range(ROUNDS - 1):
+    columns = count_with(kind, bench, cairn, 0)
+    for round_number in range(1, ROUNDS):
         if page and not excesses(columns, page):
             break
-        for title, column in count_with(kind, bench, cairn).items():
+        for title, column in count_with(kind, bench, cairn, round_number).items():
             columns[title] = {name: min(value, column.get(name, 0)) for name, value in columns[title].items()}
     return columns
 
