@@ -197,6 +197,13 @@ impl PeerEntry {
 /// Joins messages to the same peer if the later one continues the earlier one: consecutive entries, or
 /// acknowledgements up to a higher index. So a turn with many inputs sends one message to each peer.
 pub(super) fn gather(messages: &mut Vec<PeerMessage>) {
+    // Most turns have one message for each peer. They keep their vector, and so allocate nothing.
+    let follows_another = |(at, message): (usize, &PeerMessage)| {
+        !message.is_urgent() && messages[..at].iter().any(|earlier| earlier.to == message.to)
+    };
+    if !messages.iter().enumerate().any(follows_another) {
+        return;
+    }
     let mut last: Vec<(u64, usize)> = Vec::new();
     let mut merged: Vec<PeerMessage> = Vec::with_capacity(messages.len());
     for message in messages.drain(..) {

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use cairn_core::internal::Input;
+use cairn_core::{buffers::clear_for_reuse, internal::Input};
 use cairn_host::net::{dormant::Dormant, inline::return_to_runtime};
 use http::Method;
 use std::{
@@ -141,7 +141,7 @@ async fn stream_messages(
         // Start scripts for etcd wait for these words.
         info!("remote-peer-id" = %peer.id, upgraded = upgraded.is_some(), "established TCP streaming connection with remote peer");
     }
-    let mut source = BatchSource { shared, peer, lane, filter };
+    let mut source = BatchSource { shared, peer, lane, filter, batch: MessageBatch::default() };
     loop {
         if let Some(sender) = upgraded {
             return send_upgraded(&mut source, sender, open).await;
@@ -261,17 +261,20 @@ struct BatchSource<'a> {
     peer: &'a Arc<Peer>,
     lane: Lane,
     filter: &'a mut LimitFilter,
+    /// It is empty between two frames, and keeps its memory.
+    batch: MessageBatch,
 }
 
 impl FrameSource for BatchSource<'_> {
     async fn next_frame(&mut self) -> Bytes {
-        let mut messages = self.peer.outbox(self.lane).next().await;
+        self.peer.outbox(self.lane).fill(&mut self.batch.messages).await;
         if self.lane == Lane::Data {
-            self.filter.apply(self.shared, self.peer.id, &mut messages);
+            self.filter.apply(self.shared, self.peer.id, &mut self.batch.messages);
         }
-        let batch = frame(&MessageBatch { messages });
-        self.peer.counters.sent_bytes.fetch_add(batch.len() as u64, Relaxed);
-        batch
+        let frame = frame(&self.batch);
+        clear_for_reuse(&mut self.batch.messages);
+        self.peer.counters.sent_bytes.fetch_add(frame.len() as u64, Relaxed);
+        frame
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
-    buffers::append_moving,
+    buffers::{append_moving, clear_for_reuse},
     internal::{Health, HostStatus, Input, ReplicaExt},
     replica::{
         Effects, Leadership, Proposal, Replica,
@@ -76,6 +76,8 @@ struct ReplicaStage {
     health: Health,
     /// Messages that left the queue. A guest leaves them here if they are too many.
     messages: Vec<ReplicaMessage>,
+    /// It is empty, and keeps the memory of the last turn for the next one.
+    spare_batch: InputBatch,
     gatherer: WriteGatherer,
     /// Proposals that wait for the next batch: this member's own, and messages with those of other members.
     proposals: Vec<Proposal<LocalProposal>>,
@@ -98,6 +100,16 @@ struct InputBatch {
     progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
 }
 
+impl InputBatch {
+    /// Returns an empty batch with the memory that most turns need.
+    fn into_spare(self) -> InputBatch {
+        let InputBatch { mut inputs, mut permits, .. } = self;
+        clear_for_reuse(&mut inputs);
+        clear_for_reuse(&mut permits);
+        InputBatch { inputs, permits, ..InputBatch::default() }
+    }
+}
+
 pub(crate) fn start(parts: ReplicaParts, replica: MemberReplica) {
     let queues = parts.queues.clone();
     let life = parts.life.clone();
@@ -111,6 +123,7 @@ pub(crate) fn start(parts: ReplicaParts, replica: MemberReplica) {
         applied: 0,
         health: Health::Healthy,
         messages: Vec::new(),
+        spare_batch: InputBatch::default(),
         gatherer: WriteGatherer::new(Instant::now()),
         proposals: Vec::new(),
         forwarded: Vec::new(),
@@ -127,7 +140,7 @@ impl Stage for ReplicaStage {
             // The messages stay in `self.messages`, ahead of those that the pool's turn will add.
             return NextTurn::Now;
         }
-        let mut batch = sort(&mut self.messages);
+        let mut batch = sort(&mut self.messages, std::mem::take(&mut self.spare_batch));
         let now = Instant::now();
         let now_ms = self.parts.clock.ms_at(now);
         if self.parts.options.is_witness {
@@ -139,7 +152,8 @@ impl Stage for ReplicaStage {
         time_batch(&self.parts, &self.replica, &batch, now, self.next_tick + self.tick);
         self.replica.set_time(wall_s().cast_signed());
         self.take_in(now, now_ms, &mut batch);
-        self.answer_queries(now_ms, batch);
+        self.answer_queries(now_ms, &mut batch);
+        self.spare_batch = batch.into_spare();
         // The commit index is published before the state gets the entries up to it.
         self.publish_status();
         self.publish_health();
@@ -232,8 +246,8 @@ impl ReplicaStage {
         self.replica.settle(now_ms, &mut self.effects);
     }
 
-    fn answer_queries(&mut self, now_ms: u64, batch: InputBatch) {
-        for (EntryId { index: LogIndex(index), term: Term(term) }, to) in batch.snapshots {
+    fn answer_queries(&mut self, now_ms: u64, batch: &mut InputBatch) {
+        for (EntryId { index: LogIndex(index), term: Term(term) }, to) in batch.snapshots.drain(..) {
             failpoint("raftBeforeApplySnap");
             self.replica.handle_and_settle(
                 now_ms,
@@ -245,7 +259,7 @@ impl ReplicaStage {
             // The receiver is gone if the member ends.
             to.send(must_install).ok();
         }
-        for to in batch.progress {
+        for to in batch.progress.drain(..) {
             // The caller may be gone.
             to.send(self.replica.progress().collect()).ok();
         }
@@ -294,7 +308,8 @@ impl ReplicaStage {
         // The queue is closed first, so no proposal can come behind the last drain and stay without an answer.
         queues.replica.close();
         queues.replica.drain(&mut self.messages);
-        let unseen = self.proposals.drain(..).chain(sort(&mut self.messages).proposals);
+        let unseen =
+            self.proposals.drain(..).chain(sort(&mut self.messages, InputBatch::default()).proposals);
         self.effects.refused.extend(unseen.map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
         self.replica.drain(&mut self.effects);
         perform(&self.parts, &mut self.effects);
@@ -346,8 +361,8 @@ fn is_small(messages: &[PeerMessage]) -> bool {
     is_small_batch(messages.iter().map(entry_bytes))
 }
 
-fn sort(messages: &mut Vec<ReplicaMessage>) -> InputBatch {
-    let mut sorted = InputBatch::default();
+/// Moves the messages into the empty batch `sorted`.
+fn sort(messages: &mut Vec<ReplicaMessage>, mut sorted: InputBatch) -> InputBatch {
     for message in messages.drain(..) {
         match message {
             ReplicaMessage::Input(Input::Propose(proposals)) => {

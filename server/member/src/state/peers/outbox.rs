@@ -42,9 +42,9 @@ pub(crate) struct OutboxQueue {
 }
 
 impl OutboxQueue {
-    /// Takes the messages for one frame.
-    fn take_batch(&mut self) -> Vec<PeerMessage> {
-        let mut batch = Vec::new();
+    /// Moves the messages for one frame into `batch`.
+    fn take_batch(&mut self, batch: &mut Vec<PeerMessage>) {
+        assert!(batch.is_empty(), "the messages of the last frame are not sent again");
         let mut bytes_left = BATCH_BYTES;
         while batch.len() < wire::MESSAGES_MAX {
             let Some((message, bytes)) = self.messages.pop_front() else { break };
@@ -57,7 +57,6 @@ impl OutboxQueue {
             batch.push(message);
         }
         assert!(self.bytes == 0 || !self.messages.is_empty(), "an empty queue counts no bytes");
-        batch
     }
 }
 
@@ -93,14 +92,14 @@ impl PeerOutbox {
         *self.queue() = OutboxQueue { open: open.then(Instant::now), ..OutboxQueue::default() };
     }
 
-    /// Waits for messages, and returns the next batch to send. The caller may drop this future while it waits: no
-    /// message is lost.
-    pub async fn next(&self) -> Vec<PeerMessage> {
+    /// Waits for messages, and moves the next to send into the empty `batch`. The caller may drop this future while it
+    /// waits: no message is lost.
+    pub async fn fill(&self, batch: &mut Vec<PeerMessage>) {
         loop {
             let filled = self.filled.notified();
-            let batch = self.queue().take_batch();
+            self.queue().take_batch(batch);
             if !batch.is_empty() {
-                return batch;
+                return;
             }
             filled.await;
         }
@@ -129,7 +128,9 @@ mod tests {
         }
         let mut batches = Vec::new();
         while !outbox.queue().messages.is_empty() {
-            batches.push(outbox.next().await.len());
+            let mut batch = Vec::new();
+            outbox.fill(&mut batch).await;
+            batches.push(batch.len());
         }
         assert_eq!(batches, [2, 1, 1, wire::MESSAGES_MAX, 1]);
         assert_eq!(outbox.queue().bytes, 0);
