@@ -19,7 +19,7 @@ use crate::{
     shared::SharedState,
     state::{
         NodeStatus, ReplicaMessage,
-        peers::{PeerCounters, RECEIVED_BYTES_MAX},
+        peers::{InboundConnection, PeerCounters, RECEIVED_BYTES_MAX},
     },
     transport::{
         handshake::{HELLO_BYTES_MAX, PeerRejection, REMOVED, check_addressed, frame_response, read_hello},
@@ -44,6 +44,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::{
     fmt::Display,
+    future::pending,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Instant,
 };
@@ -165,18 +166,10 @@ async fn serve_stream(
         if responses.send(frame(&make_welcome(&shared, &hello))).await.is_err() {
             return;
         }
-        let ended = async {
-            tokio::select! {
-                () = request_callbacks(&shared, &hello, &responses), if calls_back => {}
-                () = line.is_cut() => {}
-                _ = shared.life.wait_ended() => {}
-            }
+        let respond = async {
+            if calls_back { request_callbacks(&shared, &hello, &responses).await } else { pending().await }
         };
-        tokio::select! {
-            biased;
-            () = Dormant::new(Box::pin(ended)) => {}
-            () = read(&shared, &hello, &mut frames) => {}
-        }
+        read_beside(&shared, &hello, &line, &mut frames, respond).await;
         // Dropping the sender ends the answer.
         drop(responses);
     });
@@ -185,9 +178,9 @@ async fn serve_stream(
     frame_response(out)
 }
 
-async fn serve_upgraded(shared: Arc<SharedState>, hello: Hello, pending: OnUpgrade) {
+async fn serve_upgraded(shared: Arc<SharedState>, hello: Hello, pending_upgrade: OnUpgrade) {
     // Without a welcome, the caller sends its entries over HTTP/2.
-    let Ok(socket) = pending.await else { return };
+    let Ok(socket) = pending_upgrade.await else { return };
     let (body, receipts) = upgrade::accept(TokioIo::new(socket));
     let mut frames = FrameReader::new(body, HELLO_BYTES_MAX);
     let line = shared.peers.inbound.open(MemberId(hello.from));
@@ -196,9 +189,21 @@ async fn serve_upgraded(shared: Arc<SharedState>, hello: Hello, pending: OnUpgra
         return;
     }
     frames.allow(frame_bytes_max(&shared.options));
+    let respond = receipts.send_all(frame(&make_welcome(&shared, &hello)));
+    read_beside(&shared, &hello, &line, &mut frames, respond).await;
+}
+
+/// Reads messages until either direction of the connection ends, the connection is cut, or this member ends.
+async fn read_beside(
+    shared: &SharedState,
+    hello: &Hello,
+    line: &InboundConnection<'_>,
+    frames: &mut FrameReader<impl Body<Data = Bytes, Error: Display> + Unpin>,
+    respond: impl Future + Send,
+) {
     let ended = async {
         tokio::select! {
-            _ = receipts.send_all(frame(&make_welcome(&shared, &hello))) => {}
+            _ = respond => {}
             () = line.is_cut() => {}
             _ = shared.life.wait_ended() => {}
         }
@@ -206,7 +211,7 @@ async fn serve_upgraded(shared: Arc<SharedState>, hello: Hello, pending: OnUpgra
     tokio::select! {
         biased;
         () = Dormant::new(Box::pin(ended)) => {}
-        () = read(&shared, &hello, &mut frames) => {}
+        () = read(shared, hello, frames) => {}
     }
 }
 
@@ -220,7 +225,7 @@ async fn request_callbacks(shared: &SharedState, hello: &Hello, responses: &mpsc
         }
     }
     // A newer connection carries the requests now.
-    std::future::pending().await
+    pending().await
 }
 
 /// Reads until the connection ends, or until the peer sends something that no member sends.

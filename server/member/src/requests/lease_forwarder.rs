@@ -133,7 +133,7 @@ impl LeaseForwarder {
         loop {
             let leader = raft.leader.load(Ordering::Acquire);
             let is_blocked = match self.cluster.peers.connection_to(leader, Lane::Urgent) {
-                Some(connection) => timeout(election, connection.wait_until_blocked()).await.is_ok(),
+                Some(connection) => timeout(election, connection.on_blocked.notified()).await.is_ok(),
                 None => ![0, self.cluster.member_id.0].contains(&leader),
             };
             if is_blocked

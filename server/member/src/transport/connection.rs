@@ -93,6 +93,7 @@ pub(crate) struct PeerConnection {
     authority: String,
     tls_failure: TlsFailure,
     driver: JoinHandle<()>,
+    /// Notified at each check that finds the peer's bytes overdue.
     pub on_blocked: Arc<Notify>,
     /// This member's. A peer reads it only from the request for messages.
     pub leader_priority: i64,
@@ -165,11 +166,6 @@ impl PeerConnection {
     /// Returns whether the connection is open, as far as this end knows.
     pub fn is_open(&self) -> bool {
         !self.send.is_closed()
-    }
-
-    /// Returns at the next check that finds the peer's bytes overdue.
-    pub async fn wait_until_blocked(&self) {
-        self.on_blocked.notified().await;
     }
 
     /// Sends a message and returns the answer. Any number of calls can share the connection.

@@ -15,6 +15,7 @@ mod removal_claim;
 mod stats;
 mod table;
 
+pub(crate) use inbound::InboundConnection;
 pub(crate) use log_holds::LogHold;
 pub(crate) use outbox::Lane;
 pub(crate) use peer::Peer;
