@@ -22,8 +22,9 @@ use tracing::warn;
 
 /// After this time without an append the newest batch is sealed. Then corruption of it can be proven.
 const QUIET: Duration = Duration::from_millis(100);
-/// Under load the end marker is written this often. Otherwise each sync would cost a further system call.
-const MARK_EVERY: Duration = Duration::from_millis(10);
+/// The end marker lags by the writes of at most this time. Otherwise each sync would cost a further system
+/// call.
+const MARKER_LAG: Duration = Duration::from_millis(10);
 /// The pause before the next try on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
@@ -41,17 +42,35 @@ struct LogStage {
     requests: Vec<()>,
     /// When to seal the newest batch. `None` if it is sealed.
     seal_at: Option<Instant>,
-    /// A sync that ends at this time or later writes the end marker.
-    mark_at: Instant,
+    marker_pace: MarkerPace,
     /// The last write of the end marker has failed.
     is_marker_failing: bool,
+}
+
+/// Decides which syncs write the end marker: the first after a pause, and then as few as [`MARKER_LAG`] allows.
+#[derive(Default)]
+struct MarkerPace {
+    last_sync: Option<Instant>,
+    first_unmarked_sync: Option<Instant>,
+}
+
+impl MarkerPace {
+    /// Returns whether the sync that has just `ended` must write the marker.
+    fn is_due_after(&mut self, ended: Instant) -> bool {
+        let since = self.first_unmarked_sync.or(self.last_sync);
+        let is_due = since.is_none_or(|since| ended >= since + MARKER_LAG);
+        self.first_unmarked_sync = if is_due { None } else { self.first_unmarked_sync.or(Some(ended)) };
+        self.last_sync = Some(ended);
+        is_due
+    }
 }
 
 pub(crate) fn start(parts: LogParts) {
     let queues = parts.queues.clone();
     let life = parts.life.clone();
-    let mark_at = Instant::now();
-    let stage = LogStage { parts, requests: Vec::new(), seal_at: None, mark_at, is_marker_failing: false };
+    let marker_pace = MarkerPace::default();
+    let stage =
+        LogStage { parts, requests: Vec::new(), seal_at: None, marker_pace, is_marker_failing: false };
     queues.log.start(Box::new(GuardedStage { name: "log", life, stage }), NextTurn::Now);
 }
 
@@ -74,8 +93,7 @@ impl Stage for LogStage {
         if !self.requests.is_empty() {
             if let Some((batch, ended)) = sync(parts) {
                 self.seal_at = Some(ended + QUIET);
-                if ended >= self.mark_at {
-                    self.mark_at = ended + MARK_EVERY;
+                if self.marker_pace.is_due_after(ended) {
                     self.mark_end();
                 }
                 let queues = &self.parts.queues;
@@ -154,5 +172,29 @@ fn seal(parts: &LogParts) {
         Ok(()) => {}
         Err(Error::NoSpace { .. }) => {}
         Err(error) => parts.life.fail(parts.disk.failure_of(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the syncs that write the marker. All times are in milliseconds.
+    fn marked(syncs: &[u64]) -> Vec<u64> {
+        let begin = Instant::now();
+        let mut pace = MarkerPace::default();
+        syncs.iter().copied().filter(|ms| pace.is_due_after(begin + Duration::from_millis(*ms))).collect()
+    }
+
+    #[test]
+    fn a_write_after_a_pause_is_marked_at_once() {
+        assert_eq!(marked(&[0, 10, 20, 500]), [0, 10, 20, 500]);
+        assert_eq!(marked(&[0, 1, 2, 12]), [0, 12]);
+    }
+
+    #[test]
+    fn the_writes_after_the_marker_span_less_than_10_ms() {
+        assert_eq!(marked(&Vec::from_iter(0..25)), [0, 11, 22]);
+        assert_eq!(marked(&[0, 7, 14, 21, 28, 35, 42]), [0, 21, 42]);
     }
 }
