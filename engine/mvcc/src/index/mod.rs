@@ -311,6 +311,10 @@ pub(crate) fn resolve<T: TreeSource>(
     cell: &IndexCell<'_>,
     at: Revision,
 ) -> Result<Option<KeyVersion>> {
+    // A walk passes here for each key. The way through `seen` would copy the cell in memory, and stall the processor.
+    if cell.newest <= at {
+        return Ok(cell.life.map(|life| KeyVersion { revision: cell.newest, life: Some(life) }));
+    }
     let seen = cell.seen(at).ok_or_else(|| Error::from(damaged("idx", "older revisions of a key")))?;
     match seen {
         VisibleRevision::Absent => Ok(None),
