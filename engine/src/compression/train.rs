@@ -23,6 +23,8 @@ use crate::tree;
 // These sizes count in `Options::dictionary_sample_bytes`.
 /// The largest sample.
 pub(super) const SAMPLE_MAX: u64 = 4;
+/// The first interval after an open, if the store's dictionary fits the new values.
+const INTERVAL_AFTER_OPEN: u64 = 64;
 /// The longest interval. Training then adds about a quarter to the time of compressing.
 const INTERVAL_MAX: u64 = 512;
 
@@ -56,7 +58,7 @@ const SPREAD_VALUES_MAX: usize = 4096;
 /// With this dictionary zstd compresses as it does without one. Format 2 has a dictionary for every frame.
 const BLANK_DICTIONARY: &[u8] = &[0; 8];
 
-/// Decides when a trial is due. After an open that is as soon as there is a sample.
+/// Decides when a trial is due. After an open that is as soon as there is a sample, unless the dictionary fits it.
 #[derive(Default)]
 pub(super) struct TrialSchedule {
     interval_bytes: u64,
@@ -78,10 +80,17 @@ impl TrialSchedule {
         if self.written_bytes < sample_bytes {
             return false;
         }
+        let is_first_after_open = self.interval_bytes == 0 && present.is_some();
         let Some(percent) = stored_percent(candidates(log, 0, selection), present) else { return false };
         let margin = percent / RATIO_CHANGE_PART + 1;
         let mut low = percent.saturating_sub(margin);
         let mut high = percent + margin;
+        // Otherwise each restart would cost three trainings.
+        if is_first_after_open && stored_percent(candidates(log, 0, selection), None) >= Some(percent) {
+            self.interval_bytes = INTERVAL_AFTER_OPEN * sample_bytes;
+            self.known_percent = Some(low..=high);
+            return false;
+        }
         if self.written_bytes >= self.interval_bytes {
             let grown = self.interval_bytes.max(sample_bytes) * INTERVAL_GROWTH;
             self.interval_bytes = grown.min(INTERVAL_MAX * sample_bytes);
@@ -328,6 +337,35 @@ fn is_held_out(at: usize) -> bool {
 mod tests {
     use super::*;
     use crate::random::draw;
+
+    /// Returns a megabyte of values that are made of the words of one `kind`.
+    fn log_of(kind: u64) -> AppendLog {
+        let value = |seed| {
+            let word = |step| format!("{:016x}: ", draw(kind, draw(seed, step) % 400));
+            Bytes::from((0..55).map(word).collect::<String>())
+        };
+        let log = AppendLog::new(|_, _| 0);
+        log.extend((0..1100).map(|seed| (u128::from(seed).to_be_bytes(), value(seed))));
+        log
+    }
+
+    #[test]
+    fn after_an_open_only_values_that_the_dictionary_does_not_fit_cause_an_early_trial() {
+        let selection = &ValueSelection::new(&crate::Options::default(), None);
+        let [known, other] = &[1, 2].map(log_of);
+        let dictionary = Sample::spread_evenly(candidates(known, 0, selection), selection).train_anyway();
+        let mut encoder = Encoder::new(&dictionary).expect("a dictionary");
+        let mut is_due =
+            |schedule: &mut TrialSchedule, log| schedule.advance(log, selection, Some(&mut encoder));
+
+        assert!(is_due(&mut TrialSchedule::default(), other));
+        let schedule = &mut TrialSchedule::default();
+        for _ in 0..INTERVAL_AFTER_OPEN / 2 {
+            assert!(!is_due(schedule, known));
+        }
+        assert!(is_due(schedule, other));
+        assert!(TrialSchedule::default().advance(known, selection, None), "a store without a dictionary");
+    }
 
     #[test]
     fn encrypted_values_at_the_start_of_a_sample_do_not_prevent_a_dictionary() {
