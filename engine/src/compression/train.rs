@@ -85,8 +85,12 @@ impl TrialSchedule {
         let margin = percent / RATIO_CHANGE_PART + 1;
         let mut low = percent.saturating_sub(margin);
         let mut high = percent + margin;
+        let is_fitting = || {
+            percent <= KEPT_PERCENT_MAX
+                && stored_percent(candidates(log, 0, selection), None) >= Some(percent)
+        };
         // Otherwise each restart would cost three trainings.
-        if is_first_after_open && stored_percent(candidates(log, 0, selection), None) >= Some(percent) {
+        if is_first_after_open && is_fitting() {
             self.interval_bytes = INTERVAL_AFTER_OPEN * sample_bytes;
             self.known_percent = Some(low..=high);
             return false;
@@ -353,12 +357,16 @@ mod tests {
     fn after_an_open_only_values_that_the_dictionary_does_not_fit_cause_an_early_trial() {
         let selection = &ValueSelection::new(&crate::Options::default(), None);
         let [known, other] = &[1, 2].map(log_of);
+        let random = &AppendLog::new(|_, _| 0);
+        let random_value = |seed| (0..125).flat_map(|step| draw(seed, step).to_le_bytes()).collect();
+        random.extend((0..1100).map(|seed| (u128::from(seed).to_be_bytes(), random_value(seed))));
         let dictionary = Sample::spread_evenly(candidates(known, 0, selection), selection).train_anyway();
         let mut encoder = Encoder::new(&dictionary).expect("a dictionary");
         let mut is_due =
             |schedule: &mut TrialSchedule, log| schedule.advance(log, selection, Some(&mut encoder));
 
         assert!(is_due(&mut TrialSchedule::default(), other));
+        assert!(is_due(&mut TrialSchedule::default(), random), "few values cannot show that none repeats");
         let schedule = &mut TrialSchedule::default();
         for _ in 0..INTERVAL_AFTER_OPEN / 2 {
             assert!(!is_due(schedule, known));
