@@ -139,6 +139,9 @@ impl<'a> MatrixReport<'a> {
                 format_whole(plan.keys as f64)
             ),
         ];
+        if let [first, _, .., last] = servers[..] {
+            setting.push(format!("Ratios and verdicts compare {last} with {first}."));
+        }
         if plan.workloads.iter().any(|workload| workload.group.has_floods()) {
             setting.push(format!(
                 "Rounds of floods: {}. Windows of {} s, a store of {} MiB.",
