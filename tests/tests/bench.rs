@@ -280,6 +280,15 @@ fn the_search_for_nodes_begins_at_its_flag_and_a_compaction_has_a_cost() {
 }
 
 #[test]
+fn a_matrix_that_fails_keeps_the_page_of_an_earlier_run() {
+    let page = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&page, "earlier").expect("a page");
+    let html = page.path().to_str().expect("a plain path");
+    assert_eq!(run(&["matrix", "--server", "/nonexistent/cairn", "--html", html]).0.status.code(), Some(2));
+    assert_eq!(std::fs::read_to_string(&page).expect("a page"), "earlier");
+}
+
+#[test]
 fn a_program_that_is_missing_or_ends_is_exit_code_2_and_a_wrong_flag_64() {
     let (output, _) = run(&["compare", "--left", "/nonexistent/etcd"]);
     assert_eq!(output.status.code(), Some(2));

@@ -58,8 +58,7 @@ pub async fn run(args: &MatrixArgs) -> Result<bool> {
     let launcher = &args.run.launcher()?;
     let begin = Instant::now();
     let progress = &ProgressLine::new();
-    // A path that cannot be written must not cost a whole run.
-    write_page(args, "")?;
+    check_page_path(args)?;
     let mut sides: Vec<ServerResults> = plan.sides.iter().map(|_| ServerResults::default()).collect();
     let mut stores: Vec<Option<LargeStore>> = plan.sides.iter().map(|_| None).collect();
     let mut groups: Vec<WorkloadGroup> = plan.workloads.iter().map(|workload| workload.group).collect();
@@ -108,6 +107,13 @@ async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>, store: &mut Optio
         WorkloadGroup::ClusterFloods => floods::cluster_floods(run).await,
         WorkloadGroup::Kubernetes => Box::pin(kubernetes::kubernetes(run, store)).await,
     }
+}
+
+/// A path that cannot be written must not cost a whole run, and a run that fails must not cost an earlier page.
+fn check_page_path(args: &MatrixArgs) -> Result {
+    let Some(path) = &args.html else { return Ok(()) };
+    let opened = fs::File::options().create(true).append(true).open(path);
+    opened.map(drop).context(format_args!("--html {}", path.display()))
 }
 
 fn write_page(args: &MatrixArgs, page: &str) -> Result {
