@@ -19,7 +19,7 @@ from typing import Any
 from support import member, sh, start, stop, until
 from workloads import Inventor
 
-CAIRN, CAIRNCTL, ENGINE, ETCD, KUBERNETES, SAMPLES = sys.argv[1:]
+CAIRN, CAIRNCTL, ENGINE, ETCD, RELEASED, KUBERNETES, SAMPLES = sys.argv[1:]
 SEED = 1
 NODES = 40
 NAMESPACES = 6
@@ -27,8 +27,9 @@ APPLICATIONS_PER_NAMESPACE = 10
 SIZE_RATIO_MAX = 0.3
 LIST_RATIO_GOAL = 0.4
 ROUNDS = 5
-LISTS_PER_ROUND = 20
-PORTS = {"compressed": 2379, "plain": 3379, "etcd": 4379}
+# The seconds that a round lists each prefix from one server.
+WINDOWS_S = {"/registry/": 10, "/registry/pods/": 2}
+PORTS = {"compressed": 2379, "plain": 3379, "etcd": 4379, "released": 5379}
 PATCH = "application/strategic-merge-patch+json"
 
 inventor = Inventor(SEED)
@@ -138,17 +139,25 @@ def count(name: str) -> int:
     return int(json.loads(listed).get("count", 0))
 
 
+def cpu_ms_per_list(name: str, server: "subprocess.Popen[bytes]", prefix: str) -> float:
+    before = cpu_ms(server)
+    deadline = time.monotonic() + WINDOWS_S[prefix]
+    lists = 0
+    while time.monotonic() < deadline:
+        sh(f"{CAIRNCTL} --endpoints=127.0.0.1:{PORTS[name]} get {prefix} --prefix -w protobuf >/dev/null")
+        lists += 1
+    return round((cpu_ms(server) - before) / lists, 2)
+
+
 def measure_lists(servers: dict[str, "subprocess.Popen[bytes]"], prefix: str) -> None:
     rounds: dict[str, list[float]] = {name: [] for name in servers}
     for _ in range(ROUNDS):
         for name, server in servers.items():
-            before = cpu_ms(server)
-            for _ in range(LISTS_PER_ROUND):
-                sh(f"{CAIRNCTL} --endpoints=127.0.0.1:{PORTS[name]} get {prefix} --prefix -w protobuf >/dev/null")
-            rounds[name].append((cpu_ms(server) - before) / LISTS_PER_ROUND)
+            rounds[name].append(cpu_ms_per_list(name, server, prefix))
     medians = {name: statistics.median(times) for name, times in rounds.items()}
     ratio = medians["compressed"] / medians["etcd"]
     verdict = "ok" if ratio <= LIST_RATIO_GOAL else "miss"
+    print(f"rounds of {prefix}: {rounds}")
     print(f"score: list-of-{prefix}-cpu-ms {medians}: {ratio:.2f} <={LIST_RATIO_GOAL} {verdict}")
 
 
@@ -170,14 +179,17 @@ size_ratio = pages("compressed") / pages("plain")
 assert size_ratio <= SIZE_RATIO_MAX, size_ratio
 print(f"score: pages {pages('compressed')} of {pages('plain')}: {size_ratio:.2f} <={SIZE_RATIO_MAX} ok")
 
+sh("cp -a compressed released")
 members = {
     "compressed": member(CAIRN, "compressed"),
     "plain": member(CAIRN, "plain", PORTS["plain"], "--compress-values=false"),
     "etcd": member(ETCD, "etcd", PORTS["etcd"]),
+    "released": member(RELEASED, "released", PORTS["released"]),
 }
 mirror = start(f"{CAIRNCTL} make-mirror 127.0.0.1:{PORTS['etcd']}", "mirror")
 until("the copy in etcd", lambda: count("etcd") == count("compressed"))
 stop(mirror)
+assert count("released") == count("compressed")
 print(f"score: objects {count('compressed')}")
-measure_lists(members, "/registry/")
-measure_lists(members, "/registry/pods/")
+for listed_prefix in WINDOWS_S:
+    measure_lists(members, listed_prefix)

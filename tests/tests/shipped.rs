@@ -208,10 +208,11 @@ fn a_restore_never_guesses_and_its_trust_never_goes_back_in_time() {
 #[ignore = "only `cargo xtask full` runs it"]
 fn the_objects_of_a_real_control_plane_take_under_a_third_of_their_size() {
     let Some(etcd) = runs().then(tools::etcd_3_7).flatten() else { return };
+    let Some(released) = tools::fixture("last-release") else { return };
     let samples = tools::target().join("kubernetes-objects.pb");
     check(
         "objects.py",
-        &[&tools::cairn(), &tools::cairnctl(), &tools::engine(), &etcd, &kubernetes(), &samples],
+        &[&tools::cairn(), &tools::cairnctl(), &tools::engine(), &etcd, &released, &kubernetes(), &samples],
     );
 }
 
