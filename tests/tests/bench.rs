@@ -289,6 +289,15 @@ fn a_matrix_that_fails_keeps_the_page_of_an_earlier_run() {
 }
 
 #[test]
+fn a_matrix_that_fails_leaves_no_empty_page() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let page = directory.path().join("page.html");
+    let html = page.to_str().expect("a plain path");
+    assert_eq!(run(&["matrix", "--server", "/nonexistent/cairn", "--html", html]).0.status.code(), Some(2));
+    assert!(!page.exists());
+}
+
+#[test]
 fn a_program_that_is_missing_or_ends_is_exit_code_2_and_a_wrong_flag_64() {
     let (output, _) = run(&["compare", "--left", "/nonexistent/etcd"]);
     assert_eq!(output.status.code(), Some(2));

@@ -24,6 +24,7 @@ mod steady;
 mod watches;
 
 use std::fs;
+use std::io::ErrorKind;
 use std::time::Instant;
 
 use crate::error::{ErrorContext as _, Result};
@@ -109,11 +110,18 @@ async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>, store: &mut Optio
     }
 }
 
-/// A path that cannot be written must not cost a whole run, and a run that fails must not cost an earlier page.
+/// Fails before the run if the page cannot be written. It leaves the path as it was, because the run may fail too.
 fn check_page_path(args: &MatrixArgs) -> Result {
     let Some(path) = &args.html else { return Ok(()) };
-    let opened = fs::File::options().create(true).append(true).open(path);
-    opened.map(drop).context(format_args!("--html {}", path.display()))
+    let checked = match fs::File::create_new(path) {
+        Ok(_) => fs::remove_file(path),
+        // The path may be a link to a file that does not exist yet.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            fs::File::options().create(true).append(true).open(path).map(drop)
+        }
+        Err(error) => Err(error),
+    };
+    checked.context(format_args!("--html {}", path.display()))
 }
 
 fn write_page(args: &MatrixArgs, page: &str) -> Result {
