@@ -292,9 +292,15 @@ fn a_matrix_that_fails_keeps_the_page_of_an_earlier_run() {
 fn a_matrix_that_fails_leaves_no_empty_page() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let page = directory.path().join("page.html");
-    let html = page.to_str().expect("a plain path");
-    assert_eq!(run(&["matrix", "--server", "/nonexistent/cairn", "--html", html]).0.status.code(), Some(2));
-    assert!(!page.exists());
+    let link = directory.path().join("latest.html");
+    std::os::unix::fs::symlink(&page, &link).expect("a link");
+    for path in [&page, &link] {
+        let html = path.to_str().expect("a plain path");
+        let (output, _) = run(&["matrix", "--server", "/nonexistent/cairn", "--html", html]);
+        assert_eq!(output.status.code(), Some(2), "{html}");
+        assert!(!page.exists(), "{html}");
+        assert!(link.is_symlink(), "{html}");
+    }
 }
 
 #[test]

@@ -24,7 +24,8 @@ mod steady;
 mod watches;
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io;
+use std::path::Path;
 use std::time::Instant;
 
 use crate::error::{ErrorContext as _, Result};
@@ -110,18 +111,22 @@ async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>, store: &mut Optio
     }
 }
 
-/// Fails before the run if the page cannot be written. It leaves the path as it was, because the run may fail too.
+/// Fails before the run if the page cannot be written.
 fn check_page_path(args: &MatrixArgs) -> Result {
     let Some(path) = &args.html else { return Ok(()) };
-    let checked = match fs::File::create_new(path) {
-        Ok(_) => fs::remove_file(path),
-        // The path may be a link to a file that does not exist yet.
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            fs::File::options().create(true).append(true).open(path).map(drop)
-        }
-        Err(error) => Err(error),
-    };
-    checked.context(format_args!("--html {}", path.display()))
+    check_writable(path).context(format_args!("--html {}", path.display()))
+}
+
+/// Leaves the path as it was, because the run may fail before it writes the page.
+fn check_writable(path: &Path) -> io::Result<()> {
+    let existed = path.try_exists()?;
+    fs::File::options().create(true).append(true).open(path)?;
+    if existed {
+        return Ok(());
+    }
+    // If the path is a symbolic link, the new file is its target.
+    let created = path.canonicalize()?;
+    fs::remove_file(created)
 }
 
 fn write_page(args: &MatrixArgs, page: &str) -> Result {
