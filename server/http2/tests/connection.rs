@@ -105,7 +105,7 @@ fn only_streams_of_limited_patience_whose_data_stands_still_are_abandoned() {
     client.say(&[window(1, 1), window(3, 17_000)].concat());
     client.read();
     client.server.abandon(SECOND, &mut note(&mut client.seen));
-    assert_eq!(client.numbers(RST_STREAM), [(1, ErrorCode::Cancel as u32)]);
+    assert_eq!(client.numbers(RST_STREAM), [(1, ErrorCode::Internal as u32)]);
     assert_eq!(client.server.unsent_bytes(), 23_000);
 }
 

@@ -132,10 +132,11 @@ impl Connection {
         }
     }
 
-    /// Resets the streams with [`StallPolicy::Limited`] whose data has not moved for `limit`. It looks at every stream.
+    /// Resets the streams with [`StallPolicy::Limited`] whose data has not moved for `limit`. The code is not
+    /// CANCEL, because etcd's Go client would then send the request again, which may be a write. It looks at every stream.
     pub fn abandon(&mut self, limit: Duration, events: Events<'_>) {
         for id in self.stalled(limit, |stream| stream.stall_policy == StallPolicy::Limited) {
-            self.reset(id, ErrorCode::Cancel);
+            self.reset(id, ErrorCode::Internal);
             events(id, StreamEvent::Reset);
         }
     }
