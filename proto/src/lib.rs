@@ -13,6 +13,7 @@ mod compat;
 pub mod errors;
 pub mod keys;
 pub mod methods;
+pub mod outcome;
 mod permission;
 pub mod policy;
 pub mod txn;

@@ -3,6 +3,7 @@
 
 mod errors;
 mod methods;
+mod retries;
 mod serve;
 mod support;
 mod wire;
