@@ -20,7 +20,14 @@ use crate::{
     watch,
 };
 use bytes::Bytes;
-use cairn_proto::{errors, etcdserverpb as pb, methods::MethodKind, policy::Rpc, serve, txn};
+use cairn_client::TransportError;
+use cairn_proto::{
+    errors, etcdserverpb as pb,
+    methods::MethodKind,
+    outcome::WriteOutcome,
+    policy::{Repeat, Rpc},
+    serve, txn,
+};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -153,7 +160,10 @@ impl Proxy {
             }
             MethodKind::Unary => {
                 let request = self.read_single_request(rpc, &mut requests).await?;
-                return self.unary(rpc, &metadata, request, &*memory).await;
+                if rpc.policy().repeat == Repeat::Always {
+                    return self.unary(rpc, &metadata, request, &*memory).await;
+                }
+                return self.write(rpc, &metadata, request, &*memory).await;
             }
         };
         if !self.namespace.rewrites_response(rpc) {
@@ -192,6 +202,38 @@ impl Proxy {
         self.namespace.request(rpc, request)
     }
 
+    /// Passes on a call that must not be executed twice.
+    async fn write(
+        &self,
+        rpc: Rpc,
+        metadata: &MetadataMap,
+        request: Bytes,
+        memory: &dyn MemoryShare,
+    ) -> Result<ResponseChunks, Status> {
+        let is_ordered = rpc == Rpc::Txn && self.settings.ordered_reads;
+        let request = if is_ordered { edit(request, linearize)? } else { request };
+        let sent = self.upstream.send(rpc.method().path, metadata, request, memory).await;
+        let mut responses = sent.map_err(|cause| match TransportError::from_status(&cause) {
+            Some(TransportError::Connect { .. }) => cause,
+            _ => WriteOutcome::relay(cause),
+        })?;
+        // Under TLS, etcd sends headers even before an error. So only the first data prove that the write was applied.
+        responses.receive().await.map_err(WriteOutcome::relay)?;
+        let chunks = async {
+            if !is_ordered && !self.namespace.rewrites_response(rpc) {
+                return forward_unary(responses).await;
+            }
+            let response = responses.single_message(memory).await?;
+            if is_ordered {
+                self.note_read(decode::<serve::TxnResponse>(response.clone())?.header);
+            }
+            Ok(self.rewritten(rpc, stream::iter([Ok(response)]).boxed()))
+        };
+        let applied = |cause| WriteOutcome::Applied.status(cause);
+        Ok(chunks.await.map_err(applied)?.map_err(applied).boxed())
+    }
+
+    /// Serves a call that does no harm if it is executed twice.
     async fn unary(
         &self,
         rpc: Rpc,
@@ -221,11 +263,6 @@ impl Proxy {
                         whole(edit(request, |r: &mut pb::RangeRequest| r.serializable = false)?).await?;
                     self.note_read(decode::<serve::RangeResponse>(response.clone())?.header);
                 }
-                response
-            }
-            (Rpc::Txn, _) if self.settings.ordered_reads => {
-                let response = whole(edit(request, linearize)?).await?;
-                self.note_read(decode::<serve::TxnResponse>(response.clone())?.header);
                 response
             }
             _ if self.namespace.rewrites_response(rpc) => whole(request).await?,

@@ -16,6 +16,7 @@ use cairn_client::TransportError;
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
+use std::sync::Arc;
 use tonic::{Code, Status, body::Body};
 
 /// A message up to this size is part of the memory of its call or its watcher.
@@ -173,7 +174,7 @@ impl ResponseReader {
     }
 
     /// Waits for unread data. Returns false after a good end.
-    async fn receive(&mut self) -> Result<bool, Status> {
+    pub async fn receive(&mut self) -> Result<bool, Status> {
         while self.unread.is_empty() {
             let Some(body) = &mut self.body else { return Ok(false) };
             match body.frame().await.transpose().map_err(for_client)?.map(Frame::into_data) {
@@ -207,8 +208,11 @@ fn has_succeeded(headers: &HeaderMap) -> Result<bool, Status> {
 /// Keeps a member's own error. A broken connection is Unavailable, the code after which clients retry.
 fn for_client(status: Status) -> Status {
     match TransportError::from_status(&status) {
-        Some(TransportError::Connect { cause, .. }) => {
-            Status::unavailable(format!("the proxy reaches no member: {cause}"))
+        Some(error @ TransportError::Connect { cause, .. }) => {
+            let mut status = Status::unavailable(format!("the proxy reaches no member: {cause}"));
+            // The source proves that no member has seen the call.
+            status.set_source(Arc::new(error.clone()));
+            status
         }
         Some(error) => Status::unavailable(format!("the proxy lost its connection to a member: {error}")),
         None => Status::new(status.code(), status.message()),
