@@ -34,6 +34,7 @@ mod membership;
 mod metrics;
 mod peers;
 mod plain;
+mod plain_peers;
 mod policies;
 mod proxies;
 mod repair;

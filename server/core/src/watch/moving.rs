@@ -56,6 +56,14 @@ impl MovedStream {
         Some(moved)
     }
 
+    /// Returns whether `may` accepts each watcher that can still get events.
+    pub fn is_permitted(&self, may: May<'_>) -> bool {
+        let mut living = self.watchers.iter().filter(|watcher| !watcher.has_ended);
+        living.all(|watcher| {
+            may(watcher.owner.as_deref(), &watcher.request.key, &watcher.request.range_end).is_ok()
+        })
+    }
+
     /// Continues the watchers in a new stream. Those that `may` refuses end, as after a change of permissions.
     pub fn attach(&self, hub: &mut Hub, id: StreamId, may: May<'_>) {
         assert!(hub.revision >= self.revision, "a stream moves only to a hub that has caught up");

@@ -2,7 +2,8 @@
 //! Serves the clients of an unhealthy peer.
 //!
 //! Owns      the conditions on which this member does so, and the Watch streams that have moved here.
-//! Holds     only the peer sees its clients' certificates. So it gets nothing from after a revocation that it lacks.
+//! Holds     1. only the peer sees its clients' certificates. So it gets nothing from after a revocation that it lacks;
+//!           2. anybody can pose as a peer that shows no certificate. So its word for a user's name counts for nothing.
 //! Never     executes a unary call: the daemon does, with the checks of any other.
 
 use super::callers::{self, CallerKind};
@@ -14,8 +15,8 @@ use crate::{
     shared::SharedState,
     transport::{
         forwarding::{
-            FORWARD_PROBE, FORWARD_TOKEN, FORWARD_WATCH, ForwardedCall, ForwardedCaller, ForwardedWatch,
-            WatchInput, WatchOutput,
+            DetachedWatchers, FORWARD_PROBE, FORWARD_TOKEN, FORWARD_WATCH, ForwardedCall, ForwardedCaller,
+            ForwardedWatch, WatchInput, WatchOutput,
         },
         handshake::{PeerRejection, frame_response},
         headers::REVOCATIONS,
@@ -48,6 +49,10 @@ pub async fn accept_forwarded_call(
     let shared = member.shared();
     admit(shared, is_certified, request.headers())?;
     let (mut call, _) = read_first::<ForwardedCall>(shared, request).await?;
+    if !is_certified {
+        let needs_name = shared.auth.users.enabled() || call.is_audited;
+        drop_user_name(&mut call.caller, needs_name)?;
+    }
     match caller::resolve(&shared.auth, &call.caller) {
         Caller::Certificate(_) => call.caller.token = None,
         _ => call.caller.user = None,
@@ -74,7 +79,11 @@ pub(super) async fn serve(
         };
         return Ok(Response::new(ResponseBody::plain(frame(&user))));
     }
-    let (ForwardedWatch { caller, watchers }, inputs) = read_first(shared, request).await?;
+    let (ForwardedWatch { mut caller, watchers }, inputs) = read_first(shared, request).await?;
+    if !is_certified {
+        drop_user_name(&mut caller, shared.auth.users.enabled())?;
+        check_watchers(shared, &caller, &watchers).await?;
+    }
     let owner = WatchOwner {
         shared: shared.clone(),
         client: ClientContext::default(),
@@ -87,6 +96,38 @@ pub(super) async fn serve(
     let (outputs, frames) = mpsc::channel(1);
     tokio::spawn(HostedWatch { shared: shared.clone(), stream, caller, revocations, outputs }.run(inputs));
     Ok(frame_response(frames))
+}
+
+/// Leaves a caller only its token. One that has just a name is refused if that name matters, and so stays with its member.
+fn drop_user_name(caller: &mut ForwardedCaller, needs_name: bool) -> Result<(), PeerRejection> {
+    let has_only_name = caller.user.take().is_some() && caller.token.is_none();
+    if has_only_name && needs_name {
+        return Err(unavailable("only a peer with a certificate may name a user"));
+    }
+    Ok(())
+}
+
+/// Watchers name their owners too. Each must belong to the user of the token, and that user must be able to read its keys.
+async fn check_watchers(
+    shared: &SharedState,
+    caller: &ForwardedCaller,
+    watchers: &DetachedWatchers,
+) -> Result<(), PeerRejection> {
+    let client = ClientContext { caller: caller::resolve(&shared.auth, caller), ..ClientContext::default() };
+    let identity = shared.auth.identity(&client).await.map_err(|error| unavailable(error.text))?;
+    let user = identity.map(|identity| identity.user);
+    let auth = shared.auth.users.auth();
+    let may = |owner: Option<&str>, key: &[u8], end: &[u8]| {
+        if owner != user.as_deref() {
+            return Err("another user owns the watcher");
+        }
+        auth.grants_now(owner).read(key, end).map_err(|error| error.text)
+    };
+    if watchers.stream.is_permitted(&may) {
+        Ok(())
+    } else {
+        Err(unavailable("the caller's token does not cover its watchers"))
+    }
 }
 
 /// Returns the digest of the revocations that both members have applied.
