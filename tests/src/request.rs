@@ -55,3 +55,10 @@ pub fn with_token<T>(token: &str, message: T) -> tonic::Request<T> {
 pub fn framed(message: &[u8]) -> Vec<u8> {
     [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
+
+/// Returns a request that fails at a member without a leader, as the streams of etcd's Go client do.
+pub fn requiring_leader<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
+    request
+}

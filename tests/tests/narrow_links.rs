@@ -4,7 +4,7 @@
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::cluster::{HUNG, accepted, leader};
 use cairn_tests::proxy::{Direction, Link, Net, Way};
-use cairn_tests::request::{put, watch, with_token};
+use cairn_tests::request::{put, requiring_leader, watch, with_token};
 use cairn_tests::server::{Program, Server};
 use futures_util::{StreamExt as _, stream};
 use rand::{RngCore as _, SeedableRng as _};
@@ -29,8 +29,7 @@ async fn start_cluster(net: &Net) -> (Vec<Server>, [Direction; 4]) {
 async fn a_large_value_on_a_slow_link_ends_no_watch() {
     let net = Net::default();
     let (members, links) = start_cluster(&net).await;
-    let mut request = tonic::Request::new(stream::iter([watch("large", "")]).chain(stream::pending()));
-    request.metadata_mut().insert("hasleader", "true".parse().expect("ASCII"));
+    let request = requiring_leader(stream::iter([watch("large", "")]).chain(stream::pending()));
     let mut responses = members[0].client().await.watch.watch(request).await.expect("a stream").into_inner();
     assert!(responses.message().await.expect("a response").expect("one").created);
 
@@ -61,7 +60,9 @@ async fn with_a_wrong_mtu_a_burst_of_renewals_passes_and_a_new_login_is_sent_els
     net.set(links, Way::Narrow(PACKET_BYTES_MAX));
     healthy.kv.put(with_token(&old_token, put("large", [0; 2 * PACKET_BYTES_MAX]))).await.expect("a write");
     let renewals = |token: &str, count| {
-        with_token(token, stream::repeat(pb::LeaseKeepAliveRequest { id: 1 }).take(count))
+        let mut request = requiring_leader(stream::repeat(pb::LeaseKeepAliveRequest { id: 1 }).take(count));
+        request.metadata_mut().insert("token", token.parse().expect("it is ASCII"));
+        request
     };
     let responses =
         sick.lease.lease_keep_alive(renewals(&old_token, 100)).await.expect("a stream").into_inner();
@@ -109,7 +110,7 @@ async fn a_follower_that_cannot_send_ends_its_renewals_while_it_still_hears_the_
     let (members, [to_one, _, to_other, _]) = start_cluster(&net).await;
     let mut client = members[0].client().await;
     net.set([to_one, to_other], Way::Held);
-    let renewals = stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let renewals = requiring_leader(stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]));
     let renewal = async { client.lease.lease_keep_alive(renewals).await?.into_inner().message().await };
     assert_eq!(renewal.await.expect_err("it cannot renew").message(), "there is no connection available");
     assert_ne!(

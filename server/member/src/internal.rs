@@ -18,7 +18,7 @@ pub use crate::forwarding::watch::{MovableWatch, WatchEvent};
 pub use crate::handle::{
     Forwarder, current_settings, depends_on_callbacks, dialer_of, erase_member, has_stopped_committing,
     last_entry, leader_id, member_health, note_other_cluster, offline, open_member, publish_member,
-    redirect_if_unhealthy, subscribe_health,
+    redirect_if_unhealthy, renew_or_redirect, subscribe_health,
 };
 pub use crate::options::MemberOptions;
 pub use crate::peers::forwarded::accept_forwarded_call;

@@ -8,13 +8,13 @@ use cairn_proto::etcdserverpb as pb;
 use cairn_proto::v3lockpb::{LockRequest, UnlockRequest};
 use cairn_tests::cluster::{HUNG, RETRY, accepted, leader};
 use cairn_tests::failpoints::Failpoints;
-use cairn_tests::request::{get, put, watch, with_token};
+use cairn_tests::request::{get, put, requiring_leader, watch, with_token};
 use cairn_tests::server::{Program, Server};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Streaming};
 
-use super::waits::{MEMBERS, cluster_of, requiring_leader};
+use super::waits::{MEMBERS, cluster_of};
 
 /// Longer than any of these tests.
 const FOR_GOOD_S: u64 = 600;

@@ -9,10 +9,9 @@ use cairn_proto::etcdserverpb::{
 };
 use cairn_tests::cluster::{HUNG, RETRY, accepted, leader, status};
 use cairn_tests::failpoints::Failpoints;
-use cairn_tests::request::put;
+use cairn_tests::request::{put, requiring_leader};
 use cairn_tests::server::{Program, Server};
 use futures_util::{StreamExt as _, stream};
-use tonic::Request;
 
 use crate::compression::wait_until;
 
@@ -103,12 +102,6 @@ async fn followers_that_lose_all_heartbeats_elect_another_leader() {
     while !takes_a_write(&servers[deaf_to]).await {
         assert!(begin.elapsed() < HUNG, "it does not follow\n{}", servers[deaf_to].log());
     }
-}
-
-pub fn requiring_leader<T>(messages: T) -> Request<T> {
-    let mut request = Request::new(messages);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
-    request
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,6 +6,7 @@
 
 use super::Member;
 use cairn_core::{MemberId, RpcError, internal::Health};
+use cairn_proto::etcdserverpb::LeaseKeepAliveResponse;
 use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 
@@ -37,6 +38,14 @@ pub fn depends_on_callbacks(member: &Member) -> bool {
     let linked = voters.iter().filter(is_linked).filter_map(|id| peers.get(*id));
     let (by_callbacks, dialled): (Vec<_>, Vec<_>) = linked.partition(|peer| peer.uses_callbacks());
     !by_callbacks.is_empty() && dialled.len() < voters.len() / 2
+}
+
+/// Renews a lease for a client that goes on at another member after an error.
+///
+/// # Errors
+/// [`cairn_core::RETRY_ELSEWHERE`] as soon as this member is unlikely to renew the lease in time.
+pub async fn renew_or_redirect(member: &Member, id: i64) -> Result<LeaseKeepAliveResponse, RpcError> {
+    member.parts.leases.renew_or_redirect(&member.client, id).await
 }
 
 /// Comes before a request that needs consensus, if its client retries at other members.

@@ -15,7 +15,8 @@ mod registry;
 
 pub use forwarding::Forwarder;
 pub use health::{
-    depends_on_callbacks, has_stopped_committing, member_health, redirect_if_unhealthy, subscribe_health,
+    depends_on_callbacks, has_stopped_committing, member_health, redirect_if_unhealthy, renew_or_redirect,
+    subscribe_health,
 };
 pub use registry::{current_settings, dialer_of, last_entry, leader_id, note_other_cluster};
 

@@ -125,16 +125,39 @@ impl LeaseHandler {
         id: i64,
     ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
         let header = self.reads.header();
+        self.check_attached(client, id).await?;
+        self.renew_in_time(client, id, header).await
+    }
+
+    /// The same for a client that renews at another member after an error. It gets that error early, while its lease
+    /// still has time.
+    pub async fn renew_or_redirect(
+        &self,
+        client: &ClientContext,
+        id: i64,
+    ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
+        let header = self.reads.header();
         tokio::select! {
             biased;
             checked = self.check_attached(client, id) => checked?,
             () = self.wait_until_stuck() => return Err(RETRY_ELSEWHERE),
         }
+        tokio::select! {
+            response = self.renew_in_time(client, id, header) => response,
+            error = self.wait_until_partitioned() => Err(error),
+            () = self.forwarder.wait_until_mute() => Err(RETRY_ELSEWHERE),
+        }
+    }
+
+    async fn renew_in_time(
+        &self,
+        client: &ClientContext,
+        id: i64,
+        header: pb::ResponseHeader,
+    ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
         let timeout = self.options.request_timeout();
         let ttl = tokio::select! {
             ttl = tokio::time::timeout(timeout, self.renew(client, id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
-            error = self.wait_until_partitioned() => return Err(error),
-            () = self.forwarder.wait_until_mute() => return Err(RETRY_ELSEWHERE),
             _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })

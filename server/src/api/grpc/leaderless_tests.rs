@@ -93,7 +93,11 @@ async fn without_a_leader_a_call_that_asks_for_one_is_refused_at_once_and_no_oth
         }
     }
     let renewal = begin(&api, "/etcdserverpb.Lease/LeaseKeepAlive", Some("true"));
-    assert_eq!(renewal, Err(cairn_core::RETRY_ELSEWHERE.into()), "its client must keep its leases");
+    assert_eq!(
+        renewal,
+        Err(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.into()),
+        "its client must keep its leases"
+    );
     member.stop().await;
 }
 

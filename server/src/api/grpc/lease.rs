@@ -10,6 +10,7 @@
 //! Never     decides whether a lease is alive.
 
 use super::{GrpcCall, message::RequestStream, observed::StreamLoad, status::RpcStatus};
+use cairn_member::internal::renew_or_redirect;
 use cairn_proto::{
     etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
     policy::Rpc,
@@ -83,7 +84,14 @@ async fn renew(
 ) -> RenewalResult {
     let request = request?;
     load.count(1, 0);
-    call.step(Rpc::LeaseKeepAlive, request, |request| call.member.lease_keep_alive(request.id)).await
+    let renew_here = async |request: LeaseKeepAliveRequest| {
+        if call.is_keep_alive_loop() {
+            renew_or_redirect(&call.member, request.id).await
+        } else {
+            call.member.lease_keep_alive(request.id).await
+        }
+    };
+    call.step(Rpc::LeaseKeepAlive, request, renew_here).await
 }
 
 /// Keeps a permit with the result, which may wait for earlier ones.

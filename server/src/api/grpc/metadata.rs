@@ -59,6 +59,10 @@ impl CallMetadata<'_> {
         self.client_version.is_some() && library().is_some_and(|library| library.starts_with(b"grpc-go/"))
     }
 
+    pub(super) fn requires_leader(&self) -> bool {
+        self.has_leader == Some(b"true")
+    }
+
     pub fn accepts_gzip(&self) -> bool {
         self.accepted_encodings
             .is_some_and(|list| list.split(|&byte| byte == b',').any(|name| name.trim_ascii() == b"gzip"))

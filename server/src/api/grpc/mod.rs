@@ -174,12 +174,18 @@ pub(super) async fn run(call: &Result<GrpcCall, RpcStatus>, upload: IncomingBody
     let reply = match call {
         Ok(call) if call.misplaced.is_some() || call.is_too_late() => {
             wait_for_first_frame(upload).await;
+            if call.route.rpc == Rpc::LeaseKeepAlive {
+                redirect::pause_before_redirect().await;
+            }
             Err(call.misplaced.unwrap_or(cairn_core::RETRY_ELSEWHERE).into())
         }
         Ok(call) if call.route.method.kind == MethodKind::Unary => call.unary(upload).await,
         Ok(call) => call.dispatch_stream(upload).await.map(|body| call.reply(body)),
         Err(status) => {
             wait_for_first_frame(upload).await;
+            if status.message == cairn_core::RETRY_ELSEWHERE.text {
+                redirect::pause_before_redirect().await;
+            }
             Err(status.clone())
         }
     };
@@ -207,11 +213,6 @@ pub fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
         RpcStatus::new(INTERNAL, format!("invalid gRPC request content-type {content_type:?}")).response();
     *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     response
-}
-
-/// Returns the error for a call that requires a leader. After `no leader`, the Go client would give its leases up.
-fn leaderless_error(rpc: Rpc) -> errors::WireError {
-    if rpc == Rpc::LeaseKeepAlive { cairn_core::RETRY_ELSEWHERE } else { errors::NO_LEADER }
 }
 
 /// Refuses a path without a method, in the words of grpc-go.
@@ -253,10 +254,16 @@ impl GrpcCall {
         if is_superseded && route.policy.learner != Learner::Serves {
             return Err(cairn_core::RETRY_ELSEWHERE.into());
         }
-        let requires_leader = metadata.has_leader == Some(b"true");
+        let requires_leader = metadata.requires_leader();
         let is_forwarded = || Forwarder(&member).is_active() && forwarding::is_forwardable(route.rpc);
         let lacks_leader = requires_leader && member.lacks_leader() && !is_forwarded();
-        let refusal = || if lacks_leader { leaderless_error(route.rpc) } else { cairn_core::RETRY_ELSEWHERE };
+        let refusal = || {
+            if lacks_leader {
+                redirect::leaderless_error(route.rpc, deadline.is_some())
+            } else {
+                cairn_core::RETRY_ELSEWHERE
+            }
+        };
         let misplaced = redirect::is_misplaced(&member, route.rpc, metadata).then(refusal);
         if lacks_leader && misplaced.is_none() {
             return Err(refusal().into());

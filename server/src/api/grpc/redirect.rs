@@ -3,7 +3,8 @@
 //!
 //! Owns      which calls are redirected.
 //! Holds     1. a call is redirected before any part of it is executed, so a retry cannot apply a write twice;
-//!           2. serializable reads, the status and the diagnosis are always served.
+//!           2. serializable reads, the status and the diagnosis are always served;
+//!           3. no client gets a redirect at once if it would retry without a pause.
 //! Never     redirects a client that would report an error instead of retrying.
 
 use super::{CallMetadata, GrpcCall, status::RpcStatus};
@@ -12,18 +13,52 @@ use bytes::Bytes;
 use cairn_core::validate::{TXN_TOTAL_FACTOR, TxnPath, txn_path};
 use cairn_member::internal::{Forwarder, member_health, redirect_if_unhealthy};
 use cairn_proto::{
+    errors::{self, WireError},
     etcdserverpb::{RangeRequest, TxnRequest},
     policy::Rpc,
     txn::has_too_many_parts,
 };
 use prost::Message as _;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The Go client's `KeepAliveOnce` has no pause between its attempts.
+const REDIRECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Returns whether a call is the stream on which a client renews its leases for as long as it lives, as that of the Go
+/// client's `KeepAlive` is. Such a client opens the stream again after any error. Other renewals wait as on etcd.
+fn is_keep_alive_loop(rpc: Rpc, requires_leader: bool, has_deadline: bool) -> bool {
+    rpc == Rpc::LeaseKeepAlive && requires_leader && !has_deadline
+}
+
+/// Returns the error for a call that requires a leader, at a member without one.
+///
+/// After `no leader`, the Go client's loop would give up the leases that require one, although another member can renew
+/// them. Its `KeepAliveOnce` can look like the loop, and retries for ever unless the error is one of etcd's.
+pub(super) fn leaderless_error(rpc: Rpc, has_deadline: bool) -> WireError {
+    if is_keep_alive_loop(rpc, true, has_deadline) {
+        errors::TIMEOUT_DUE_TO_CONNECTION_LOST
+    } else {
+        errors::NO_LEADER
+    }
+}
+
+/// Comes before a redirect that no other wait has delayed.
+pub(super) async fn pause_before_redirect() {
+    sleep(REDIRECT_PAUSE).await;
+}
 
 /// Returns whether this member cannot serve a new stream of a Go client with a token. A client with a password has just
 /// logged in, which this member would have redirected, so it has another endpoint. One with a fixed token looks the
 /// same, and may have none.
 #[inline]
 pub(super) fn is_misplaced(member: &Member, rpc: Rpc, metadata: &CallMetadata<'_>) -> bool {
-    if !matches!(rpc, Rpc::LeaseKeepAlive | Rpc::Watch) || metadata.token.is_none() {
+    let is_loop = is_keep_alive_loop(
+        rpc,
+        metadata.requires_leader(),
+        metadata.timeout().is_ok_and(|timeout| timeout.is_some()),
+    );
+    if !(is_loop || rpc == Rpc::Watch) || metadata.token.is_none() {
         return false;
     }
     let health = member_health(member);
@@ -33,6 +68,10 @@ pub(super) fn is_misplaced(member: &Member, rpc: Rpc, metadata: &CallMetadata<'_
 }
 
 impl GrpcCall {
+    pub(super) fn is_keep_alive_loop(&self) -> bool {
+        is_keep_alive_loop(self.route.rpc, self.requires_leader, self.deadline.is_some())
+    }
+
     pub(super) async fn redirect(&self, message: &Bytes) -> Result<(), RpcStatus> {
         if self.needs_consensus(message) {
             redirect_if_unhealthy(&self.member).await?;

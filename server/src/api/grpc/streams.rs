@@ -108,7 +108,7 @@ impl GrpcCall {
                     if renews { Forwarder(&member).is_active() } else { has_moved.load(Relaxed) };
                 is_forwarded || (member.has_leader() && member_health(&member).follows_leader())
             }),
-            error_without_leader: super::leaderless_error(self.route.rpc),
+            error_without_leader: super::redirect::leaderless_error(self.route.rpc, self.deadline.is_some()),
             stopping: self.api.stopping(),
             retirement: self.retirement.clone(),
             error_at_stop: self.stream_error_at_stop(),

@@ -6,7 +6,7 @@
 //!           2. no call or stream stays with an etcd that has permanently lost quorum.
 //! Never     checks a permission, counts a call or writes an audit line: the member that executes the call does.
 
-use super::{routes, routes::GrpcRoute, status::RpcStatus};
+use super::{redirect::pause_before_redirect, routes, routes::GrpcRoute, status::RpcStatus};
 use crate::{
     api::{ApiState, RemoteClient},
     config::MESSAGE_OVERHEAD_BYTES,
@@ -54,6 +54,9 @@ pub(super) async fn serve(
     // No other member would know the user that only a certificate names.
     let needs_certificate = forwarder.auth_enabled() && remote.user.is_some() && !has_token;
     if needs_certificate && route.rpc != Rpc::Authenticate {
+        if route.rpc == Rpc::LeaseKeepAlive {
+            pause_before_redirect().await;
+        }
         return RpcStatus::from(RETRY_ELSEWHERE).response();
     }
     // A defragmentation must not block a member of etcd that the operator has not named.
