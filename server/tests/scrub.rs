@@ -7,13 +7,15 @@
 use bytes::Bytes;
 use cairn::member::{Member, Observer, config::MemberConfig};
 use cairn_engine::ScrubStep;
-use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_member::internal::track_writes;
+use cairn_proto::{errors, etcdserverpb as pb, outcome::WriteOutcome};
 use std::{
     fs::OpenOptions,
     future::Future,
     os::unix::fs::FileExt,
     panic::Location,
     path::Path,
+    pin::pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -279,9 +281,9 @@ fn a_transaction_whose_response_meets_damage_says_that_its_writes_are_done() {
         let member = start_and_damage_after_reads(dir.path()).await;
         let all = pb::request_op::Request::RequestRange(pb::RangeRequest { range_end: key(KEYS), ..get(0) });
         let write = pb::request_op::Request::RequestPut(cairn_tests::request::put("written", "v"));
-        let error =
-            member.txn(cairn_tests::request::txn([all, write])).await.expect_err("a value is damaged");
-        assert!(error.text.contains("txn request was done"), "{error:?}");
+        let (result, outcome) = track_writes(pin!(member.txn(cairn_tests::request::txn([all, write])))).await;
+        assert_eq!(result.expect_err("a value is damaged").code, errors::CORRUPT.code);
+        assert_eq!(outcome, WriteOutcome::Applied);
         member.stop().await;
     });
 }

@@ -7,16 +7,19 @@
 use crate::{
     cluster::get,
     members::{Members, run},
+    proxies,
     support::{raw_call, until},
 };
 use cairn_core::RETRY_ELSEWHERE;
-use cairn_proto::etcdserverpb as pb;
+use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_tests::request::put;
 use rustix::process::Signal;
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 use tokio::{task::block_in_place, time::timeout};
 
 const GO_CLIENT: &[(&str, &str)] = &[("user-agent", "app/1 grpc-go/1.83.2"), ("client-api-version", "3.7")];
+const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -47,12 +50,15 @@ fn a_partitioned_member_redirects_only_the_go_client_and_executes_nothing_for_it
         let address = trio.member(0).url().replace("http://", "");
         let redirect = (RETRY_ELSEWHERE.code, RETRY_ELSEWHERE.text.to_owned());
         (1..3).for_each(|peer| trio.member(peer).signal(Signal::STOP));
+        // `KeepAliveOnce` ends after one of etcd's errors, and `KeepAlive` keeps its leases after any but `no leader`.
+        let renewal = pb::LeaseKeepAliveRequest { id: 7 };
         until(|| async {
-            let renewal = pb::LeaseKeepAliveRequest { id: 7 };
-            let status = raw_call(&address, "/etcdserverpb.Lease/LeaseKeepAlive", &[], &renewal).await;
-            (status == redirect).then_some(())
+            let (_, text) = raw_call(&address, KEEP_ALIVE, &[REQUIRE_LEADER], &renewal).await;
+            (text == errors::TIMEOUT_DUE_TO_CONNECTION_LOST.text).then_some(())
         })
         .await;
+        let with_deadline = [REQUIRE_LEADER, ("grpc-timeout", "9S")];
+        assert_eq!(raw_call(&address, KEEP_ALIVE, &with_deadline, &renewal).await.1, errors::NO_LEADER.text);
 
         let read = |serializable| get("redirected".to_owned(), serializable);
         assert_eq!(raw_call(&address, PUT, GO_CLIENT, &put("redirected", "v")).await, redirect);
@@ -62,11 +68,58 @@ fn a_partitioned_member_redirects_only_the_go_client_and_executes_nothing_for_it
         let (_, text) = raw_call(&address, PUT, &other_client, &put("waits", "v")).await;
         assert!(text.contains("timed out"), "{text}");
 
+        let mut waiting = pin!(raw_call(&address, KEEP_ALIVE, &[], &renewal));
+        let early = timeout(Duration::from_millis(500), &mut waiting).await;
+        early.expect_err("a renewal that requires no leader waits for one");
+
         (1..3).for_each(|peer| trio.member(peer).signal(Signal::CONT));
+        assert_eq!(waiting.await.0, 0);
         until(|| async {
             (raw_call(&address, PUT, GO_CLIENT, &put("later", "v")).await.0 == 0).then_some(())
         })
         .await;
         assert_eq!(trio.urls(0).kv().await.range(read(false)).await.expect("a read").into_inner().count, 0);
+    });
+}
+
+// rule: LIMIT-6, LIMIT-7, LIMIT-8
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn without_a_leader_only_a_write_that_never_left_gets_a_status_that_the_go_client_retries() {
+    run(async {
+        let mut trio = Members::start(3, &[]);
+        let leader = trio.leader().await;
+        let url = trio.member(leader).url();
+        let proxy = proxies::start("grpc-proxy", &["--endpoints", &url]);
+        let direct = trio.urls(leader).kv().await;
+        let maintenance = trio.urls(leader).maintenance().await;
+        let relayed = proxy.kv().await;
+        relayed.clone().put(put("connected", "v")).await.expect("a write");
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        followers.iter().for_each(|follower| trio.member(*follower).signal(Signal::STOP));
+
+        let appended = async { direct.clone().put(put("appended", "v")).await };
+        let later = async {
+            until(|| async {
+                let status = maintenance.clone().status(pb::StatusRequest {}).await.expect("a status");
+                (status.into_inner().leader == 0).then_some(())
+            })
+            .await;
+            let (mut direct, mut relayed) = (direct.clone(), relayed.clone());
+            tokio::join!(direct.put(put("never", "v")), relayed.put(put("never", "v")))
+        };
+        let (appended, (unsent, unsent_by_proxy)) = tokio::join!(appended, later);
+        // The proxy cannot tell this member from one of 0.4.0, whose `DeadlineExceeded` proves nothing.
+        for unknown in [appended, unsent_by_proxy] {
+            let status = unknown.expect_err("there is no quorum");
+            assert_eq!(status.code(), tonic::Code::Unavailable);
+            assert!(status.message().starts_with(errors::TIMEOUT.text), "{status:?}");
+        }
+        assert_eq!(unsent.expect_err("there is no leader").code(), tonic::Code::DeadlineExceeded);
+
+        followers.iter().for_each(|follower| trio.member(*follower).signal(Signal::CONT));
+        until(|| async { direct.clone().put(put("later", "v")).await.ok() }).await;
+        let never = direct.clone().range(get("never".to_owned(), false)).await.expect("a read");
+        assert_eq!(never.into_inner().count, 0);
     });
 }

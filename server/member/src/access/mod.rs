@@ -6,13 +6,16 @@
 
 mod authorizer;
 mod linearizer;
+mod outcome;
 mod preloader;
 mod proposer;
 mod reads;
 
 pub(crate) use authorizer::{AuthContext, Authorizer, cancel_reason, fingerprint};
 pub(crate) use linearizer::Linearizer;
+pub(crate) use outcome::untracked;
+pub use outcome::{PendingWrite, track_writes};
 pub(crate) use preloader::Preloader;
 pub(crate) use proposer::Proposer;
 pub use reads::TxnResult;
-pub(crate) use reads::{ONLY_STORE_DAMAGED, PAIRS_ON_THE_SPOT, ReadCost, StoreReader, after_writes};
+pub(crate) use reads::{ONLY_STORE_DAMAGED, PAIRS_ON_THE_SPOT, ReadCost, StoreReader};

@@ -2,10 +2,11 @@
 //! Takes requests to the Raft log, and waits until they are applied.
 //!
 //! Owns      the ids of requests, and their way through admission into the replica's queue.
-//! Holds     a request is proposed at most once, and stays proposed if its caller stops waiting (LIMIT-8).
+//! Holds     1. a request is proposed at most once, and stays proposed if its caller stops waiting (LIMIT-8);
+//!           2. once the replica has a request, only the replica or the apply can say that it was not applied.
 //! Never     knows what a request means.
 
-use super::{authorizer::Authorizer, linearizer::Linearizer, preloader::Preloader};
+use super::{authorizer::Authorizer, linearizer::Linearizer, outcome::PendingWrite, preloader::Preloader};
 use crate::{
     config::{Observer, RequestKind},
     options::MemberOptions,
@@ -35,16 +36,26 @@ use cairn_mvcc::Reader;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request},
+    outcome::WriteOutcome,
 };
 use futures_util::future::poll_immediate;
 use std::{
     pin::pin,
     sync::{Arc, atomic::Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
-use tokio::{runtime::Handle, sync::oneshot, time::timeout_at};
+use tokio::{
+    runtime::Handle,
+    sync::oneshot,
+    time::{timeout, timeout_at},
+};
+use tonic::{Code, Status};
 
 type ResultReceiver = oneshot::Receiver<Result<ApplyResult, RpcError>>;
+
+/// The replica refuses a proposal that has found no leader at its first tick after the request timeout (LIMIT-7). The
+/// proposer's timer is a little earlier, so it waits this many ticks longer for that proof that nothing was applied.
+const LEADERLESS_GRACE_TICKS: u64 = 3;
 
 /// Proposes the requests of clients and of the member itself.
 pub(crate) struct Proposer {
@@ -130,7 +141,8 @@ impl Proposer {
             return Err(RETRY_ELSEWHERE);
         }
         let started = Instant::now();
-        self.explain(receiver.await.ok(), started)
+        let write = PendingWrite::begin();
+        self.finish(write, receiver.await.ok(), started)
     }
 
     /// Sends a request of the member itself through the Raft log.
@@ -226,27 +238,33 @@ impl Proposer {
         // Most writes need no timer here.
         match poll_immediate(&mut admission).await {
             Some(permit) => permit,
-            None => timeout_at(deadline.into(), admission).await.map_err(|_| self.timed_out(started))?,
+            None => timeout_at(deadline.into(), admission).await.map_err(|_| self.not_admitted(started))?,
         }
     }
 
     async fn propose_admitted(
         &self,
         proposal: Proposal<LocalProposal>,
-        receiver: ResultReceiver,
+        mut receiver: ResultReceiver,
         started: Instant,
         deadline: Instant,
     ) -> Result<ApplyResult, RpcError> {
         let Ok(turn) = self.queues.replica.push_as_guest(Input::Propose(vec![proposal]).into()) else {
             return Err(RETRY_ELSEWHERE);
         };
+        let write = PendingWrite::begin();
         if self.expects_other_proposals() {
             // Other tasks that are ready on this thread propose first: one turn and one sync then serve all of them.
             tokio::task::yield_now().await;
         }
         drop(turn);
-        match timeout_at(deadline.into(), receiver).await {
-            Ok(result) => self.explain(result.ok(), started),
+        let mut result = timeout_at(deadline.into(), &mut receiver).await;
+        if result.is_err() && self.is_leaderless() {
+            let grace = Duration::from_millis(LEADERLESS_GRACE_TICKS * self.options.heartbeat_ms);
+            result = Box::pin(timeout(grace, receiver)).await;
+        }
+        match result {
+            Ok(result) => self.finish(write, result.ok(), started),
             Err(_) => Err(self.timed_out(started)),
         }
     }
@@ -257,31 +275,41 @@ impl Proposer {
         !self.admission.writes_come_alone() && !self.cluster.raft.is_gathering.load(Ordering::Relaxed)
     }
 
-    /// Adds the cause to a timeout. There is no result if the member has ended and dropped the sender.
-    fn explain(
+    /// Records the outcome of a write, and adds the cause to a timeout. There is no result if the member has ended and
+    /// dropped the sender.
+    fn finish(
         &self,
+        write: PendingWrite,
         result: Option<Result<ApplyResult, RpcError>>,
         started: Instant,
     ) -> Result<ApplyResult, RpcError> {
+        let result = result.unwrap_or(Err(errors::STOPPED));
+        write.finish(match result {
+            Ok(_) => WriteOutcome::Applied,
+            // The replica has had no leader to give it to.
+            Err(errors::CONTEXT_DEADLINE_EXCEEDED) => WriteOutcome::NotApplied,
+            Err(error) => WriteOutcome::from_status(&Status::new(Code::from(error.code as i32), error.text)),
+        });
         match result {
-            Some(Err(error)) if error == errors::TIMEOUT => {
-                Err(self.cluster.timeout_error(&self.options, started))
-            }
-            Some(result) => result,
-            None => Err(errors::STOPPED),
+            Err(errors::TIMEOUT) => Err(self.cluster.timeout_error(&self.options, started)),
+            result => result,
         }
     }
 
-    /// Counts a write whose time is over, and returns its refusal.
+    fn is_leaderless(&self) -> bool {
+        self.cluster.raft.leader.load(Ordering::Relaxed) == 0
+    }
+
+    /// Counts a write whose time is over, and returns the timeout with its cause.
     fn timed_out(&self, started: Instant) -> RpcError {
-        let raft = &self.cluster.raft;
-        raft.failed_proposals.fetch_add(1, Ordering::Relaxed);
-        let leaderless = raft.leader.load(Ordering::Relaxed) == 0;
-        if leaderless {
-            errors::CONTEXT_DEADLINE_EXCEEDED
-        } else {
-            self.cluster.timeout_error(&self.options, started)
-        }
+        self.cluster.raft.failed_proposals.fetch_add(1, Ordering::Relaxed);
+        self.cluster.timeout_error(&self.options, started)
+    }
+
+    /// The same for a write that was never proposed. Without a leader, etcd's Go client may retry it (LIMIT-7).
+    fn not_admitted(&self, started: Instant) -> RpcError {
+        let timeout = self.timed_out(started);
+        if self.is_leaderless() { errors::CONTEXT_DEADLINE_EXCEEDED } else { timeout }
     }
 
     /// Returns the size of the values that a write stores again without carrying them (`ignore_value`).

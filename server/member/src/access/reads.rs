@@ -41,15 +41,6 @@ pub(crate) const ONLY_STORE_DAMAGED: RpcError = RpcError {
     text: "etcdserver: the response needs a damaged part of the store: run `cairnctl doctor`",
 };
 
-/// Rewords these errors for a transaction whose writes are applied, and must not be sent again.
-pub(crate) fn after_writes(error: RpcError) -> RpcError {
-    let text = "etcdserver: txn request was done, but its response needs a damaged part of the store: run `cairnctl doctor`";
-    match error {
-        STORE_DAMAGED | ONLY_STORE_DAMAGED => RpcError { text, ..ONLY_STORE_DAMAGED },
-        error => error,
-    }
-}
-
 /// A range of at most this many pairs is read on the spot.
 pub(crate) const PAIRS_ON_THE_SPOT: i64 = 64;
 
@@ -290,12 +281,9 @@ impl StoreReader {
 /// Once the ranges of a transaction have looked at this many keys and records, no more of them are read.
 const TXN_SCANNED_MAX: u64 = 10_000_000;
 
-/// The answer to the client in that case. The writes of the transaction are done.
-const TXN_SCANS_TOO_MUCH: RpcError = RpcError {
-    symbol: "",
-    code: 8,
-    text: "etcdserver: txn request was done, but its ranges look at too many keys to be answered",
-};
+/// The error in that case.
+const TXN_SCANS_TOO_MUCH: RpcError =
+    RpcError { symbol: "", code: 8, text: "etcdserver: the ranges of the txn request look at too many keys" };
 
 /// The result of a transaction. Parts of its ranges may still have to be read.
 pub struct TxnResult {

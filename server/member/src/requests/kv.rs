@@ -7,7 +7,7 @@
 
 use super::{lease_memory::LeaseMemoryGuard, quota::QuotaEnforcer, write_memory::WriteMemoryGuard};
 use crate::{
-    access::{Authorizer, Linearizer, Proposer, ReadCost, StoreReader, TxnResult, after_writes},
+    access::{Authorizer, Linearizer, Proposer, ReadCost, StoreReader, TxnResult},
     config::{Observer, RequestKind},
     options::MemberOptions,
     scheduling::pacing::LatencySource,
@@ -135,7 +135,6 @@ impl KvHandler {
         client: &ClientContext,
         request: pb::TxnRequest,
     ) -> Result<serve::TxnResponse, RpcError> {
-        let writes = validate::txn_path(&request) == TxnPath::Propose;
         let done = self.txn_done(client, request).await?;
         let header = self.cluster.header_at(done.revision);
         self.reads
@@ -145,7 +144,6 @@ impl KvHandler {
                 })
             })
             .await
-            .map_err(|error| if writes { after_writes(error) } else { error })
     }
 
     /// Runs a transaction, and reads no more than `first_bytes_max` bytes of its ranges now.
@@ -158,7 +156,7 @@ impl KvHandler {
         let writes = validate::txn_path(&request) == TxnPath::Propose;
         let done = self.txn_done(client, request).await?;
         let result = self.reads.read_txn_ranges(client.id, done, first_bytes_max()).await;
-        result.map_err(|error| if writes { after_writes(error) } else { self.linearizer.read_error(error) })
+        result.map_err(|error| if writes { error } else { self.linearizer.read_error(error) })
     }
 
     async fn txn_done(&self, client: &ClientContext, request: pb::TxnRequest) -> Result<TxnDone, RpcError> {

@@ -6,7 +6,7 @@
 //! Never     changes a membership.
 
 use crate::{
-    access::{Authorizer, Proposer, StoreReader},
+    access::{Authorizer, Proposer, StoreReader, untracked},
     disk::{files::MemberDisk, set_aside::find_copies},
     peer_client::hashes::HashKind,
     state::{CheckpointMessage, ClusterState, ThreadQueues},
@@ -43,7 +43,10 @@ impl MaintenanceHandler {
         if request.action == pb::alarm_request::AlarmAction::Activate as i32 {
             self.check_alarm(&request)?;
         }
-        match self.proposer.propose(client, Command::Alarm(request)).await? {
+        let is_read = request.action == pb::alarm_request::AlarmAction::Get as i32;
+        let proposal = self.proposer.propose(client, Command::Alarm(request));
+        let result = if is_read { untracked(proposal).await } else { proposal.await };
+        match result? {
             ApplyResult::Alarm { revision, alarms } => {
                 Ok(pb::AlarmResponse { header: Some(self.cluster.header_at(revision)), alarms })
             }

@@ -7,7 +7,7 @@
 //! Never     counts room that can be used again: `Db::held_bytes` leaves it out.
 
 use crate::{
-    access::Proposer,
+    access::{Proposer, untracked},
     disk::{
         files::MemberDisk,
         quota::{QuotaState, RECLAIM_TIMEOUT, has_space_left},
@@ -70,7 +70,7 @@ impl QuotaEnforcer {
         if raised || admits_smaller {
             return Err(errors::NO_SPACE);
         }
-        self.proposer.propose_as_member(client.id, self.nospace_alarm()).await?;
+        untracked(self.proposer.propose_as_member(client.id, self.nospace_alarm())).await?;
         Err(errors::NO_SPACE)
     }
 

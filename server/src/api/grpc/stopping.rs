@@ -7,7 +7,7 @@
 //! Owns      the choice between the two, which follows from the table of policies.
 //! Holds     only a call that was not executed, or that does no harm if it is executed twice, gets
 //!           [`RETRY_ELSEWHERE`].
-//! Never     decides whether a write was proposed: the member's error says that.
+//! Never     decides whether a write was applied: its [`WriteOutcome`] says that.
 
 use super::{GrpcCall, status::RpcStatus};
 use crate::net::transport::{body::ResponseBody, connection::ConnectionState, reply::RefuseStream};
@@ -16,6 +16,7 @@ use cairn_host::internal::MisplacedStream;
 use cairn_proto::{
     errors::{self, WireError},
     methods::MethodKind,
+    outcome::WriteOutcome,
     policy::{Repeat, Stop},
 };
 use http::Response;
@@ -50,10 +51,13 @@ impl GrpcCall {
         *self.api.stopping.borrow() || self.member.has_ended()
     }
 
-    /// Returns the status of a call that failed, with the message that lets its client retry if the stop is the cause.
-    pub(super) fn repeatable_if_safe(&self, status: RpcStatus) -> RpcStatus {
-        let is_harmless = self.route.policy.repeat != Repeat::Never;
-        if is_harmless && status.is_caused_by_stop() { RETRY_ELSEWHERE.into() } else { status }
+    /// Returns the status of a unary call that failed because of `cause`, and whose writes have this outcome.
+    pub(super) fn failure_status(&self, written: WriteOutcome, cause: RpcStatus) -> RpcStatus {
+        match self.route.policy.repeat {
+            Repeat::Never => RpcStatus::from_tonic(&written.status(cause.into())),
+            _ if cause.is_caused_by_stop() => RETRY_ELSEWHERE.into(),
+            _ => cause,
+        }
     }
 
     /// Returns the error with which the stop ends an open stream. `None` for a stream that ends by itself, and may

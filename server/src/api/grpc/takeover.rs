@@ -21,6 +21,7 @@ use cairn_proto::{
     errors,
     etcdserverpb::StatusResponse,
     methods::MethodKind,
+    outcome::WriteOutcome,
     policy::{Repeat, Rpc},
 };
 use futures_util::{StreamExt as _, stream};
@@ -92,8 +93,14 @@ async fn forward(
     forwarder.mark(request.headers_mut());
     request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
-    let is_harmless = route.policy.repeat != Repeat::Never && is_unary;
-    let cut_off = RpcStatus::from(if is_harmless { RETRY_ELSEWHERE } else { errors::STOPPED });
+    let is_write = route.policy.repeat == Repeat::Never && is_unary;
+    let cut_off = match (is_unary, is_write) {
+        (false, _) => RpcStatus::from(errors::STOPPED),
+        (true, false) => RpcStatus::from(RETRY_ELSEWHERE),
+        (true, true) => {
+            RpcStatus::from_tonic(&WriteOutcome::Unknown.status(RpcStatus::from(errors::STOPPED).into()))
+        }
+    };
     let mut epochs = forwarder.epochs();
     // A member of Cairn answers a unary call also after this one has begun to serve.
     let must_end = !is_unary || takeover.origin().is_none();
@@ -102,6 +109,7 @@ async fn forward(
         _ = epochs.changed(), if must_end => return Err(cut_off),
     };
     let response = response.map_err(|status| match TransportError::from_status(&status) {
+        None if is_write => RpcStatus::from_tonic(&WriteOutcome::relay(status)),
         None => RpcStatus::from_tonic(&status),
         Some(TransportError::Broken(cause)) => {
             warn!(error = %cause, "a call that was passed on to another member has lost its connection");
@@ -114,8 +122,17 @@ async fn forward(
         Rpc::Status if !response.headers().contains_key(Status::GRPC_STATUS) => {
             own_status(takeover, response).await
         }
+        _ if is_write => relay_write(response),
         _ if is_unary => Ok(response.map(|body| ResponseBody::from(body).pausable())),
         _ => Ok(response.map(|body| until_next_epoch(body, epochs))),
+    }
+}
+
+/// Passes on the response to a write. A server that fails a unary call sends its status among the headers.
+fn relay_write(response: Response<Body>) -> Result<Response<ResponseBody>, RpcStatus> {
+    match Status::from_header_map(response.headers()) {
+        Some(status) => Err(RpcStatus::from_tonic(&WriteOutcome::relay(status))),
+        None => Ok(response.map(|body| ResponseBody::from(body).pausable())),
     }
 }
 

@@ -33,6 +33,7 @@ use crate::{
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
 use cairn_core::validate::TXN_TOTAL_FACTOR;
+use cairn_member::internal::track_writes;
 use cairn_proto::{
     errors,
     etcdserverpb::TxnRequest,
@@ -204,7 +205,6 @@ impl GrpcCall {
                 result.map(ServiceResponse::Messages)
             }
             Err(status) => {
-                let status = self.repeatable_if_safe(status);
                 recorder.finish(status.code);
                 Err(status)
             }
@@ -245,7 +245,11 @@ impl GrpcCall {
         let stopwatch = Stopwatch::start(arrived.into_std());
         let pending = PendingCall::new(self, arrived.into_std(), message.len());
         let mut request = UnaryRequest { message, permission: Ok(()), summary: None };
-        let result = self.with_deadline(since, pin!(self.execute_anywhere(&mut request, &stopwatch))).await;
+        let result = {
+            let execution = pin!(self.execute_anywhere(&mut request, &stopwatch));
+            let (result, written) = track_writes(pin!(self.with_deadline(since, execution))).await;
+            result.map_err(|cause| self.failure_status(written, cause))
+        };
         let spent = stopwatch.stop(Instant::now().into_std());
         let outcome = match &result {
             Ok(UnaryOutcome::Here(response)) => Ok(response.message_bytes()),
