@@ -83,6 +83,13 @@ pub struct RemoteClient {
     pub user: Option<Arc<str>>,
     /// True for a connection over TLS.
     pub secure: bool,
+    pub(crate) forwarded_revision: grpc::ForwardedRevision,
+}
+
+impl RemoteClient {
+    fn new(address: Arc<str>, user: Option<Arc<str>>, secure: bool) -> RemoteClient {
+        RemoteClient { address, user, secure, forwarded_revision: grpc::ForwardedRevision::default() }
+    }
 }
 
 /// The TLS settings of the secure listeners.

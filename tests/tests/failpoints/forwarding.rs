@@ -268,3 +268,56 @@ async fn a_waiter_that_leaves_during_the_fault_leaves_no_key() {
         sleep(RETRY).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_connection_of_a_forwarded_write_is_refused_an_older_state() {
+    let mut trio = Trio::start(Program::cairn_next()).await;
+    let mut writer = trio.servers[trio.sick].client().await;
+    let mut other = trio.servers[trio.sick].client().await;
+    trio.hang_disk(FOR_GOOD_S).await;
+    trio.put_at_leader().await;
+    trio.wait_until_hung().await;
+    writer.kv.put(put("own", "v")).await.expect("it is forwarded");
+    for peer in [1, 2] {
+        trio.servers[(trio.sick + peer) % MEMBERS].kill();
+    }
+
+    let read = pb::RangeRequest { serializable: true, ..get("own") };
+    let behind = errors::TIMEOUT_WAIT_APPLIED_INDEX.text;
+    assert_eq!(other.kv.range(read.clone()).await.expect("it may be stale").into_inner().count, 0);
+    assert_eq!(writer.kv.range(read.clone()).await.expect_err("a range").message(), behind);
+    let txn = cairn_tests::request::txn([pb::request_op::Request::RequestRange(read)]);
+    assert_eq!(writer.kv.txn(txn).await.expect_err("a transaction").message(), behind);
+    let watcher =
+        async { writer.watch.watch(stream::iter([watch("own", "")])).await?.into_inner().message().await };
+    assert_eq!(watcher.await.expect_err("a watcher").message(), behind);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_is_forwarded_while_another_client_holds_all_slots() {
+    const SLOTS: usize = 1024;
+    let trio = Trio::start(Program::cairn_next()).await;
+    let mut greedy = trio.servers[trio.sick].client().await;
+    let mut modest = trio.servers[trio.sick].client().await;
+    greedy.lease.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("granted");
+    trio.hang_disk(FOR_GOOD_S).await;
+    trio.put_at_leader().await;
+    trio.wait_until_hung().await;
+    // Each stream may have as many renewals under way as there are slots.
+    let mut streams = Vec::new();
+    for _ in 0..2 {
+        let renewals = stream::repeat(pb::LeaseKeepAliveRequest { id: 7 });
+        streams.push(greedy.lease.lease_keep_alive(renewals).await.expect("a stream").into_inner());
+    }
+    let mut renewals = stream::select_all(streams).map(|response| response.expect("a renewal"));
+    assert_eq!(renewals.by_ref().take(SLOTS).count().await, SLOTS);
+    let writes = async {
+        for _ in 0..10 {
+            modest.kv.put(put("modest", "v")).await.expect("it is forwarded");
+        }
+    };
+    tokio::select! {
+        () = writes => {}
+        _ = renewals.count() => panic!("the renewals have ended"),
+    }
+}

@@ -15,6 +15,7 @@ use crate::{
 use http::Response;
 use http_body_util::BodyExt as _;
 use std::sync::{Arc, atomic::AtomicBool};
+use tokio::time::sleep;
 use tonic::{Status, body::Body};
 
 /// Forwards for the client of a handle.
@@ -44,7 +45,13 @@ impl Forwarder<'_> {
         caller::describe(&self.0.shared().auth, &self.0.client.caller, address)
     }
 
-    /// Returns the peer's gRPC response. A call that `is_repeatable` does not wait for a peer that has been given up.
+    /// Returns the revision that this member has applied itself.
+    pub fn own_revision(&self) -> i64 {
+        self.0.shared().reads.header().revision
+    }
+
+    /// Returns the peer's gRPC response. A call that `is_repeatable` does not wait for a peer that has been given up, and
+    /// any other for at most the request timeout.
     ///
     /// # Errors
     /// If there is no response.
@@ -55,11 +62,22 @@ impl Forwarder<'_> {
     ) -> Result<Response<Body>, ForwardError> {
         let routing = &self.0.shared().cluster.routing;
         let upstream = routing.upstream_after_search().await.ok_or(ForwardError::NotExecuted)?;
-        let permit =
-            routing.call_permits.clone().try_acquire_owned().map_err(|_| ForwardError::NotExecuted)?;
+        let request_timeout = self.0.shared().options.request_timeout();
+        let permit = tokio::select! {
+            biased;
+            permit = routing.call_permits.acquire(self.0.client.id) => permit,
+            () = sleep(request_timeout) => return Err(ForwardError::Busy),
+            () = routing.wait_until_left(upstream.clone()) => return Err(ForwardError::NotExecuted),
+        };
+        let given_up = async {
+            routing.wait_until_left(upstream.clone()).await;
+            if !is_repeatable {
+                sleep(request_timeout).await;
+            }
+        };
         let response = tokio::select! {
             response = upstream.call(call) => response?,
-            () = routing.wait_until_left(upstream.clone()), if is_repeatable => return Err(ForwardError::ConnectionLost),
+            () = given_up => return Err(ForwardError::ConnectionLost),
         };
         let on_error = move |_| {
             let _live_with_the_body = (&upstream, &permit);

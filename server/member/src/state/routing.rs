@@ -4,15 +4,18 @@
 //! Owns      the current route, and the bounds on what is forwarded.
 //! Never     chooses the route: `forwarding::monitor` does.
 
-use crate::transport::forwarding::Upstream;
+use crate::{scheduling::fair_semaphore::FairSemaphore, transport::forwarding::Upstream};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 use tokio::sync::{Semaphore, watch};
 
-/// Further calls and Watch streams stay on this member.
+/// Further calls wait, and their clients take turns.
 const FORWARDED_CALLS_MAX: usize = 1024;
+/// This many more may begin for clients that have none.
+const SPARE_CALLS_MAX: usize = 256;
+/// Further Watch streams stay on this member.
 const FORWARDED_WATCHES_MAX: usize = 1024;
 
 #[derive(Clone)]
@@ -36,7 +39,7 @@ pub(crate) struct Routing {
     route: watch::Sender<Route>,
     /// Every call reads this, so it needs no lock.
     is_local: AtomicBool,
-    pub call_permits: Arc<Semaphore>,
+    pub call_permits: FairSemaphore,
     pub watch_permits: Arc<Semaphore>,
 }
 
@@ -45,7 +48,7 @@ impl Default for Routing {
         Routing {
             route: watch::Sender::new(Route::Local),
             is_local: AtomicBool::new(true),
-            call_permits: Arc::new(Semaphore::new(FORWARDED_CALLS_MAX)),
+            call_permits: FairSemaphore::new(FORWARDED_CALLS_MAX, SPARE_CALLS_MAX),
             watch_permits: Arc::new(Semaphore::new(FORWARDED_WATCHES_MAX)),
         }
     }

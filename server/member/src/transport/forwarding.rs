@@ -119,6 +119,8 @@ pub(crate) struct WatchOutput {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ForwardError {
     NotExecuted,
+    /// Too many other calls are being forwarded, so it was not sent.
+    Busy,
     /// The peer may have executed it.
     ConnectionLost,
 }

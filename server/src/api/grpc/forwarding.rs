@@ -3,18 +3,24 @@
 //!
 //! Owns      which calls are forwarded, and which error their clients get if that fails.
 //! Holds     1. a write goes to one place only, unless the peer says that it has executed nothing;
-//!           2. the peer checks permissions and rate limits, and writes the audit lines, as for a client of its own.
+//!           2. no connection gets a response from an older revision than a peer has already shown it;
+//!           3. the peer checks permissions and rate limits, and writes the audit lines, as for a client of its own.
 //! Never     forwards a call about this member, such as its status or a health check.
 
-use super::{CallMetadata, GrpcCall, message::frame_header, status::RpcStatus};
+use super::{
+    CallMetadata, GrpcCall,
+    forwarded_revision::{MEMBER_IS_BEHIND, peek_revision},
+    message::frame_header,
+    status::RpcStatus,
+};
 use crate::{
     api::{ApiState, RemoteClient},
     net::transport::{body::ResponseBody, upload::IncomingBody},
 };
 use bytes::Bytes;
 use cairn_core::RETRY_ELSEWHERE;
-use cairn_member::internal::{ForwardError, ForwardedCall, Forwarder, accept_forwarded_call};
-use cairn_proto::{errors, etcdserverpb::RangeRequest, policy::Rpc};
+use cairn_member::internal::{ForwardError, ForwardedCall, Forwarder, PendingWrite, accept_forwarded_call};
+use cairn_proto::{errors, etcdserverpb::RangeRequest, outcome::WriteOutcome, policy::Rpc};
 use http::{Request, Response};
 use prost::Message as _;
 use std::{sync::Arc, time::Duration};
@@ -25,6 +31,9 @@ use tonic::{Status, body::Body};
 const HEALTH_KEY: &str = "health";
 /// After a peer has crashed, the member needs a moment to choose another one.
 const FORWARD_RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The error for a call that has waited in vain for its turn. This member could not answer it either.
+const FORWARDING_IS_FULL: errors::WireError = errors::REQUEST_TOO_MANY_REQUESTS;
 
 /// Returns whether a peer may serve this method for another member.
 pub(super) fn is_forwardable(rpc: Rpc) -> bool {
@@ -94,20 +103,51 @@ impl GrpcCall {
         rpc: Rpc,
         call: &ForwardedCall,
     ) -> Option<Result<Body, RpcStatus>> {
-        let response = match self.forwarder().call(call, is_repeatable(rpc)).await {
-            Ok(response) => response,
-            Err(ForwardError::ConnectionLost) if !is_repeatable(rpc) => {
-                return Some(Err(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.into()));
+        let write = (!is_repeatable(rpc)).then(PendingWrite::begin);
+        let result = match self.call_peer(rpc, call).await {
+            Ok(result) => {
+                self.api.metrics.forwarded_calls.add(1);
+                result
             }
-            Err(_) => return None,
+            Err(ForwardError::ConnectionLost) if write.is_some() => {
+                Err(Status::unavailable(errors::TIMEOUT_DUE_TO_CONNECTION_LOST.text))
+            }
+            Err(ForwardError::Busy) => Err(RpcStatus::from(FORWARDING_IS_FULL).into()),
+            Err(ForwardError::ConnectionLost | ForwardError::NotExecuted) => {
+                if let Some(write) = write {
+                    write.finish(WriteOutcome::NotApplied);
+                }
+                return None;
+            }
         };
-        let result = match Status::from_header_map(response.headers()) {
-            Some(status) if status.message() == RETRY_ELSEWHERE.text => return None,
-            Some(status) => Err(RpcStatus::from_tonic(&status)),
-            None => Ok(response.into_body()),
-        };
-        self.api.metrics.forwarded_calls.add(1);
-        Some(result)
+        let Some(write) = write else { return Some(result.map_err(|status| RpcStatus::from_tonic(&status))) };
+        write.finish(result.as_ref().map_or_else(WriteOutcome::from_status, |_| WriteOutcome::Applied));
+        Some(result.map_err(|status| RpcStatus::from_tonic(&WriteOutcome::relay(status))))
+    }
+
+    /// Returns the peer's response or status.
+    async fn call_peer(&self, rpc: Rpc, call: &ForwardedCall) -> Result<Result<Body, Status>, ForwardError> {
+        let seen = self.remote.forwarded_revision.get();
+        let response = self.forwarder().call(call, is_repeatable(rpc)).await?;
+        match Status::from_header_map(response.headers()) {
+            Some(status) if status.message() == RETRY_ELSEWHERE.text => {
+                return Err(ForwardError::NotExecuted);
+            }
+            Some(status) => return Ok(Err(status)),
+            None => {}
+        }
+        // These responses show no keys. That of `RangeStream` has its header at its end.
+        if is_repeatable(rpc) && rpc != Rpc::Range {
+            return Ok(Ok(response.into_body()));
+        }
+        let (revision, body) =
+            peek_revision(response.into_body()).await.ok_or(ForwardError::ConnectionLost)?;
+        // Only a serializable read can be older, if another peer has served the earlier calls.
+        if revision < seen && matches!(rpc, Rpc::Range | Rpc::Txn) {
+            return Ok(Err(RpcStatus::from(MEMBER_IS_BEHIND).into()));
+        }
+        self.remote.forwarded_revision.raise(revision);
+        Ok(Ok(body))
     }
 
     /// Forwards a retryable call that waits on this member, once that has a peer which serves it. The caller drops this
@@ -149,7 +189,8 @@ fn begin_for_peer(api: Arc<ApiState>, call: &ForwardedCall) -> Result<GrpcCall, 
         return Err(RETRY_ELSEWHERE.into());
     }
     let user = caller.user.as_deref().map(Into::into);
-    let remote = RemoteClient { address: caller.address.as_str().into(), secure: user.is_some(), user };
+    let is_secure = user.is_some();
+    let remote = RemoteClient::new(caller.address.as_str().into(), user, is_secure);
     let account = api.open_account(&remote);
     let metadata =
         CallMetadata::from_iter(caller.token.as_ref().map(|token| (&b"token"[..], token.as_bytes())));

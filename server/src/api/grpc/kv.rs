@@ -23,7 +23,10 @@ use crate::{
     memory::Account,
     net::transport::response_memory::{FREE_BYTES, ResponseShare},
 };
-use cairn_core::convert;
+use cairn_core::{
+    convert,
+    validate::{TxnPath, txn_path},
+};
 use cairn_insight::audit::AuditOperation;
 use cairn_mvcc::{OpDone, RangeDone, RangeParts, TxnDone};
 use cairn_proto::{
@@ -70,6 +73,9 @@ pub async fn range(
     let account = &call.account;
     let encoding = call.encoding;
     call.audit(|audit| audit.note_operation(AuditOperation::Get, &request.key, &request.range_end));
+    if request.serializable && call.is_behind_client() {
+        Box::pin(call.catch_up_with_client()).await?;
+    }
     let is_list = !request.range_end.is_empty();
     let mut share = None;
     let bytes_max = || {
@@ -116,6 +122,9 @@ pub async fn txn(call: &GrpcCall, request: TxnRequest) -> Result<UnaryResponse<T
     let account = &call.account;
     let encoding = call.encoding;
     call.audit(|audit| audit.note_txn(&request));
+    if call.is_behind_client() && txn_path(&request) == TxnPath::Serializable {
+        Box::pin(call.catch_up_with_client()).await?;
+    }
     let previous = PreviousPairs::default().with_txn(&request).reserve(member, account).await;
     let mut share = None;
     let bytes_max = || reserve_first_read(account, FIRST_BYTES, &mut share);
@@ -179,6 +188,9 @@ pub(super) async fn range_stream(
     let account = call.account.clone();
     load.set_key(&request.key);
     call.audit(|audit| audit.note_operation(AuditOperation::Get, &request.key, &request.range_end));
+    if request.serializable && call.is_behind_client() {
+        call.catch_up_with_client().await?;
+    }
     let chunks = call.member.range_stream(request).await?;
     Ok(stream::unfold(Some(chunks), move |chunks: Option<RangeChunks>| {
         let account = account.clone();

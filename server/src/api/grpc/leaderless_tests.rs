@@ -61,7 +61,7 @@ fn open_call(
     hasleader: Option<&'static str>,
 ) -> Result<GrpcCall, RpcStatus> {
     let route = routes::find(path).expect("a method");
-    let remote = RemoteClient { address: "a client".into(), user: None, secure: false };
+    let remote = RemoteClient::new("a client".into(), None, false);
     let account = api.open_account(&remote);
     GrpcCall::begin(api.clone(), remote, account, route, &CallMetadata::from_headers(&headers(hasleader)))
 }

@@ -9,6 +9,7 @@
 pub mod auth;
 mod chunk;
 mod dispatch;
+mod forwarded_revision;
 mod forwarding;
 mod kv;
 mod large_response;
@@ -38,6 +39,7 @@ mod watch;
 mod watcher_memory;
 mod writer;
 
+pub(crate) use forwarded_revision::ForwardedRevision;
 pub(super) use forwarding::serve_for_peer;
 pub(super) use metadata::CallMetadata;
 pub(crate) use reader::{MessageCost, PrepaidMemory};

@@ -7,6 +7,7 @@
 
 use super::{
     GrpcCall,
+    forwarded_revision::{ForwardedRevision, MEMBER_IS_BEHIND},
     message::RequestStream,
     observed::{StreamLoad, WatchAudit},
     status::RpcStatus,
@@ -39,6 +40,9 @@ struct WatchSession {
     messages: Option<RequestStream<WatchRequest>>,
     /// A request that the watchers have not accepted yet. They wait while the client does not read responses.
     request: Option<WatchInput>,
+    forwarded_revision: ForwardedRevision,
+    /// A watcher that starts at the current revision must not start before this one, which its client has seen.
+    start_revision_min: i64,
 }
 
 enum SessionEvent {
@@ -63,6 +67,8 @@ pub fn stream(
         taken: 0,
         messages: Some(messages),
         request: None,
+        forwarded_revision: call.remote.forwarded_revision.clone(),
+        start_revision_min: 0,
     };
     stream::unfold(Some(session), |session| async move {
         let mut session = session?;
@@ -81,6 +87,10 @@ impl WatchSession {
             Some(response) => response,
             None => self.wait().await?,
         };
+        let revision = response.header.map_or(0, |header| header.revision);
+        if response.created && !response.canceled && revision < self.start_revision_min {
+            return Err(MEMBER_IS_BEHIND.into());
+        }
         self.memory.observe(&response);
         if let Some(audit) = &mut self.audit {
             audit.on_response(&response);
@@ -121,6 +131,9 @@ impl WatchSession {
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
             if let Some(audit) = &mut self.audit {
                 audit.on_request(create);
+            }
+            if create.start_revision == 0 {
+                self.start_revision_min = self.forwarded_revision.get();
             }
             let has_memory = self.memory.reserve(create);
             if !has_memory {

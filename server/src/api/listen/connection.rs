@@ -136,14 +136,14 @@ async fn negotiate(
         ListenerSecurity::Either => first != TLS_HANDSHAKE,
     };
     if plain {
-        let remote = RemoteClient { address, user: None, secure: false };
+        let remote = RemoteClient::new(address, None, false);
         return Some(NegotiatedStream { stream: MaybeTlsStream::Plain(socket), remote, certificate: None });
     }
     match accept::in_time(Box::pin(handshake(socket, api, role))).await.transpose()? {
         Ok(accepted) => Some(NegotiatedStream {
             certificate: accepted.stream.get_ref().1.peer_certificates().and_then(CallerCertificate::of),
             stream: MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
-            remote: RemoteClient { address, user: accepted.user, secure: true },
+            remote: RemoteClient::new(address, accepted.user, true),
         }),
         Err(refused) => {
             refused.log_rejection(role == ListenerRole::Peer, &address);

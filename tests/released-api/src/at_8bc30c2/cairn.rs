@@ -150,7 +150,7 @@ const _: fn(&cairn::front::Front) -> tokio::sync::watch::Receiver<bool> = cairn:
 const _: fn(&cairn::front::Front, bool) = cairn::front::Front::set_leaderless;
 const _: fn(&cairn::front::Front) -> tokio::sync::watch::Receiver<bool> = cairn::front::Front::healthy;
 const _: fn(&cairn::front::Front, cairn::front::Unhealthy, bool) = cairn::front::Front::set_unhealthy;
-const _: () = { fn f(x: cairn::front::Remote) { match x { cairn::front::Remote { address, user, secure } => { is::<std::sync::Arc<str>>(&address); is::<Option<std::sync::Arc<str>>>(&user); is::<bool>(&secure); } } } };
+const _: () = { fn f(x: cairn::front::Remote) { match x { cairn::front::Remote { address, user, secure, .. } => { is::<std::sync::Arc<str>>(&address); is::<Option<std::sync::Arc<str>>>(&user); is::<bool>(&secure); } } } };
 const _: () = { fn f(x: cairn::front::Role) { { use cairn::front::Role::{Client, ClientGrpc, ClientHttp, Metrics, Peer}; } match x { cairn::front::Role::Client => { } cairn::front::Role::ClientGrpc => { } cairn::front::Role::ClientHttp => { } cairn::front::Role::Metrics => { } cairn::front::Role::Peer => { } } } };
 const _: fn(cairn::front::Role) -> bool = cairn::front::Role::serves_grpc;
 const _: fn(cairn::front::Role) -> bool = cairn::front::Role::serves_client_http;
