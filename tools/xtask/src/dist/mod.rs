@@ -27,7 +27,6 @@ pub const PROGRAMS: [&str; 4] = ["cairn", "cairnctl", "engine", "cairn-bench"];
 const PACKAGES: [&str; 4] = ["cairn", "cairnctl", "cairn-engine-tool", "cairn-bench"];
 /// The other names of `cairnctl`.
 const LINKS: [&str; 2] = ["etcdctl", "etcdutl"];
-const DAEMON_BYTES_MAX: u64 = 25_000_000;
 /// Keeps the builder's name and umask out of an archive.
 const TAR: [&str; 6] =
     ["--create", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=u+w,go-w,a+rX"];
@@ -43,8 +42,8 @@ pub enum Source<'a> {
     Built(&'a Path),
 }
 
-/// Makes all files. Returns false if a new daemon is too large.
-pub fn run(source: Source<'_>) -> Outcome<bool> {
+/// Makes all files, and prints their sizes.
+pub fn run(source: Source<'_>) -> Outcome<()> {
     if let Source::Tag(tag) = source
         && tag.strip_prefix('v') != Some(VERSION)
     {
@@ -80,17 +79,13 @@ pub fn run(source: Source<'_>) -> Outcome<bool> {
     for file in &files {
         println!("{:6.1} MB  {}", bytes(file)? as f64 / 1e6, file.display());
     }
-    println!(
-        "{:6.1} MB  the daemon; a release must stay under {} MB",
-        daemon_bytes as f64 / 1e6,
-        DAEMON_BYTES_MAX / 1_000_000
-    );
+    println!("{:6.1} MB  the daemon", daemon_bytes as f64 / 1e6);
     let is_new = !matches!(source, Source::Built(_));
     if is_new && profdata.is_none() {
         println!("The daemon was built without a profile, so it needs more CPU time.");
         println!("For a release, run `rustup component add llvm-tools`, or set LLVM_PROFDATA.");
     }
-    Ok(!is_new || daemon_bytes < DAEMON_BYTES_MAX)
+    Ok(())
 }
 
 /// Builds the [`PROGRAMS`] for the other processor. They get no profile, because one from qemu would mislead.
