@@ -72,8 +72,8 @@ def compare_cold_lists() -> None:
     write_scattered()
     waits = cold_list()
     check_protections()
-    without_mincore = "[Service]\nSystemCallFilter=~mincore\n"
-    control = drop_in(".", "cairn", "without-mincore", without_mincore + "SystemCallErrorNumber=EPERM\n")
+    # That leaves `@system-service` with the action that kills, as in a hardened unit of etcd.
+    control = drop_in(".", "cairn", "without-mincore", "[Service]\nSystemCallFilter=~mincore\n")
     control_waits = cold_list()
     print(f"a cold list of {COLD_KEYS} keys waited {waits} times for the disk, and {control_waits} without mincore")
     assert waits * READ_AHEAD_GAIN_MIN < control_waits
@@ -81,7 +81,7 @@ def compare_cold_lists() -> None:
     assert sh(inside("journalctl --sync; journalctl -u cairn")).count('"protection":"mincore"') == 1
 
     # This is the control for the claim of `booted` that a forbidden call kills the service.
-    control.write_text(without_mincore + "Restart=no\n")
+    control.write_text("[Service]\nSystemCallFilter=~fdatasync\nRestart=no\n")
     sh(inside("systemctl daemon-reload; systemctl restart cairn"), None)
     until("a forbidden call", lambda: KILLED in sh(inside("journalctl _PID=1")))
     control.unlink()

@@ -13,17 +13,28 @@ use std::io;
 use std::ops::{Deref, Range};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 use rustix::io::Errno;
 
-use super::fallback::{Fallback, is_refusal, unless_refused};
+use super::fallback::{self, Fallback, is_refusal, unless_refused};
 use super::sys::{self, MapRegistration};
 
 /// The maximum number of pages that one system call asks about.
 const QUERY_PAGES_MAX: usize = 256;
+
+/// Whether this process survives a call of `mincore`. In case of doubt it does without the call.
+static MAY_CALL_MINCORE: LazyLock<bool> = LazyLock::new(|| {
+    let cause = match sys::is_mincore_fatal() {
+        Ok(false) => return true,
+        Ok(true) => "mincore: the seccomp filter kills a process that calls it".to_owned(),
+        Err(error) => format!("mincore: cannot try it under the seccomp filter in a child process: {error}"),
+    };
+    fallback::record(Fallback::Mincore, cause);
+    false
+});
 
 /// A whole file, mapped. Clones share the mapping.
 #[derive(Clone, Debug)]
@@ -52,6 +63,8 @@ impl MapView {
     /// Maps `file` with `reserve` bytes of addresses. If the process may not have that many, tries half, a quarter,
     /// and so on. Fails if not even the file itself fits.
     pub(super) fn new(file: &File, path: &Path, reserve: u64) -> io::Result<MapView> {
+        // The check may start a child process, which no read should wait for.
+        LazyLock::force(&MAY_CALL_MINCORE);
         let file = file.try_clone()?;
         let needed = file.metadata()?.len().max(sys::kernel_page_bytes());
         let mut reserve = reserve.max(needed);
@@ -208,6 +221,9 @@ pub(super) fn absent_in_file(file: &File, offset: u64, len: usize) -> io::Result
 /// Returns the runs of kernel pages that `range` touches and that are not in the page cache. If the kernel does not
 /// report it, all pages count as present.
 fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
+    if !*MAY_CALL_MINCORE {
+        return Vec::new();
+    }
     let page = sys::kernel_page_bytes() as usize;
     let mut absent = Vec::<Range<usize>>::new();
     let end = range.end.div_ceil(page);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! System calls that the other crates do not offer: the handler for `SIGBUS`, the kernel's page size, the start of
-//! writeback, which pages are in memory, and whether a block is shared. Also the one instruction that safe Rust lacks:
-//! the prefetch.
+//! writeback, which pages are in memory and whether a sandbox lets us ask that, and whether a block is shared. Also the
+//! one instruction that safe Rust lacks: the prefetch.
 //!
 //! Owns      the table of mapped address ranges that the signal handler reads.
 //! Holds     1. a `SIGBUS` inside one of the engine's maps ends the process after one line that names file and page;
@@ -27,6 +27,9 @@ const MAPS_MAX: usize = 64;
 
 /// Page size of the engine's files. The handler names the place in these pages.
 const PAGE_BYTES: usize = 4096;
+
+/// A zero as wide as a register, for the system calls that take a variable number of arguments.
+const NO_ARG: libc::c_ulong = 0;
 
 /// Returns the size of a kernel page: 4 KiB, or 16 or 64 KiB on some aarch64 machines.
 pub fn kernel_page_bytes() -> u64 {
@@ -56,6 +59,47 @@ pub(super) fn find_resident(start: *const u8, pages: &mut [u8]) -> io::Result<()
         return Err(io::Error::last_os_error());
     }
     Ok(())
+}
+
+/// Returns whether a seccomp filter kills this process if it calls `mincore`. systemd's `@system-service` does.
+///
+/// An unprivileged process cannot read its filter, and cannot catch the kill. So a child process tries the call.
+pub(super) fn is_mincore_fatal() -> io::Result<bool> {
+    if !may_have_seccomp_filter() {
+        return Ok(false);
+    }
+    // Unlike `fork`, a `clone` without flags runs no fork handlers of the program, and sends it no `SIGCHLD`.
+    // SAFETY: the child has its own copy of the memory, and leaves through `_exit` below.
+    let child = unsafe { libc::syscall(libc::SYS_clone, NO_ARG, NO_ARG, NO_ARG, NO_ARG, NO_ARG) };
+    if child < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    if child == 0 {
+        // SAFETY: these are plain system calls, so they need no lock that another thread held at the `clone`. The
+        // first prevents a core dump. The range of `mincore` is empty, so the kernel writes nothing.
+        unsafe {
+            libc::prctl(libc::PR_SET_DUMPABLE, NO_ARG, NO_ARG, NO_ARG, NO_ARG);
+            libc::mincore(ptr::null_mut(), 0, ptr::null_mut());
+            libc::_exit(0);
+        }
+    }
+    let mut status = 0;
+    // SAFETY: the kernel writes one integer to `status`.
+    while unsafe { libc::waitpid(child as libc::pid_t, &raw mut status, libc::__WALL) } < 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
+        }
+    }
+    Ok(status != 0)
+}
+
+fn may_have_seccomp_filter() -> bool {
+    // SAFETY: the call takes plain numbers, and changes nothing.
+    let mode = unsafe { libc::prctl(libc::PR_GET_SECCOMP, NO_ARG, NO_ARG, NO_ARG, NO_ARG) };
+    // A kernel or an emulator without seccomp answers `EINVAL`. Any other error comes from a filter.
+    let lacks_seccomp = mode < 0 && io::Error::last_os_error().kind() == io::ErrorKind::InvalidInput;
+    mode != 0 && !lacks_seccomp
 }
 
 /// Returns true if a snapshot or another file also has the first block of `file`.

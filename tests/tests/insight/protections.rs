@@ -20,8 +20,9 @@ const KEYS: i64 = 40;
 const VALUE_BYTES: usize = 30_000;
 
 /// The rules for `refuse.c`, the protections that they take away, and the exit status of `doctor`.
-const REFUSALS: [(&str, &[&str], i32); 9] = [
+const REFUSALS: [(&str, &[&str], i32); 10] = [
     ("REFUSE(mincore)", &["mincore"], WARNING),
+    ("KILL(mincore)", &["mincore"], WARNING),
     ("REFUSE(madvise)", &["madvise"], WARNING),
     ("REFUSE_IF(prlimit64, 2, BPF_JGT, 0)", &["core-dumps"], WARNING),
     ("REFUSE(fallocate)", &["fallocate", "punch-hole"], 0),

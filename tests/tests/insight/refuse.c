@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-/* Makes the kernel refuse some system calls of one process with EPERM, as a sandbox does. The tests load it with
- * LD_PRELOAD, and define RULES as a row of the two macros below. */
+/* Makes the kernel refuse some system calls of one process with EPERM, or kill it for them, as a sandbox does. The
+ * tests load it with LD_PRELOAD, and define RULES as a row of the macros below. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -21,6 +21,9 @@
         LOAD(args[argument]), BPF_JUMP(BPF_JMP | test | BPF_K, value, 0, 1),       \
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM),
 #define REFUSE(call) REFUSE_IF(call, 0, BPF_JGE, 0)
+/* This is systemd's default action. */
+#define KILL(call) \
+    LOAD(nr), BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_##call, 0, 1), BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS),
 
 __attribute__((constructor)) static void install_filter(void) {
     struct sock_filter steps[] = {RULES BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW)};
