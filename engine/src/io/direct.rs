@@ -48,14 +48,19 @@ impl DirectWriter {
         let Some(direct) = self.file.get_or_init(|| reopen(file, OpenOptions::new().write(true))) else {
             return Ok(false);
         };
+        let write_with_own_buffer =
+            || write_in_pieces(direct, bytes, offset, &mut buffer_for(len.min(PIECE_BYTES_MAX)));
         let written = if let [whole] = bytes
             && whole.as_ptr().addr().is_multiple_of(BLOCK_BYTES)
         {
             direct.write_all_at(whole, offset)
         } else if len <= SMALL_BYTES_MAX {
-            SMALL_BUFFER.with_borrow_mut(|buffer| write_in_pieces(direct, bytes, offset, buffer))
+            // The buffer may be gone if the destructor of another thread-local value writes.
+            SMALL_BUFFER
+                .try_with(|buffer| write_in_pieces(direct, bytes, offset, &mut buffer.borrow_mut()))
+                .unwrap_or_else(|_| write_with_own_buffer())
         } else {
-            write_in_pieces(direct, bytes, offset, &mut buffer_for(len.min(PIECE_BYTES_MAX)))
+            write_with_own_buffer()
         };
         match written {
             // The disk has larger blocks, or the file system accepted the flag only at the open.

@@ -8,6 +8,7 @@
 //! Never     reads a file or a clock.
 
 use std::cell::{Cell, RefCell};
+use std::mem::ManuallyDrop;
 use std::sync::Arc;
 
 use super::MapView;
@@ -57,12 +58,30 @@ pub(crate) struct PageRequest {
 /// Names one state of one file. A window is valid for one state.
 pub(crate) type FileVersion = (u64, u64);
 
+/// A thread-local value that is empty between two calls of the engine. It has no destructor, so it is still there when
+/// the destructor of another thread-local value uses a store.
+struct CallState<T>(ManuallyDrop<RefCell<T>>);
+
+impl<T: Default> CallState<T> {
+    const fn new(empty: T) -> Self {
+        CallState(ManuallyDrop::new(RefCell::new(empty)))
+    }
+
+    fn replace(&self, value: T) -> T {
+        self.0.replace(value)
+    }
+
+    fn take(&self) -> T {
+        self.0.take()
+    }
+}
+
 thread_local! {
     static MODE: Cell<ReadMode> = const { Cell::new(ReadMode::Cached) };
-    static WINDOW: RefCell<Option<(FileVersion, ReadWindow)>> = const { RefCell::new(None) };
+    static WINDOW: CallState<Option<(FileVersion, ReadWindow)>> = const { CallState::new(None) };
     static READS_COLD_DATA: Cell<bool> = const { Cell::new(false) };
-    static WAITER: RefCell<Option<Arc<dyn DiskWaiter>>> = const { RefCell::new(None) };
-    static REQUESTS: RefCell<Vec<PageRequest>> = const { RefCell::new(Vec::new()) };
+    static WAITER: CallState<Option<Arc<dyn DiskWaiter>>> = const { CallState::new(None) };
+    static REQUESTS: CallState<Vec<PageRequest>> = const { CallState::new(Vec::new()) };
 }
 
 /// Runs `read` on a thread that must not wait for the disk. If it needs a page of a mapped store that is not in
@@ -79,10 +98,10 @@ pub fn waiting<T>(now_ms: u64, waiter: Option<Arc<dyn DiskWaiter>>, read: impl F
     struct WaiterGuard(Option<Arc<dyn DiskWaiter>>);
     impl Drop for WaiterGuard {
         fn drop(&mut self) {
-            WAITER.set(self.0.take());
+            WAITER.with(|state| state.replace(self.0.take()));
         }
     }
-    let _guard = WaiterGuard(WAITER.replace(waiter));
+    let _guard = WaiterGuard(WAITER.with(|state| state.replace(waiter)));
     in_mode(ReadMode::Waiting(now_ms), read)
 }
 
@@ -92,7 +111,7 @@ pub fn waiting<T>(now_ms: u64, waiter: Option<Arc<dyn DiskWaiter>>, read: impl F
 /// suits a walk in key order, and not reads of single keys.
 pub fn uncached<T>(walk: impl FnOnce() -> T) -> T {
     let done = in_mode(ReadMode::Uncached, walk);
-    WINDOW.take();
+    WINDOW.with(CallState::take);
     READS_COLD_DATA.set(false);
     done
 }
@@ -105,16 +124,16 @@ pub fn cached<T>(read: impl FnOnce() -> T) -> T {
 /// Runs `reads`, and returns the requests that they have made.
 pub(crate) fn requesting(now_ms: u64, reads: impl FnOnce()) -> Vec<PageRequest> {
     in_mode(ReadMode::Requesting(now_ms), reads);
-    REQUESTS.take()
+    REQUESTS.with(CallState::take)
 }
 
 pub(crate) fn note_request(request: PageRequest) {
-    REQUESTS.with_borrow_mut(|requests| requests.push(request));
+    REQUESTS.with(|state| state.0.borrow_mut().push(request));
 }
 
 /// Runs `load`, which blocks until the disk has answered.
 pub(crate) fn wait_for_disk<T>(mut load: impl FnMut() -> T) -> T {
-    let Some(waiter) = WAITER.with_borrow(Clone::clone) else { return load() };
+    let Some(waiter) = WAITER.with(|state| state.0.borrow().clone()) else { return load() };
     let mut loaded = None;
     waiter.wait(&mut || loaded = Some(load()));
     loaded.unwrap_or_else(load)
@@ -149,11 +168,11 @@ pub(crate) fn set_reads_cold_data(is_cold: bool) {
 
 /// Calls `read` with this thread's window on the file.
 pub(crate) fn with_window<T>(version: FileVersion, read: impl FnOnce(&mut ReadWindow) -> T) -> T {
-    let mut window = match WINDOW.take() {
+    let mut window = match WINDOW.with(CallState::take) {
         Some((cached_version, window)) if cached_version == version => window,
         _ => ReadWindow::default(),
     };
     let done = read(&mut window);
-    WINDOW.set(Some((version, window)));
+    WINDOW.with(|state| state.replace(Some((version, window))));
     done
 }

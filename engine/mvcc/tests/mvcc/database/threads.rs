@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Transfers between accounts, beside readers, a watcher, checkpoints and compactions.
+//! Transfers between accounts, beside readers, a watcher, checkpoints and compactions. Also calls from a thread that ends.
 
+use std::cell::OnceCell;
+use std::path::PathBuf;
 use std::thread;
 
 use cairn_engine::sim::{SimVfs, SplitMix};
@@ -71,4 +73,31 @@ fn concurrent_transfers_never_show_a_wrong_sum() {
         }
     });
     assert_eq!(watched.join().expect("every sum was right").to_vec(), balances());
+}
+
+#[test]
+fn the_destructor_of_a_thread_local_value_can_write_back_up_and_close() {
+    struct SavesAtExit(Database, PathBuf);
+    impl Drop for SavesAtExit {
+        fn drop(&mut self) {
+            self.0.put("last", "v").expect("it writes");
+            self.0.backup(&self.1).expect("it writes a backup");
+            self.0.compact(self.0.revision()).expect("it compacts");
+        }
+    }
+    thread_local!(static SAVER: OnceCell<SavesAtExit> = const { OnceCell::new() });
+
+    // Only real files use the engine's thread-local buffer.
+    let root = tempfile::tempdir().expect("a directory");
+    let [dir, first_backup, last_backup] = ["store", "first", "last"].map(|name| root.path().join(name));
+    let worker_dir = dir.clone();
+    // Destructors run in the reverse order of the first uses, so those of the engine come before this one.
+    let work = move |saver: &OnceCell<SavesAtExit>| {
+        let db = Database::open(worker_dir).expect("it opens");
+        db.put("first", "v").expect("it writes");
+        db.backup(first_backup).expect("it writes a backup");
+        saver.get_or_init(|| SavesAtExit(db, last_backup));
+    };
+    thread::spawn(move || SAVER.with(work)).join().expect("no panic");
+    assert_eq!(Database::open(dir).expect("it opens").get("last").expect("it reads"), Some(b"v".to_vec()));
 }
