@@ -8,6 +8,8 @@
 
 use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
 
+use crate::io::descriptors::is_out_of_descriptors;
+
 /// `Result` with the engine's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -77,6 +79,13 @@ pub enum Error {
     #[error("cannot use {}: {cause}", path.display())]
     #[non_exhaustive]
     Unusable { path: Box<Path>, cause: Box<str> },
+    /// The process or the machine has no free file descriptor for `file`. The call can be repeated.
+    #[error(
+        "cannot open {}: too many open files; close some, or raise the limit (ulimit -n), and try again",
+        file.display()
+    )]
+    #[non_exhaustive]
+    TooManyOpenFiles { file: PathBuf },
 }
 
 /// The location of the corruption, and the value that was expected there. The message leaves out fields that are
@@ -257,12 +266,14 @@ impl From<BrokenTransfer> for Error {
 }
 
 impl Error {
-    /// Creates the error for a failed system call `op` on `file`. A full disk becomes [`Error::NoSpace`].
+    /// Creates the error for a failed system call `op` on `file`. A full disk becomes [`Error::NoSpace`], and a lack
+    /// of file descriptors [`Error::TooManyOpenFiles`].
     pub fn io(op: &'static str, file: &Path, offset: Option<u64>, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 Error::NoSpace { file: file.to_path_buf() }
             }
+            _ if is_out_of_descriptors(&source) => Error::TooManyOpenFiles { file: file.to_path_buf() },
             _ => Error::Io(Box::new(IoFailure {
                 op,
                 file: file.to_path_buf(),

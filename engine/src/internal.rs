@@ -18,6 +18,7 @@ pub use crate::embedded::upkeep::{Maintenance, MaintenanceStep, UpkeepThread};
 pub use crate::erase::{ErasureStep, PageErasure};
 pub use crate::error::without_advice;
 pub use crate::inspect::salvage::{StoreExt, TreePart};
+pub use crate::io::descriptors::is_out_of_descriptors;
 pub use crate::io::new_file::{
     CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename,
 };

@@ -37,7 +37,7 @@ impl AnchoredVfs {
 
     fn checked(&self) -> io::Result<&dyn Vfs> {
         if let Some(own) = self.tree_file.get()
-            && self.inner.open(&self.tree_path, OpenHow::Read)?.identity()? != own.identity()?
+            && self.inner.identity_of(&self.tree_path)? != own.identity()?
         {
             return Err(io::Error::other(
                 "the directory was moved while it was open, and another store has its path",

@@ -88,8 +88,8 @@ impl RevisionStore {
     /// crash keeps all of the values or none.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] changes nothing. After any other error, open the store again to see whether it has the
-    /// values.
+    /// [`Error::TooLarge`] and [`Error::TooManyOpenFiles`] change nothing. After any other error, open the store again
+    /// to see whether it has the values.
     pub fn write(&mut self, values: &[impl AsRef<[u8]>]) -> Result<u64> {
         let newest = self.read().newest();
         let bytes = values.iter().map(|value| key_of(0).len() + value.as_ref().len()).sum();
@@ -130,6 +130,8 @@ impl RevisionStore {
         if entries.is_empty() {
             return Ok(());
         }
+        // If no new segment can be created, no entry must be left in the WAL's queue.
+        wal.reserve_append(entries.iter().map(|entry| entry.data.len()))?;
         wal.append(entries.iter().cloned().map(Record::Entry).collect())?;
         let applied = wal.sync().and_then(|durable| {
             self.upkeep.mark_end_if_due();

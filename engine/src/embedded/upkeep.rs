@@ -4,7 +4,8 @@
 //! Owns      the thread and its clock. It makes checkpoints, prepares, seals and releases WAL segments, gives free
 //!           space back, and runs the store's own maintenance.
 //! Holds     1. the writer waits while two overlays are full, so memory is bounded;
-//!           2. a lack of disk space fails only the call that meets it, and the thread tries again;
+//!           2. a lack of disk space or of file descriptors fails only the call that meets it, and the thread tries
+//!              again;
 //!           3. the thread ends at any other failure, and the writer gets that error;
 //!           4. the thread has ended when the drop of [`UpkeepThread`] returns.
 //! Never     changes a value.
@@ -290,7 +291,7 @@ impl UpkeepWorker {
             };
             let next_pause = match &round {
                 Ok(Progress::More) => Ok(Duration::ZERO),
-                Ok(Progress::Done) => Ok(POLL_INTERVAL),
+                Ok(Progress::Done) | Err(Error::TooManyOpenFiles { .. }) => Ok(POLL_INTERVAL),
                 Err(Error::NoSpace { .. }) => self.back_off(),
                 Err(error) => Err(error.clone()),
             };
@@ -402,7 +403,7 @@ impl UpkeepWorker {
             // The newest segment is never released, so a small one must take its place.
             wal.rest()?;
             match wal.begin_erasure() {
-                Ok(()) | Err(Error::NoSpace { .. }) => {}
+                Ok(()) | Err(Error::NoSpace { .. } | Error::TooManyOpenFiles { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::OFlags;
 
+use super::OpenHow;
+use super::descriptors::is_out_of_descriptors;
 use super::fallback::{self, Fallback};
 
 /// Memory, offset and length must be multiples of this.
@@ -31,8 +33,7 @@ thread_local! {
 
 #[derive(Debug, Default)]
 pub(super) struct DirectWriter {
-    /// Holds `None` if the file cannot be opened in this way.
-    file: OnceLock<Option<File>>,
+    file: DirectFile,
     refused: AtomicBool,
 }
 
@@ -45,7 +46,7 @@ impl DirectWriter {
         if !is_aligned || self.refused.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let Some(direct) = self.file.get_or_init(|| reopen(file, OpenOptions::new().write(true))) else {
+        let Some(direct) = self.file.get(file, OpenHow::ReadWrite) else {
             return Ok(false);
         };
         let write_with_own_buffer =
@@ -74,15 +75,31 @@ impl DirectWriter {
     }
 }
 
-/// Opens the file again, to pass the page cache. It goes through the descriptor, because the name may now belong to
-/// another file.
-pub(super) fn reopen(file: &File, options: &mut OpenOptions) -> Option<File> {
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let opened = options.custom_flags(OFlags::DIRECT.bits().cast_signed()).open(&path);
-    if let Err(error) = &opened {
-        fallback::record(Fallback::DirectIo, format_args!("open {path} with O_DIRECT: {error}"));
+/// A second descriptor of a file, which passes the page cache. It holds `None` if the system does not support this.
+#[derive(Debug, Default)]
+pub(super) struct DirectFile(OnceLock<Option<File>>);
+
+impl DirectFile {
+    /// Opens `file` again at the first call. It goes through the descriptor, because the name may now belong to another
+    /// file.
+    pub(super) fn get(&self, file: &File, how: OpenHow) -> Option<&File> {
+        if let Some(known) = self.0.get() {
+            return known.as_ref();
+        }
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let mut options = OpenOptions::new();
+        options.read(how == OpenHow::Read).write(how != OpenHow::Read);
+        let opened = options.custom_flags(OFlags::DIRECT.bits().cast_signed()).open(&path);
+        match &opened {
+            Ok(_) => {}
+            // The next call tries again.
+            Err(error) if is_out_of_descriptors(error) => return None,
+            Err(error) => {
+                fallback::record(Fallback::DirectIo, format_args!("open {path} with O_DIRECT: {error}"));
+            }
+        }
+        self.0.get_or_init(|| opened.ok()).as_ref()
     }
-    opened.ok()
 }
 
 /// Returns an empty buffer that has room for `bytes` from an aligned address on.

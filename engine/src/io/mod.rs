@@ -9,6 +9,7 @@
 //! Never     knows what a page, a batch or a checkpoint is; retries a failed write or sync.
 
 mod aligned;
+pub(crate) mod descriptors;
 mod direct;
 mod fallback;
 mod file_system;

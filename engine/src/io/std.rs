@@ -11,7 +11,7 @@
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -21,7 +21,10 @@ use rustix::io::Errno;
 use super::aligned::DIRECT_ALIGN;
 use super::fallback::{self, Fallback, unless_refused};
 use super::file_system::{BTRFS_EXTENT_BYTES, FileSystemKind, disable_copy_on_write};
-use super::{AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, direct, map, sys};
+use super::new_file::parent_of;
+use super::{
+    AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, descriptors, direct, map, sys,
+};
 
 /// Buffers given to one `pwritev`. The kernel's own limit is 1024.
 const WRITE_SLICES_MAX: usize = 512;
@@ -41,17 +44,14 @@ pub struct StdVfs;
 struct StdFile {
     file: File,
     path: PathBuf,
-    /// A second descriptor that reads past the page cache. It holds `None` if the system does not support this.
-    direct: OnceLock<Option<File>>,
+    direct_reader: direct::DirectFile,
     direct_writer: direct::DirectWriter,
     file_system: OnceLock<FileSystemKind>,
+    /// The directory of a new file, so that a sync of its name needs no further descriptor.
+    _dir: Option<Arc<File>>,
 }
 
 impl StdFile {
-    fn direct(&self) -> Option<&File> {
-        self.direct.get_or_init(|| direct::reopen(&self.file, OpenOptions::new().read(true))).as_ref()
-    }
-
     fn is_on_btrfs(&self) -> bool {
         *self.file_system.get_or_init(|| FileSystemKind::of_file(&self.file)) == FileSystemKind::Btrfs
     }
@@ -78,7 +78,7 @@ impl StdFile {
 
     /// Reads past the page cache. Returns `false` if the system refuses this for the file or the range.
     fn read_direct(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
-        let Some(file) = self.direct() else { return Ok(false) };
+        let Some(file) = self.direct_reader.get(&self.file, OpenHow::Read) else { return Ok(false) };
         let read = if bytes.as_ptr().addr().is_multiple_of(DIRECT_ALIGN) {
             file.read_exact_at(bytes, offset)
         } else {
@@ -141,12 +141,14 @@ impl Vfs for StdVfs {
             OpenHow::Create => options.create(true),
             OpenHow::CreateNew => options.create_new(true),
         };
+        let dir = if how == OpenHow::CreateNew { descriptors::keep_dir(parent_of(path))? } else { None };
         let file = StdFile {
             file: options.open(path)?,
             path: path.to_path_buf(),
-            direct: OnceLock::new(),
+            direct_reader: Default::default(),
             direct_writer: Default::default(),
             file_system: OnceLock::new(),
+            _dir: dir,
         };
         if how == OpenHow::CreateNew && file.is_on_btrfs() {
             // The file works without this, and `inspect_files` names it then.
@@ -164,7 +166,7 @@ impl Vfs for StdVfs {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        rustix::fs::fsync(File::open(path)?)?;
+        rustix::fs::fsync(descriptors::open_dir(path)?)?;
         Ok(())
     }
 
@@ -198,6 +200,10 @@ impl Vfs for StdVfs {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         path.try_exists()
+    }
+
+    fn identity_of(&self, path: &Path) -> io::Result<Option<u64>> {
+        Ok(Some(identity(&fs::metadata(path)?)))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -303,19 +309,13 @@ impl VFile for StdFile {
     }
 
     fn allocated_bytes(&self) -> io::Result<Option<u64>> {
-        use std::os::unix::fs::MetadataExt as _;
         // Some network file systems report no blocks at all.
         let blocks = self.file.metadata()?.blocks();
         Ok((blocks > 0).then_some(blocks * 512))
     }
 
     fn identity(&self) -> io::Result<Option<u64>> {
-        use std::os::unix::fs::MetadataExt as _;
-        let metadata = self.file.metadata()?;
-        // A file system reuses the numbers of inodes. The number of the device may change at a restart.
-        let born = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-        let born_ns = born.map_or(0, |born| born.as_nanos() as u64);
-        Ok(Some(crate::random::mix(metadata.ino()) ^ born_ns))
+        Ok(Some(identity(&self.file.metadata()?)))
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
@@ -338,6 +338,13 @@ impl VFile for StdFile {
     fn map(&self, reserve: u64) -> io::Result<Option<MapView>> {
         MapView::new(&self.file, &self.path, reserve).map(Some)
     }
+}
+
+fn identity(metadata: &fs::Metadata) -> u64 {
+    // A file system reuses the numbers of inodes. The number of the device may change at a restart.
+    let born = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    let born_ns = born.map_or(0, |born| born.as_nanos() as u64);
+    crate::random::mix(metadata.ino()) ^ born_ns
 }
 
 /// Retries the call as long as signals interrupt it.

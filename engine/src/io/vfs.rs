@@ -50,6 +50,11 @@ pub trait Vfs: Send + Sync + fmt::Debug {
     fn create_dir(&self, path: &Path) -> io::Result<()>;
     /// Returns true if a file or directory has this name.
     fn exists(&self, path: &Path) -> io::Result<bool>;
+    /// Returns the [`identity`](VFile::identity) of the file that has this name. The default needs a free file
+    /// descriptor, so a type that wraps another file system should forward this call.
+    fn identity_of(&self, path: &Path) -> io::Result<Option<u64>> {
+        self.open(path, OpenHow::Read)?.identity()
+    }
     /// Takes the exclusive lock on `path`, and makes the file if needed. Does not wait: returns `WouldBlock` if
     /// another holder has the lock, in this process or another. A `Database` also asks for the lock of its directory,
     /// and ignores any other error of that call.

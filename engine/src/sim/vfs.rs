@@ -454,6 +454,12 @@ impl Vfs for SimVfs {
         Ok(Arc::new(SimFile { disk: self.clone(), ino, how }))
     }
 
+    fn identity_of(&self, path: &Path) -> io::Result<Option<u64>> {
+        let mut state = self.state();
+        state.enter_or_fail(CallKind::Name)?;
+        Ok(Some(*state.cache.names.get(path).ok_or(ErrorKind::NotFound)?))
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.enter_or_fail(CallKind::Name)?;

@@ -470,7 +470,11 @@ impl Wal {
             (shared.next_segment_bytes, self.spares_wanted(&shared))
         };
         let bytes = self.options.affordable_bytes(&self.files.dir, bytes);
-        self.files.prepare(bytes, wanted, budget).map_err(|e| self.poison_unless_full(e))
+        match self.files.prepare(bytes, wanted, budget) {
+            // No file was created, and the next call tries again.
+            Err(Error::TooManyOpenFiles { .. }) => Ok(Progress::Done),
+            prepared => prepared.map_err(|e| self.poison_unless_full(e)),
+        }
     }
 
     /// Removes all spares, which gives their space back to the file system. The caller does this when something else

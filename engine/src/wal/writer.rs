@@ -4,7 +4,8 @@
 //! Owns      the end of the newest segment: the place of the next batch, its number and its chain.
 //! Holds     1. one sync is one write and one `fdatasync`, except when a segment is full;
 //!           2. a segment is durable before the next one has its name;
-//!           3. a full disk is found before anything is written, and the queued records stay in the queue.
+//!           3. a full disk or a lack of file descriptors is found before anything is written, and the queued records
+//!              stay in the queue.
 //! Never     waits for more records.
 
 use std::collections::VecDeque;
@@ -112,11 +113,7 @@ impl Wal {
     /// If an entry leaves a gap, or replaces one that the WAL no longer has.
     pub fn append(&self, records: RecordBatch) -> Result<BatchNo> {
         let added: usize = records.iter().map(batch::record_bytes).sum();
-        if added > APPEND_BYTES_MAX {
-            let bytes = added as u64;
-            let bytes_max = APPEND_BYTES_MAX as u64;
-            return Err(Error::TooLarge { what: "append to the log", bytes, bytes_max });
-        }
+        check_append_size(added)?;
         let mut shared = self.shared();
         shared.healthy()?;
         let shared = &mut *shared;
@@ -164,9 +161,10 @@ impl Wal {
     /// Makes everything appended so far durable, with one write and one fsync.
     ///
     /// # Errors
-    /// [`Error::NoSpace`] if the disk has no room for a new segment. Nothing is lost: the records stay queued, and a
-    /// later call can succeed. Any other error is fatal, and every later call returns [`Error::Poisoned`]. If a write
-    /// into an existing segment finds no room, this call already returns [`Error::Poisoned`].
+    /// [`Error::NoSpace`] or [`Error::TooManyOpenFiles`] if a new segment cannot be created. Nothing is lost: the records
+    /// stay queued, and a later call can succeed. Any other error is fatal, and every later call returns
+    /// [`Error::Poisoned`]. If a write into an existing segment finds no room, this call already returns
+    /// [`Error::Poisoned`].
     pub fn sync(&self) -> Result<DurablePoint> {
         self.write(true)
     }
@@ -190,7 +188,7 @@ impl Wal {
     /// Takes the disk space for entries with these lengths of data, which are then appended one by one and synced.
     ///
     /// # Errors
-    /// As [`Wal::sync`], but after [`Error::NoSpace`] no record waits in the queue.
+    /// As [`Wal::sync`], but after an error that is not fatal no record waits in the queue.
     pub(crate) fn reserve(&self, entry_bytes: impl Iterator<Item = usize>) -> Result<()> {
         assert!(!self.options.parity, "this counts no parity blocks");
         let records: usize = entry_bytes.map(batch::entry_record_bytes).sum();
@@ -201,6 +199,12 @@ impl Wal {
             return Ok(());
         }
         self.change_segment_now(bytes).map(drop)
+    }
+
+    /// Does the same for entries that are then appended together.
+    pub(crate) fn reserve_append(&self, entry_bytes: impl Iterator<Item = usize> + Clone) -> Result<()> {
+        check_append_size(entry_bytes.clone().map(batch::entry_record_bytes).sum())?;
+        self.reserve(entry_bytes)
     }
 
     /// Continues in a new segment with room for `batch_bytes`, even if the present one has some. Returns its number.
@@ -273,6 +277,17 @@ impl Wal {
         }
         if sync { writer.sync() } else { Ok(()) }
     }
+}
+
+fn check_append_size(bytes: usize) -> Result<()> {
+    if bytes <= APPEND_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Error::TooLarge {
+        what: "append to the log",
+        bytes: bytes as u64,
+        bytes_max: APPEND_BYTES_MAX as u64,
+    })
 }
 
 impl WalShared {
@@ -576,15 +591,16 @@ impl SegmentWriter {
 
     /// Ends all writing after `error`, unless another try is safe. Returns the error for the caller.
     fn fail(&self, shared: &mut WalShared, error: Error) -> Error {
-        // Only a full disk that left no write in doubt allows another try.
-        if error.is_full() && !self.dirty {
+        // Only a shortage that left no write in doubt allows another try.
+        let is_shortage = error.is_full() || matches!(error, Error::TooManyOpenFiles { .. });
+        if is_shortage && !self.dirty {
             return error;
         }
         let poisoned = error.poison(&self.segment.path);
         if !planted("wal-goes-on-after-a-failed-sync") {
             shared.poisoned.get_or_insert_with(|| poisoned.clone());
         }
-        if error.is_full() { poisoned } else { error }
+        if is_shortage { poisoned } else { error }
     }
 
     pub(super) fn count(&self, shared: &mut WalShared) {

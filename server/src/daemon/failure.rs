@@ -91,6 +91,7 @@ pub(crate) fn status_of_engine(error: &EngineError) -> ExitStatus {
         full if full.is_full() => ExitStatus::DiskFull,
         EngineError::Corrupt(_) => ExitStatus::DataDamaged,
         EngineError::Io(_) => ExitStatus::DataUnreadable,
+        EngineError::TooManyOpenFiles { .. } => ExitStatus::Descriptors,
         EngineError::Locked { .. } => ExitStatus::DataInUse,
         EngineError::Format(_) => ExitStatus::DataForeign,
         _ => ExitStatus::Failed,

@@ -14,7 +14,7 @@ use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use cairn_tests::request::put;
 use futures_util::stream;
 use prost::Message as _;
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
 use std::{
     fs,
     os::unix::process::ExitStatusExt as _,
@@ -336,6 +336,36 @@ fn too_few_descriptors_are_told() {
     let [_, text, _] = last(&String::from_utf8_lossy(&output.stderr));
     assert!(text.contains("file descriptor limit of etcd process is too low; please set higher"), "{text}");
     assert!(!dir.path().join("data").exists());
+}
+
+#[test]
+fn writes_wait_while_the_member_has_no_file_descriptor_and_then_continue() {
+    // The values fill more than the first segment and its spares.
+    const PUTS: i64 = 12;
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let mut daemon = Daemon::start(&[]);
+    let mut kv = runtime.block_on(daemon.kv());
+    runtime.block_on(kv.put(put("before", "v"))).expect("written");
+
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let no_descriptor = Rlimit { current: Some(0), maximum };
+    let usual = prlimit(Some(daemon.pid()), Resource::Nofile, no_descriptor).expect("it is our child");
+    let writing = runtime.spawn(async move {
+        for number in 0..PUTS {
+            kv.put(put(format!("k{number}"), vec![7; 1 << 20])).await.expect("written");
+        }
+    });
+    daemon.wait_for("writes wait for a free file descriptor");
+    prlimit(Some(daemon.pid()), Resource::Nofile, usual).expect("it is our child");
+    runtime.block_on(writing).expect("no put has failed");
+
+    daemon.signal(Signal::KILL);
+    daemon.wait_for_any_end();
+    let daemon = Daemon::start_in(daemon.stop_ended(), &[]);
+    let count =
+        pb::RangeRequest { key: "k".into(), range_end: "l".into(), count_only: true, ..Default::default() };
+    let found = runtime.block_on(async { daemon.kv().await.range(count).await });
+    assert_eq!(found.expect("a count").into_inner().count, PUTS);
 }
 
 // rule: E2-13

@@ -48,7 +48,8 @@ pub enum DatabaseError {
     /// compactions unless something else has filled the disk. Writes work again as soon as there is space.
     #[error("the disk is nearly full: free some space, or delete keys and compact")]
     DiskFull,
-    /// The disk failed or has no space for a new file, the files are corrupt, or the directory is in use.
+    /// The disk failed or has no space for a new file, the files are corrupt, or the directory is in use. Or the process
+    /// has no free file descriptor: after [`Error::TooManyOpenFiles`], nothing was written and later writes can succeed.
     #[error("{}", describe(.0))]
     Storage(Error),
 }

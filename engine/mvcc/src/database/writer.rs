@@ -80,8 +80,12 @@ impl Writer {
         };
         writer.files.replay(|entries| writer.replay(entries))?;
         writer.upkeep.catch_up_after_short_runs();
-        if writer.files.wal.last_index() == 0 && writer.commit(vec![Command::begin()])?[0].is_err() {
-            return Err(Error::NoSpace { file: writer.files.wal_dir.clone() });
+        if writer.files.wal.last_index() == 0 {
+            match writer.commit(vec![Command::begin()])?.remove(0) {
+                Ok(_) => {}
+                Err(DatabaseError::Storage(error)) => return Err(error),
+                Err(_) => return Err(Error::NoSpace { file: writer.files.wal_dir.clone() }),
+            }
         }
         Ok((writer, reader))
     }
@@ -90,7 +94,11 @@ impl Writer {
         if let Some(failure) = self.upkeep.failure() {
             return Err(failure);
         }
-        let verdicts = self.disk_guard.lock().admit(&group, &self.files, &self.upkeep)?;
+        let verdicts = match self.disk_guard.lock().admit(&group, &self.files, &self.upkeep) {
+            // Nothing was executed or logged, so only this group fails.
+            Err(error @ Error::TooManyOpenFiles { .. }) => return Ok(vec![Err(error.into()); group.len()]),
+            verdicts => verdicts?,
+        };
         let admitted = group.into_iter().zip(&verdicts).filter_map(|(command, fits)| fits.then_some(command));
         let mut results = self.commit_admitted(admitted.collect())?.into_iter();
         let result_of = |fits| match fits {

@@ -13,6 +13,7 @@
 use super::datadir::DataDir;
 use cairn_engine::{
     Error,
+    internal::is_out_of_descriptors,
     io::{FileSystemKind, OpenHow, StdVfs, VFile, Vfs},
 };
 use parking_lot::Mutex;
@@ -398,7 +399,12 @@ impl ReserveFile {
         if self.is_on_btrfs {
             len -= len % BTRFS_EXTENT_BYTES;
         }
-        self.vfs.open(&self.path, OpenHow::ReadWrite)?.set_len(len)?;
+        let file = match self.vfs.open(&self.path, OpenHow::ReadWrite) {
+            // The disk stays full for now. The callers try again after that error, and after no other.
+            Err(error) if is_out_of_descriptors(&error) => return Err(ErrorKind::StorageFull.into()),
+            file => file?,
+        };
+        file.set_len(len)?;
         self.measure();
         Ok(())
     }

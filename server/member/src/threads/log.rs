@@ -3,7 +3,8 @@
 //!
 //! Owns      the calls of `Wal::sync` and `Wal::seal`, and the pace of the WAL's end marker.
 //! Holds     an entry is reported as durable only after a sync that covers it.
-//! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the WAL.
+//! Never     continues after a failed write, unless it only lacked disk space or a file descriptor: the member ends, and
+//!           recovers from the WAL.
 
 use super::{IDLE, guard::GuardedStage};
 use crate::{
@@ -25,8 +26,8 @@ const QUIET: Duration = Duration::from_millis(100);
 /// The end marker lags by the writes of at most this time. Otherwise each sync would cost a further system
 /// call.
 const MARKER_LAG: Duration = Duration::from_millis(10);
-/// The pause before the next try on a full disk.
-const FULL_RETRY: Duration = Duration::from_millis(200);
+/// The pause before the next try on a full disk, or without a free file descriptor.
+const SHORTAGE_RETRY: Duration = Duration::from_millis(200);
 
 /// The parts of the member that the WAL's stage uses.
 pub(crate) struct LogParts {
@@ -127,8 +128,10 @@ impl LogStage {
 fn sync(parts: &LogParts) -> Option<(u64, Instant)> {
     let started = Instant::now();
     let mut failures: u32 = 0;
+    let mut lacks_descriptor = false;
     loop {
-        let attempt_began = if failures == 0 { started } else { Instant::now() };
+        let is_first_attempt = failures == 0 && !lacks_descriptor;
+        let attempt_began = if is_first_attempt { started } else { Instant::now() };
         let (synced, ended) = parts.disk.time_log_write(attempt_began, Wal::sync);
         match synced {
             Ok(point) => {
@@ -154,9 +157,17 @@ fn sync(parts: &LogParts) -> Option<(u64, Instant)> {
                     parts.life.fail(error);
                     return None;
                 }
-                std::thread::sleep(FULL_RETRY);
+                std::thread::sleep(SHORTAGE_RETRY);
                 failures = failures.saturating_add(1);
                 parts.disk.space.reserves.log_failed(failures);
+            }
+            // The entries stay queued here too. To the other members, this one looks as if its disk hung.
+            Err(error @ Error::TooManyOpenFiles { .. }) if !parts.life.is_ended() => {
+                if !lacks_descriptor {
+                    warn!(%error, "writes wait for a free file descriptor");
+                }
+                lacks_descriptor = true;
+                std::thread::sleep(SHORTAGE_RETRY);
             }
             Err(error) => {
                 parts.life.fail(parts.disk.failure_of(error));
@@ -170,7 +181,7 @@ fn seal(parts: &LogParts) {
     let (sealed, _) = parts.disk.time_log_write(Instant::now(), Wal::seal);
     match sealed {
         Ok(()) => {}
-        Err(Error::NoSpace { .. }) => {}
+        Err(Error::NoSpace { .. } | Error::TooManyOpenFiles { .. }) => {}
         Err(error) => parts.life.fail(parts.disk.failure_of(error)),
     }
 }
