@@ -6,6 +6,7 @@
 
 use crate::{
     cluster::get,
+    http,
     members::{Members, run},
     proxies,
     support::{raw_call, until},
@@ -121,5 +122,28 @@ fn without_a_leader_only_a_write_that_never_left_gets_a_status_that_the_go_clien
         until(|| async { direct.clone().put(put("later", "v")).await.ok() }).await;
         let never = direct.clone().range(get("never".to_owned(), false)).await.expect("a read");
         assert_eq!(never.into_inner().count, 0);
+    });
+}
+
+// rule: HDR-3
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn the_term_in_a_header_does_not_follow_the_elections_of_a_lone_member() {
+    run(async {
+        let mut pair = Members::start(2, &["--pre-vote=false"]);
+        let mut kv = pair.urls(0).kv().await;
+        let _dir = block_in_place(|| pair.kill(1));
+        let address = pair.member(0).url().replace("http://", "");
+        let current_term = async || {
+            let page = http::get(&address, "/debug/vars").await.body;
+            let variables: serde_json::Value = serde_json::from_str(&page).expect("JSON");
+            variables["raft.status"]["term"].as_u64().expect("a term")
+        };
+        let term_at_kill = current_term().await;
+        until(|| async { (current_term().await > term_at_kill).then_some(()) }).await;
+
+        let read = kv.range(get("k".to_owned(), true)).await.expect("a serializable read").into_inner();
+        let term = read.header.expect("a header").raft_term;
+        assert!((1..=term_at_kill).contains(&term), "{term} after {term_at_kill}");
     });
 }

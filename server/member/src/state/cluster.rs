@@ -119,7 +119,8 @@ impl ClusterState {
             cluster_id: self.cluster_id.0,
             member_id: self.member_id.0,
             revision,
-            raft_term: self.raft.term.load(Ordering::Relaxed),
+            // A partitioned member may raise its current term alone. Clients take a lower term for a stale member.
+            raft_term: self.raft.applied_term.load(Ordering::Relaxed),
         }
     }
 
