@@ -14,8 +14,9 @@ use super::{
 };
 use std::{collections::VecDeque, ops::Range};
 
-/// No further entry is released while the unapplied ones have this size.
-const UNAPPLIED_BYTES_MAX: usize = 128 << 20;
+/// No further entry is released while the unapplied ones have this size. It is outside the memory budget, so it must
+/// suit the smallest member. The apply needs only a few batches to stay busy.
+const UNAPPLIED_BYTES_MAX: usize = 32 << 20;
 /// What an entry takes in the host's queue, besides its data.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// The released entries are counted in parts of about this size.

@@ -345,8 +345,8 @@ fn a_follower_that_applies_nothing_knows_it_after_an_election_timeout() {
 }
 
 #[test]
-fn entries_beyond_128_mib_wait_in_the_log_until_the_host_applies_again() {
-    const WRITES: u64 = 140;
+fn entries_beyond_32_mib_wait_in_the_log_until_the_host_applies_again() {
+    const WRITES: u64 = 44;
     let mut cluster = Cluster::led(1);
     cluster.work(1);
     let first = cluster.last(1) + 1;
@@ -360,7 +360,7 @@ fn entries_beyond_128_mib_wait_in_the_log_until_the_host_applies_again() {
         cluster.step(1, Input::Durable { batch });
     }
     assert_eq!(cluster.member(1).replica.committed(), first + WRITES - 1);
-    assert_eq!(cluster.member(1).effects.committed.len(), 128);
+    assert_eq!(cluster.member(1).effects.committed.len(), 32);
 
     cluster.work(1);
     cluster.work(1);
@@ -375,7 +375,7 @@ fn a_member_that_applies_nothing_campaigns_without_reading_its_backlog() {
     timed.stuck.push(2);
     let put = cairn_proto::etcdserverpb::PutRequest { value: vec![0; 1 << 20].into(), ..Default::default() };
     let data = Command::Put(put).encode(1);
-    for id in 1..=140 {
+    for id in 1..=44 {
         let proposal =
             Proposal { id, kind: EntryKind::Normal, leader_only: false, data: data.clone(), carried: "put" };
         timed.cluster.step(1, Input::Propose(vec![proposal]));

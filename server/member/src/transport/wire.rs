@@ -6,10 +6,12 @@
 //! Holds     1. a frame is never larger than its reader allows, whatever its head says;
 //!           2. a frame that changed on its way is refused, so a faulty link or proxy cannot change an entry;
 //!           3. the messages and entries in a frame are counted before they are decoded: two bytes can become two
-//!              hundred in memory.
+//!              hundred in memory;
+//!           4. each frame has an allocation of its own size, because the entries in it keep that memory until they are
+//!              applied.
 //! Never     decides who may connect.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use cairn_core::replica::message::PeerMessage;
 use cairn_engine::snapshot::StreamPosition;
 use futures_util::stream;
@@ -255,7 +257,10 @@ pub enum FrameError {
 /// The frames of a body.
 pub struct FrameReader<B> {
     body: B,
-    buffer: BytesMut,
+    /// The beginning of the next frame, with its head.
+    buffer: Vec<u8>,
+    /// The bytes that have arrived after those.
+    unread: Bytes,
     bytes_max: usize,
 }
 
@@ -269,7 +274,7 @@ where
     }
 
     pub fn new(body: B, bytes_max: usize) -> FrameReader<B> {
-        FrameReader { body, buffer: BytesMut::new(), bytes_max }
+        FrameReader { body, buffer: Vec::new(), unread: Bytes::new(), bytes_max }
     }
 
     /// Waits for the next frame and returns its content, or `None` at the end. The caller may drop this future while
@@ -297,7 +302,7 @@ where
             match self.body.frame().await {
                 Some(Ok(part)) => {
                     if let Ok(data) = part.into_data() {
-                        self.buffer.extend_from_slice(&data);
+                        self.unread = data;
                     }
                 }
                 Some(Err(error)) => return Err(FrameError::Body(error.to_string())),
@@ -315,7 +320,7 @@ where
         on_part: impl Fn(usize),
     ) -> Result<Option<Bytes>, FrameError> {
         loop {
-            let buffered = self.buffer.len();
+            let buffered = self.buffer.len() + self.unread.len();
             match timeout(silence, self.next_with_progress(&on_part)).await {
                 Ok(next) => return next,
                 Err(_) if self.buffer.len() > buffered => {}
@@ -334,6 +339,7 @@ where
     }
 
     fn take(&mut self) -> Result<Option<Bytes>, FrameError> {
+        self.fill(HEAD_BYTES);
         let Some((&[packed, a, b, c, d, sum @ ..], _)) = self.buffer.split_first_chunk::<HEAD_BYTES>() else {
             return Ok(None);
         };
@@ -344,17 +350,29 @@ where
         if bytes > self.bytes_max {
             return Err(FrameError::TooLarge { found: bytes, max: self.bytes_max });
         }
+        self.fill(HEAD_BYTES + bytes);
         if self.buffer.len() < HEAD_BYTES + bytes {
             return Ok(None);
         }
-        self.buffer.advance(HEAD_BYTES);
-        let content = self.buffer.split_to(bytes).freeze();
+        let mut content = Bytes::from(std::mem::take(&mut self.buffer));
+        content.advance(HEAD_BYTES);
         let stated = u32::from_be_bytes(sum);
         let found = crc32fast::hash(&content);
         if stated != found {
             return Err(FrameError::Changed { stated, found });
         }
         Ok(Some(content))
+    }
+
+    /// Moves unread bytes into the buffer until it has `wanted`. A head alone reserves no memory for its frame.
+    fn fill(&mut self, wanted: usize) {
+        let missing = wanted.saturating_sub(self.buffer.len());
+        let part = self.unread.split_to(missing.min(self.unread.len()));
+        let needed = self.buffer.len() + part.len();
+        if needed > self.buffer.capacity() {
+            self.buffer.reserve_exact(wanted.min(2 * needed) - self.buffer.len());
+        }
+        self.buffer.extend_from_slice(&part);
     }
 }
 
@@ -374,6 +392,20 @@ mod tests {
         assert_eq!(frames.expect::<Hello>().await.expect("whole"), hello);
         assert_eq!(frames.expect::<MessageBatch>().await.expect("whole"), MessageBatch::default());
         assert!(frames.next().await.expect("the end").is_none());
+    }
+
+    #[tokio::test]
+    async fn a_frame_keeps_no_more_memory_than_its_size() {
+        let sizes = [(1 << 20) + 50, 100, 0, 70_000];
+        let whole = sizes.map(|size| raw_frame(&vec![7; size])).concat();
+        let pieces =
+            whole.chunks(16 << 10).map(|piece| Ok::<_, String>(Frame::data(Bytes::copy_from_slice(piece))));
+        let mut frames = FrameReader::new(StreamBody::new(stream::iter(pieces)), 2 << 20);
+        for size in sizes {
+            let content = frames.next().await.expect("whole").expect("a frame");
+            assert!(content == vec![7; size]);
+            assert_eq!(content.try_into_mut().expect("it shares no memory").capacity(), size);
+        }
     }
 
     #[test]
