@@ -13,6 +13,7 @@ use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::put;
 use futures_util::stream;
 use http_body_util::{BodyExt as _, Full};
+use rustix::process::Signal;
 use std::{
     future::Future,
     time::{Duration, Instant},
@@ -268,6 +269,27 @@ fn whether_a_change_endangers_the_quorum_is_for_the_member_to_say_that_is_asked(
         assert_eq!(refused, (Code::Unavailable, "etcdserver: unhealthy cluster".to_owned()));
         let added = members.urls(0).cluster().await.member_add(wanted(1)).await.expect("it does not ask");
         assert_eq!(added.into_inner().members.len(), 4);
+    });
+}
+
+// rule: SR-2, SR-4
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn a_voter_that_is_connected_but_does_not_respond_completes_no_quorum() {
+    run(async {
+        let mut members = Members::start(3, &[]);
+        let leader = members.leader().await;
+        let [paused, other] = [1, 2].map(|step| (leader + step) % 3);
+        let [paused_id, other_id] = [members.id(paused).await, members.id(other).await];
+        // This succeeds only once all voters have been connected for long enough.
+        add(&members.urls(leader), &MemberUrls::new("learner"), true).await;
+        let cluster = members.urls(leader).cluster().await;
+        let remove = async |id| cluster.clone().member_remove(pb::MemberRemoveRequest { id }).await;
+
+        members.member(paused).signal(Signal::STOP);
+        let refused = told(remove(other_id).await);
+        assert_eq!(refused, (Code::Unavailable, "etcdserver: unhealthy cluster".to_owned()));
+        healthy(|| remove(paused_id)).await;
     });
 }
 

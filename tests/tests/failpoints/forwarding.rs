@@ -91,6 +91,28 @@ async fn revisions(responses: &mut Streaming<pb::WatchResponse>, last: i64) -> V
     seen
 }
 
+// rule: SR-4
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_healthy_voter_is_removed_beside_one_whose_disk_hangs() {
+    let trio = Trio::start(Program::cairn_next()).await;
+    let mut healthy = trio.servers[(trio.sick + 1) % MEMBERS].client().await;
+    let id =
+        healthy.kv.range(get("k")).await.expect("a read").into_inner().header.expect("a header").member_id;
+    // This succeeds only once all voters have been connected for long enough.
+    let learner = pb::MemberAddRequest { peer_urls: vec!["http://127.0.0.1:1".into()], is_learner: true };
+    let leader = trio.servers[trio.leader].client().await;
+    accepted(async || leader.clone().cluster.member_add(learner.clone()).await).await;
+
+    trio.hang_disk(FOR_GOOD_S).await;
+    trio.put_at_leader().await;
+    trio.wait_until_hung().await;
+    for server in &trio.servers {
+        let removal = server.client().await.cluster.member_remove(pb::MemberRemoveRequest { id }).await;
+        assert_eq!(removal.expect_err("the quorum needs that voter").message(), errors::UNHEALTHY.text);
+    }
+    trio.put_at_leader().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_are_served_and_the_health_check_fails() {
     let trio = Trio::start(Program::cairn_next()).await;

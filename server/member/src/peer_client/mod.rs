@@ -8,5 +8,6 @@
 pub(crate) mod disk_space;
 pub(crate) mod hashes;
 pub(crate) mod members;
+pub(crate) mod progress;
 pub(crate) mod slices;
 pub(crate) mod versions;

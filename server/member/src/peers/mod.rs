@@ -14,8 +14,15 @@ pub mod members;
 mod slices;
 mod unknown_callers;
 
-use crate::{handle::Member, peer_client::disk_space::DISK_SPACE};
-use ::http::{Request, Response};
+use crate::{
+    handle::Member,
+    peer_client::{
+        disk_space::DISK_SPACE,
+        progress::{PROGRESS, progress_text},
+    },
+    transport::http::reply,
+};
+use ::http::{Request, Response, StatusCode};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 
 #[doc(hidden)]
@@ -82,6 +89,7 @@ pub fn is_ours(path: &str) -> bool {
         || leases::is_ours(path)
         || members::is_ours(path)
         || path == DISK_SPACE
+        || path == PROGRESS
 }
 
 /// Serves a request from `address`. `is_certified` says that the caller has shown a member's certificate.
@@ -102,6 +110,7 @@ pub async fn serve_from(
     match callers::admit(shared, is_certified, request.headers()) {
         Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,
         Ok(_) if path == DISK_SPACE => disk_space::serve(member),
+        Ok(_) if path == PROGRESS => reply(StatusCode::OK, progress_text(shared.raft.health())),
         Ok(caller_kind) => members::serve_to(member, caller_kind, request).await,
         Err(rejection) => {
             shared.peers.refuse_caller(None, &rejection.1);

@@ -11,7 +11,7 @@
 use crate::{
     access::{Authorizer, Linearizer, Proposer},
     options::MemberOptions,
-    peer_client::members,
+    peer_client::{hashes::other_members, members, progress::is_left_behind},
     state::{ClusterState, Lifecycle, ReplicaMessage, ThreadQueues},
     types::{Caller, ClientContext, wall_s},
 };
@@ -28,6 +28,7 @@ use cairn_proto::{
     errors, etcdserverpb as pb,
     membershippb::{self, Member as Record, RaftAttributes},
 };
+use futures_util::future::join_all;
 use std::{
     cmp::Reverse,
     sync::{Arc, atomic::Ordering},
@@ -90,7 +91,7 @@ impl MembershipHandler {
         let id = MemberId::when_added(&urls, wall_s());
         let kind = if request.is_learner { ChangeKind::AddLearner } else { ChangeKind::AddVoter };
         self.linearizer.check_can_respond().await?;
-        self.check_quorum("add", kind, id)?;
+        self.check_quorum("add", kind, id).await?;
         let members = self.change(client, kind, id, Some(urls)).await?;
         let member = members.iter().find(|member| member.id == id.0).cloned();
         Ok(pb::MemberAddResponse { header: Some(self.cluster.header_at(0)), member, members })
@@ -102,7 +103,7 @@ impl MembershipHandler {
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, RpcError> {
         self.linearizer.check_can_respond().await?;
-        self.check_quorum("remove", ChangeKind::Remove, MemberId(request.id))?;
+        self.check_quorum("remove", ChangeKind::Remove, MemberId(request.id)).await?;
         let members = self.change(client, ChangeKind::Remove, MemberId(request.id), None).await?;
         Ok(pb::MemberRemoveResponse { header: Some(self.cluster.header_at(0)), members })
     }
@@ -186,7 +187,7 @@ impl MembershipHandler {
             error!("learner-id" = %id, "rejecting promote learner: learner is not ready");
             return Err(errors::LEARNER_NOT_READY);
         }
-        self.check_quorum("promote", ChangeKind::Promote, id)?;
+        self.check_quorum("promote", ChangeKind::Promote, id).await?;
         self.change(client, ChangeKind::Promote, id, None).await
     }
 
@@ -254,12 +255,19 @@ impl MembershipHandler {
         response.await.map_err(|_| RETRY_ELSEWHERE)
     }
 
-    fn check_quorum(&self, what: &str, kind: ChangeKind, id: MemberId) -> Result<(), RpcError> {
+    async fn check_quorum(&self, what: &str, kind: ChangeKind, id: MemberId) -> Result<(), RpcError> {
         if !self.options.flags.strict_reconfig {
             return Ok(());
         }
+        let left_behind = match kind {
+            ChangeKind::AddVoter | ChangeKind::Remove => self.voters_left_behind(id).await,
+            ChangeKind::AddLearner | ChangeKind::Promote | ChangeKind::Update => Vec::new(),
+        };
         let now = Instant::now();
         let connected_ms = |peer| {
+            if left_behind.contains(&peer) {
+                return None;
+            }
             // A link that needs callbacks completes no quorum after a restart.
             if kind == ChangeKind::Remove && peer != id.0 && self.cluster.peers.get(peer)?.uses_callbacks() {
                 return None;
@@ -268,11 +276,10 @@ impl MembershipHandler {
             Some(now.saturating_duration_since(since).as_millis() as u64)
         };
         let cluster = self.cluster.view();
-        let health = ClusterHealth {
-            members: &cluster.members,
-            own: self.cluster.member_id.0,
-            connected_ms: &connected_ms,
-        };
+        let own_id = self.cluster.member_id.0;
+        // The check takes `own` for healthy without asking. No member has the id 0.
+        let own = if left_behind.contains(&own_id) { 0 } else { own_id };
+        let health = ClusterHealth { members: &cluster.members, own, connected_ms: &connected_ms };
         health.check(kind, id.0).inspect_err(|error| {
             warn!(
                 "member-id" = %id,
@@ -280,6 +287,27 @@ impl MembershipHandler {
                 "rejecting member {what} request; not enough healthy members"
             );
         })
+    }
+
+    /// Returns the voters that are connected but complete no quorum, such as one whose disk hangs. This member may be
+    /// among them. The member `changed` is not asked.
+    async fn voters_left_behind(&self, changed: MemberId) -> Vec<u64> {
+        let own = self.cluster.member_id;
+        let view = self.cluster.view();
+        let voters = view.members.voters_and_learners().0;
+        let mut peers = other_members(&view, own.0);
+        peers.retain(|peer| peer.id != changed.0 && voters.contains(&peer.id));
+        peers.retain(|peer| self.cluster.peers.connected_since(peer.id).is_some());
+        let timeout = self.options.peer_timeouts().request();
+        let requests = peers.iter().map(|peer| {
+            is_left_behind(&self.options.reach, self.cluster.identity_for(MemberId(peer.id)), peer, timeout)
+        });
+        let responses = peers.iter().zip(join_all(requests).await);
+        let mut ids = Vec::from_iter(responses.filter_map(|(peer, is_behind)| is_behind.then_some(peer.id)));
+        if own != changed && self.cluster.raft.health().is_left_behind() {
+            ids.push(own.0);
+        }
+        ids
     }
 
     /// Proposes a change, waits until it is applied, and returns the members after it. The caller decides how long to
