@@ -339,6 +339,7 @@ fn too_few_descriptors_are_told() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
 fn writes_wait_while_the_member_has_no_file_descriptor_and_then_continue() {
     // The values fill more than the first segment and its spares.
     const PUTS: i64 = 12;
