@@ -26,7 +26,7 @@ use prost::Message as _;
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use tonic::{Request, Status, transport::Channel};
 
-const PASSWORD: &str = "a clear password";
+pub const PASSWORD: &str = "a clear password";
 /// Makes the password hashes fast.
 pub const FLAGS: &[&str] = &["--bcrypt-cost=4"];
 
@@ -656,6 +656,29 @@ fn logins_fail_in_etcds_words() {
             let error = auth.authenticate(login(name, password)).await.expect_err(name);
             assert_eq!((error.code() as u32, error.message()), (expected.code, expected.text), "{name}");
         }
+    });
+}
+
+// rule: AU-24
+#[test]
+fn the_wrong_passwords_of_one_user_do_not_hold_up_another_at_the_same_address() {
+    const BURST: usize = 50;
+    const QUEUED: usize = 100;
+    run(async {
+        let daemon = Daemon::start(FLAGS);
+        let mut users = Users::of(&daemon, &[("batch", &[])]).await;
+        let mut outdated = tokio::task::JoinSet::new();
+        for _ in 0..BURST + QUEUED {
+            let mut auth = users.auth.clone();
+            let request = pb::AuthenticateRequest { name: "batch".into(), password: "old".into() };
+            outdated.spawn(async move { auth.authenticate(request).await.expect_err("wrong") });
+        }
+        while outdated.len() > QUEUED {
+            outdated.join_next().await;
+        }
+        users.log_in("root").await.expect("logged in");
+        while outdated.try_join_next().is_some() {}
+        assert!(outdated.len() > QUEUED / 4, "only {} logins still wait", outdated.len());
     });
 }
 

@@ -44,7 +44,7 @@ pub async fn authenticate(
 ) -> Result<pb::AuthenticateResponse, RpcStatus> {
     let password = Zeroizing::new(std::mem::take(&mut request.password));
     let login = call.api.logins.begin(&call.remote.address).ok_or(RETRY_ELSEWHERE)?;
-    login.wait_for_attempt().await;
+    login.wait_for_turn(&request.name).await?;
     let result = call.member.authenticate(request.name.clone(), password).await;
     if let Err(error @ (errors::AUTH_FAILED | errors::NO_PASSWORD_USER)) = &result {
         call.audit(|audit| audit.note_failed_login());

@@ -5,17 +5,21 @@
 //! Holds     1. an attempt counts before its password is compared, so a caller that disconnects early has still used
 //!              it. If the password was right, the attempt is given back. So only wrong guesses slow an address down;
 //!           2. an address gets at most as many permits as are still free, so that the next address also gets one;
-//!           3. the number of remembered addresses is bounded.
-//! Never     looks at a name or a password.
+//!           3. the user names of an address take turns, and one name cannot take its last permits. So the clients of
+//!              one user with an outdated password do not lock out the others behind their load balancer;
+//!           4. the number of remembered addresses and names is bounded.
+//! Never     looks at a password, or knows whether a user exists.
 
 use super::auth::FAILURES_BURST;
 use crate::net::transport::buckets::address;
 use cairn_bucket::TokenBucket;
+use cairn_core::{RETRY_ELSEWHERE, RpcError};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
+    hash::BuildHasher as _,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -29,6 +33,9 @@ pub use crate::compat::aliases::api_grpc_logins::*;
 
 /// At most this many logins run at once. A single address gets at most half of them.
 const PERMITS: usize = 2048;
+/// An address keeps about half of this many permits for the names that have fewer than [`SHORT_QUEUE`] logins waiting.
+const PERMITS_RESERVED: usize = 32;
+const SHORT_QUEUE: usize = 4;
 /// At most this many addresses are counted.
 const ADDRESSES_MAX: usize = 4096;
 
@@ -38,7 +45,13 @@ pub struct LoginLimiter {
     rate: u32,
     taken: AtomicUsize,
     by_address: Mutex<HashMap<Box<str>, Arc<AddressLogins>>>,
+    /// The queues by a hash of address and name, because a name can be as long as a request. Each waiting login has a
+    /// reference to its queue, so [`PERMITS`] bounds their number.
+    by_name: Mutex<HashMap<u64, Weak<NameQueue>>>,
 }
+
+/// The login that holds this lock waits in the queue of its address. The others of its name wait for the lock.
+type NameQueue = tokio::sync::Mutex<()>;
 
 struct AddressLogins {
     taken: AtomicUsize,
@@ -64,7 +77,12 @@ impl Drop for LoginPermit<'_> {
 
 impl LoginLimiter {
     pub fn new(rate: u32) -> LoginLimiter {
-        LoginLimiter { rate, taken: AtomicUsize::new(0), by_address: Mutex::default() }
+        LoginLimiter {
+            rate,
+            taken: AtomicUsize::new(0),
+            by_address: Mutex::default(),
+            by_name: Mutex::default(),
+        }
     }
 
     /// Gives a login a permit. Returns `None` if its address has its share, or if no permit is free.
@@ -77,13 +95,16 @@ impl LoginLimiter {
         let new = || Arc::new(AddressLogins::new(self.rate));
         let address = by_address.entry(address.into()).or_insert_with(new).clone();
         // This lock keeps other logins from taking a permit meanwhile.
-        let free = PERMITS.saturating_sub(self.taken.load(Relaxed));
-        if address.taken.load(Relaxed) >= free {
+        if address.taken.load(Relaxed) >= self.free_permits() {
             return None;
         }
         address.taken.fetch_add(1, Relaxed);
         self.taken.fetch_add(1, Relaxed);
         Some(LoginPermit { logins: self, address })
+    }
+
+    fn free_permits(&self) -> usize {
+        PERMITS.saturating_sub(self.taken.load(Relaxed))
     }
 
     /// Makes room for a new address: forgets those without counted attempts. If that is not enough, forgets all
@@ -111,6 +132,36 @@ impl AddressLogins {
 }
 
 impl LoginPermit<'_> {
+    /// Waits for the turn of a user name, and then for the attempt.
+    ///
+    /// # Errors
+    /// [`RETRY_ELSEWHERE`] if the name has a long queue, and its address is about to run out of permits.
+    pub(super) async fn wait_for_turn(&self, name: &str) -> Result<(), RpcError> {
+        if self.logins.rate == 0 {
+            return Ok(());
+        }
+        let queue = self.queue_of(name);
+        let is_crowded = self.address.taken.load(Relaxed) + PERMITS_RESERVED > self.logins.free_permits();
+        if is_crowded && Arc::strong_count(&queue) > SHORT_QUEUE {
+            return Err(RETRY_ELSEWHERE);
+        }
+        let _turn = queue.lock().await;
+        self.wait_for_attempt().await;
+        Ok(())
+    }
+
+    fn queue_of(&self, name: &str) -> Arc<NameQueue> {
+        let mut by_name = self.logins.by_name.lock();
+        let key = by_name.hasher().hash_one((Arc::as_ptr(&self.address), name));
+        if let Some(queue) = by_name.get(&key).and_then(Weak::upgrade) {
+            return queue;
+        }
+        by_name.retain(|_, queue| queue.strong_count() > 0);
+        let queue = Arc::default();
+        by_name.insert(key, Arc::downgrade(&queue));
+        queue
+    }
+
     /// Waits until the password may be compared. From then on the attempt counts.
     pub async fn wait_for_attempt(&self) {
         if self.logins.rate == 0 {
@@ -149,7 +200,7 @@ mod tests {
     async fn guess(logins: &LoginLimiter, calls: usize, timeout_after: Duration) -> usize {
         let one = async |_| {
             let login = logins.begin("10.0.0.1:1").expect("a place");
-            usize::from(timeout(timeout_after, login.wait_for_attempt()).await.is_ok())
+            usize::from(timeout(timeout_after, login.wait_for_turn("batch")).await == Ok(Ok(())))
         };
         join_all((0..calls).map(one)).await.into_iter().sum()
     }
@@ -171,12 +222,42 @@ mod tests {
         let begin = Instant::now();
         let one = async |_| {
             let login = logins.begin("10.0.0.1:1").expect("a place");
-            login.wait_for_attempt().await;
+            login.wait_for_turn("shop").await.expect("a place in the queue");
             tokio::task::yield_now().await;
             login.refund();
         };
         join_all((0..1000).map(one)).await;
         assert_eq!(begin.elapsed(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn another_name_waits_for_one_guess_however_many_are_queued() {
+        let logins = LoginLimiter::new(RATE);
+        let outdated = async |_| {
+            let Some(login) = logins.begin("10.0.0.1:1") else { return };
+            drop(timeout(Duration::from_secs(5), login.wait_for_turn("batch")).await);
+        };
+        let other = async {
+            sleep(Duration::from_millis(10)).await;
+            let begin = Instant::now();
+            let login = logins.begin("10.0.0.1:2").expect("a permit is left");
+            login.wait_for_turn("shop").await.expect("its queue is short");
+            begin.elapsed()
+        };
+        let (_, waited) = tokio::join!(join_all((0..PERMITS).map(outdated)), other);
+        assert!(waited <= Duration::from_secs(2) / RATE, "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn names_share_the_rate_of_their_address_and_are_forgotten() {
+        let logins = LoginLimiter::new(RATE);
+        let one = async |number: usize| {
+            let login = logins.begin("10.0.0.1:1").expect("a place");
+            timeout(Duration::from_millis(50), login.wait_for_turn(&number.to_string())).await.is_ok()
+        };
+        assert_eq!(join_all((0..200).map(one)).await.into_iter().filter(|&compared| compared).count(), 50);
+        one(0).await;
+        assert_eq!(logins.by_name.lock().len(), 1);
     }
 
     #[test]
