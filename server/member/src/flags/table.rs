@@ -370,8 +370,8 @@ flag_table! {
     flag("enable-console", Observing, Bool, "false", "enable-console", Own,
         "serve a read-only web console at /console on the client port")
         => console: bool,
-    flag("console-masked-prefixes", Observing, List, "/registry/secrets/", "console-masked-prefixes", Own,
-        "key prefixes whose values the console never shows")
+    flag("console-masked-prefixes", Observing, List, "", "console-masked-prefixes", Own,
+        "key prefixes whose values the console never shows, in addition to /registry/secrets/")
         => console_masked_prefixes: Vec<String>,
     flag("audit-log", Observing, Text, "", "audit-log", Own,
         "file for the audit log: who did what to which key, as JSON lines; empty = off")

@@ -17,6 +17,8 @@ use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue, policy::Rpc};
 use cairn_syntax::{escape_bytes, format_size};
 use tonic::Status;
 
+/// `--console-masked-prefixes` adds to this prefix, and cannot remove it.
+const KUBERNETES_SECRETS: &str = "/registry/secrets/";
 const ROWS_PER_PAGE: u32 = 100;
 /// A path of links has this many levels. The rest is its last part.
 const CRUMBS_MAX: usize = 12;
@@ -122,8 +124,9 @@ pub(super) async fn key(page: &PageRequest) -> PageResult {
     };
     let selected = changes[at];
     let older = changes.get(at + 1).filter(|older| !older.is_deletion).map(|older| older.revision);
-    let masked_prefixes = page.client.api.options().flags.console_masked_prefixes.iter();
-    let is_masked = masked_prefixes.into_iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    let masked_prefixes = page.client.api.options().flags.console_masked_prefixes.iter().map(String::as_str);
+    let is_masked =
+        masked_prefixes.chain([KUBERNETES_SECRETS]).any(|prefix| key.starts_with(prefix.as_bytes()));
     // A compaction keeps a value that is older than itself, but only a read at or after it finds that.
     let compact_revision = page.client.api.member().map_or(0, |member| member.status().compact_revision);
     let pair = read(page, &key, selected.revision.max(compact_revision), is_masked).await?;
