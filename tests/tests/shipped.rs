@@ -153,6 +153,14 @@ fn certificates_and_tokens_can_be_listed_and_revoked() {
     }
 }
 
+// rule: AU-32
+#[test]
+fn in_a_cluster_of_init_a_certificate_is_the_user_of_a_json_client() {
+    if runs() && has_packages("type curl; type openssl", "curl and openssl") {
+        check("json_clients.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
 #[test]
 fn clients_keep_working_through_a_new_authority_and_the_loss_of_all_machines() {
     let Some(etcd) = runs().then(tools::etcd).flatten() else { return };

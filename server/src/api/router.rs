@@ -27,6 +27,8 @@ use hyper::body::Incoming;
 use std::{future::ready, sync::Arc};
 use tower::service_fn;
 
+const BROWSER_AT_PEER_PORT_ERROR: &str = "the peer port serves no browser: use the client port\n";
+
 /// What the requests of one connection have in common.
 #[derive(Clone)]
 pub struct Router {
@@ -81,6 +83,8 @@ impl Router {
             && !(role == ListenerRole::Peer && gate::is_open_to_refused(path))
         {
             Box::pin(ready(refuse(refusal, is_grpc && role.serves_grpc())))
+        } else if role == ListenerRole::Peer && web::is_from_browser(&request) {
+            Box::pin(ready(peers::http::reply(StatusCode::FORBIDDEN, BROWSER_AT_PEER_PORT_ERROR.to_owned())))
         } else if role == ListenerRole::Peer && gate::is_peer_path(path) {
             let path = path.to_owned();
             Box::pin(async move { gate::serve_peer(&api, &connection, &path).await })

@@ -17,11 +17,15 @@ const SITE: &str = "http://site.example:8080";
 
 /// Returns the statuses of a put by JSON, a WebSocket, a plain put, and a change of the log's level.
 async fn statuses(daemon: &Daemon, header: (&str, &str)) -> [u16; 4] {
+    statuses_with(daemon, &[header]).await
+}
+
+async fn statuses_with(daemon: &Daemon, headers: &[(&str, &str)]) -> [u16; 4] {
     [
-        send(daemon, "POST /v3/kv/put", &[header], KEY).await.status,
-        send(daemon, "GET /v3/watch", &[UPGRADE, &[header]].concat(), "").await.status,
-        send(daemon, "PUT /kv/k", &[header], "v").await.status,
-        send(daemon, "PUT /config/local/log", &[header], r#"{"Level":"INFO"}"#).await.status,
+        send(daemon, "POST /v3/kv/put", headers, KEY).await.status,
+        send(daemon, "GET /v3/watch", &[UPGRADE, headers].concat(), "").await.status,
+        send(daemon, "PUT /kv/k", headers, "v").await.status,
+        send(daemon, "PUT /config/local/log", headers, r#"{"Level":"INFO"}"#).await.status,
     ]
 }
 
@@ -66,6 +70,45 @@ fn a_host_that_is_not_on_the_list_reaches_no_call() {
         assert_eq!(statuses(&daemon, ("host", "rebound.example:2379")).await, [421; 4]);
         assert_eq!(send(&daemon, "GET /kv/k", &[], "").await.status, 404, "nothing was written");
         assert_eq!(statuses(&daemon, ("host", "localhost:2379")).await, SERVED);
+    });
+}
+
+// rule: HT-6
+#[test]
+fn a_page_is_served_only_at_a_host_that_the_member_knows() {
+    let from_page_at = async |daemon: &Daemon, host: &str| {
+        statuses_with(daemon, &[("host", host), ("origin", &format!("http://{host}"))]).await
+    };
+    run(async {
+        let daemon = Daemon::start(&[REST, "--advertise-client-urls=http://m1.example:2379"]);
+        assert_eq!(from_page_at(&daemon, "site.example:8080").await, [421; 4]);
+        assert_eq!(send(&daemon, "GET /kv/k", &[], "").await.status, 404, "nothing was written");
+        for host in ["localhost:1", "127.0.0.1:1", "[::1]:1", "M1.example:2379"] {
+            assert_eq!(from_page_at(&daemon, host).await, SERVED, "{host}");
+        }
+        let host = ("host", "site.example:8080");
+        assert_eq!(statuses(&daemon, host).await, SERVED, "a program may use any name");
+        let language = ("accept-language", "*");
+        assert_eq!(send(&daemon, "GET /kv/k", &[host, language], "").await.status, 421);
+        let of_node_js = [host, language, ("sec-fetch-mode", "cors")];
+        assert_eq!(send(&daemon, "GET /kv/k", &of_node_js, "").await.status, 200);
+        for flag in ["--host-whitelist=site.example", "--cors=*", &format!("--cors={SITE}")] {
+            let daemon = Daemon::start(&[REST, flag]);
+            assert_eq!(from_page_at(&daemon, "site.example:8080").await, SERVED, "{flag}");
+        }
+    });
+}
+
+#[test]
+fn the_peer_port_serves_no_browser() {
+    run(async {
+        let daemon = Daemon::start(&["--cors=*"]);
+        for (headers, status) in
+            [("", 200), ("origin: http://localhost\r\n", 403), ("accept-language: en\r\n", 403)]
+        {
+            let response = crate::http::request(&daemon.peers[0], "GET", "/members", headers).await;
+            assert_eq!(response.status, status, "{headers}");
+        }
     });
 }
 

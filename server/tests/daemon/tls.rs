@@ -777,6 +777,42 @@ fn no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
     });
 }
 
+// rule: AU-32
+#[test]
+fn with_enable_auth_a_named_certificate_is_let_in_and_lends_no_permission() {
+    let flags = ["--enable-auth", "--bcrypt-cost=4", "--cors=*"];
+    let secured = Secured::start_showing(ClientOptions::default(), trusting, &flags);
+    let root = secured.issue("root", 7);
+    let send = async |request, headers: Headers<'_>, body| {
+        https(&secured, &root, request, headers, body).await.expect("let in")
+    };
+    run(async {
+        let channel = secured.client(Some(&root)).channel(secured.address()).await.expect("connected");
+        let mut auth = AuthClient::new(channel);
+        let add = pb::AuthUserAddRequest { name: "app".into(), password: "p".into(), ..Default::default() };
+        auth.user_add(add).await.expect("added");
+        let grant = pb::AuthUserGrantRoleRequest { user: "app".into(), role: "root".into() };
+        auth.user_grant_role(grant).await.expect("granted");
+
+        let refusal = send("POST /v3/kv/put", &[], KEY).await.json().await;
+        assert_eq!(refusal["message"], "etcdserver: user name is empty");
+        let login =
+            send("POST /v3/auth/authenticate", &[], r#"{"name":"app","password":"p"}"#).await.json().await;
+        let token = [("authorization", login["token"].as_str().expect("a token"))];
+        assert_eq!(send("POST /v3/kv/put", &token, KEY).await.status, 200);
+
+        // The certificate counts for the log level and for gRPC, but not for a page that `--cors` allows.
+        let origin = ("origin", "https://site.example");
+        let level = r#"{"Level":"info"}"#;
+        assert_eq!(send("PUT /config/local/log", &[], level).await.status, 204);
+        assert_eq!(send("PUT /config/local/log", &[origin], level).await.status, 400);
+        let mut of_page = tonic::Request::new(pb::AuthUserListRequest {});
+        of_page.metadata_mut().insert(origin.0, origin.1.parse().expect("text"));
+        let refusal = auth.user_list(of_page).await.expect_err("a page has no user");
+        assert_eq!(refusal.message(), "etcdserver: user name is empty");
+    });
+}
+
 #[test]
 fn a_revoked_certificate_opens_no_websocket_and_no_json_call() {
     let revoking = |authority: &Authority, files: &crate::certs::Files| {

@@ -19,6 +19,8 @@ pub struct CallMetadata<'h> {
     pub encoding: Option<&'h [u8]>,
     /// A member has passed the call on, so the certificate of the connection is not the caller's.
     pub forwarded: Option<&'h [u8]>,
+    /// A web page has made the call, so the certificate of the connection is the browser's.
+    pub(super) origin: Option<&'h [u8]>,
     accepted_encodings: Option<&'h [u8]>,
     user_agent: Option<&'h [u8]>,
     timeout: Option<&'h [u8]>,
@@ -37,6 +39,7 @@ impl<'h> FromIterator<(&'h [u8], &'h [u8])> for CallMetadata<'h> {
                 b"grpc-encoding" => &mut metadata.encoding,
                 b"grpc-accept-encoding" => &mut metadata.accepted_encodings,
                 b"cairn-forwarded" => &mut metadata.forwarded,
+                b"origin" => &mut metadata.origin,
                 b"grpc-timeout" => &mut metadata.timeout,
                 b"user-agent" => &mut metadata.user_agent,
                 _ => continue,

@@ -122,6 +122,10 @@ pub fn serve(
     let account = head.extensions.remove().unwrap_or_else(|| api.open_account(&remote));
     let call =
         begin(api, remote, account, head.uri.path().as_bytes(), &CallMetadata::from_headers(&head.headers));
+    let call = match head.extensions.get::<Arc<super::connection::ConnectionState>>() {
+        Some(connection) => call.map(|call| call.over(connection)),
+        None => call,
+    };
     let is_prepaid = head.extensions.get::<PrepaidMemory>().is_some();
     respond(call.map(|call| GrpcCall { is_prepaid, ..call }), body.into())
 }
@@ -132,9 +136,15 @@ pub(crate) fn message_cost(api: &ApiState, rpc: Rpc) -> MessageCost {
 }
 
 /// Returns the account that pays for a request with these headers.
-pub(crate) fn account_of_caller(api: &ApiState, account: Account, metadata: &HeaderMap) -> Account {
+pub(crate) fn account_of_caller(
+    api: &ApiState,
+    account: Account,
+    metadata: &HeaderMap,
+    remote: &RemoteClient,
+) -> Account {
+    let caller = auth::caller(metadata, remote.user.as_ref());
     match api.member() {
-        Some(member) => for_user(account, member.called_by(auth::caller(metadata, None)).caller_name()),
+        Some(member) => for_user(account, member.called_by(caller).caller_name()),
         None => account,
     }
 }
@@ -244,10 +254,11 @@ impl GrpcCall {
         api.metrics.grpc.client_request(route.method.kind == MethodKind::Unary, client_version);
         let encoding = MessageEncoding::from_header(metadata.encoding)?;
         let deadline = metadata.timeout()?.map(|timeout| Instant::now() + timeout);
+        let by_certificate = remote.user.as_ref().filter(|_| metadata.origin.is_none());
         let member = api
             .member()
             .ok_or(errors::STOPPED)?
-            .called_by(auth::caller_from_metadata(metadata, remote.user.as_ref()));
+            .called_by(auth::caller_from_metadata(metadata, by_certificate));
         if member.refuses_as_learner() && route.policy.learner == Learner::Refuses {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
         }

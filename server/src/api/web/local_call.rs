@@ -3,7 +3,8 @@
 //!
 //! Owns      the headers that reach the call, and the reading of its frames and its status.
 //! Holds     1. the call takes the same path as one from the network: same permissions, limits and metrics;
-//!           2. only a token names its user, never a certificate (AU-32, S03). The console may ask for an exception;
+//!           2. a token names its user, even an invalid one. Without a token, the user is that of the connection,
+//!              which `api` has removed unless the certificate counts (AU-32, S03);
 //!           3. the connection's account pays for the call, and each request comes with its reservation;
 //!           4. a call without a timeout ends when its client stops sending, because that client may be gone.
 //! Never     opens a connection.
@@ -90,15 +91,9 @@ impl LocalClient {
                 metadata.insert(inner, value.clone());
             }
         }
-        let account = grpc::account_of_caller(&api, api.account_of(&connection, &remote), &metadata);
-        LocalClient {
-            api,
-            remote: RemoteClient { user: None, ..remote },
-            connection,
-            metadata,
-            account,
-            prepaid: None,
-        }
+        let account = api.account_of(&connection, &remote);
+        let account = grpc::account_of_caller(&api, account, &metadata, &remote);
+        LocalClient { api, remote, connection, metadata, account, prepaid: None }
     }
 
     /// Names the user, unless a header has done so.
@@ -111,12 +106,7 @@ impl LocalClient {
     /// Names the user, whatever `Authorization` says. A proxy may pass on that header from a login of its own.
     pub fn set_token(&mut self, token: HeaderValue) {
         self.metadata.insert(header::AUTHORIZATION, token);
-        self.account = grpc::account_of_caller(&self.api, self.account.clone(), &self.metadata);
-    }
-
-    /// Lets the client's certificate name the user, unless a token does.
-    pub fn accept_certificate(&mut self, remote: &RemoteClient) {
-        self.remote.user.clone_from(&remote.user);
+        self.account = grpc::account_of_caller(&self.api, self.account.clone(), &self.metadata, &self.remote);
     }
 
     /// Waits for one reservation that covers all later calls of [`LocalClient::send`].
@@ -179,6 +169,7 @@ impl LocalClient {
         *request.headers_mut() = self.metadata.clone();
         request.extensions_mut().insert(self.account.clone());
         request.extensions_mut().insert(PrepaidMemory);
+        request.extensions_mut().insert(self.connection.clone());
         let response = grpc::serve(self.api.clone(), self.remote.clone(), request);
         let (head, body) = unless_half_closed(watched.as_deref(), response).await?.into_parts();
         status_in(&head.headers)?;

@@ -25,10 +25,12 @@ mod websocket;
 
 pub(super) use call_limiter::HttpCallLimiter;
 
-use super::{ApiState, ListenerRole};
+use super::{ApiState, ListenerRole, RemoteClient};
 use crate::telemetry::metrics::{render_clients, render_limits};
 use crate::{
-    ETCD_VERSION, log,
+    ETCD_VERSION,
+    config::AllowList,
+    log,
     member::peers::members::{CLUSTER_ID, records},
     memory::Account,
     net::transport::{body::ResponseBody, path},
@@ -43,7 +45,7 @@ use cairn_proto::{
 use health::STARTING;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde_json::json;
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
@@ -270,6 +272,40 @@ fn check_host<B>(api: &ApiState, request: &Request<B>) -> Option<Response<Respon
     })
 }
 
+/// Without TLS, a stranger's name may resolve to this member (DNS rebinding). The stranger's page would then have the
+/// member's origin.
+fn has_known_host<B>(api: &ApiState, remote: &RemoteClient, request: &Request<B>) -> bool {
+    let host = without_port(host_of(request));
+    let is_advertised = |url: &String| {
+        url.split_once("://").is_some_and(|(_, known)| without_port(known).eq_ignore_ascii_case(host))
+    };
+    remote.secure
+        || host.parse::<IpAddr>().is_ok()
+        || host.eq_ignore_ascii_case("localhost")
+        || api.options().advertise_client.iter().any(is_advertised)
+        || matches!(&api.options().hosts, AllowList::Only(hosts) if hosts.contains(host))
+}
+
+/// Recognizes a browser also in a GET for the page's own host, which has no `Origin`, and without TLS no
+/// `Sec-Fetch-Site`.
+///
+/// A page can change `Accept-Language`, but cannot remove it. The `fetch` of Node.js sends that header too, together
+/// with a `Sec-Fetch-Mode` that no page can set, and that no browser sends without `Sec-Fetch-Site`.
+pub(super) fn is_from_browser<B>(request: &Request<B>) -> bool {
+    let has = |name: &str| request.headers().contains_key(name);
+    has("origin") || has("sec-fetch-site") || (has("accept-language") && !has("sec-fetch-mode"))
+}
+
+/// Returns whether the browser says that a page of another origin has caused the request.
+fn is_from_other_site<B>(request: &Request<B>) -> bool {
+    !matches!(header_text(request, "sec-fetch-site"), None | Some("none" | "same-origin"))
+}
+
+/// Returns a header, which is empty if it is not text.
+fn header_text<'r, B>(request: &'r Request<B>, name: &str) -> Option<&'r str> {
+    request.headers().get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
 fn without_port(host: &str) -> &str {
     match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next().unwrap_or(""),
@@ -290,7 +326,7 @@ fn host_of<B>(request: &Request<B>) -> &str {
 
 fn add_cors(api: &ApiState, origin: Option<&HeaderValue>, response: &mut Response<ResponseBody>) {
     let origin = match &api.options().cors {
-        crate::config::AllowList::Any => HeaderValue::from_static("*"),
+        AllowList::Any => HeaderValue::from_static("*"),
         list => match origin {
             Some(origin) if origin.to_str().is_ok_and(|origin| list.allows(origin)) => origin.clone(),
             _ => return,

@@ -90,13 +90,15 @@ fn text_of(headers: &HeaderMap, name: HeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// A browser cannot set `Authorization` here, so it uses a cookie or the list of protocols.
+/// A browser cannot set `Authorization` here, so it uses a cookie or the list of protocols. A token that is empty or
+/// is not text is still a token, because the certificate must not take its place.
 fn token_in(headers: &HeaderMap) -> Option<HeaderValue> {
-    let cookie =
-        text_of(headers, header::COOKIE).split(';').find_map(|cookie| cookie.trim().strip_prefix("token="));
-    let protocols = text_of(headers, header::SEC_WEBSOCKET_PROTOCOL);
-    let token = cookie.unwrap_or_else(|| protocols.strip_prefix("Bearer,").unwrap_or(protocols).trim());
-    if token.is_empty() { None } else { token.parse().ok() }
+    let lines = headers.get_all(header::COOKIE);
+    let mut cookies = lines.iter().flat_map(|line| line.as_bytes().split(|&byte| byte == b';'));
+    let cookie = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(b"token="));
+    let protocols = headers.get(header::SEC_WEBSOCKET_PROTOCOL).map(HeaderValue::as_bytes);
+    let token = cookie.or(protocols.map(|list| list.strip_prefix(b"Bearer,").unwrap_or(list)))?;
+    Some(HeaderValue::from_bytes(token.trim_ascii()).expect("it is a part of a header"))
 }
 
 type Reader = FrameReader<ReadHalf<TokioIo<Upgraded>>>;

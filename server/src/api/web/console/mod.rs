@@ -19,12 +19,11 @@ mod session;
 mod value;
 
 use super::{
-    error, gateway::http_status, host_of, is_own_origin, local_call::LocalClient, text_response,
-    upload::RequestBody, without_port, wrong_method,
+    error, gateway::http_status, has_known_host, header_text, is_from_other_site, is_own_origin,
+    local_call::LocalClient, text_response, upload::RequestBody, wrong_method,
 };
 use crate::{
     api::{ApiState, RemoteClient},
-    config::AllowList,
     member::printable,
     net::transport::body::ResponseBody,
 };
@@ -33,7 +32,6 @@ use cairn_proto::{errors, policy::Route};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use memory::RenderMemory;
 use query::Query;
-use std::net::IpAddr;
 use tonic::{Code, Status};
 
 const ROOT: &str = Route::Console.path();
@@ -66,26 +64,14 @@ pub(super) fn check_request<B>(
     remote: &RemoteClient,
     request: &Request<B>,
 ) -> Option<Response<ResponseBody>> {
-    if !remote.secure && !is_known_host(api, without_port(host_of(request))) {
+    if !has_known_host(api, remote, request) {
         return Some(with_headers(error(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST_ERROR)));
     }
-    let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
+    let header = |name| header_text(request, name);
     let follows_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
     let has_other_origin = header("origin").is_some_and(|origin| !is_own_origin(origin, request));
-    let is_from_other_site = !matches!(header("sec-fetch-site"), None | Some("none" | "same-origin"));
-    let is_foreign = has_other_origin || (is_from_other_site && !follows_link);
+    let is_foreign = has_other_origin || (is_from_other_site(request) && !follows_link);
     is_foreign.then(|| with_headers(error(StatusCode::FORBIDDEN, "the console serves only its own pages")))
-}
-
-/// Without TLS, a stranger's name may resolve to this member. The stranger's page would then have the console's origin.
-fn is_known_host(api: &ApiState, host: &str) -> bool {
-    let is_advertised = |url: &String| {
-        url.split_once("://").is_some_and(|(_, known)| without_port(known).eq_ignore_ascii_case(host))
-    };
-    host.parse::<IpAddr>().is_ok()
-        || host.eq_ignore_ascii_case("localhost")
-        || api.options().advertise_client.iter().any(is_advertised)
-        || matches!(api.options().hosts, AllowList::Only(_))
 }
 
 /// What every page shows around its content.
@@ -125,9 +111,6 @@ pub(super) async fn serve(
     let path = &head.uri.path()[ROOT.len()..];
     let query = Query::parse(head.uri.query().unwrap_or_default().as_bytes());
     let user = session::resume(&mut client, &head.headers);
-    if client.api.gate.is_some() {
-        client.accept_certificate(remote);
-    }
     let section = ["/members", "/access", "/load", "/key", "/log"]
         .into_iter()
         .find(|section| path.starts_with(section))
