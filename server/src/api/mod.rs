@@ -121,6 +121,7 @@ pub struct ApiState {
     /// The budget's pool for responses, without the share of a client.
     pub room: Arc<Room>,
     http_calls: web::HttpCallLimiter,
+    console_sessions: web::ConsoleSessions,
     pub(crate) insight: Arc<Insight>,
     /// Both are `None` without `--pki-dir`.
     join: Option<Arc<JoinServer>>,
@@ -177,6 +178,7 @@ impl ApiState {
             #[cfg(feature = "traces")]
             tracer: options.traces.as_ref().map(crate::telemetry::traces::Tracer::start),
             http_calls: web::HttpCallLimiter::new(options.max_concurrent_streams as usize),
+            console_sessions: web::ConsoleSessions::default(),
             insight: Arc::new(Insight::new(&options, metrics.clone(), None)),
             join: None,
             gate: None,

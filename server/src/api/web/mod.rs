@@ -24,6 +24,7 @@ mod upload;
 mod websocket;
 
 pub(super) use call_limiter::HttpCallLimiter;
+pub(super) use console::ConsoleSessions;
 
 use super::{ApiState, ListenerRole, RemoteClient};
 use crate::telemetry::metrics::{render_clients, render_limits};

@@ -18,6 +18,8 @@ mod query;
 mod session;
 mod value;
 
+pub(in crate::api) use session::ConsoleSessions;
+
 use super::{
     error, gateway::http_status, has_known_host, header_text, is_from_other_site, is_own_origin,
     local_call::LocalClient, text_response, upload::RequestBody, wrong_method,
@@ -89,6 +91,8 @@ struct PageFrame {
 /// One request for a page.
 struct PageRequest {
     client: LocalClient,
+    /// The value of the session's cookie.
+    cookie: Option<String>,
     query: Query,
     frame: PageFrame,
 }
@@ -110,7 +114,8 @@ pub(super) async fn serve(
     let form = body.read(session::FORM_BYTES_MAX, |len| len).await.map(|body| Query::parse(&body.bytes));
     let path = &head.uri.path()[ROOT.len()..];
     let query = Query::parse(head.uri.query().unwrap_or_default().as_bytes());
-    let user = session::resume(&mut client, &head.headers);
+    let cookie = session::cookie_in(&client, &head.headers);
+    let user = cookie.as_deref().and_then(|cookie| session::resume(&mut client, cookie));
     let section = ["/members", "/access", "/load", "/key", "/log"]
         .into_iter()
         .find(|section| path.starts_with(section))
@@ -121,10 +126,10 @@ pub(super) async fn serve(
         section,
         is_live: query.has("live"),
     };
-    let mut page = PageRequest { client, query, frame };
+    let mut page = PageRequest { client, cookie, query, frame };
     let served = match (head.method, path) {
         (Method::POST, "/login") => session::log_in(&page, form, remote.secure).await,
-        (Method::POST, "/logout") => Ok(session::log_out(&page)),
+        (Method::POST, "/logout") => session::log_out(&page),
         (Method::GET | Method::HEAD, path) => route(&mut page, path).await,
         _ => Ok(wrong_method("GET, HEAD")),
     };
