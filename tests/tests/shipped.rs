@@ -162,6 +162,14 @@ fn in_a_cluster_of_init_a_certificate_is_the_user_of_a_json_client() {
 }
 
 #[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn patroni_keeps_its_primary_through_a_rolling_restart_and_a_certificate_renewal() {
+    if runs() && has_packages("test -d /usr/lib/postgresql; type openssl", "postgresql and openssl") {
+        check("keeping_primary.py", &[&tools::cairn(), &tools::cairnctl(), &fixture_of_row("patroni")]);
+    }
+}
+
+#[test]
 fn clients_keep_working_through_a_new_authority_and_the_loss_of_all_machines() {
     let Some(etcd) = runs().then(tools::etcd).flatten() else { return };
     let dir = tempdir().expect("a directory");
