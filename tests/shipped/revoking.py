@@ -25,7 +25,7 @@ def is_shut_out(flags: str, members: list[Machine]) -> bool:
 
 
 def lock_request(lease: int) -> bytes:
-    """Returns the gRPC frame of a request for the lock `lock`. The JSON gateway takes no user from a certificate."""
+    """Returns the gRPC frame of a request for the lock `lock`."""
     varint = bytes([*(lease >> shift & 0x7F | 0x80 for shift in range(0, 56, 7)), lease >> 56])
     message = b"\x0a\x04lock\x10" + varint
     return len(message).to_bytes(5, "big") + message
