@@ -24,6 +24,7 @@ use std::{io::Write as _, os::unix::process::CommandExt as _, path::PathBuf, pro
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
+    cairn_client::internal::set_resolver(|authority| Box::pin(cairn_host::internal::resolve(authority)));
     let arguments: Vec<String> =
         std::env::args_os().skip(1).map(|a| a.to_string_lossy().into_owned()).collect();
     if let Some(("cert", rest)) = arguments.split_first().map(|(first, rest)| (first.as_str(), rest)) {

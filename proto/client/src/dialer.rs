@@ -4,7 +4,7 @@
 //! Owns      the trait, and the plain socket that a dialer can build on.
 //! Never     speaks TLS or HTTP.
 
-use crate::{Endpoint, EndpointAddress};
+use crate::{Endpoint, EndpointAddress, race};
 use futures_util::future::BoxFuture;
 use std::{io, net::SocketAddr};
 use tokio::{
@@ -53,7 +53,7 @@ pub async fn open_socket(endpoint: &Endpoint, address: Option<SocketAddr>) -> io
     let stream = match (endpoint.address(), address) {
         (EndpointAddress::Unix(path), _) => return Ok(Box::new(UnixStream::connect(path).await?)),
         (EndpointAddress::Tcp(_), Some(address)) => TcpStream::connect(address).await?,
-        (EndpointAddress::Tcp(authority), None) => TcpStream::connect(authority.as_str()).await?,
+        (EndpointAddress::Tcp(authority), None) => race::connect(authority).await?,
     };
     stream.set_nodelay(true)?;
     Ok(Box::new(stream))

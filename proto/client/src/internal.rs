@@ -6,5 +6,5 @@
 
 pub use crate::channel::with_control_connections;
 pub use crate::connection::with_balanced_endpoints;
-pub use crate::race::resolved::connect_resolved;
+pub use crate::race::resolved::{Resolver, connect_resolved, set_resolver};
 pub use crate::tls_dialer::TlsDialer;

@@ -5,8 +5,12 @@
 //! Holds     an address that loses packets delays the connection by [`HEAD_START`], and does not prevent it.
 //! Never     resolves a name twice, or sends anything.
 
-use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
-use std::{collections::VecDeque, future::Future, io, net::SocketAddr, time::Duration};
+use futures_util::{
+    StreamExt as _,
+    future::{BoxFuture, select_all},
+    stream::FuturesUnordered,
+};
+use std::{collections::VecDeque, future::Future, io, net::SocketAddr, sync::OnceLock, time::Duration};
 use tokio::{
     net::{TcpStream, lookup_host},
     time::{Instant, sleep, timeout},
@@ -20,6 +24,8 @@ const RESPONSE_TIME_FACTOR: u32 = 4;
 const ADDRESSES_MAX: usize = 16;
 const HUNG_ATTEMPTS_MAX: usize = 8;
 
+static RESOLVER: OnceLock<resolved::Resolver> = OnceLock::new();
+
 /// Connects to a host and a port.
 ///
 /// # Errors
@@ -29,7 +35,15 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
 }
 
 pub(crate) mod resolved {
-    use super::{SocketAddr, TcpStream, connect_first, interleave_families, io};
+    use super::{BoxFuture, RESOLVER, SocketAddr, TcpStream, connect_first, interleave_families, io};
+
+    /// Returns the addresses of a host and a port.
+    pub type Resolver = fn(&str) -> BoxFuture<'_, io::Result<Vec<SocketAddr>>>;
+
+    /// Makes all clients of this process use `resolver` instead of tokio's. Only the first call counts.
+    pub fn set_resolver(resolver: Resolver) {
+        RESOLVER.get_or_init(|| resolver);
+    }
 
     /// Like [`connect`](super::connect), for a caller that has resolved the name, and creates its own sockets.
     ///
@@ -45,7 +59,10 @@ pub(crate) mod resolved {
 
 /// Returns the addresses of a host and a port, in the order in which they are tried.
 pub(crate) async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(interleave_families(lookup_host(authority).await?))
+    Ok(match RESOLVER.get() {
+        Some(resolver) => interleave_families(resolver(authority).await?.into_iter()),
+        None => interleave_families(lookup_host(authority).await?),
+    })
 }
 
 /// Returns the first success. Each attempt begins when the one before has failed or has had its head start.

@@ -4,7 +4,8 @@
 //! Owns      the list of those items.
 //! Never     has code.
 
-pub use crate::dns::resolve_peer;
+pub use crate::blocking::run_blocking;
+pub use crate::dns::{resolve, resolve_peer};
 pub use crate::log::ending::flush_log;
 pub use crate::log::sink::lost_log_lines;
 pub use crate::memory::limit::request_memory_bytes_max;

@@ -5,6 +5,7 @@
 //! Holds     the invariants at the top of each module's file.
 //! Never     knows a route, a flag or a member.
 
+mod blocking;
 mod compat;
 mod dns;
 #[doc(hidden)]

@@ -8,11 +8,15 @@
 use super::{ConfigError, DaemonOptions, refuse};
 use crate::net::urls::{self, ListenUrl};
 use cairn_core::founders::parse_initial_cluster;
+use cairn_host::internal::resolve;
+use cairn_proto::etcdserverpb::Member;
 use cairn_syntax::parse_list;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    thread,
 };
+use tokio::runtime::Builder;
 
 /// The warning for the default name (BO-15).
 pub const NAME_ADVICE: &str = "it isn't recommended to use default name, please set a value for --name. Note that \
@@ -92,7 +96,7 @@ pub fn parse_members(
         (own, &options.advertise_peer, "has {} but missing from --initial-advertise-peer-urls"),
         (&options.advertise_peer, own, "lacks {} of --initial-advertise-peer-urls"),
     ] {
-        if let Some(url) = urls.iter().find(|url| !others.iter().any(|other| same_url(url, other))) {
+        if let Some(url) = urls.iter().find(|url| !wait_for_same_url(others, url)) {
             let text = text.replace("{}", url);
             return refuse(format!(
                 "--initial-cluster {text} (--initial-cluster {listed}, announced {announced})"
@@ -133,18 +137,69 @@ fn check_dialable(
     }
 }
 
-/// Returns true if the URLs are the same text, or share an address once their names are resolved.
+/// Returns true if the URLs are the same text, or share an address once their names are resolved. It blocks the thread.
 pub fn same_url(a: &str, b: &str) -> bool {
-    let resolved = |url: &str| -> Option<(String, BTreeSet<SocketAddr>)> {
-        let (scheme, authority) = url.split_once("://")?;
-        Some((scheme.to_owned(), authority.to_socket_addrs().ok()?.collect()))
+    a == b || wait_for_same_url(&[b.to_owned()], a)
+}
+
+/// Like [`has_same_url`], for the configuration, which is read before there is a runtime.
+fn wait_for_same_url(urls: &[String], url: &str) -> bool {
+    let compare = || {
+        let runtime = Builder::new_current_thread().enable_all().build();
+        runtime.is_ok_and(|runtime| runtime.block_on(has_same_url(urls, url)))
     };
-    if a == b {
+    // The caller's thread may have a runtime already, and cannot run a second one.
+    urls.iter().any(|other| other == url)
+        || thread::scope(|scope| scope.spawn(compare).join().unwrap_or(false))
+}
+
+/// Returns true if one of `urls` is the same text as `url`, or else shares an address with it.
+pub(crate) async fn has_same_url(urls: &[String], url: &str) -> bool {
+    if urls.iter().any(|other| other == url) {
         return true;
     }
-    let Some((scheme, addresses)) = resolved(a) else { return false };
-    let Some((other_scheme, other_addresses)) = resolved(b) else { return false };
-    scheme == other_scheme && !addresses.is_disjoint(&other_addresses)
+    let addresses = schemes_and_addresses(url).await;
+    if addresses.is_empty() {
+        return false;
+    }
+    for other in urls {
+        if !schemes_and_addresses(other).await.is_disjoint(&addresses) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns true if [`has_same_url`] holds for each of `wanted`.
+pub(crate) async fn has_same_urls(urls: &[String], wanted: &[String]) -> bool {
+    for url in wanted {
+        if !has_same_url(urls, url).await {
+            return false;
+        }
+    }
+    true
+}
+
+/// Returns the position of the member that has one of `urls`. It resolves names only if no text is the same.
+pub(crate) async fn position_by_urls(members: &[Member], urls: &[String]) -> Option<usize> {
+    let has_same_text = |member: &Member| member.peer_urls.iter().any(|url| urls.contains(url));
+    if let Some(position) = members.iter().position(has_same_text) {
+        return Some(position);
+    }
+    for (position, member) in members.iter().enumerate() {
+        for url in urls {
+            if has_same_url(&member.peer_urls, url).await {
+                return Some(position);
+            }
+        }
+    }
+    None
+}
+
+async fn schemes_and_addresses(url: &str) -> BTreeSet<(&str, SocketAddr)> {
+    let Some((scheme, authority)) = url.split_once("://") else { return BTreeSet::new() };
+    let addresses = resolve(authority).await.unwrap_or_default();
+    addresses.into_iter().map(|address| (scheme, address)).collect()
 }
 
 #[cfg(test)]
@@ -166,6 +221,16 @@ mod tests {
                 (config, warnings.iter().map(|warning| warning.message).collect())
             }
             other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_name_and_its_address_are_the_same_url_with_the_same_scheme_and_port() {
+        for (url, is_same) in
+            [("http://127.0.0.1:1", true), ("https://127.0.0.1:1", false), ("http://127.0.0.1:2", false)]
+        {
+            assert_eq!(has_same_url(&[url.to_owned()], "http://localhost:1").await, is_same, "{url}");
+            assert_eq!(same_url(url, "http://localhost:1"), is_same, "{url}");
         }
     }
 

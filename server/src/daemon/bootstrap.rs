@@ -10,7 +10,7 @@
 
 use crate::takeover::{data_dirs, runs_etcd};
 use crate::{
-    config::{DaemonOptions, same_url},
+    config::{DaemonOptions, has_same_urls},
     member::{
         ClusterId, MemberId, StartMode,
         peers::{dialer::PeerDialer, http, members::fetch_members, versions},
@@ -219,7 +219,7 @@ async fn find_cluster(
                 continue;
             }
         };
-        match find_own_record(options, &members) {
+        match find_own_record(options, &members).await {
             Ok(_) if runs_etcd(dialer, url, timeout).await == Some(true) => {
                 other = Some(BootstrapError::JoinsEtcd((*url).clone()))
             }
@@ -237,19 +237,19 @@ async fn find_cluster(
 }
 
 /// Finds this member among the members of the cluster. Each of those must be in `--initial-cluster`.
-fn find_own_record<'a>(options: &DaemonOptions, members: &'a [Member]) -> Result<&'a Member, BootstrapError> {
+async fn find_own_record<'a>(
+    options: &DaemonOptions,
+    members: &'a [Member],
+) -> Result<&'a Member, BootstrapError> {
     let named = &options.initial_cluster;
     let wrong = |reason: String| Err(BootstrapError::OtherMembers(reason));
     if members.len() != named.len() {
         return wrong(format!("member count is unequal ({} and {})", named.len(), members.len()));
     }
-    let same = |a: &[String], b: &[String]| {
-        a.len() == b.len() && a.iter().all(|url| b.iter().any(|other| same_url(url, other)))
-    };
     let mut own = None;
     for member in members {
-        match named.iter().find(|(_, urls)| same(urls, &member.peer_urls)) {
-            Some((name, _)) if *name == options.name => own = Some(member),
+        match find_name(named, &member.peer_urls).await {
+            Some(name) if *name == options.name => own = Some(member),
             Some(_) => {}
             None => {
                 let id = MemberId(member.id);
@@ -259,6 +259,21 @@ fn find_own_record<'a>(options: &DaemonOptions, members: &'a [Member]) -> Result
         }
     }
     own.map_or_else(|| wrong(format!("no member has the peer URLs of {}", options.name)), Ok)
+}
+
+/// Returns the name that has exactly these URLs. It resolves host names only if no text is the same.
+async fn find_name<'a>(named: &'a BTreeMap<String, Vec<String>>, urls: &[String]) -> Option<&'a String> {
+    let candidates = Vec::from_iter(named.iter().filter(|(_, listed)| listed.len() == urls.len()));
+    if let Some((name, _)) = candidates.iter().find(|(_, listed)| listed.iter().all(|url| urls.contains(url)))
+    {
+        return Some(name);
+    }
+    for (name, listed) in candidates {
+        if has_same_urls(urls, listed).await {
+            return Some(name);
+        }
+    }
+    None
 }
 
 /// Checks the versions of the other members (BO-6). Skips those that do not answer, but at least one must. All

@@ -9,7 +9,7 @@
 //! Never     refuses a member because of a changed name, address or token (BO-1).
 
 use crate::{
-    config::{ConfigError, DEFAULT_NAME, DEFAULT_PEER_URL, DaemonOptions, parse_members, same_url},
+    config::{ConfigError, DEFAULT_NAME, DEFAULT_PEER_URL, DaemonOptions, parse_members, position_by_urls},
     daemon::bootstrap::{BootstrapError, members_at},
     member::{ClusterId, MemberId, peers::dialer::PeerDialer},
 };
@@ -137,11 +137,8 @@ async fn find_waiting_cluster(
     found: &DataDirOwner,
     dialer: &PeerDialer,
 ) -> Option<(String, ClusterId, pb::Member)> {
-    let own = |member: &pb::Member| {
-        member.peer_urls.iter().any(|url| options.advertise_peer.iter().any(|own| same_url(own, url)))
-    };
     for url in &options.others_named {
-        let Some((members, cluster)) =
+        let Some((mut members, cluster)) =
             members_at(dialer, url, options.member.peer_timeouts().request()).await
         else {
             continue;
@@ -149,8 +146,8 @@ async fn find_waiting_cluster(
         if found.cluster_id == Some(ClusterId(cluster)) {
             return None;
         }
-        if let Some(member) = members.into_iter().find(own) {
-            return Some((url.clone(), ClusterId(cluster), member));
+        if let Some(own) = position_by_urls(&members, &options.advertise_peer).await {
+            return Some((url.clone(), ClusterId(cluster), members.swap_remove(own)));
         }
     }
     None

@@ -12,7 +12,7 @@
 
 use super::{bootstrap::BootstrapPlan, old_store, start::StartAbort};
 use crate::{
-    config::{DaemonOptions, same_url},
+    config::{DaemonOptions, has_same_urls, position_by_urls},
     enrollment::members_file::{ADMISSION_PATH, MembersFile},
     member::{
         ClusterId, FailureKind, Member, MemberFailure, MemberId, StartMode,
@@ -89,8 +89,8 @@ pub(super) async fn plan(file: &MembersFile, options: &DaemonOptions) -> Result<
 /// Asks each other listed member. The error says why each has not admitted this one.
 async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<BootstrapPlan, Vec<String>> {
     let listed = file.list.read_with(&options.name).map_err(|error| vec![error.to_string()])?;
-    let is_own = |url: &String| options.advertise_peer.iter().any(|own| same_url(own, url));
-    if !listed[&options.name].iter().all(is_own) {
+    let own_urls = &listed[&options.name];
+    if !has_same_urls(&options.advertise_peer, own_urls).await {
         return Err(vec![format!(
             "--members-file gives {} another URL than --initial-advertise-peer-urls",
             options.name
@@ -103,7 +103,7 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
         let body = options.name.clone().into();
         match request_peer(&file.dialer, &urls[0], Method::POST, ADMISSION_PATH, &[], body, timeout).await {
             Ok(response) if response.status == StatusCode::NO_CONTENT => {}
-            Ok(response) => match admitted(&response, is_own) {
+            Ok(response) => match admitted(&response, own_urls).await {
                 Some(plan) => return Ok(plan),
                 None => causes.push(format!("{name}: {}", printable(response.body.trim_ascii()))),
             },
@@ -133,13 +133,14 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
     }
 }
 
-fn admitted(response: &PeerResponse, is_own: impl Fn(&String) -> bool) -> Option<BootstrapPlan> {
+async fn admitted(response: &PeerResponse, own_urls: &[String]) -> Option<BootstrapPlan> {
     if response.status != StatusCode::OK {
         return None;
     }
     let cluster_id = u64::from_str_radix(response.headers.get(CLUSTER_ID)?.to_str().ok()?, 16).ok()?;
     let mut members = parse(&response.body)?;
-    let own = members.remove(members.iter().position(|member| member.peer_urls.iter().any(&is_own))?);
+    let position = position_by_urls(&members, own_urls).await?;
+    let own = members.remove(position);
     Some(BootstrapPlan {
         start: StartMode::Join { member_id: MemberId(own.id), cluster_id: ClusterId(cluster_id) },
         fresh: false,

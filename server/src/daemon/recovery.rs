@@ -9,7 +9,7 @@ use crate::{
     api::ApiState,
     enrollment::{
         listed_clusters::{ask_for_store, store_state},
-        members_file::{MembersFile, has_urls},
+        members_file::{MembersFile, is_entry_of},
     },
     member::Member,
 };
@@ -69,13 +69,13 @@ fn reply(dir: &RecoveryDir, reply: &RecoveryReply) {
 async fn survey(api: &ApiState, file: &MembersFile, member: &Member) -> Vec<SurveyedMember> {
     let options = api.options();
     let known = member.member_list(pb::MemberListRequest { linearizable: false }).await;
-    let mut voters = known.map(|known| known.members).unwrap_or_default();
-    voters.retain(|member| !member.is_learner);
+    let members = known.map(|known| known.members).unwrap_or_default();
+    let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
 
     let mut others = Vec::from_iter(file.list.read().unwrap_or_default());
     // A voter that is no longer listed may still have the newest writes on its volume.
     for voter in &voters {
-        if !others.iter().any(|(_, urls)| has_urls(voter, urls)) {
+        if !others.iter().any(|(name, urls)| is_entry_of(voter, &members, name, urls)) {
             others.push((voter.name.clone(), voter.peer_urls.clone()));
         }
     }
@@ -84,7 +84,7 @@ async fn survey(api: &ApiState, file: &MembersFile, member: &Member) -> Vec<Surv
     let stores = join_all(others.iter().map(|(_, urls)| ask_for_store(member, urls))).await;
     let own = ((options.name.clone(), options.advertise_peer.clone()), store_state(file, Some(member)));
     let describe = |((name, peer_urls), store): ((String, Vec<String>), _)| {
-        let is_voter = voters.iter().any(|voter| has_urls(voter, &peer_urls));
+        let is_voter = voters.iter().any(|voter| is_entry_of(voter, &members, &name, &peer_urls));
         SurveyedMember { name, peer_urls, is_voter, store }
     };
     [own].into_iter().chain(others.into_iter().zip(stores)).map(describe).collect()

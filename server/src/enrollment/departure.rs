@@ -10,7 +10,7 @@
 use super::{
     listed_clusters::{StoreQueryError, fetch_store},
     member_list::{ListError, MemberList},
-    members_file::has_urls,
+    members_file::has_entry,
 };
 use crate::member::{Caller, Member, MemberId, RpcError};
 use cairn_core::founders::InitialCluster;
@@ -111,10 +111,10 @@ pub(crate) async fn leave_if_excluded<'m>(list: &MemberList, running: impl Fn() 
 async fn try_to_leave(member: &Member, list: &MemberList, listed: &InitialCluster) -> Result<(), Obstacle> {
     let member = member.called_by(Caller::Itself);
     let own_id = member.member_id().0;
-    let is_listed = |other: &pb::Member| listed.values().any(|urls| has_urls(other, urls));
     let attempt = async {
         let request = pb::MemberListRequest { linearizable: true };
         let members = member.member_list(request).await.map_err(Obstacle::Refused)?.members;
+        let is_listed = |other: &pb::Member| has_entry(listed, other, &members);
         let current = members_at(replicated_index(&member).await, &member, &members).await;
         let is_current = |id: u64| current.contains(&id);
         if member.status().is_leader {

@@ -14,7 +14,6 @@ use super::{
     successors::Successors,
 };
 use crate::{
-    config::same_url,
     member::{
         Member, MemberId,
         peers::{http::reply, members::CLUSTER_ID},
@@ -252,7 +251,7 @@ async fn find_outsiders(file: &MembersFile, member: &Member, successors: &mut Su
         Vec::from_iter(cluster.members.iter().filter(|peer| is_known(peer.id)).flat_map(peer_urls_of));
     let Ok(listed) = file.list.read() else { return Outsiders::default() };
     let mut urls = Vec::from_iter(listed.into_values().flatten());
-    let is_unknown = |url: &String| !known.iter().any(|known| same_url(known, url));
+    let is_unknown = |url: &String| !known.contains(url);
     urls.retain(is_unknown);
     // A scale-down keeps the volume of a surplus pod, so it does not give that pod's cluster up.
     let surplus = file.list.surplus_pods().into_values().flatten().filter(is_unknown);

@@ -14,7 +14,6 @@ use super::{
     member_list::{ListError, MemberList},
 };
 use crate::{
-    config::same_url,
     member::{
         Caller, Member, MemberId, RpcError,
         peers::{
@@ -25,6 +24,7 @@ use crate::{
     },
     net::transport::{body::ResponseBody, upload::IncomingBody},
 };
+use cairn_core::founders::InitialCluster;
 use cairn_host::internal::Successions;
 use cairn_proto::etcdserverpb as pb;
 use http::{Method, Request, Response, StatusCode};
@@ -74,8 +74,20 @@ pub(crate) struct MembersFile {
     pub clusters: ListedClusters,
 }
 
-pub(crate) fn has_urls(member: &pb::Member, urls: &[String]) -> bool {
-    member.peer_urls.iter().any(|own| urls.iter().any(|url| same_url(own, url)))
+/// Returns whether the entry `name=urls` of the list means `member`, which is one of `members`.
+///
+/// URLs are compared as text, so that the membership never depends on DNS. The list may have a host name where the
+/// cluster has an IP address. So the name decides if no member has one of the URLs.
+pub(crate) fn is_entry_of(member: &pb::Member, members: &[pb::Member], name: &str, urls: &[String]) -> bool {
+    has_urls(member, urls) || (member.name == name && !members.iter().any(|other| has_urls(other, urls)))
+}
+
+pub(super) fn has_entry(listed: &InitialCluster, member: &pb::Member, members: &[pb::Member]) -> bool {
+    listed.iter().any(|(name, urls)| is_entry_of(member, members, name, urls))
+}
+
+fn has_urls(member: &pb::Member, urls: &[String]) -> bool {
+    member.peer_urls.iter().any(|url| urls.contains(url))
 }
 
 impl MembersFile {
@@ -171,12 +183,15 @@ impl MembersFile {
         let peer_urls = self.list.read_with(name)?.remove(name).expect("it is listed");
         let members = member.member_list(pb::MemberListRequest { linearizable: true }).await?.members;
         // The old id may have voted and acknowledged entries. A member that has forgotten that must not use it (R27).
-        if let Some(old) = members.iter().find(|old| has_urls(old, &peer_urls)) {
-            if old.id == member.member_id().0 || member.is_connected_to(MemberId(old.id)) {
-                return Err(AdmissionError::Runs);
+        let runs = |id: u64| id == member.member_id().0 || member.is_connected_to(MemberId(id));
+        match members.iter().find(|old| is_entry_of(old, &members, name, &peer_urls)) {
+            Some(old) if !runs(old.id) => {
+                member.member_remove(pb::MemberRemoveRequest { id: old.id }).await?;
+                warn!(name, "member-id" = %MemberId(old.id), "removed a listed member that has lost its data");
             }
-            member.member_remove(pb::MemberRemoveRequest { id: old.id }).await?;
-            warn!(name, "member-id" = %MemberId(old.id), "removed a listed member that has lost its data");
+            Some(old) if has_urls(old, &peer_urls) => return Err(AdmissionError::Runs),
+            // The name moves to another URL. The member that runs at the old one is no longer listed afterwards.
+            Some(_) | None => {}
         }
         let added = member.member_add(pb::MemberAddRequest { peer_urls, is_learner: true }).await?;
         info!(name, "added a listed member as a learner");
@@ -219,7 +234,7 @@ async fn follow_list(
     // An unlisted leader still promotes, because it may need a learner as its successor.
     let may_remove = listed.contains_key(list.own_name());
     let members = leader.member_list(pb::MemberListRequest { linearizable: false }).await?.members;
-    let is_listed = |member: &pb::Member| listed.values().any(|urls| has_urls(member, urls));
+    let is_listed = |member: &pb::Member| has_entry(&listed, member, &members);
     let is_connected = |id: u64| id == leader.member_id().0 || leader.is_connected_to(MemberId(id));
     let unwanted =
         members.iter().filter(|member| may_remove && !is_listed(member) && !is_connected(member.id));
@@ -249,4 +264,27 @@ async fn follow_list(
     }
     list.read_with(list.own_name())?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_means_the_member_with_its_url_or_else_the_one_with_its_name() {
+        let member = |name: &str, url: &str| pb::Member {
+            name: name.to_owned(),
+            peer_urls: vec![url.to_owned()],
+            ..Default::default()
+        };
+        let listed = InitialCluster::from([("m1".to_owned(), vec!["http://m1:2380".to_owned()])]);
+        let by_address = member("m1", "http://10.0.0.1:2380");
+        let other = member("m2", "http://10.0.0.2:2380");
+        let added = member("", "http://m1:2380");
+        let entries = |members: &[pb::Member]| {
+            Vec::from_iter(members.iter().map(|one| has_entry(&listed, one, members)))
+        };
+        assert_eq!(entries(&[by_address.clone(), other]), [true, false]);
+        assert_eq!(entries(&[by_address, added]), [false, true]);
+    }
 }

@@ -17,7 +17,7 @@
 use super::{
     departure::{is_last_known_as_surplus, leave_if_excluded, members_at, replicated_index},
     member_list::ListError,
-    members_file::{MembersFile, has_urls},
+    members_file::{MembersFile, has_entry},
 };
 use crate::member::{Caller, Member};
 use cairn_proto::etcdserverpb as pb;
@@ -103,9 +103,9 @@ async fn is_needed(file: &MembersFile, member: &Member) -> bool {
     let Ok(response) = member.member_list(pb::MemberListRequest { linearizable: false }).await else {
         return false;
     };
-    let voters = Vec::from_iter(response.members.into_iter().filter(|member| !member.is_learner));
+    let voters = Vec::from_iter(response.members.iter().filter(|member| !member.is_learner).cloned());
     let current = members_at(index, &member, &voters).await;
-    let is_listed = |voter: &pb::Member| listed.values().any(|urls| has_urls(voter, urls));
+    let is_listed = |voter: &pb::Member| has_entry(&listed, voter, &response.members);
     let staying = Vec::from_iter(voters.iter().filter(|voter| is_listed(voter)).map(|voter| voter.id));
     let all = Vec::from_iter(voters.iter().map(|voter| voter.id));
     [all, staying].iter().any(|voters| needs(voters, member.member_id().0, &current))

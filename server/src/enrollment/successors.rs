@@ -10,7 +10,6 @@
 //!           2. the file names this member's cluster, and means nothing to a later store in the same directory.
 //! Never     asks another member: `listed_clusters` does.
 
-use crate::config::same_url;
 use cairn_engine::internal::{ReplaceOptions, replace_file};
 use cairn_host::internal::{SKIPPED_REVISIONS, StoreState};
 use serde::{Deserialize, Serialize};
@@ -57,13 +56,13 @@ impl Successors {
                     self.add(url);
                 }
             }
-            StoreState::Open { .. } | StoreState::Empty => self.peer_urls.retain(|own| !same_url(own, url)),
+            StoreState::Open { .. } | StoreState::Empty => self.peer_urls.retain(|own| own != url),
         }
     }
 
     /// Forgets all members but those at `urls`.
     pub fn retain(&mut self, urls: &[String]) {
-        self.peer_urls.retain(|own| urls.iter().any(|url| same_url(own, url)));
+        self.peer_urls.retain(|own| urls.contains(own));
     }
 }
 

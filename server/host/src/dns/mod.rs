@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Resolves the addresses of other members, even while DNS is slow or down.
+//! Resolves every host name of the daemon and the proxies, even while DNS is slow or down.
 //!
 //! Owns      the lookups, and the last good addresses of each name.
 //! Holds     1. a lookup runs on a thread of its own, so its result outlives a caller that has given up;
-//!           2. a name has one lookup at a time, and a name that was resolved before delays no caller for long.
+//!           2. a name has one lookup at a time, and a peer that was resolved before delays no caller for long.
 //! Never     treats an address as an identity: a certificate, a handshake or a request identifies the member.
 
 mod race;
@@ -11,6 +11,7 @@ mod race;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use race::race_name_servers;
+pub(crate) use race::system_resolver;
 use std::{
     collections::BTreeMap,
     io,
@@ -26,7 +27,7 @@ use tokio::{
 use tracing::{info, warn};
 
 /// Callers wait this long after the start of a lookup. Then they take the last good addresses. If there are none,
-/// they ask all DNS servers at once.
+/// or they need current ones, they ask all DNS servers at once.
 const LOOKUP_WAIT: Duration = Duration::from_millis(250);
 /// A lookup that takes longer is logged.
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
@@ -34,19 +35,28 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 const NAMES_MAX: usize = 256;
 
 /// All dialers and listeners of the process share it, because a released dialer has no room for a field.
-static PEERS: LazyLock<Resolver> = LazyLock::new(|| {
+static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| {
     Resolver::new(
         |authority| Ok(authority.to_socket_addrs()?.collect()),
         |authority| Box::pin(race_name_servers(authority)),
     )
 });
 
-/// Returns the addresses of a member's host and port.
+/// Returns the current addresses of a host and a port.
+///
+/// # Errors
+/// If the lookup fails.
+pub async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
+    RESOLVER.resolve_current(authority).await
+}
+
+/// Like [`resolve`], but falls back to the last good addresses. Another machine may have them by now, so the caller
+/// must check who answers.
 ///
 /// # Errors
 /// If the lookup fails, and no earlier one has succeeded.
 pub async fn resolve_peer(authority: &str) -> io::Result<Vec<SocketAddr>> {
-    PEERS.resolve(authority).await
+    RESOLVER.resolve(authority).await
 }
 
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
@@ -81,6 +91,14 @@ impl Resolver {
         Resolver { look_up: Arc::new(look_up), race, names: Mutex::default() }
     }
 
+    async fn resolve_current(&self, authority: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(address) = authority.parse() {
+            return Ok(vec![address]);
+        }
+        let lookup = self.begin_or_join(authority, &self.state_of(authority))?;
+        self.finish_or_race(authority, lookup).await
+    }
+
     async fn resolve(&self, authority: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = authority.parse() {
             return Ok(vec![address]);
@@ -88,14 +106,14 @@ impl Resolver {
         let name = self.state_of(authority);
         let last_good = name.lock().last_good.clone();
         let lookup = self.begin_or_join(authority, &name);
-        let Some(last_good) = last_good else { return self.resolve_first(authority, lookup?).await };
+        let Some(last_good) = last_good else { return self.finish_or_race(authority, lookup?).await };
         let Ok(lookup) = lookup else { return Ok(last_good) };
         let fresh = timeout(LOOKUP_WAIT.saturating_sub(lookup.began.elapsed()), lookup.finish()).await;
         Ok(fresh.ok().and_then(Result::ok).unwrap_or(last_good))
     }
 
     /// The result of the race is not kept, because a second DNS server may know other addresses than the first.
-    async fn resolve_first(&self, authority: &str, lookup: RunningLookup) -> io::Result<Vec<SocketAddr>> {
+    async fn finish_or_race(&self, authority: &str, lookup: RunningLookup) -> io::Result<Vec<SocketAddr>> {
         let delay = LOOKUP_WAIT.saturating_sub(lookup.began.elapsed());
         let race = async {
             sleep(delay).await;
@@ -161,7 +179,9 @@ fn record(name: &Mutex<NameState>, authority: &str, found: &LookupResult, took: 
     drop(state);
     match found {
         _ if is_troubled == was_troubled => {}
-        Err(error) => warn!(name = authority, %error, "a DNS lookup failed; using the last good address"),
+        Err(error) => {
+            warn!(name = authority, %error, "a DNS lookup failed; peers keep their last good address")
+        }
         Ok(_) if is_troubled => {
             warn!(name = authority, ?took, "a DNS lookup was slow; check the name servers")
         }
@@ -212,6 +232,17 @@ mod tests {
         assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(2)));
         answer(&resolver, || answers.send(Ok(address(1))).expect("it waits")).await;
         assert_eq!(resolver.resolve(NAME).await.ok(), Some(address(1)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_needs_the_current_address_asks_a_second_server_and_never_takes_the_last_good_one()
+    {
+        let (mut resolver, answers) = scripted();
+        assert!(resolver.resolve(NAME).now_or_never().is_none());
+        answer(&resolver, || answers.send(Ok(address(1))).expect("it waits")).await;
+        assert!(timeout(SLOW_LOOKUP, resolver.resolve_current(NAME)).await.is_err());
+        resolver.race = |_| Box::pin(async { Some(address(2)) });
+        assert_eq!(resolver.resolve_current(NAME).await.ok(), Some(address(2)));
     }
 
     #[tokio::test]

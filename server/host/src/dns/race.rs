@@ -4,7 +4,8 @@
 //! Owns      one such lookup, and its timeout.
 //! Never     replaces the system's resolver, which also knows sources other than DNS.
 
-use hickory_resolver::TokioResolver;
+use crate::blocking::run_blocking;
+use hickory_resolver::{TokioResolver, net::NetError};
 use std::{net::SocketAddr, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -15,15 +16,20 @@ const SERVERS_MAX: usize = 3;
 pub(super) async fn race_name_servers(authority: &str) -> Option<Vec<SocketAddr>> {
     let (host, port) = authority.rsplit_once(':')?;
     let port = port.parse().ok()?;
+    let found = system_resolver().await.ok()?.lookup_ip(host).await.ok()?;
+    let addresses = Vec::from_iter(found.iter().map(|address| SocketAddr::new(address, port)));
+    (!addresses.is_empty()).then_some(addresses)
+}
+
+/// Returns a resolver that asks each of the machine's DNS servers once, and all at the same time.
+pub(crate) async fn system_resolver() -> Result<TokioResolver, NetError> {
     // The builder reads `resolv.conf` and the hosts file.
-    let resolver = tokio::task::spawn_blocking(|| {
+    run_blocking(|| {
         let mut builder = TokioResolver::builder_tokio()?;
         builder.options_mut().timeout = TIMEOUT;
         builder.options_mut().attempts = 1;
         builder.options_mut().num_concurrent_reqs = SERVERS_MAX;
         builder.build()
-    });
-    let found = resolver.await.ok()?.ok()?.lookup_ip(host).await.ok()?;
-    let addresses = Vec::from_iter(found.iter().map(|address| SocketAddr::new(address, port)));
-    (!addresses.is_empty()).then_some(addresses)
+    })
+    .await
 }

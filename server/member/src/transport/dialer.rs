@@ -7,9 +7,9 @@
 //! Never     looks at the data, or tries again.
 
 use super::{callback::CallbackRequester, silence::SilenceTimer};
-use cairn_client::{Dialer, Endpoint, Io, internal::connect_resolved, race};
+use cairn_client::{Dialer, Endpoint, Io, internal::connect_resolved};
 use cairn_host::{
-    internal::resolve_peer,
+    internal::{resolve, resolve_peer},
     net::stream::{MaybeTlsStream, RawSocket},
     net::urls::PeerUrl,
     security::tls::{
@@ -91,7 +91,7 @@ impl DialRoute {
     pub async fn connect(&self, authority: &str) -> io::Result<TcpStream> {
         let stream = match self {
             DialRoute::Address(address) => TcpStream::connect(address).await?,
-            DialRoute::Lookup => race::connect(authority).await?,
+            DialRoute::Lookup => connect_resolved(resolve(authority).await?, TcpStream::connect).await?,
             DialRoute::LastGood => {
                 connect_resolved(resolve_peer(authority).await?, TcpStream::connect).await?
             }

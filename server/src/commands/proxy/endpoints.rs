@@ -19,6 +19,7 @@ use crate::{
     },
 };
 use cairn_client::Endpoint;
+use cairn_host::internal::resolve;
 use cairn_proxy::tcp::GatewayTarget;
 use futures_util::future::join_all;
 use std::{
@@ -26,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::{net::lookup_host, time::timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 pub fn trust_file(file: &Path) -> ServerTrust {
@@ -61,7 +62,7 @@ pub async fn find(
     for GatewayTarget { url, .. } in &targets {
         let parsed =
             PeerUrl::try_from(url.as_str()).map_err(|error| refused(format!("--endpoints: {error}")))?;
-        if lookup_host(parsed.authority).await.is_ok_and(|mut found| found.any(|at| reaches(at, own))) {
+        if resolve(parsed.authority).await.is_ok_and(|found| found.iter().any(|at| reaches(*at, own))) {
             return Err(refused(format!(
                 "the endpoint {url} is the proxy's own address {own}: name a member instead"
             )));

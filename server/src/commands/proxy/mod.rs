@@ -22,6 +22,7 @@ use crate::{
     process::systemd,
     telemetry::metrics,
 };
+use cairn_host::internal::resolve;
 use cairn_proxy::{MemberConnection, MemoryShare, ProxyHost, tcp::TcpGateway};
 use flags::ProxyCommand;
 use futures_util::future::BoxFuture;
@@ -105,8 +106,8 @@ async fn start_gateway(flags: &flags::GatewayFlags) -> Result<(), ProxyStartErro
 
 async fn bind(address: &str) -> Result<(TcpListener, SocketAddr), ProxyStartError> {
     let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
-    let bound =
-        TcpListener::bind(whole).await.and_then(|listener| listener.local_addr().map(|at| (listener, at)));
+    let listener = async { TcpListener::bind(resolve(&whole).await?.as_slice()).await }.await;
+    let bound = listener.and_then(|listener| listener.local_addr().map(|at| (listener, at)));
     bound.map_err(|error| {
         ProxyStartError(
             ExitStatus::Listen,

@@ -31,11 +31,12 @@ use crate::security::pki::{
     token::{JoinRefusal, JoinToken, random_secret},
 };
 use bytes::Bytes;
+use cairn_client::race;
 use cairn_member::internal::ClusterOrigin;
 use http::{Method, StatusCode};
 use rcgen::KeyPair;
 use std::time::{Duration, Instant};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 
 const CLAIM_FILE: &str = "claim";
 /// It has the id of the last token that was granted to this machine.
@@ -205,7 +206,7 @@ impl Applicant<'_> {
         let pki = &self.machine.pki;
         let failed = |error| SetupError::Join { server: server.to_owned(), error };
         let began = Instant::now();
-        let connected = async { timeout(EXCHANGE_TIMEOUT, TcpStream::connect(server)).await? }.await;
+        let connected = async { timeout(EXCHANGE_TIMEOUT, race::connect(server)).await? }.await;
         let stream = connected.map_err(|error| failed(error.into()))?;
         let limit = EXCHANGE_TIMEOUT + EXCHANGE_ROUND_TRIPS * began.elapsed();
         let own_host =

@@ -13,12 +13,11 @@ use super::{
     error::SetupError,
     machine::Machine,
 };
-use crate::security::pki::MemberAddress;
+use crate::security::pki::{MemberAddress, host_and_port};
+use cairn_client::race;
+use cairn_host::internal::resolve;
 use std::time::Duration;
-use tokio::{
-    net::{TcpListener, TcpStream},
-    time::timeout,
-};
+use tokio::{net::TcpListener, time::timeout};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -56,12 +55,14 @@ pub async fn relocate(machine: &Machine, old: &MemberAddress, new: &MemberAddres
 async fn check_address(old: &MemberAddress, new: &MemberAddress) -> Result<(), SetupError> {
     for (old_port, port) in [(old.client_port, new.client_port), (old.peer_port, new.peer_port)] {
         let is_own = [old.client_port, old.peer_port].contains(&port);
-        let error = match TcpListener::bind((new.host.as_str(), if is_own { 0 } else { port })).await {
+        let authority = host_and_port(&new.host, if is_own { 0 } else { port });
+        let listener = async { TcpListener::bind(resolve(&authority).await?.as_slice()).await }.await;
+        let error = match listener {
             Ok(_) => continue,
             Err(error) => error,
         };
         let is_taken = error.kind() == std::io::ErrorKind::AddrInUse;
-        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((new.host.as_str(), old_port))).await;
+        let connected = timeout(CONNECT_TIMEOUT, race::connect(&host_and_port(&new.host, old_port))).await;
         if is_taken || !matches!(connected, Ok(Ok(_))) {
             return Err(SetupError::CannotMove { url: new.peer_url(), error });
         }

@@ -12,6 +12,7 @@ pub mod srv;
 
 pub use crate::config::discovery::DiscoveryMethod;
 use crate::config::{ConfigError, DaemonOptions, parse_members};
+use cairn_host::internal::run_blocking;
 use tracing::warn;
 
 #[doc(hidden)]
@@ -49,6 +50,10 @@ pub(crate) async fn add_members(mut options: DaemonOptions) -> Result<DaemonOpti
         }
     };
     options.cluster_token = cluster_token;
-    let initial_cluster = parse_members(&options, &members)?;
-    Ok(DaemonOptions { initial_cluster, ..options })
+    // The comparison with this member's own URLs may wait for DNS.
+    run_blocking(move || {
+        let initial_cluster = parse_members(&options, &members)?;
+        Ok(DaemonOptions { initial_cluster, ..options })
+    })
+    .await
 }

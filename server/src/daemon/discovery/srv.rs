@@ -8,6 +8,7 @@
 
 pub use crate::config::discovery::SrvDomain;
 use crate::{config::DaemonOptions, net::urls::PeerUrl};
+use cairn_host::internal::resolve;
 use cairn_proxy::tcp::GatewayTarget;
 use hickory_resolver::{
     TokioResolver,
@@ -16,7 +17,6 @@ use hickory_resolver::{
     proto::rr::RData,
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
-use tokio::net::lookup_host;
 use tracing::{info, warn};
 
 #[doc(hidden)]
@@ -79,7 +79,7 @@ pub(crate) async fn find_members(options: &DaemonOptions, domain: &SrvDomain) ->
             }
         };
         for record in records.iter().take(RECORDS_MAX) {
-            let at = match lookup_host((record.target.as_str(), record.port)).await {
+            let at = match resolve(&format!("{}:{}", record.target, record.port)).await {
                 Ok(at) => at,
                 Err(error) => {
                     failed.push(format!("{}: {error}", record.target));
@@ -176,8 +176,8 @@ async fn addresses_of(urls: &[String]) -> BTreeMap<SocketAddr, String> {
     for url in urls {
         let Ok(peer) = PeerUrl::try_from(url.as_str()) else { continue };
         // A name that cannot be resolved matches no record.
-        if let Ok(found) = lookup_host(peer.authority).await {
-            addresses.extend(found.map(|address| (address, url.clone())));
+        if let Ok(found) = resolve(peer.authority).await {
+            addresses.extend(found.into_iter().map(|address| (address, url.clone())));
         }
     }
     addresses

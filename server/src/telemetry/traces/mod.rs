@@ -12,11 +12,17 @@ use crate::{
     config::traces::{RATE_MAX, TracingConfig},
     member::stages::StageTimes,
 };
+use cairn_client::race;
 use cairn_proto::methods::Method;
-use http::uri::PathAndQuery;
+use http::{Uri, uri::PathAndQuery};
+use hyper_util::rt::TokioIo;
 use otlp::{Attribute, Value};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    io,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 use tokio::{
+    net::TcpStream,
     sync::{mpsc, watch},
     time::{sleep, timeout},
 };
@@ -134,13 +140,21 @@ fn now_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
 }
 
+async fn connect(url: Uri) -> io::Result<TokioIo<TcpStream>> {
+    let host = url.host().unwrap_or_default();
+    let port = url.port_u16().unwrap_or_default();
+    let stream = race::connect(&format!("{host}:{port}")).await?;
+    stream.set_nodelay(true)?;
+    Ok(TokioIo::new(stream))
+}
+
 async fn export(
     settings: TracingConfig,
     mut queued: mpsc::Receiver<otlp::Span>,
     mut stop: watch::Receiver<()>,
 ) {
-    let mut collector =
-        Grpc::new(Endpoint::from(settings.url.clone()).connect_timeout(EXPORT_LIMIT).connect_lazy());
+    let endpoint = Endpoint::from(settings.url.clone()).connect_timeout(EXPORT_LIMIT);
+    let mut collector = Grpc::new(endpoint.connect_with_connector_lazy(tower::service_fn(connect)));
     let about = [("service.name", settings.service.as_str()), ("service.instance.id", &settings.instance)];
     let about: Vec<_> = about.into_iter().filter(|(_, text)| !text.is_empty()).map(Attribute::text).collect();
     let mut spans = Vec::new();

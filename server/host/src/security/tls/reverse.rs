@@ -1,19 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the names of an address, in the machine's hosts file and in DNS.
 //!
-//! Owns      one reverse lookup, its timeout, and the form of a name.
+//! Owns      one reverse lookup, and the form of a name.
 //! Never     decides whether to admit a caller.
 
+use crate::dns::system_resolver;
 use hickory_resolver::{
-    TokioResolver,
     net::NetError,
     proto::rr::{Name, RData},
 };
-use std::{net::IpAddr, time::Duration};
+use std::net::IpAddr;
 use tracing::debug;
 
-/// The time for a DNS server to answer. It is asked once, because a handshake waits.
-const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// At most this many names of an address are used.
 const NAMES_MAX: usize = 64;
 
@@ -26,10 +24,7 @@ pub async fn names_of(address: IpAddr) -> Vec<String> {
 }
 
 async fn lookup_names(address: IpAddr) -> Result<Vec<String>, NetError> {
-    let mut builder = TokioResolver::builder_tokio()?;
-    builder.options_mut().timeout = DNS_TIMEOUT;
-    builder.options_mut().attempts = 1;
-    let found = builder.build()?.reverse_lookup(Name::from(address)).await?;
+    let found = system_resolver().await?.reverse_lookup(Name::from(address)).await?;
     let names = found.answers().iter().filter_map(|record| match &record.data {
         RData::PTR(name) => Some(name.0.to_utf8().trim_end_matches('.').to_ascii_lowercase()),
         _ => None,
