@@ -20,6 +20,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use cairn_host::internal::run_blocking;
 use http::{Method, StatusCode};
 use serde_json::Value;
 use std::{
@@ -96,14 +97,13 @@ impl ObjectPath {
 
     async fn request(&self, method: Method, query: &str, body: Bytes) -> Result<Value, KubernetesError> {
         let url = server_url()?;
-        let namespace = read_account_file("namespace")?;
+        let ServiceAccount { namespace, token, dialer } = run_blocking(ServiceAccount::read).await?;
         let path = format!("/{}/namespaces/{namespace}/{}{query}", self.group, self.resource);
         let headers = [
-            ("authorization", format!("Bearer {}", read_account_file("token")?)),
+            ("authorization", format!("Bearer {token}")),
             ("content-type", "application/apply-patch+yaml".to_owned()),
             ("user-agent", format!("cairn/{}", env!("CARGO_PKG_VERSION"))),
         ];
-        let dialer = dialer().map_err(Box::new)?;
         let response = request_peer(&dialer, &url, method, &path, &headers, body, REQUEST_TIMEOUT).await;
         let response = response.map_err(Box::new)?;
         let object = serde_json::from_slice::<Value>(&response.body);
@@ -120,6 +120,22 @@ fn server_url() -> Result<String, KubernetesError> {
     let host = variable("KUBERNETES_SERVICE_HOST")?;
     let port = variable("KUBERNETES_SERVICE_PORT")?;
     Ok(if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") })
+}
+
+struct ServiceAccount {
+    namespace: String,
+    token: String,
+    dialer: PeerDialer,
+}
+
+impl ServiceAccount {
+    fn read() -> Result<ServiceAccount, KubernetesError> {
+        Ok(ServiceAccount {
+            namespace: read_account_file("namespace")?,
+            token: read_account_file("token")?,
+            dialer: dialer().map_err(Box::new)?,
+        })
+    }
 }
 
 fn read_account_file(name: &str) -> Result<String, KubernetesError> {

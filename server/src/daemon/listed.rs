@@ -25,6 +25,7 @@ use crate::{
     process::exit::{DaemonExit, ExitStatus},
 };
 use cairn_engine::internal::{ReplaceOptions, replace_file};
+use cairn_host::internal::run_blocking;
 use cairn_member::internal::{MemberOptions, offline};
 use http::{Method, StatusCode};
 use std::{
@@ -55,8 +56,9 @@ pub(super) fn check_flags(options: &DaemonOptions, has_pki_dir: bool) -> Result<
 }
 
 /// Returns the peer URLs of the other listed members. A member with data also starts without the file.
-pub(super) fn other_urls(file: &MembersFile, options: &DaemonOptions) -> Vec<String> {
-    let others = file.list.read().unwrap_or_default().into_iter().filter(|(name, _)| *name != options.name);
+pub(super) async fn other_urls(file: &MembersFile, options: &DaemonOptions) -> Vec<String> {
+    let listed = file.list.read().await.unwrap_or_default();
+    let others = listed.into_iter().filter(|(name, _)| *name != options.name);
     others.flat_map(|(_, urls)| urls).collect()
 }
 
@@ -88,7 +90,7 @@ pub(super) async fn plan(file: &MembersFile, options: &DaemonOptions) -> Result<
 
 /// Asks each other listed member. The error says why each has not admitted this one.
 async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<BootstrapPlan, Vec<String>> {
-    let listed = file.list.read_with(&options.name).map_err(|error| vec![error.to_string()])?;
+    let listed = file.list.read_with(&options.name).await.map_err(|error| vec![error.to_string()])?;
     let own_urls = &listed[&options.name];
     if !has_same_urls(&options.advertise_peer, own_urls).await {
         return Err(vec![format!(
@@ -98,7 +100,7 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
     }
     let mut causes = Vec::new();
     let timeout = 2 * options.peer_timeouts().silence();
-    let surplus = file.list.surplus_pods();
+    let surplus = file.list.surplus_pods(&listed);
     for (name, urls) in listed.iter().chain(&surplus).filter(|(name, _)| **name != options.name) {
         let body = options.name.clone().into();
         match request_peer(&file.dialer, &urls[0], Method::POST, ADMISSION_PATH, &[], body, timeout).await {
@@ -125,7 +127,7 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
         true if *first != options.name => Err(vec![format!("none has data, and {first} founds the cluster")]),
         true => {
             file.list.check_for_surplus_volumes().await.map_err(|error| vec![error.to_string()])?;
-            if !file.list.read().is_ok_and(|now| now == listed) {
+            if !file.list.read().await.is_ok_and(|now| now == listed) {
                 return Err(vec!["the list has changed".to_owned()]);
             }
             Ok(BootstrapPlan { start: StartMode::New { others: Vec::new() }, fresh: true, peers: [].into() })
@@ -169,8 +171,9 @@ pub(super) fn founding_token(options: &MemberOptions) -> io::Result<String> {
     Ok(format!("{}-{}", options.boot.cluster_token, fs::read_to_string(file)?))
 }
 
-pub(super) fn finish_founding(options: &MemberOptions) {
-    match fs::remove_file(options.data_dir.join(FOUNDING_FILE)) {
+pub(super) async fn finish_founding(options: &MemberOptions) {
+    let file = options.data_dir.join(FOUNDING_FILE);
+    match run_blocking(move || fs::remove_file(file)).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             warn!(%error, "cannot remove {FOUNDING_FILE}")
         }
@@ -180,7 +183,7 @@ pub(super) fn finish_founding(options: &MemberOptions) {
 
 /// Asks a quorum to replace this member's id, which cannot vote with what is left of its WAL. Returns whether it has.
 pub(super) async fn give_up_id(file: &MembersFile, options: &DaemonOptions) -> bool {
-    if options.force_new_cluster || other_urls(file, options).is_empty() {
+    if options.force_new_cluster || other_urls(file, options).await.is_empty() {
         return false;
     }
     let admission = async {

@@ -13,7 +13,7 @@ use crate::{
     },
     member::Member,
 };
-use cairn_host::internal::{RecoveryDir, RecoveryReply, RecoveryRequest, SurveyedMember};
+use cairn_host::internal::{RecoveryDir, RecoveryReply, RecoveryRequest, SurveyedMember, run_blocking};
 use cairn_proto::etcdserverpb as pb;
 use futures_util::future::join_all;
 use std::{sync::Arc, time::Duration};
@@ -37,7 +37,7 @@ pub(super) async fn serve_requests(api: Arc<ApiState>, member: Member) {
             return member.stop().await;
         }
         let members = survey(&api, file, &member).await;
-        reply(&dir, &RecoveryReply { request_id: request.id, is_paused: false, members });
+        reply(&dir, RecoveryReply { request_id: request.id, is_paused: false, members }).await;
         answered = Some(request.id);
     }
 }
@@ -47,7 +47,7 @@ pub(super) async fn pause_if_asked(api: &ApiState, file: &MembersFile) -> bool {
     let dir = Arc::new(RecoveryDir::of(&api.options().data_dir));
     let Some(request) = live_request(&dir).await.filter(|request| request.wants_pause) else { return false };
     file.begin_recovery();
-    reply(&dir, &RecoveryReply { request_id: request.id, is_paused: true, members: Vec::new() });
+    reply(&dir, RecoveryReply { request_id: request.id, is_paused: true, members: Vec::new() }).await;
     while live_request(&dir).await.is_some_and(|live| live.id == request.id) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -57,11 +57,12 @@ pub(super) async fn pause_if_asked(api: &ApiState, file: &MembersFile) -> bool {
 /// A disk that hangs must not block the thread that handles signals and probes.
 async fn live_request(dir: &Arc<RecoveryDir>) -> Option<RecoveryRequest> {
     let dir = dir.clone();
-    tokio::task::spawn_blocking(move || dir.live_request()).await.ok()?
+    run_blocking(move || dir.live_request()).await
 }
 
-fn reply(dir: &RecoveryDir, reply: &RecoveryReply) {
-    if let Err(error) = dir.write_reply(reply) {
+async fn reply(dir: &Arc<RecoveryDir>, reply: RecoveryReply) {
+    let dir = dir.clone();
+    if let Err(error) = run_blocking(move || dir.write_reply(&reply)).await {
         warn!(%error, "cannot reply to `cairnctl recover --in-place`");
     }
 }
@@ -72,7 +73,7 @@ async fn survey(api: &ApiState, file: &MembersFile, member: &Member) -> Vec<Surv
     let members = known.map(|known| known.members).unwrap_or_default();
     let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
 
-    let mut others = Vec::from_iter(file.list.read().unwrap_or_default());
+    let mut others = Vec::from_iter(file.list.read().await.unwrap_or_default());
     // A voter that is no longer listed may still have the newest writes on its volume.
     for voter in &voters {
         if !others.iter().any(|(name, urls)| is_entry_of(voter, &members, name, urls)) {

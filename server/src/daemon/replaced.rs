@@ -16,6 +16,7 @@ use crate::{
 };
 use cairn_core::{internal::REPLACED_FILE, state::members::peer_urls_of};
 use cairn_engine::internal::{ReplaceOptions, replace_file};
+use cairn_host::internal::run_blocking;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{fs, path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -33,13 +34,14 @@ pub(super) fn check_not_stopped(data_dir: &Path) -> Result<(), String> {
 pub(super) async fn check_at_start(api: &ApiState, member: &Member) -> Option<String> {
     api.pki()?;
     let proof = timeout(api.options().peer_timeouts().election(), find_proof(member)).await.ok()??;
-    confirm(member, proof).await.map(|signer| record_stop(api, &signer))
+    let signer = confirm(member, proof).await?;
+    Some(record_stop(api, signer).await)
 }
 
 /// Returns why the member must stop, once it must. Meanwhile looks for the clusters that came before this one.
 pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> String {
-    let Some(pki) = api.pki() else { return std::future::pending().await };
-    let former = pki.read_json(FORMER_MEMBERS_FILE).unwrap_or_default();
+    let Some(pki) = api.pki().cloned() else { return std::future::pending().await };
+    let former = run_blocking(move || pki.read_json(FORMER_MEMBERS_FILE)).await.unwrap_or_default();
     tokio::select! {
         reason = poll_for_proof(api, member) => reason,
         never = predecessors::watch(member, &former) => match never {},
@@ -51,7 +53,7 @@ async fn poll_for_proof(api: &ApiState, member: &Member) -> String {
         if let Some(proof) = find_proof(member).await
             && let Some(signer) = confirm(member, proof).await
         {
-            return record_stop(api, &signer);
+            return record_stop(api, signer).await;
         }
         sleep(INTERVAL).await;
     }
@@ -93,12 +95,14 @@ async fn confirm(member: &Member, mut proof: ReplacementProof) -> Option<String>
     signer_of(member, &proof)
 }
 
-fn record_stop(api: &ApiState, signer: &str) -> String {
+async fn record_stop(api: &ApiState, signer: String) -> String {
     let file = api.options().data_dir.join("member").join(REPLACED_FILE);
-    if let Err(error) = replace_file(&file, signer.as_bytes(), ReplaceOptions::default()) {
+    let description = describe_stop(&file, signer.as_bytes());
+    let write = move || replace_file(&file, signer.as_bytes(), ReplaceOptions::default());
+    if let Err(error) = run_blocking(write).await {
         warn!(%error, "cannot record that the cluster was replaced, so the next start must find the proof again");
     }
-    describe_stop(&file, signer.as_bytes())
+    description
 }
 
 fn describe_stop(file: &Path, signer: &[u8]) -> String {

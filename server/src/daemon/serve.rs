@@ -15,6 +15,7 @@ use crate::{
     process::systemd,
     telemetry::metrics,
 };
+use cairn_host::internal::run_blocking;
 use cairn_member::internal::subscribe_health;
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
@@ -39,7 +40,9 @@ pub(super) enum StopCause {
 pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) -> io::Result<StopCause> {
     let api = &daemon.api.clone();
     let member = &daemon.member.clone();
-    if let Err(error) = api.metrics.read_repair_time(&api.options().data_dir) {
+    let metrics = api.metrics.clone();
+    let data_dir = api.options().data_dir.clone();
+    if let Err(error) = run_blocking(move || metrics.read_repair_time(&data_dir)).await {
         warn!(%error, "cannot read the time of the last repair");
     }
     tokio::select! {

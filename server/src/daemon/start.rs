@@ -46,7 +46,7 @@ use cairn_engine::{
     internal::{EmbeddedKind, without_advice},
     io::StdVfs,
 };
-use cairn_host::internal::{RecoveryDir, request_memory_bytes_max};
+use cairn_host::internal::{RecoveryDir, request_memory_bytes_max, run_blocking};
 use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
 use cairn_syntax::format_duration;
 use cairn_takeover::{
@@ -256,7 +256,7 @@ async fn start_member(
     let observer = Arc::new(observer);
     let mut member = member_options(options, plan, dialer.clone());
     if let Some(file) = &api.members_file {
-        member.named_peers = listed::other_urls(file, options);
+        member.named_peers = listed::other_urls(file, options).await;
         if fresh {
             let unwritable = |error| {
                 StartAbort::Failed(
@@ -276,7 +276,8 @@ async fn start_member(
     }
     member.takeover_tag = api.takeover_tag();
     let member = open(api, member, dialer, observer).await?;
-    if let Err(error) = update_volume_notes(&options.data_dir) {
+    let data_dir = options.data_dir.clone();
+    if let Err(error) = run_blocking(move || update_volume_notes(&data_dir)).await {
         warn!(%error, "cannot record where the store is; a start without its volumes would not be refused");
     }
     if let Some(audit) = api.insight.audit() {
@@ -316,7 +317,7 @@ async fn start_member(
     }
     forced::spend();
     if api.members_file.is_some() {
-        listed::finish_founding(&options.member);
+        listed::finish_founding(&options.member).await;
     }
     // A forced member forgets its old peers before it takes a write that they lack.
     if let Err(error) = peers_file::update(&member, options.data_dir.clone()).await

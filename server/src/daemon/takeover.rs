@@ -255,7 +255,7 @@ pub(super) async fn accompany(api: Arc<ApiState>, takeover: Arc<Takeover>) {
         let mut routes = takeover.forwarder.routes();
         drop(routes.wait_for(|route| *route == CallRoute::Local).await);
         let member = api.member().expect("calls are served here once the member is ready");
-        api.insight.note_diverged_paths(takeover.diverged_paths());
+        api.insight.note_diverged_paths(takeover.diverged_paths().await);
         tokio::select! {
             () = takeover.await_members(member, converts) => {}
             never = takeover.keep_hashing_ahead(member) => match never {},

@@ -55,18 +55,18 @@ async fn excluding_list(list: &MemberList) -> Result<Option<InitialCluster>, Lis
         Err(ListError::Stopped) => return Ok(None),
         other => other?,
     }
-    let listed = list.read()?;
+    let listed = list.read().await?;
     Ok((!listed.contains_key(list.own_name())).then_some(listed))
 }
 
-pub(super) fn is_last_known_as_surplus(list: &MemberList) -> bool {
-    matches!(list.read_with(list.own_name()), Err(ListError::Surplus(_)))
+pub(super) async fn is_last_known_as_surplus(list: &MemberList) -> bool {
+    matches!(list.read_with(list.own_name()).await, Err(ListError::Surplus(_)))
 }
 
 /// Leaves when the StatefulSet excludes this member, also if its kubelet sends no signal. Runs until the caller drops it.
 pub(crate) async fn leave_when_surplus(list: &MemberList, member: &Member) {
     while list.follows_stateful_set() {
-        if is_last_known_as_surplus(list) {
+        if is_last_known_as_surplus(list).await {
             leave_if_excluded(list, || Some(member)).await;
         }
         sleep(RETRY).await;
@@ -89,7 +89,7 @@ pub(crate) async fn leave_if_excluded<'m>(list: &MemberList, running: impl Fn() 
             (Err(error), _) => {
                 let is_transient = matches!(&error, ListError::Kubernetes(error) if error.is_transient());
                 let may_answer = is_transient && list.knows_replicas() && began.elapsed() < LIST_TIMEOUT;
-                if !may_answer && !is_last_known_as_surplus(list) {
+                if !may_answer && !is_last_known_as_surplus(list).await {
                     warn!(%error, "cannot tell whether this member is still listed, so it stays a member");
                     return;
                 }

@@ -21,7 +21,7 @@ use crate::{
     net::transport::body::ResponseBody,
 };
 use cairn_core::state::members::peer_urls_of;
-use cairn_host::internal::StoreState;
+use cairn_host::internal::{StoreState, run_blocking};
 use cairn_member::internal::{last_entry, leader_id, note_other_cluster};
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
@@ -112,7 +112,9 @@ impl ListedClusters {
         data_dir: &Path,
         is_open: impl Fn() -> bool,
     ) {
-        let mut successors = Successors::read(data_dir, member.cluster_id().to_string());
+        let dir = data_dir.to_owned();
+        let cluster_id = member.cluster_id().to_string();
+        let mut successors = run_blocking(move || Successors::read(&dir, cluster_id)).await;
         if let Some(url) = successors.first() {
             self.set(member, Some(ListConflict::Superseded(url.clone())));
         }
@@ -167,7 +169,7 @@ async fn opening(is_open: impl Fn() -> bool) {
 
 async fn record(successors: Successors, data_dir: &Path) {
     let data_dir = data_dir.to_owned();
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || successors.write(&data_dir)).await {
+    if let Err(error) = run_blocking(move || successors.write(&data_dir)).await {
         warn!(%error, "cannot record which listed members serve a later cluster; a restart forgets them");
     }
 }
@@ -245,16 +247,17 @@ pub(super) fn serve(
 
 /// Also brings `successors` up to date.
 async fn find_outsiders(file: &MembersFile, member: &Member, successors: &mut Successors) -> Outsiders {
+    let Ok(listed) = file.list.read().await else { return Outsiders::default() };
     let cluster = member.cluster_view();
     let is_known = |id: u64| id == member.member_id().0 || member.is_connected_to(MemberId(id));
     let known =
         Vec::from_iter(cluster.members.iter().filter(|peer| is_known(peer.id)).flat_map(peer_urls_of));
-    let Ok(listed) = file.list.read() else { return Outsiders::default() };
+    let surplus_pods = file.list.surplus_pods(&listed);
     let mut urls = Vec::from_iter(listed.into_values().flatten());
     let is_unknown = |url: &String| !known.contains(url);
     urls.retain(is_unknown);
     // A scale-down keeps the volume of a surplus pod, so it does not give that pod's cluster up.
-    let surplus = file.list.surplus_pods().into_values().flatten().filter(is_unknown);
+    let surplus = surplus_pods.into_values().flatten().filter(is_unknown);
     let may_be_successors = Vec::from_iter(urls.iter().cloned().chain(surplus));
     let has_all_pods = file.list.knows_replicas() || !file.list.follows_stateful_set();
     if has_all_pods {

@@ -12,17 +12,20 @@ use crate::{
     process::protections,
 };
 use cairn_core::founders::{InitialCluster, InitialClusterError, parse_initial_cluster};
-use cairn_host::internal::STATEFUL_SET_ACCESS;
+use cairn_host::internal::{STATEFUL_SET_ACCESS, run_blocking};
 use parking_lot::Mutex;
 use std::{
     fs, io,
     path::PathBuf,
+    sync::Arc,
     time::{Duration, Instant},
 };
+use tokio::{sync::Mutex as AsyncMutex, time::timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The API server has just started this pod. If it stays unreachable for this long, a policy is likely to block it.
 const API_TIMEOUT: Duration = Duration::from_secs(300);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const DEPARTURE_AGE_MAX: Duration = Duration::from_secs(5);
 /// The chart's Role lets a member read the PVCs of this many pods.
 const SUPPORTED_REPLICAS_MAX: u64 = 7;
@@ -58,7 +61,8 @@ pub(crate) enum ListError {
 }
 
 pub(crate) struct MemberList {
-    path: PathBuf,
+    /// A read holds the lock, so a file system that hangs takes only one thread.
+    path: Arc<AsyncMutex<PathBuf>>,
     own_name: String,
     stateful_set: Option<StatefulSet>,
     pub last_departure: LastDeparture,
@@ -94,6 +98,7 @@ impl MemberList {
         let Some(path) = options.flags.members_file.clone() else {
             return if set_name.is_empty() { Ok(None) } else { Err(ListError::NoFile) };
         };
+        let path = Arc::new(AsyncMutex::new(path));
         let own_name = options.name.clone();
         let last_departure = LastDeparture::default();
         if set_name.is_empty() {
@@ -126,17 +131,23 @@ impl MemberList {
     }
 
     /// Returns the list as it was last known.
-    pub fn read(&self) -> Result<InitialCluster, ListError> {
-        let in_file = parse(&fs::read_to_string(&self.path)?)?;
+    pub async fn read(&self) -> Result<InitialCluster, ListError> {
+        let text = timeout(READ_TIMEOUT, self.read_file()).await.map_err(io::Error::from)??;
+        let in_file = parse(&text)?;
         Ok(match self.stateful_set.as_ref().zip(self.replicas()) {
             Some((set, replicas)) => set.pods(replicas, in_file, &self.own_name),
             None => in_file,
         })
     }
 
+    async fn read_file(&self) -> io::Result<String> {
+        let path = self.path.clone().lock_owned().await;
+        run_blocking(move || fs::read_to_string(&*path)).await
+    }
+
     /// Like [`MemberList::read`], for a list that must have the member with this name.
-    pub fn read_with(&self, name: &str) -> Result<InitialCluster, ListError> {
-        let listed = self.read()?;
+    pub async fn read_with(&self, name: &str) -> Result<InitialCluster, ListError> {
+        let listed = self.read().await?;
         match listed.contains_key(name) {
             true => Ok(listed),
             false if self.knows_replicas() => Err(ListError::Surplus(name.to_owned())),
@@ -167,8 +178,8 @@ impl MemberList {
     }
 
     /// Returns the pods that a scale-down may have excluded, while they still have the cluster's data.
-    pub fn surplus_pods(&self) -> InitialCluster {
-        let (Some(set), Ok(listed)) = (&self.stateful_set, self.read()) else { return InitialCluster::new() };
+    pub fn surplus_pods(&self, listed: &InitialCluster) -> InitialCluster {
+        let Some(set) = &self.stateful_set else { return InitialCluster::new() };
         let mut pods = set.pods(SUPPORTED_REPLICAS_MAX, InitialCluster::new(), &self.own_name);
         pods.retain(|name, _| !listed.contains_key(name));
         pods
@@ -177,7 +188,8 @@ impl MemberList {
     /// Fails if a surplus pod has a volume. Without the API server, nothing is known about those.
     pub async fn check_for_surplus_volumes(&self) -> Result<(), ListError> {
         self.refresh_patiently().await;
-        for pod in self.surplus_pods().into_keys().filter(|_| self.knows_replicas()) {
+        let listed = self.read().await?;
+        for pod in self.surplus_pods(&listed).into_keys().filter(|_| self.knows_replicas()) {
             let claim = format!("data-{pod}");
             let path = ObjectPath { group: "api/v1", resource: format!("persistentvolumeclaims/{claim}") };
             if path.get().await?.is_some_and(|claim| claim["spec"]["volumeName"].is_string()) {

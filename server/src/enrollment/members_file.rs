@@ -176,11 +176,11 @@ impl MembersFile {
         if self.clusters.has_conflict() {
             return Err(AdmissionError::TwoClusters);
         }
-        if self.list.read_with(name).is_err() {
+        if self.list.read_with(name).await.is_err() {
             // The StatefulSet may have grown since the last poll.
             self.list.refresh().await?;
         }
-        let peer_urls = self.list.read_with(name)?.remove(name).expect("it is listed");
+        let peer_urls = self.list.read_with(name).await?.remove(name).expect("it is listed");
         let members = member.member_list(pb::MemberListRequest { linearizable: true }).await?.members;
         // The old id may have voted and acknowledged entries. A member that has forgotten that must not use it (R27).
         let runs = |id: u64| id == member.member_id().0 || member.is_connected_to(MemberId(id));
@@ -230,7 +230,7 @@ async fn follow_list(
         // A removal is final, so it needs the replica count of this moment.
         list.refresh().await?;
     }
-    let listed = list.read()?;
+    let listed = list.read().await?;
     // An unlisted leader still promotes, because it may need a learner as its successor.
     let may_remove = listed.contains_key(list.own_name());
     let members = leader.member_list(pb::MemberListRequest { linearizable: false }).await?.members;
@@ -262,7 +262,7 @@ async fn follow_list(
         leader.member_promote(pb::MemberPromoteRequest { id: learner.id }).await?;
         info!(name = learner.name, "promoted a listed learner");
     }
-    list.read_with(list.own_name())?;
+    list.read_with(list.own_name()).await?;
     Ok(())
 }
 

@@ -21,6 +21,7 @@ use crate::{
 use cairn_core::registry::{
     AuthorityRecord, KeyRecord, KeysChange, MEMBER_TOO_OLD, NextAuthority, RegistryChange,
 };
+use cairn_host::internal::run_blocking;
 use cairn_insight::message;
 use rcgen::{ExtendedKeyUsagePurpose::ClientAuth, PublicKeyData as _, SubjectPublicKeyInfo};
 use std::time::{Duration, SystemTime};
@@ -66,12 +67,7 @@ impl MemberPki {
     /// Does work that may wait for the disk.
     pub async fn with_files<T: Send + 'static>(&self, work: impl FnOnce(&PkiDir) -> T + Send + 'static) -> T {
         let dir = self.dir.clone();
-        match tokio::task::spawn_blocking(move || work(&dir)).await {
-            Ok(done) => done,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The runtime ends, and drops the caller too.
-            Err(_) => std::future::pending().await,
-        }
+        run_blocking(move || work(&dir)).await
     }
 
     /// Returns the cluster's record of its CA, and creates it first if it is missing. The member must have caught up.
@@ -80,7 +76,7 @@ impl MemberPki {
         let mut held = self.with_files(PkiDir::authorities).await?;
         let is_held =
             |record: &AuthorityRecord, held: &[Authority]| held.iter().any(|own| own.id == record.id);
-        let is_new = self.dir.file(NEW_MARK_FILE).exists();
+        let is_new = self.with_files(|dir| dir.file(NEW_MARK_FILE).exists()).await;
         let recorded = self.member.registry().authority.clone();
         if !recorded.as_ref().is_some_and(|record| is_held(record, &held)) {
             if recorded.is_some() && self.member.has_peers() {

@@ -75,7 +75,7 @@ async fn finds_leader(file: &MembersFile, member: &Member) -> bool {
 
 /// The caller has checked this before the wait, but the replica count may have changed since.
 async fn leave_if_surplus(file: &MembersFile, member: &Member) {
-    if is_last_known_as_surplus(&file.list) {
+    if is_last_known_as_surplus(&file.list).await {
         // The others count this member towards the quorum that they need to leave.
         file.set_stopping(false);
         leave_if_excluded(&file.list, || Some(member)).await;
@@ -89,9 +89,9 @@ async fn is_needed(file: &MembersFile, member: &Member) -> bool {
     if matches!(list.refresh().await, Err(ListError::Stopped)) {
         return false;
     }
-    let Ok(listed) = list.read() else { return false };
+    let Ok(listed) = list.read().await else { return false };
     if listed.len() < 3
-        || is_last_known_as_surplus(list)
+        || is_last_known_as_surplus(list).await
         || member.has_ended()
         || file.clusters.has_conflict()
     {

@@ -10,6 +10,7 @@
 use super::{Takeover, in_thread, wire::Stage};
 use cairn_client::{Channel, ResumingWatcher};
 use cairn_core::{etcd::EtcdDatabase, internal::hash_database, mirror::MirrorChange};
+use cairn_host::internal::run_blocking;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, kv_client::KvClient, maintenance_client::MaintenanceClient},
@@ -114,9 +115,9 @@ impl Takeover {
     async fn download_snapshot(&self) -> Result<File, Status> {
         info!("etcd has compacted the revisions that this member lacks: fetching a snapshot");
         self.set_stage(Stage::Copying);
-        let file = tempfile::tempfile_in(self.dirs.copy())?;
-        save_snapshot(self.forwarder.channel(), &file).await?;
-        Ok(file)
+        let dirs = self.dirs.clone();
+        let file = in_thread(move || tempfile::tempfile_in(dirs.copy())).await?;
+        save_snapshot(self.forwarder.channel(), file).await
     }
 
     async fn load_snapshot(&self, old: HistoryCopy, snapshot: File) -> Result<HistoryCopy> {
@@ -138,12 +139,12 @@ impl Takeover {
     }
 }
 
-pub(super) async fn save_snapshot(channel: Channel, mut file: &File) -> Result<(), Status> {
+pub(super) async fn save_snapshot(channel: Channel, mut file: File) -> Result<File, Status> {
     let mut responses = MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await?.into_inner();
     while let Some(response) = responses.message().await? {
-        file.write_all(&response.blob)?;
+        file = run_blocking(move || file.write_all(&response.blob).map(|()| file)).await?;
     }
-    Ok(())
+    Ok(file)
 }
 
 impl<'a> Mirror<'a> {

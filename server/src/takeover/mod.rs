@@ -208,10 +208,15 @@ impl Takeover {
         self.is_log_checked.load(Ordering::Acquire)
     }
 
-    fn log_completion(&self) {
-        let mut paths = Layout::of(&self.dirs).kept_paths();
-        paths.retain(|path| path.exists());
-        let paths = join_paths(&paths);
+    /// Returns the paths of etcd's files that the operator has not removed yet.
+    async fn remaining_etcd_paths(&self) -> Vec<PathBuf> {
+        let dirs = self.dirs.clone();
+        in_thread(move || Layout::of(&dirs).kept_paths().into_iter().filter(|path| path.exists()).collect())
+            .await
+    }
+
+    fn log_completion(&self, etcd_paths: &[PathBuf]) {
+        let paths = join_paths(etcd_paths);
         if self.attempt.lock().is_proven {
             info!("etcd-files" = paths, "takeover from etcd is complete: its files may be removed");
         } else {
@@ -221,8 +226,9 @@ impl Takeover {
     }
 
     /// Returns the paths of this member's etcd files, if those contradict the origin.
-    pub fn diverged_paths(&self) -> Vec<PathBuf> {
-        if self.attempt.lock().has_diverged { Layout::of(&self.dirs).kept_paths() } else { Vec::new() }
+    pub async fn diverged_paths(&self) -> Vec<PathBuf> {
+        let has_diverged = self.attempt.lock().has_diverged;
+        if has_diverged { self.remaining_etcd_paths().await } else { Vec::new() }
     }
 
     /// Records durably how this member's data compare with the origin. A peer's store will hide that.

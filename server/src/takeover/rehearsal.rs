@@ -140,8 +140,8 @@ impl Rehearsal<'_> {
                 let mut options = ConnectionOptions::default();
                 options.keep_alive_interval = Some(OBSTACLE_TIME);
                 let channel = Channel::new(vec![Endpoint::new(url)], Arc::new(dialer.clone()), options);
-                match async { save_snapshot(channel, &File::create(&path)?).await }.await {
-                    Ok(()) => return Ok(path),
+                match async { save_snapshot(channel, File::create(&path)?).await }.await {
+                    Ok(_) => return Ok(path),
                     Err(status) => causes.push(status.message().to_owned()),
                 }
             }

@@ -15,7 +15,7 @@ use super::{
 use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::{
-    Result, TakeoverError,
+    DataDirs, Result, TakeoverError,
     internal::{DatabasePosition, Layout, etcd_database},
 };
 use prost::Message;
@@ -109,6 +109,12 @@ impl ClusterSurvey {
     }
 }
 
+/// Two restores of one snapshot can have the same revision, index and term, so only the file tells them apart.
+fn database_modified_ns(dirs: &DataDirs) -> i64 {
+    let file = etcd_database(dirs).metadata();
+    file.map_or(0, |file| file.mtime().wrapping_mul(1_000_000_000).wrapping_add(file.mtime_nsec()))
+}
+
 impl Takeover {
     /// Takes over what an earlier process has seen.
     pub(super) fn load_positions(&self) -> Result<()> {
@@ -120,7 +126,7 @@ impl Takeover {
         let damage =
             |_| std::io::Error::other("it is corrupt: delete it while all other members are running");
         let saved = SavedPositions::decode(&bytes[..]).map_err(damage).map_err(TakeoverError::io(&path))?;
-        if saved.database_modified_ns == self.database_modified_ns() {
+        if saved.database_modified_ns == database_modified_ns(&self.dirs) {
             self.survey.send_modify(|survey| {
                 survey.positions = saved.positions;
                 survey.equal_before_restart = saved.equal_ids;
@@ -129,15 +135,10 @@ impl Takeover {
         Ok(())
     }
 
-    /// Two restores of one snapshot can have the same revision, index and term, so only the file tells them apart.
-    fn database_modified_ns(&self) -> i64 {
-        let file = etcd_database(&self.dirs).metadata();
-        file.map_or(0, |file| file.mtime().wrapping_mul(1_000_000_000).wrapping_add(file.mtime_nsec()))
-    }
-
     /// Saves the positions whenever they change, until the caller drops this future.
     pub(super) async fn keep_saving_positions(&self) -> Infallible {
-        let modified_ns = self.database_modified_ns();
+        let dirs = self.dirs.clone();
+        let modified_ns = in_thread(move || database_modified_ns(&dirs)).await;
         let mut saved = self.survey.borrow().positions_to_save(modified_ns);
         loop {
             sleep(SAVE_INTERVAL).await;
@@ -145,14 +146,15 @@ impl Takeover {
             if current == saved {
                 continue;
             }
-            let path = Layout::of(&self.dirs).positions_file();
+            let dirs = self.dirs.clone();
             let content = current.encode_to_vec();
             let options = ReplaceOptions {
                 access: FileAccess::Shared,
                 temp_name: TempName::Extension("positions.tmp"),
                 ..Default::default()
             };
-            if let Err(error) = in_thread(move || replace_file(&path, &content, options)).await {
+            let save = move || replace_file(&Layout::of(&dirs).positions_file(), &content, options);
+            if let Err(error) = in_thread(save).await {
                 warn!(%error, "cannot save the positions of etcd's members: restart only while all of them run");
             }
             saved = current;

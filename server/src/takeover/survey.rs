@@ -16,7 +16,6 @@ use super::{
 use crate::member::{Member, MemberId, peers::members::fetch_members, printable};
 use cairn_core::etcd::Release;
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::internal::Layout;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -350,10 +349,10 @@ impl Takeover {
         }
         *self.files.lock() = None;
         // An earlier process may have ended before it logged this, and the operator needs the paths.
-        let has_etcd_files = Layout::of(&self.dirs).kept_paths().iter().any(|path| path.exists());
+        let etcd_paths = self.remaining_etcd_paths().await;
         let is_proven = self.attempt.lock().is_proven && member.cluster_id().0 == self.cluster_id;
-        if !was_finished || (has_etcd_files && is_proven) {
-            self.log_completion();
+        if !was_finished || (!etcd_paths.is_empty() && is_proven) {
+            self.log_completion(&etcd_paths);
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::{
 };
 use cairn_core::{Command, LogIndex, RpcError, admission::ClientId};
 use cairn_engine::{Error, internal::without_advice};
+use cairn_host::internal::run_blocking;
 use cairn_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -56,7 +57,7 @@ pub(crate) fn monitor(
 pub(crate) async fn clear_old_alarm(shared: Arc<SharedState>, marker: ReplacementMarker) {
     while !shared.life.is_ended() {
         match try_clear_alarm(&shared).await {
-            Ok(()) => return marker.remove(),
+            Ok(()) => return run_blocking(move || marker.remove()).await,
             Err(error) => {
                 debug!(error = error.text, "failed to clear the alarm CORRUPT; the next round retries it")
             }
