@@ -31,6 +31,7 @@ NAMES = [f"m{number}.cairn.test" for number in range(len(ADDRESSES))]
 PEER_HOSTS = NAMES if KIND == "name-server-dead" else ADDRESSES
 IS_SECURE = SETUP == "mtls-and-auth"
 SCHEME = "https" if IS_SECURE else "http"
+PEERS = ",".join(f"m{number}={SCHEME}://{host}:2380" for number, host in enumerate(PEER_HOSTS))
 # A repeated fault lets the member work for this long in between.
 RELIEF_S = 0.05
 FAULT_MAX_S = 600
@@ -60,8 +61,8 @@ class Member:
             return subprocess.Popen(f"{self.enter} {SERVER} {' '.join(self.flags())}".split(), stdout=log, stderr=log)
 
     def flags(self) -> Iterator[str]:
-        peers = (f"m{number}={SCHEME}://{host}:2380" for number, host in enumerate(PEER_HOSTS))
-        yield f"--name={self.name} --data-dir={self.name}/data --initial-cluster={','.join(peers)}"
+        yield f"--name={self.name} --data-dir={self.name}/data"
+        yield "--members-file=members" if SETUP == "members-file" and SERVER == CAIRN else f"--initial-cluster={PEERS}"
         yield f"--listen-client-urls={self.url} --advertise-client-urls={self.url}"
         yield f"--listen-peer-urls={SCHEME}://{self.address}:2380 --initial-advertise-peer-urls={self.peer_url}"
         yield f"--listen-metrics-urls=http://{self.address}:2381"
@@ -175,6 +176,7 @@ dead_name_server = name_server(DEAD_NAME_SERVER)
 threading.Thread(target=serve_names, args=[name_server(OWN_ADDRESS)], daemon=True).start()
 sh(f"{CAIRN} cert init; {CAIRN} cert issue client root")
 sh(f"{CAIRN} cert issue peer member --hosts={','.join(ADDRESSES + NAMES)}")
+Path("members").write_text(PEERS)
 members = [Member(number) for number in range(len(ADDRESSES))]
 until("the members", lambda: all(member.page("readyz") for member in members))
 if IS_SECURE:

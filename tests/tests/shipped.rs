@@ -130,6 +130,13 @@ fn machines_join_through_kills_and_bad_tokens_change_nothing() {
 }
 
 #[test]
+fn listed_members_serve_through_silent_slow_and_dead_dns_servers() {
+    if runs() {
+        check("dns_faults.py", &[&tools::cairn(), scale::count(4, 60).to_string().as_ref()]);
+    }
+}
+
+#[test]
 fn certificates_renew_themselves_under_load_without_the_first_machine() {
     if runs() && has_packages("type openssl", "openssl") {
         check(

@@ -13,7 +13,9 @@ use cairn_tests::{scale, tools};
 
 use super::{fixture_of_row, has_packages, output_of, runs};
 
-const SETUPS: [&str; 4] = ["three-members", "mtls-and-auth", "five-members", "one-endpoint"];
+const SETUPS: [&str; 5] = ["three-members", "mtls-and-auth", "five-members", "one-endpoint", LISTED_SETUP];
+/// It has only the DNS fault. etcd has no members file, and runs with `--initial-cluster`.
+const LISTED_SETUP: &str = "members-file";
 /// With each, whether a client that knows only the sick member can still be served.
 const FAULTS: [(&str, bool); 13] = [
     ("leader-killed", false),
@@ -63,6 +65,7 @@ fn servers() -> Option<[PathBuf; 2]> {
 fn selected_rows(setups: &[&'static str]) -> Vec<(&'static str, (&'static str, bool))> {
     let only = std::env::var("CAIRN_ONLY").unwrap_or_default();
     let mut rows = Vec::from_iter(setups.iter().flat_map(|setup| FAULTS.map(|fault| (*setup, fault))));
+    rows.retain(|(setup, (fault, _))| *setup != LISTED_SETUP || fault.contains("name-server"));
     rows.retain(|(setup, (fault, _))| format!("{setup}/{fault}").contains(&only));
     assert!(!rows.is_empty(), "no row has {only:?} in its name");
     rows
