@@ -138,6 +138,7 @@ impl ServiceAccount {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
 fn read_account_file(name: &str) -> Result<String, KubernetesError> {
     let file = Path::new(SERVICE_ACCOUNT_DIR).join(name);
     match fs::read_to_string(&file) {

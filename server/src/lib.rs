@@ -7,6 +7,8 @@
 //! Holds     the invariants at the top of each module's file.
 //! Never     decides the meaning of a request: `cairn-core` does.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "a test may block"))]
+
 pub mod api;
 mod audit;
 pub mod commands;

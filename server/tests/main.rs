@@ -5,6 +5,8 @@
 //! Holds     they share a process, so none of them may depend on process-wide state.
 //! Never     has a test itself.
 
+#![allow(clippy::disallowed_methods, reason = "a test may block")]
+
 mod cold;
 mod configurations;
 mod disk;

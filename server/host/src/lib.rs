@@ -5,6 +5,8 @@
 //! Holds     the invariants at the top of each module's file.
 //! Never     knows a route, a flag or a member.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "a test may block"))]
+
 mod blocking;
 mod compat;
 mod dns;

@@ -2,6 +2,8 @@
 //! Counts the memory of one connection at each of its limits. The test has a process of its own, because it asks the
 //! kernel for the figure.
 
+#![allow(clippy::disallowed_methods, reason = "a test may block")]
+
 mod client;
 
 use cairn_http2::{ErrorCode, InputAction, StallPolicy, frame::*, limits::*};

@@ -25,10 +25,13 @@
 //!
 //! `compat` stands beside the layers, and keeps released names working.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "a test may block"))]
+
 mod access;
 mod cluster_settings;
 mod compat;
 pub mod config;
+#[allow(clippy::disallowed_methods, reason = "it has no async code")]
 mod disk;
 mod flags;
 mod forwarding;

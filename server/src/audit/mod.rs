@@ -7,9 +7,12 @@
 //! Never     sees a value, a password or a token, or makes Raft or a lease expiry wait.
 
 mod call;
+#[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 mod files;
+#[allow(clippy::disallowed_methods, reason = "the audit log has a thread of its own")]
 mod output;
 mod queue;
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
 mod run;
 mod writer;
 
@@ -211,6 +214,7 @@ impl AuditLog {
         })
     }
 
+    #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     fn search_files(&self, query: AuditQuery, time_ms: i64, has_backlog: bool) -> io::Result<AuditResult> {
         if fs::metadata(&self.path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("it is not a regular file"));

@@ -8,6 +8,7 @@
 
 use super::{AuditLog, queue::QueueEntry};
 use crate::member::Member;
+use cairn_host::internal::run_blocking;
 use cairn_insight::{audit::MarkedMember, message};
 use std::{
     fs::{self, File},
@@ -16,7 +17,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tracing::warn;
 
 const RUN_FILE: &str = "audit-run";
@@ -36,13 +37,13 @@ pub(crate) async fn begin_run(
     tasks: &mut JoinSet<()>,
 ) {
     let dir = data_dir.join("member");
-    let Some(log) = log else { return warn_of_failure(&dir, end_series(&dir)) };
+    let Some(log) = log else { return run_blocking(move || warn_of_failure(&dir, end_series(&dir))).await };
     let count = move || {
         let run = next_run(&dir);
         warn_of_failure(&dir, save_run(&dir, &run));
         run
     };
-    let run = spawn_blocking(count).await.expect("the runtime outlives the start");
+    let run = run_blocking(count).await;
     let members = members_of(member);
     log.begin(run, member.member_id().to_string(), members.clone());
     // The mark comes before the first client, unless the disk has stalled.

@@ -4,6 +4,8 @@
 //! Owns      `cairn init`, `join`, `token`, `dev`, `cert`, `gateway` and `grpc-proxy`.
 //! Never     opens a data directory.
 
+#[allow(clippy::disallowed_methods, reason = "a command serves nobody")]
 pub mod cert;
 pub mod proxy;
+#[allow(clippy::disallowed_methods, reason = "a command serves nobody")]
 pub mod setup;

@@ -17,6 +17,7 @@ mod gates;
 pub mod help;
 mod log;
 mod member;
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub mod raw;
 mod reader;
 pub mod removed;
@@ -241,6 +242,7 @@ impl DaemonOptions {
 
     /// Returns true if the data directory already has a member, of Cairn or of etcd. Its data then decide its identity,
     /// not the flags (BO-1).
+    #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
     pub fn has_member(&self) -> bool {
         let dir = self.data_dir.join("member");
         let dirs = DataDirs { data: self.data_dir.clone(), wal: None, options: self.boot.options.clone() };

@@ -162,6 +162,7 @@ pub(super) fn begin_anew(options: &MemberOptions) -> DaemonExit {
 
 /// Returns a token that no other bootstrap has. An interrupted start has derived the ids in its WAL from it, so it
 /// stays the same until [`finish_founding`].
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub(super) fn founding_token(options: &MemberOptions) -> io::Result<String> {
     let file = options.data_dir.join(FOUNDING_FILE);
     if !file.exists() {
@@ -171,6 +172,7 @@ pub(super) fn founding_token(options: &MemberOptions) -> io::Result<String> {
     Ok(format!("{}-{}", options.boot.cluster_token, fs::read_to_string(file)?))
 }
 
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
 pub(super) async fn finish_founding(options: &MemberOptions) {
     let file = options.data_dir.join(FOUNDING_FILE);
     match run_blocking(move || fs::remove_file(file)).await {

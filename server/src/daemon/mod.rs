@@ -16,7 +16,9 @@ mod keeper;
 pub(crate) mod launch;
 mod listed;
 mod listeners;
+#[allow(clippy::disallowed_methods, reason = "no member runs")]
 mod old_store;
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
 mod peers_file;
 mod protections;
 mod recovery;
@@ -26,6 +28,7 @@ mod start;
 mod stop;
 mod takeover;
 pub(crate) mod takeover_command;
+#[allow(clippy::disallowed_methods, reason = "it serves only tests")]
 pub(crate) mod test_server;
 mod tls;
 

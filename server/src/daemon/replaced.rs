@@ -25,6 +25,7 @@ use tracing::warn;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Refuses the start of a member that a proof has stopped.
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub(super) fn check_not_stopped(data_dir: &Path) -> Result<(), String> {
     let file = data_dir.join("member").join(REPLACED_FILE);
     if file.exists() { Err(describe_stop(&file, &fs::read(&file).unwrap_or_default())) } else { Ok(()) }
@@ -95,6 +96,7 @@ async fn confirm(member: &Member, mut proof: ReplacementProof) -> Option<String>
     signer_of(member, &proof)
 }
 
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
 async fn record_stop(api: &ApiState, signer: String) -> String {
     let file = api.options().data_dir.join("member").join(REPLACED_FILE);
     let description = describe_stop(&file, signer.as_bytes());

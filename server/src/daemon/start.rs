@@ -220,6 +220,7 @@ async fn accompany_listed(
 }
 
 /// The daemon would otherwise start an empty member beside it.
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 fn refuse_database(dir: &Path) -> Result<(), StartAbort> {
     // A Database whose WAL is missing or damaged has no known kind.
     let has_only_other_store =
@@ -429,6 +430,7 @@ fn convert_if_restored(options: &DaemonOptions) -> Result<(), StartAbort> {
 }
 
 /// Warns about directories that other users can read (DD-1), and closes the directory `member` to them (S06).
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 fn restrict_permissions(options: &DaemonOptions) -> Result<(), StartAbort> {
     let wide = |dir: &Path| {
         fs::metadata(dir)
@@ -463,6 +465,7 @@ fn restrict_permissions(options: &DaemonOptions) -> Result<(), StartAbort> {
 }
 
 /// Warns about an interrupted restore beside a member. Without a member, the start is refused.
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 fn warn_of_leftover(options: &DaemonOptions) {
     let partial = options.data_dir.join(UNFINISHED_DIR);
     if partial.exists() {

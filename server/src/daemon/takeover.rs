@@ -213,6 +213,7 @@ async fn serve_as_witness(
 }
 
 /// Waits until the last tasks of a stopped member have let go of its directory. Returns whether they have.
+#[allow(clippy::disallowed_methods, reason = "no member runs")]
 async fn wait_for_release(options: &MemberOptions) -> bool {
     let is_free =
         || File::open(options.data_dir.join("member/CAIRN")).is_ok_and(|mark| mark.try_lock().is_ok());
@@ -225,6 +226,7 @@ async fn wait_for_release(options: &MemberOptions) -> bool {
 }
 
 /// Gets a whole store from a peer, as a member with a corrupt store does.
+#[allow(clippy::disallowed_methods, reason = "no member runs")]
 async fn fetch_store(api: &ApiState, takeover: &Takeover, setup: &MemberSetup) -> Result<(), StartAbort> {
     warn!("this member's data do not lead to the newest log of etcd: it gets the store of a peer");
     takeover.dirs.remove_copy()?;

@@ -140,6 +140,7 @@ impl MemberList {
         })
     }
 
+    #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     async fn read_file(&self) -> io::Result<String> {
         let path = self.path.clone().lock_owned().await;
         run_blocking(move || fs::read_to_string(&*path)).await

@@ -72,6 +72,7 @@ impl MemberPki {
 
     /// Returns the cluster's record of its CA, and creates it first if it is missing. The member must have caught up.
     /// Returns `None` while some member is too old for that.
+    #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     pub async fn authority_record(&self) -> Result<Option<AuthorityRecord>, PkiError> {
         let mut held = self.with_files(PkiDir::authorities).await?;
         let is_held =

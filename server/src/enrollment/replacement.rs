@@ -71,6 +71,7 @@ impl ReplacementProof {
 }
 
 /// Returns the proofs that this machine keeps, the newest first.
+#[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 fn read_proofs(pki: &PkiDir) -> Result<Vec<ReplacementProof>, TlsError> {
     if pki.file(PROOFS_FILE).exists() { pki.read_json(PROOFS_FILE) } else { Ok(Vec::new()) }
 }

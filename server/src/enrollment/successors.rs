@@ -27,6 +27,7 @@ pub(super) struct Successors {
 }
 
 impl Successors {
+    #[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
     pub fn read(data_dir: &Path, cluster_id: String) -> Successors {
         let stored = fs::read(data_dir.join(FILE)).ok();
         let stored = stored.and_then(|json| serde_json::from_slice::<Successors>(&json).ok());
@@ -34,6 +35,7 @@ impl Successors {
         own.unwrap_or(Successors { cluster_id, peer_urls: BTreeSet::new() })
     }
 
+    #[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         replace_file(&data_dir.join(FILE), &serde_json::to_vec(self)?, ReplaceOptions::default())
     }

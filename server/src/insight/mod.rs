@@ -120,6 +120,7 @@ impl Insight {
     }
 
     /// Returns `None` if the runtime ends.
+    #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     async fn own_facts(&self, member: &Member) -> Option<MemberFacts> {
         let own = member.clone();
         let diverged_paths = self.diverged_paths.lock().clone();

@@ -112,6 +112,7 @@ impl Takeover {
         }
     }
 
+    #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     async fn download_snapshot(&self) -> Result<File, Status> {
         info!("etcd has compacted the revisions that this member lacks: fetching a snapshot");
         self.set_stage(Stage::Copying);

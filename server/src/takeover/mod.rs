@@ -20,12 +20,14 @@ mod mirror;
 mod prerequisites;
 mod progress;
 mod propose;
+#[allow(clippy::disallowed_methods, reason = "a command serves nobody")]
 pub(crate) mod rehearsal;
 mod serve;
 mod skips;
 mod source;
 mod survey;
 mod swap_plan;
+#[allow(clippy::disallowed_methods, reason = "a command serves nobody")]
 pub(crate) mod undo;
 mod warm_up;
 mod wire;
@@ -209,6 +211,7 @@ impl Takeover {
     }
 
     /// Returns the paths of etcd's files that the operator has not removed yet.
+    #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     async fn remaining_etcd_paths(&self) -> Vec<PathBuf> {
         let dirs = self.dirs.clone();
         in_thread(move || Layout::of(&dirs).kept_paths().into_iter().filter(|path| path.exists()).collect())
@@ -367,6 +370,7 @@ impl Takeover {
 }
 
 /// It would start as an ordinary member, without keys and without authentication.
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 fn refuse_witness_without_seal(dirs: &DataDirs, options: &DaemonOptions) -> Result<()> {
     let has_etcd_files = Layout::of(dirs).kept_paths().iter().any(|dir| dir.exists());
     if (has_etcd_files || options.force_new_cluster) && dirs.has_witness_store() {

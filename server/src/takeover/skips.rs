@@ -110,6 +110,7 @@ impl ClusterSurvey {
 }
 
 /// Two restores of one snapshot can have the same revision, index and term, so only the file tells them apart.
+#[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 fn database_modified_ns(dirs: &DataDirs) -> i64 {
     let file = etcd_database(dirs).metadata();
     file.map_or(0, |file| file.mtime().wrapping_mul(1_000_000_000).wrapping_add(file.mtime_nsec()))
@@ -117,6 +118,7 @@ fn database_modified_ns(dirs: &DataDirs) -> i64 {
 
 impl Takeover {
     /// Takes over what an earlier process has seen.
+    #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
     pub(super) fn load_positions(&self) -> Result<()> {
         let path = Layout::of(&self.dirs).positions_file();
         let bytes = match std::fs::read(&path) {
@@ -136,6 +138,7 @@ impl Takeover {
     }
 
     /// Saves the positions whenever they change, until the caller drops this future.
+    #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     pub(super) async fn keep_saving_positions(&self) -> Infallible {
         let dirs = self.dirs.clone();
         let modified_ns = in_thread(move || database_modified_ns(&dirs)).await;

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests the daemon from outside, as clients and operators use it: a process, its ports, its signals.
 
+#![allow(clippy::disallowed_methods, reason = "a test may block")]
+
 mod auth;
 mod beside;
 mod bootstrap;

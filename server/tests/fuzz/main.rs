@@ -4,6 +4,8 @@
 //! Owns      the list of targets.
 //! Never     starts a daemon: each target is a function.
 
+#![allow(clippy::disallowed_methods, reason = "a test may block")]
+
 #[path = "../../../engine/tests/fuzz/harness.rs"]
 mod harness;
 mod operator;

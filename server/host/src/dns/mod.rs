@@ -35,6 +35,7 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 const NAMES_MAX: usize = 256;
 
 /// All dialers and listeners of the process share it, because a released dialer has no room for a field.
+#[allow(clippy::disallowed_methods, reason = "each lookup has a thread of its own")]
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| {
     Resolver::new(
         |authority| Ok(authority.to_socket_addrs()?.collect()),

@@ -22,6 +22,7 @@ pub(super) async fn race_name_servers(authority: &str) -> Option<Vec<SocketAddr>
 }
 
 /// Returns a resolver that asks each of the machine's DNS servers once, and all at the same time.
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
 pub(crate) async fn system_resolver() -> Result<TokioResolver, NetError> {
     // The builder reads `resolv.conf` and the hosts file.
     run_blocking(|| {

@@ -10,6 +10,7 @@
 //! Never     formats a key's value or a password: callers only pass fields that may be seen.
 
 mod config;
+#[allow(clippy::disallowed_methods, reason = "a log output has a thread of its own")]
 mod file;
 mod line;
 mod queue;

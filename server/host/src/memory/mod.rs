@@ -10,6 +10,7 @@
 
 mod account;
 mod budget;
+#[allow(clippy::disallowed_methods, reason = "the files of a cgroup are in memory")]
 pub(crate) mod limit;
 #[cfg(test)]
 mod tests;

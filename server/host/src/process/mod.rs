@@ -8,6 +8,7 @@
 pub mod exit;
 pub mod failpoints;
 pub mod protections;
+#[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 pub(crate) mod recovery_request;
 pub mod rlimits;
 pub mod signals;

@@ -25,6 +25,7 @@ pub(crate) mod guard;
 pub(crate) mod log;
 mod purger;
 mod quota;
+#[allow(clippy::disallowed_methods, reason = "it runs on the checkpointer's thread")]
 mod renewal;
 pub(crate) mod replica;
 mod scrubber;

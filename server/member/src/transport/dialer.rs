@@ -88,6 +88,7 @@ impl DialRoute {
         CallbackRequester::for_url(url).map_or(self, DialRoute::Callback)
     }
 
+    #[allow(clippy::disallowed_methods, reason = "it connects to resolved addresses")]
     pub async fn connect(&self, authority: &str) -> io::Result<TcpStream> {
         let stream = match self {
             DialRoute::Address(address) => TcpStream::connect(address).await?,

@@ -81,6 +81,7 @@ enum ListenSocket {
 /// The file of a socket, removed when this is dropped.
 struct UnixFile(PathBuf);
 
+#[allow(clippy::disallowed_methods, reason = "the listener has ended")]
 impl Drop for UnixFile {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(&self.0) {
@@ -232,6 +233,7 @@ fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
 }
 
 /// Binds a Unix socket. Removes an old socket file without a process, and no other file.
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     if let Ok(found) = fs::symlink_metadata(path) {
         if !found.file_type().is_socket() {

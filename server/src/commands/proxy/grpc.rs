@@ -106,6 +106,7 @@ fn check(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
     Ok(())
 }
 
+#[allow(clippy::disallowed_methods, reason = "/proc is in memory")]
 fn settings(flags: &GrpcProxyFlags, address: SocketAddr, endpoints: Vec<String>) -> ProxySettings {
     let url = flags.advertise_client_url.clone().unwrap_or_else(|| address.to_string());
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();

@@ -104,6 +104,7 @@ async fn start_gateway(flags: &flags::GatewayFlags) -> Result<(), ProxyStartErro
     Ok(())
 }
 
+#[allow(clippy::disallowed_methods, reason = "it binds resolved addresses")]
 async fn bind(address: &str) -> Result<(TcpListener, SocketAddr), ProxyStartError> {
     let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
     let listener = async { TcpListener::bind(resolve(&whole).await?.as_slice()).await }.await;

@@ -127,6 +127,7 @@ pub(crate) async fn find_client_urls(domain: &SrvDomain) -> Result<Vec<GatewayTa
     if targets.is_empty() { Err(no_records(failed.join("; "))) } else { Ok(targets) }
 }
 
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 fn resolver(domain: &SrvDomain) -> Result<TokioResolver, NetError> {
     let mut builder = match domain.server {
         None => TokioResolver::builder_tokio()?,

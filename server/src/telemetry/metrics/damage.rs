@@ -33,6 +33,7 @@ pub(super) fn count_damage(count: u64) {
 }
 
 /// Returns the Unix time at which the member set a corrupt store aside, or 0 if it keeps none.
+#[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 pub(super) fn repair_time_s(data_dir: &Path) -> io::Result<i64> {
     match fs::metadata(repair::quarantine_file(&data_dir.join("member"))) {
         // The rename was the last change of the file.

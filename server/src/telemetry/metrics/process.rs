@@ -17,6 +17,7 @@ pub fn descriptor_limit() -> Option<u64> {
 }
 
 /// The number of open files now.
+#[allow(clippy::disallowed_methods, reason = "/proc is in memory")]
 pub fn descriptors_used() -> Option<u64> {
     // Reading the directory opens one more file, which does not count.
     Some((fs::read_dir("/proc/self/fd").ok()?.count() as u64).saturating_sub(1))

@@ -7,6 +7,7 @@
 //!           2. a cached token is only good for the keys that verified it, and until it expires.
 //! Never     logs a token or a key.
 
+#[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 mod keys;
 
 pub use keys::{KeyError, SigningMethod};

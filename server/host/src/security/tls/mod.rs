@@ -14,9 +14,11 @@ pub mod dial;
 pub mod expiries;
 pub mod gather;
 pub mod handshake_error;
+#[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 pub mod load;
 mod policy;
 mod reverse;
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub mod self_signed;
 mod servers;
 pub mod settings;

@@ -96,6 +96,7 @@ pub fn peer_urls_in_store(options: &MemberOptions) -> Vec<String> {
 }
 
 /// Reads the file `member/peers`.
+#[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub fn recorded_peers(options: &MemberOptions) -> Option<PeerRecord> {
     let path = options.data_dir.join("member").join(PeerRecord::FILE);
     Some(PeerRecord::decode(&std::fs::read(path).ok()?))
