@@ -186,12 +186,12 @@ async fn status(call: Invocation) -> Outcome {
     }
 }
 
-/// A new password: typed twice, or the first word of standard input.
+/// A new password: typed twice, or the first line of standard input without the whitespace around it.
 fn new_password(call: &Invocation, user: &str) -> Outcome<String> {
     if !call.values.switch("interactive") {
         let mut line = String::new();
         std::io::stdin().lock().read_line(&mut line)?;
-        let password = line.split_whitespace().next().unwrap_or_default();
+        let password = line.trim();
         // etcdctl takes an empty file, and anybody can then log in as that user.
         if password.is_empty() && !stands_in() {
             return Err(Failure::arguments(

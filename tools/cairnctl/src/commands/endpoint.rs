@@ -311,7 +311,6 @@ fn print_status_fields(call: &Invocation, responses: &[(String, pb::StatusRespon
         fields.add("Leader", status.leader);
         fields.add("IsLearner", status.is_learner);
         fields.add("RaftIndex", status.raft_index);
-        fields.add("RaftTerm", status.raft_term);
         fields.add("RaftAppliedIndex", status.raft_applied_index);
         fields.add("Errors", format_args!("[{}]", status.errors.join(" ")));
         fields.add("Endpoint", quoted(name.as_bytes()));

@@ -17,7 +17,7 @@ use crate::{
 };
 use cairn_proto::etcdserverpb as pb;
 use prost::Message as _;
-use std::{io::Read as _, time::Duration};
+use std::{io::Read, time::Duration};
 
 pub const GET: &[FlagSpec] = &[
     super::RANGE[0],
@@ -232,7 +232,12 @@ pub fn fields_of_range(printer: &Printer, response: &pb::RangeResponse, fields: 
 
 /// # Errors
 /// What is wrong with the arguments. The value is read from standard input if it is missing.
-pub fn put_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::PutRequest> {
+/// Without a value among the arguments, the value is all of `input`.
+pub fn put_request(
+    values: &FlagValues,
+    arguments: &[String],
+    input: &mut dyn Read,
+) -> Outcome<pb::PutRequest> {
     let lease = i64::from_str_radix(values.text("lease"), 16).map_err(|_| {
         let literal = quoted(values.text("lease").as_bytes());
         Failure::arguments(format!(
@@ -249,7 +254,7 @@ pub fn put_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::Put
         [_, value, more @ ..] if more.is_empty() || stands_in() => raw::bytes(value),
         [_] => {
             let mut value = Vec::new();
-            std::io::stdin().lock().read_to_end(&mut value)?;
+            input.read_to_end(&mut value)?;
             if value.is_empty() {
                 return Err(lacking());
             }
@@ -268,7 +273,7 @@ pub fn put_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::Put
 }
 
 pub async fn put(call: Invocation) -> Outcome {
-    let request = put_request(&call.values, &call.arguments)?;
+    let request = put_request(&call.values, &call.arguments, &mut std::io::stdin())?;
     let client = call.client().await?;
     let response = client.write(request.encoded_len(), client.kv().put(request)).await?;
     match call.printer.format {

@@ -140,7 +140,11 @@ fn request(line: &str) -> Outcome<pb::RequestOp> {
     let arguments = values.take(&words[1..])?;
     let request = match words[0].as_str() {
         "get" => Request::RequestRange(kv::range_request(&values, &arguments)?),
-        "put" => Request::RequestPut(kv::put_request(&values, &arguments)?),
+        "put" if arguments.len() == 1 && !values.switch("ignore-value") && !stands_in() => {
+            return Err(Failure::arguments(format!("`{line}` has no value: write \"\" for an empty one")));
+        }
+        // Standard input has the transaction, so it has no value.
+        "put" => Request::RequestPut(kv::put_request(&values, &arguments, &mut io::empty())?),
         _ => Request::RequestDeleteRange(kv::delete_request(&values, &arguments)?),
     };
     Ok(pb::RequestOp { request: Some(request) })
@@ -210,6 +214,7 @@ mod tests {
             ("odd(\"k\") = \"1\"\n\n\n\n", "malformed comparison: odd(\"k\") = \"1\" (unknown target odd)"),
             ("\nfoo bar\n\n\n", "invalid txn request: foo bar"),
             ("\nput\n\n\n", "invalid txn compare request: put"),
+            ("\nput k\n\n\n", "`put k` has no value: write \"\" for an empty one"),
         ] {
             assert_eq!(parse(text).expect_err("wrong").lines().next(), Some(wanted));
         }
