@@ -11,7 +11,7 @@ use crate::{
     retry,
 };
 use cairn_proto::{
-    errors, etcdserverpb as pb,
+    etcdserverpb as pb,
     mvccpb::{KeyValue, event::EventType},
     v3electionpb::LeaderResponse,
 };
@@ -55,7 +55,7 @@ impl ElectionObserver {
             };
             match watcher.next_events().await {
                 Ok(response) => self.take_events(response),
-                Err(status) if retry::is_error(&status, errors::COMPACTED) => self.watcher = None,
+                Err(status) if retry::is_history_lost(&status) => self.watcher = None,
                 Err(status) => return Err(status),
             }
         }

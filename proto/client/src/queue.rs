@@ -138,7 +138,7 @@ async fn wait_for_first_key(channel: &Channel, read: pb::RangeRequest) -> Result
     let mut watcher = ResumingWatcher::new(channel, create);
     tokio::select! {
         watched = watcher.next_events() => match watched {
-            Err(status) if !retry::is_error(&status, errors::COMPACTED) => Err(status),
+            Err(status) if !retry::is_history_lost(&status) => Err(status),
             _ => Ok(true),
         },
         () = reread_until_gone(channel, found) => Ok(true),

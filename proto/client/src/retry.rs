@@ -56,7 +56,7 @@ impl MethodPolicy {
     }
 }
 
-fn decode<M: Message + Default>(body: &Bytes) -> Option<M> {
+pub fn decode<M: Message + Default>(body: &Bytes) -> Option<M> {
     M::decode(body.get(MESSAGE_HEAD_BYTES..)?).ok()
 }
 
@@ -83,6 +83,12 @@ pub fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Unavailable | DeadlineExceeded | Aborted | Unknown | Internal | Cancelled)
         || is_error(status, errors::REQUEST_TOO_MANY_REQUESTS)
         || is_over_rate_limit(status)
+}
+
+/// Returns true if a watch cannot resume, because its revision is compacted or its cluster has gone back. The caller
+/// must read the keys again.
+pub fn is_history_lost(status: &Status) -> bool {
+    status.code() == Code::OutOfRange
 }
 
 /// The text names the user and the rate, and the code also stands for a full disk.

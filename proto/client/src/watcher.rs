@@ -3,9 +3,11 @@
 //!
 //! Owns      the revision at which the watch continues.
 //! Holds     each event is delivered exactly once and in order, from whichever member answers.
-//! Never     continues after a member has cancelled the watch for a permanent reason.
+//! Never     continues after a member has cancelled the watch for a permanent reason, or in a cluster that is below a
+//!           revision that the watch has seen.
 
-use crate::{Backoff, Channel, TransportError, retry};
+use crate::{Backoff, Channel, TransportError, queue::read_one, retry};
+use bytes::Bytes;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion},
@@ -46,6 +48,10 @@ pub struct ResumingWatcher {
     opening: JoinSet<Result<Option<Streaming<pb::WatchResponse>>, Status>>,
     /// The revision from which the current stream was asked for, or the one after its last event.
     first_unseen: i64,
+    /// The highest revision that a member has reported.
+    newest_revision: i64,
+    /// The error for a cluster that has gone back. It stays, because new writes soon hide the gap.
+    history_loss: Option<Status>,
     has_begun: bool,
     /// The logins since the last good response, also in waits that were cancelled.
     logins: u32,
@@ -71,6 +77,8 @@ impl ResumingWatcher {
             responses: None,
             opening: JoinSet::new(),
             first_unseen: 0,
+            newest_revision: 0,
+            history_loss: None,
             has_begun: false,
             logins: 0,
             token_timeout: TOKEN_TIMEOUT,
@@ -90,8 +98,12 @@ impl ResumingWatcher {
     /// Returns the next response. Each new stream begins with one that says `created`.
     ///
     /// # Errors
-    /// If no member serves the watch in time. A cancellation is a response.
+    /// If no member serves the watch in time, or `OutOfRange` if the cluster has gone back to an earlier revision. A
+    /// cancellation is a response.
     pub async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
+        if let Some(status) = &self.history_loss {
+            return Err(status.clone());
+        }
         let mut backoff = Backoff::new(self.channel.retry_timeout);
         let mut election = Backoff::new(self.channel.allow_for_distance(ELECTION_TIMEOUT));
         loop {
@@ -120,6 +132,8 @@ impl ResumingWatcher {
             };
             if !goes_on {
                 self.logins = 0;
+                self.history_loss =
+                    received.as_ref().err().filter(|status| retry::is_history_lost(status)).cloned();
                 return received;
             }
         }
@@ -165,10 +179,38 @@ impl ResumingWatcher {
                 self.first_unseen = last.mod_revision + 1;
             }
             self.advance_past(&response);
+            let revision = response.header.unwrap_or_default().revision;
+            if response.created && revision < self.newest_revision {
+                self.hold_stream_for_revision_check();
+            }
+            self.newest_revision = self.newest_revision.max(revision);
             self.has_begun = true;
             self.logins = 0;
         }
         Ok(response)
+    }
+
+    /// A member that is below a revision that the watch has seen may only lag. But if its whole cluster is, it was
+    /// restored, and the stream would skip the next writes. A linearizable read tells the two apart.
+    fn hold_stream_for_revision_check(&mut self) {
+        let responses = self.responses.take();
+        let channel = self.channel.for_resumable_stream();
+        let newest = self.newest_revision;
+        // The user may read what it may watch. A read takes no empty key.
+        let key =
+            if self.create.key.is_empty() { Bytes::from_static(b"\0") } else { self.create.key.clone() };
+        self.opening.spawn(async move {
+            let read = pb::RangeRequest { key, count_only: true, ..Default::default() };
+            let (_, header) = read_one(&channel, read).await?;
+            if header.revision < newest {
+                return Err(Status::out_of_range(format!(
+                    "cairn: the cluster went back from revision {newest} to {}, as after a restore: \
+                     read the keys again, and watch from there",
+                    header.revision
+                )));
+            }
+            Ok(responses)
+        });
     }
 
     async fn open(&mut self) -> Result<Streaming<pb::WatchResponse>, Status> {

@@ -55,6 +55,11 @@ pub enum MemberHealth {
     Replaying,
     /// Never answers a call with an older token, as etcd does after a restore.
     Restored,
+    /// Reports the first revision to a new watch, and the second to a read.
+    AtRevision {
+        applied: i64,
+        committed: i64,
+    },
 }
 
 /// 2 Mbit/s.
@@ -285,6 +290,16 @@ impl FakeMember {
                 let pairs = (1..=3).map(|mod_revision| KeyValue { mod_revision, ..Default::default() });
                 let events = pairs.map(|pair| Event { kv: Some(pair), ..Default::default() }).collect();
                 message = pb::WatchResponse { events, ..Default::default() }.encode_to_vec();
+                None
+            }
+            MemberHealth::AtRevision { applied, committed } => {
+                let header = |revision| Some(pb::ResponseHeader { revision, ..Default::default() });
+                message = if method == "Watch" {
+                    pb::WatchResponse { header: header(applied), created: true, ..Default::default() }
+                        .encode_to_vec()
+                } else {
+                    pb::RangeResponse { header: header(committed), ..Default::default() }.encode_to_vec()
+                };
                 None
             }
             _ if method == "Range" => {

@@ -113,6 +113,19 @@ async fn a_write_that_may_have_been_executed_is_sent_once_and_a_read_to_each_mem
     }
 }
 
+/// etcd's Go client repeats a write after these codes. Cairn 0.4.0 sends the first for a write that is in the log.
+#[tokio::test(start_paused = true)]
+async fn a_write_is_not_sent_again_after_a_context_error_of_the_member() {
+    for error in [errors::CONTEXT_DEADLINE_EXCEEDED, errors::CONTEXT_CANCELED] {
+        for health in [MemberHealth::Failing(error), MemberHealth::FailingLate(error)] {
+            let (cluster, channel) = FakeCluster::start(&[health; 3], 100);
+            let retrying = channel.with_retry_timeout(Duration::from_secs(60));
+            assert_eq!(put(&retrying).await.expect_err("all fail").message(), error.text);
+            assert_eq!(cluster.count("Put").iter().sum::<usize>(), 1);
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_write_whose_connection_breaks_is_not_sent_again() {
     let (cluster, channel) = FakeCluster::connected(1).await;
@@ -464,6 +477,25 @@ async fn a_watcher_passes_on_no_event_twice_and_none_from_before_its_revision() 
         ResumingWatcher::new(&channel, pb::WatchCreateRequest { start_revision: 3, ..Default::default() });
     assert_eq!(watcher.next_events().await.expect("a response").events.len(), 1);
     assert!(timeout(Duration::from_secs(1), watcher.next_events()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_resumes_at_a_member_that_lags_but_not_in_a_cluster_that_went_back() {
+    let at = |applied, committed| MemberHealth::AtRevision { applied, committed };
+    for (committed, goes_on) in [(10, true), (9, false)] {
+        let (cluster, channel) = FakeCluster::start(&[at(10, 10)], 100);
+        let mut watcher =
+            ResumingWatcher::new(&channel.with_retry_timeout(Duration::MAX), Default::default());
+        watcher.next().await.expect("it opens");
+        cluster.set(0, MemberHealth::Down);
+        assert!(timeout(Duration::from_secs(1), watcher.next_events()).await.is_err());
+        for health in [at(5, committed), at(20, 20)] {
+            cluster.set(0, health);
+            let ended = timeout(Duration::from_secs(10), watcher.next_events()).await.ok();
+            let code = ended.map(|result| result.expect_err("there is no event").code());
+            assert_eq!(code, (!goes_on).then_some(Code::OutOfRange));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
