@@ -88,7 +88,7 @@ impl TokenCache {
         }
     }
 
-    fn current(&self) -> Option<AuthToken> {
+    pub fn current(&self) -> Option<AuthToken> {
         let state = self.state.lock();
         if state.recheck_at.is_some_and(|at| at <= Instant::now()) { None } else { state.token.clone() }
     }

@@ -67,7 +67,7 @@ const RECONNECTS_MAX: u32 = 2;
 /// ```
 #[derive(Clone)]
 pub struct Channel {
-    pool: Arc<ConnectionPool>,
+    pub(crate) pool: Arc<ConnectionPool>,
     control: Option<Arc<ControlPool>>,
     makes_control_calls: bool,
     pub(crate) tokens: Arc<TokenCache>,

@@ -8,6 +8,7 @@
 use crate::{
     Channel, ConnectionOptions, Credentials, Endpoint, EndpointAddress, LeaseSession, Lock, ResumingWatcher,
     channel::with_control_connections,
+    cluster_id::check_one_cluster,
     connection::with_balanced_endpoints,
     retry,
     tls_dialer::TlsDialer,
@@ -106,7 +107,8 @@ impl ClientBuilder {
     /// Connects to a member, and logs in.
     ///
     /// # Errors
-    /// If a file is unusable, no member accepts the connection within the timeout, or the password is wrong.
+    /// If a file is unusable, no member accepts the connection within the timeout, the password is wrong, or the
+    /// endpoints belong to different clusters.
     pub async fn connect(self) -> Result<Client, Status> {
         let ClientBuilder { endpoints, files, credentials, timeout } = self;
         endpoints.iter().try_for_each(check_no_login)?;
@@ -124,6 +126,7 @@ impl ClientBuilder {
         // A refused certificate says more than the timeout in which it was tried again.
         connected.map_err(|timeout| client.channel.last_failure().map_or(timeout, Status::from))?;
         client.limit(client.channel.log_in()).await?;
+        check_one_cluster(&client.channel).await?;
         // No transfer was in the way of the first login, so it has needed no second connection.
         Ok(Client { channel: with_control_connections(&client.channel), timeout })
     }
@@ -202,6 +205,8 @@ impl Client {
     ///
     /// The watcher resumes after any outage, unless the revision at which it would resume has been compacted. That can
     /// also happen to a key that has not changed. The first read reports a `revision` that is already compacted.
+    /// It also fails if it finds the cluster below a revision that it has seen, as after a restore. Both errors have
+    /// the code `OutOfRange`.
     pub async fn watch(
         &self,
         key: impl AsRef<[u8]>,

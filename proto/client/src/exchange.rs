@@ -49,6 +49,13 @@ impl From<h2::Error> for AttemptError {
     }
 }
 
+impl From<AttemptError> for Status {
+    fn from(error: AttemptError) -> Status {
+        let (AttemptError::Unprocessed(status) | AttemptError::Failed(status)) = error;
+        status
+    }
+}
+
 /// The messages of a call.
 pub struct RequestBody {
     /// What has been taken from the caller.

@@ -20,6 +20,7 @@ mod auth;
 mod backoff;
 mod channel;
 mod client;
+mod cluster_id;
 mod connection;
 mod control;
 mod dialer;

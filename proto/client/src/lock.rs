@@ -99,6 +99,15 @@ impl Lock {
     }
 }
 
+/// Like [`Lock::lost`], for a caller that has joined the queue itself.
+pub async fn wait_until_lost(session: &mut LeaseSession, head: &queue::QueueHead) {
+    let channel = session.channel().for_control_calls();
+    tokio::select! {
+        () = session.in_doubt() => {}
+        () = deleted_or_unreadable(&channel, head) => {}
+    }
+}
+
 async fn deleted_or_unreadable(channel: &Channel, head: &queue::QueueHead) {
     let mut backoff = Backoff::new(UNREADABLE_MAX);
     loop {

@@ -71,10 +71,16 @@ impl ConnectionPool {
         dialer: Arc<dyn Dialer>,
         options: ConnectionOptions,
     ) -> ConnectionPool {
-        // Clients begin at different endpoints, so that short ones spread too.
-        let next_slot = fastrand::usize(..endpoints.len().max(1));
-        let state = PoolState { slots: endpoints.into_iter().map(EndpointSlot::new).collect(), next_slot };
-        ConnectionPool { dialer, options, state: Mutex::new(state), dial_ended: Notify::new() }
+        let state = PoolState { slots: endpoints.into_iter().map(EndpointSlot::new).collect(), next_slot: 0 };
+        let pool = ConnectionPool { dialer, options, state: Mutex::new(state), dial_ended: Notify::new() };
+        pool.begin_at_random_endpoint();
+        pool
+    }
+
+    /// Clients begin at different endpoints, so that short ones spread too.
+    pub fn begin_at_random_endpoint(&self) {
+        let mut state = self.state.lock();
+        state.next_slot = fastrand::usize(..state.slots.len().max(1));
     }
 
     pub fn options(&self) -> &ConnectionOptions {

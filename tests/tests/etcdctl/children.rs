@@ -69,20 +69,55 @@ async fn a_command_under_lock_or_watch_gets_no_input() {
 async fn the_status_of_lock_is_that_of_its_command() {
     let Some(fixture) = Fixture::start().await else { return };
     let revoke = r#""$CTL" lease revoke ${ETCD_LOCK_KEY#L/} >/dev/null"#;
-    for (command, status) in [
-        ("true".to_owned(), 0),
-        ("./missing".to_owned(), 1),
-        ("sh -c 'exit 9'".to_owned(), 9),
-        ("sh -c 'kill -9 $$'".to_owned(), 255),
-        (format!("sh -c '{revoke}; exit 9'"), 9),
-    ] {
+    for (command, status) in
+        [("true", 0), ("./missing", 1), ("sh -c 'exit 9'", 9), ("sh -c 'kill -9 $$'", 255)]
+    {
         let script = format!("ctl lock L -- {command}; echo $?; ctl get --prefix L/");
         fixture.check(&fixture.tools, &script, &format!("{status}\n")).await;
     }
+    let script = format!("ctl lock L -- sh -c '{revoke}; exit 9'; echo $?");
+    fixture.check(&fixture.tools[..2], &script, "9\n").await;
     // Under its own name, our tool reports that a good command lost its lock.
     let script = format!("ctl lock L -- sh -c '{revoke}'; echo $?");
     fixture.check(&fixture.tools[..2], &script, "0\n").await;
     fixture.check(&fixture.tools[2..], &script, "1\n").await;
+}
+
+/// `cat` ends only when no process has the pipe open, so a descendant that survives makes the script hang.
+#[tokio::test]
+async fn a_command_and_its_descendants_end_when_the_lock_is_lost() {
+    let Some(fixture) = Fixture::start().await else { return };
+    for (trap, loss) in [("", "lease revoke ${ETCD_LOCK_KEY#L/}"), (r#"trap "" TERM;"#, "del $ETCD_LOCK_KEY")]
+    {
+        let command = format!(r#"{trap} sleep 600 & "$CTL" {loss} >/dev/null; wait"#);
+        let script = format!("{{ ctl lock --ttl=600 L -- sh -c '{command}'; echo $?; }} | cat");
+        fixture.check(&fixture.tools[2..], &script, "1\n").await;
+    }
+}
+
+#[tokio::test]
+async fn a_put_without_a_value_fails_its_transaction() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let script = r#"printf '\nput k\n\n\n' | ctl txn; echo $?; ctl get k"#;
+    fixture.check(&fixture.tools, script, "128\n").await;
+    let script = r#"printf '\nput k ""\n\n\n' | ctl txn"#;
+    fixture.check(&fixture.tools, script, "SUCCESS\n\nOK\n").await;
+}
+
+#[tokio::test]
+async fn a_password_on_standard_input_is_the_whole_line() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let script = "{ echo 'two words' | ctl user add root --interactive=false; ctl user grant-role root root; \
+                  ctl auth enable; } >/dev/null; ctl --user=root:two put k v; ctl '--user=root:two words' put k v";
+    fixture.check(&fixture.tools[2..], script, "OK\n").await;
+}
+
+#[tokio::test]
+async fn the_status_of_an_endpoint_has_each_field_once() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let script =
+        "ctl endpoint status -w fields | cut -d: -f1 | sort | uniq -c | grep -e RaftTerm -e ' 2 ' | xargs";
+    fixture.check(&fixture.tools[1..], script, "1 RaftTerm\n").await;
 }
 
 #[tokio::test]

@@ -50,6 +50,35 @@ async fn our_tool_takes_the_endpoints_that_etcds_takes() {
 }
 
 #[tokio::test]
+async fn our_tool_refuses_the_endpoints_of_two_clusters() {
+    let deadline = Instant::now() + HUNG;
+    let program = Program::cairn().arg("--bcrypt-cost=4");
+    let (first, second) = tokio::join!(Server::start(program.clone()), Server::start(program));
+    let start = |endpoints: &str, command: &str| {
+        Process::start(&tools::cairnctl(), ["--endpoints", endpoints].into_iter().chain(command.split(' ')))
+    };
+    let both = format!("{},{}", first.url(), second.url());
+    let is_refused = async |command| {
+        // An endpoint that responds late passes the check, as it may on a busy machine.
+        loop {
+            let process = start(&both, command);
+            let status = process.ended(deadline).await.expect("it is refused in time");
+            if status == 128 && process.stderr().contains("list only the endpoints of one cluster") {
+                return;
+            }
+        }
+    };
+    is_refused("put k v").await;
+    is_refused("status").await;
+    for server in [&first, &second] {
+        for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+            start(&server.url(), command).succeeded(deadline).await.expect("a step to authentication");
+        }
+    }
+    is_refused("--user=root:secret put k v").await;
+}
+
+#[tokio::test]
 async fn our_proxy_takes_the_endpoints_that_etcds_takes() {
     let Some(etcd) = tools::etcd() else { return };
     let server = Server::start(Program::cairn()).await;

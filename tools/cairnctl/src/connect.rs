@@ -19,7 +19,7 @@ use crate::{
     program::stands_in,
     prompt,
 };
-use cairn_client::internal::TlsDialer;
+use cairn_client::internal::{TlsDialer, check_one_cluster};
 use cairn_client::{Channel, ConnectionOptions, Credentials, TransportError, race};
 use cairn_proto::{errors, etcdserverpb::AuthenticateRequest};
 use client::CallLimits;
@@ -111,9 +111,12 @@ impl Connector {
     /// Returns a client whose calls spread over all endpoints, and wait while none answers.
     ///
     /// # Errors
-    /// If none answers now, or the cluster refuses the user.
+    /// If none answers now, the cluster refuses the user, or the endpoints belong to different clusters.
     pub async fn connect(&self) -> Outcome<Client> {
         let channel = self.open(self.endpoints.clone()).await?;
+        if !stands_in() {
+            check_one_cluster(&channel).await.map_err(|status| Failure::arguments(status.message()))?;
+        }
         Ok(Client { channel: channel.with_retry_timeout(LONG_CALL_TIMEOUT), limits: self.limits })
     }
 

@@ -2,7 +2,8 @@
 //! `lock` and `elect`: what only one can have at a time.
 //!
 //! Owns      what is printed of a holder, and the command that runs meanwhile.
-//! Holds     what is held is given back on a signal and at the end of the command.
+//! Holds     1. what is held is given back on a signal and at the end of the command;
+//!           2. the command does not outlive the lock, except under the name `etcdctl`.
 
 use super::{Invocation, kv};
 use crate::{
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use cairn_cli::signals::StopSignals;
 use cairn_client::{
     ElectionObserver, LeaseSession, SessionEnd,
+    internal::wait_until_lost,
     queue::{self, QueueHead},
 };
 use cairn_proto::etcdserverpb as pb;
@@ -109,14 +111,25 @@ pub async fn lock(call: Invocation) -> Outcome {
     let client = call.client().await?;
     let mut stop = interrupted()?;
     let ttl_s = Some(call.values.number("ttl")).filter(|ttl_s| *ttl_s > 0).unwrap_or(DEFAULT_TTL_S);
-    let (session, ownership) = acquire(&client, ttl_s, (name, ""), &mut stop).await?;
+    let (mut session, ownership) = acquire(&client, ttl_s, (name, ""), &mut stop).await?;
     let Some(program) = command.first() else {
         return hold(&call, &client, (session, ownership), stop, "session expired").await;
     };
     let key = String::from_utf8_lossy(&ownership.key).into_owned();
-    let ran =
-        child::run(command, [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", ownership.revision.to_string())])
-            .await;
+    let environment = [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", ownership.revision.to_string())];
+    let lost = async {
+        // etcdctl lets the command run on.
+        if stands_in() {
+            std::future::pending::<()>().await;
+        }
+        wait_until_lost(&mut session, &ownership).await;
+    };
+    let Some(ran) = child::run_until(command, environment, lost).await.transpose() else {
+        // The cluster may be out of reach, so what is left of the lease expires by itself.
+        return Err(Failure::error(format!(
+            "the lock was lost, so {program} was terminated: if the cluster was unreachable, raise --ttl"
+        )));
+    };
     let released = release(session).await;
     let status = ran.map_err(|error| Failure::new(FailureCode::Error, format!("{program}: {error}")))?;
     if !status.success() {

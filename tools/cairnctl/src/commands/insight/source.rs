@@ -2,16 +2,16 @@
 //! Gets a cluster's diagnostic data from whichever member still responds.
 //!
 //! Owns      the choice of the endpoint, and the three ways to ask: Cairn's own service, etcd's API, and `/metrics`.
-//! Holds     1. a member that is down or unresponsive delays the answer only if no other one knows a leader;
+//! Holds     1. a member that is down or unresponsive delays the answer only briefly if another one knows a leader;
 //!           2. a cluster that cannot answer gives a diagnosis, and only a refusal gives an error.
 //! Never     needs a quorum, except for a login with a password.
 
 use crate::{
     connect::{Client, Connector},
-    failure::{Failure, Outcome},
+    failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
 };
-use cairn_client::Endpoint;
+use cairn_client::{Endpoint, race::HEAD_START};
 use cairn_insight::{
     Alarm, ClusterFacts, FactsRequest, MemberFacts, Presence, Role, StoreFacts, TakeoverPhase,
     diagnosis::{Diagnosis, Finding, Severity},
@@ -21,7 +21,8 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_syntax::escape_bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use serde::Serialize;
-use std::{cell::OnceCell, time::Duration};
+use std::{cell::OnceCell, collections::BTreeSet, time::Duration};
+use tokio::time::sleep;
 use tonic::Code;
 
 /// The timeout for a member's status, and for its metrics.
@@ -51,12 +52,13 @@ impl FactsSource {
     }
 
     /// # Errors
-    /// If the cluster refuses the user.
+    /// If the cluster refuses the user, or the endpoints belong to different clusters.
     pub async fn report(&self) -> Outcome<ClusterReport> {
         let mut responses: FuturesUnordered<_> =
             (0..self.clients.len()).map(async |at| (at, self.fetch_facts(at).await)).collect();
         let mut best = None::<(ClusterFacts, _)>;
         let mut failures = Vec::new();
+        let mut cluster_ids = BTreeSet::new();
         // A member that is cut off takes the others for lost. So an answer with a leader counts, then the most voters.
         // Before both comes an answer of Cairn, because etcd knows nothing of a takeover.
         let rank = |(facts, note): &(ClusterFacts, Option<&str>)| {
@@ -64,6 +66,7 @@ impl FactsSource {
         };
         while best.as_ref().is_none_or(|best| rank(best) < (true, true, 0)) {
             let Some((at, outcome)) = responses.next().await else { break };
+            cluster_ids.extend(outcome.iter().map(|(facts, _)| facts.cluster_id.clone()));
             match outcome {
                 Ok(response) if best.as_ref().is_none_or(|best| rank(best) < rank(&response)) => {
                     best = Some(response)
@@ -73,6 +76,16 @@ impl FactsSource {
             }
         }
         if let Some((facts, note)) = best {
+            let others: Vec<_> = responses.take_until(sleep(HEAD_START)).collect().await;
+            cluster_ids
+                .extend(others.into_iter().filter_map(|(_, outcome)| Some(outcome.ok()?.0.cluster_id)));
+            // A member of a replaced cluster does no harm, so the client decides whether the endpoints conflict.
+            if cluster_ids.len() > 1
+                && let Err(failure) = self.connector.connect().await
+                && failure.code == FailureCode::BadArguments
+            {
+                return Err(failure);
+            }
             return Ok(ClusterReport { diagnosis: Diagnosis::of(&facts), note, cluster: Some(facts) });
         }
         if let Some((_, failure)) = failures.iter().find(|(_, failure)| is_rejection(failure)) {
