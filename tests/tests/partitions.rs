@@ -185,3 +185,14 @@ async fn clusters_whose_packets_get_lost_lose_nothing_and_show_one_order() {
     let left = names(Some(std::process::id())).expect("they are told");
     assert!(left.is_empty(), "{left:?} are left");
 }
+
+/// The follower passes writes to the leader, and never hears that they are committed. This test is on the loopback, and
+/// is in this suite because it mostly waits.
+#[test]
+fn the_go_client_does_not_repeat_the_write_of_a_follower_that_hears_nothing() {
+    use crate::rounds::porcupine::go_clients::{FAULT_MIN, Plan, Route};
+    use crate::rounds::porcupine::{check_histories, cluster::Fault::CutInbound};
+
+    let plan = Plan { route: Route::Direct, fault: CutInbound, duration: FAULT_MIN, leader: 0, victim: 1 };
+    check_histories(1, 1, async |seed, rng| plan.record(seed, rng).await);
+}

@@ -111,7 +111,7 @@ impl Load {
 fn sessions(members: &[Server], first_number: usize) -> impl Iterator<Item = record::Session> {
     let session = move |(member, server): (usize, &Server)| record::Session {
         number: first_number + member,
-        member,
+        member: Some(member),
         client: Client::lazy(&server.url()),
     };
     members.iter().enumerate().map(session)

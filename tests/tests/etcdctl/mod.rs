@@ -11,7 +11,7 @@
 mod children;
 mod cluster;
 mod endpoints;
-mod process;
+pub mod process;
 mod table;
 
 use std::collections::BTreeMap;

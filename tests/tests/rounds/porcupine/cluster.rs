@@ -2,7 +2,7 @@
 //! Three voters and a learner that serves clients, each with a wrong clock, and the faults that they meet.
 //!
 //! Owns      the members, the network between them, and the clients of one history.
-//! Holds     1. a fault lasts until the others have acknowledged a number of writes;
+//! Holds     1. a fault lasts until the others have acknowledged a number of writes, unless it has a duration;
 //!           2. each member then gets a read while the fault still lasts, because that read is the likeliest to be stale;
 //!           3. a history ends only after a lease with a key has expired.
 //! Never     decides whether a response is right.
@@ -28,16 +28,15 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 use super::record::{History, Request, Response, Session};
-use super::workload::{SHORT_TTL_S, Workload, run_client};
+use super::workload::{ClientProfile, SHORT_TTL_S, Workload, run_client};
 
-const VOTERS: usize = 3;
+pub const VOTERS: usize = 3;
 pub const LEARNER: usize = VOTERS;
 pub const MEMBERS: usize = VOTERS + 1;
 const CLIENTS: usize = 2 * MEMBERS;
 
-const FLAGS: [&str; 4] = [
-    "--heartbeat-interval=50",
-    "--election-timeout=500",
+const SHORT_TIMERS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
+const FLAGS: [&str; 2] = [
     "--learner-serves-clients",
     // Otherwise a new cluster takes no learner for some seconds.
     "--strict-reconfig-check=false",
@@ -76,6 +75,10 @@ pub enum Fault {
     WrongMtu,
     /// The disk hangs, and the power fails while the member forwards.
     PowerFailure,
+    /// The member is the only voter that runs, so the quorum is lost.
+    OthersPaused,
+    /// No member reaches another.
+    AllLinksCut,
 }
 
 pub struct Cluster {
@@ -108,7 +111,27 @@ impl Cluster {
         Cluster::start_on(rng, vec![Program::cairn(); MEMBERS], volumes.collect::<Option<_>>()?).await
     }
 
-    async fn start_on(mut rng: ChaCha8Rng, programs: Vec<Program>, volumes: Vec<Volume>) -> Option<Cluster> {
+    /// Starts members with the default timers. Their clients come with [`Cluster::suffer_for`].
+    pub async fn start_for_patient_clients(rng: ChaCha8Rng, programs: Vec<Program>) -> Option<Cluster> {
+        Cluster::found(rng, programs, Vec::new(), ClientProfile::PATIENT).await
+    }
+
+    async fn start_on(rng: ChaCha8Rng, programs: Vec<Program>, volumes: Vec<Volume>) -> Option<Cluster> {
+        let programs =
+            programs.into_iter().map(|program| SHORT_TIMERS.into_iter().fold(program, Program::arg));
+        let mut cluster = Cluster::found(rng, programs.collect(), volumes, ClientProfile::HASTY).await?;
+        for number in 0..CLIENTS {
+            cluster.start_client(direct_session(&cluster.members, number));
+        }
+        Some(cluster)
+    }
+
+    async fn found(
+        mut rng: ChaCha8Rng,
+        programs: Vec<Program>,
+        volumes: Vec<Volume>,
+        profile: ClientProfile,
+    ) -> Option<Cluster> {
         let clocks = (0..MEMBERS).map(|_| WallClock::new(draw_offset_s(&mut rng)));
         let clocks: Vec<WallClock> = clocks.collect::<Option<_>>()?;
         let net = Net::with_seed(rng.random());
@@ -125,19 +148,23 @@ impl Cluster {
         Server::found_cluster(&mut members[..VOTERS]).await;
         add_learner(&mut members).await;
 
-        let session = |number: usize| {
-            let member = number % MEMBERS;
-            Session { number, member, client: Client::lazy(&members[member].url()) }
-        };
-        let workload = Arc::new(Workload::new());
-        let mut clients = JoinSet::new();
-        for number in 0..CLIENTS {
-            clients.spawn(run_client(workload.clone(), session(number), ChaCha8Rng::from_rng(&mut rng)));
-        }
-        let sessions = (CLIENTS..CLIENTS + MEMBERS).map(session).collect();
+        let mut workload = Workload::new();
+        workload.profile = profile;
+        let workload = Arc::new(workload);
+        let clients = JoinSet::new();
+        let sessions = (CLIENTS..CLIENTS + MEMBERS).map(|number| direct_session(&members, number)).collect();
         let cluster = Cluster { volumes, members, clocks, net, sessions, workload, clients, rng };
         cluster.attach_expiring_key().await;
         Some(cluster)
+    }
+
+    fn start_client(&mut self, session: Session) {
+        let rng = ChaCha8Rng::from_rng(&mut self.rng);
+        self.clients.spawn(run_client(self.workload.clone(), session, rng));
+    }
+
+    pub fn urls(&self) -> Vec<String> {
+        self.members.iter().map(Server::url).collect()
     }
 
     pub async fn move_leader(&self, voter: usize) {
@@ -178,6 +205,38 @@ impl Cluster {
         self.wait_for_revisions().await;
     }
 
+    /// Runs a client on each session, and one fault that lasts for `duration`.
+    pub async fn suffer_for(
+        &mut self,
+        duration: Duration,
+        fault: Fault,
+        member: usize,
+        sessions: Vec<Session>,
+    ) {
+        for session in &sessions {
+            let put = Request::Single(self.workload.unique_put("k0", 0));
+            self.workload.recorder.call(session, put, HUNG).await;
+            self.start_client(session.clone());
+        }
+        // The load is light, so it may have no write in flight before the members notice the fault.
+        self.begin_puts(&sessions);
+        self.cause(fault, member);
+        self.begin_puts(&sessions);
+        tokio::time::sleep(duration).await;
+        self.heal(fault, member).await;
+        self.wait_for_revisions().await;
+    }
+
+    fn begin_puts(&mut self, sessions: &[Session]) {
+        for session in sessions.iter().cloned() {
+            let workload = self.workload.clone();
+            self.clients.spawn(async move {
+                let put = Request::Single(workload.unique_put("k0", 0));
+                workload.recorder.call(&session, put, HUNG).await;
+            });
+        }
+    }
+
     /// Cuts a member off, and records a serializable read there after the others have gone on.
     pub async fn read_serializably_from_cut_off_member(&mut self) {
         let member = self.rng.random_range(0..MEMBERS);
@@ -215,6 +274,11 @@ impl Cluster {
             Fault::Cut => self.net.set([inbound, outbound].concat(), Way::Held),
             Fault::CutInbound => self.net.set(inbound, Way::Held),
             Fault::CutOutbound => self.net.set(outbound, Way::Held),
+            Fault::OthersPaused => self.signal_other_voters(member, Signal::STOP),
+            Fault::AllLinksCut => {
+                let directions = (0..MEMBERS).flat_map(|from| (0..MEMBERS).map(move |to| (from, to)));
+                self.net.set(directions, Way::Held);
+            }
             Fault::Kill => self.members[member].kill(),
             Fault::LinkCut => {
                 let other = (member + 1) % VOTERS;
@@ -235,9 +299,13 @@ impl Cluster {
     async fn heal(&mut self, fault: Fault, member: usize) {
         match fault {
             Fault::Pause | Fault::Throttling => self.members[member].signal(Signal::CONT),
-            Fault::Cut | Fault::CutInbound | Fault::CutOutbound | Fault::LinkCut | Fault::WrongMtu => {
-                self.net.heal()
-            }
+            Fault::Cut
+            | Fault::CutInbound
+            | Fault::CutOutbound
+            | Fault::LinkCut
+            | Fault::WrongMtu
+            | Fault::AllLinksCut => self.net.heal(),
+            Fault::OthersPaused => self.signal_other_voters(member, Signal::CONT),
             Fault::DiskHang | Fault::DiskStalls => self.volumes[member].set_hung(false),
             Fault::PowerFailure => {
                 self.members[member].begin_kill();
@@ -249,6 +317,12 @@ impl Cluster {
             Fault::Kill => self.members[member].restart().await,
             Fault::SlowLinks => self.net.set_all_links(Link::default()),
             Fault::Resets => {}
+        }
+    }
+
+    fn signal_other_voters(&self, member: usize, signal: Signal) {
+        for voter in (0..VOTERS).filter(|voter| *voter != member) {
+            self.members[voter].signal(signal);
         }
     }
 
@@ -308,6 +382,11 @@ impl Cluster {
         }
         panic!("m{member} does not answer {:?} in {HUNG:?}", request());
     }
+}
+
+fn direct_session(members: &[Server], number: usize) -> Session {
+    let member = number % MEMBERS;
+    Session { number, member: Some(member), client: Client::lazy(&members[member].url()) }
 }
 
 async fn add_learner(members: &mut [Server]) {

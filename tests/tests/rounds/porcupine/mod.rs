@@ -2,11 +2,12 @@
 //! Porcupine, a checker that others wrote, decides whether the histories of real clusters are linearizable.
 //!
 //! Owns      the faults of each history, the runs of the program in `tests/porcupine`, and the controls.
-//! Holds     1. each history has three faults, and steps of all clocks;
+//! Holds     1. each history of this file has three faults, and steps of all clocks;
 //!           2. only "Ok" passes. A search that Porcupine gives up fails the test.
 //! Never     uses Cairn's own checker of histories.
 
-mod cluster;
+pub mod cluster;
+pub mod go_clients;
 pub mod record;
 pub mod workload;
 
@@ -63,39 +64,47 @@ fn faults_of(seed: u64, rng: &mut ChaCha8Rng) -> [Fault; 3] {
     faults
 }
 
-/// Records the history of a seed. `None` after counting a skip.
-async fn record_history(seed: u64) -> Option<History> {
-    let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    let faults = faults_of(seed, &mut rng);
-    let mut cluster = Cluster::start(rng).await?;
-    for fault in faults {
-        cluster.suffer(fault).await;
-    }
-    Some(cluster.finish().await)
+/// Records the histories of consecutive seeds, and fails unless Porcupine accepts each. Returns all their operations,
+/// or `None` after counting a skip.
+pub fn check_histories(
+    lanes: usize,
+    wanted: usize,
+    record: impl AsyncFn(u64, ChaCha8Rng) -> Option<History> + Sync,
+) -> Option<Vec<Operation>> {
+    let checker = checker()?;
+    let first_seed = seed();
+    let histories = in_lanes(lanes, wanted, async |number| {
+        let seed = first_seed + number as u64;
+        let history = record(seed, ChaCha8Rng::seed_from_u64(seed)).await?;
+        assert_result(checker, &history, "Ok", &format!("the history of CAIRN_SEED={seed}"));
+        Some(history.operations)
+    });
+    let histories: Vec<_> = histories.into_iter().collect::<Option<_>>()?;
+    assert!(score("histories that Porcupine accepts", histories.len(), wanted));
+    Some(histories.concat())
 }
 
 #[test]
 fn porcupine_accepts_the_histories_of_clusters_under_pauses_cuts_and_clock_steps() {
-    let Some(checker) = checker() else { return };
     let wanted = count(3, 100);
-    let first_seed = seed();
-    let histories = in_lanes(LANES, wanted, async |number| {
-        let seed = first_seed + number as u64;
-        let history = record_history(seed).await?;
-        assert_result(checker, &history, "Ok", &format!("the history of CAIRN_SEED={seed}"));
-        Some(history.operations)
+    let operations = check_histories(LANES, wanted, async |seed, mut rng| {
+        let faults = faults_of(seed, &mut rng);
+        let mut cluster = Cluster::start(rng).await?;
+        for fault in faults {
+            cluster.suffer(fault).await;
+        }
+        Some(cluster.finish().await)
     });
-    let Some(histories): Option<Vec<_>> = histories.into_iter().collect() else { return };
+    let Some(operations) = operations else { return };
 
-    let total = |counts: fn(&Operation) -> bool| histories.iter().flatten().filter(|op| counts(op)).count();
+    let total = |counts: fn(&Operation) -> bool| operations.iter().filter(|op| counts(op)).count();
     let shown = [
-        score("histories that Porcupine accepts", histories.len(), wanted),
-        score("operations in them", total(|_| true), wanted * 300),
+        score("operations in them", operations.len(), wanted * 300),
         score("transactions", total(|op| matches!(op.request, Request::Txn(_))), wanted * 80),
         score("grants of leases", total(|op| matches!(op.request, Request::Grant(_))), wanted * 3),
         score(
             "reads through a learner",
-            total(|op| op.member == LEARNER && op.request.is_read()),
+            total(|op| op.member == Some(LEARNER) && op.request.is_read()),
             wanted * 5,
         ),
         score("writes without a response", total(|op| op.response.is_none()), wanted),
@@ -106,12 +115,8 @@ fn porcupine_accepts_the_histories_of_clusters_under_pauses_cuts_and_clock_steps
 #[test]
 #[ignore = "only `cargo xtask full` runs it"]
 fn histories_of_a_mixed_cluster_are_linearizable() {
-    let Some(checker) = checker() else { return };
     let wanted = count(12, 48);
-    let first_seed = seed();
-    let operations = in_lanes(LANES, wanted, async |number| {
-        let seed = first_seed + number as u64;
-        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let operations = check_histories(LANES, wanted, async |seed, mut rng| {
         // Four consecutive seeds have each build as the leader, and in the majority.
         let released_count = 1 + seed as usize % 2;
         let leader = if seed % 4 < 2 { 0 } else { LEARNER - 1 };
@@ -121,23 +126,17 @@ fn histories_of_a_mixed_cluster_are_linearizable() {
             cluster.move_leader(leader).await;
             cluster.suffer(fault).await;
         }
-        let history = cluster.finish().await;
-        assert_result(checker, &history, "Ok", &format!("the history of CAIRN_SEED={seed}"));
-        Some(history.operations.len())
+        Some(cluster.finish().await)
     });
-    let Some(operations) = operations.into_iter().sum() else { return };
-    assert!(score(&format!("operations in {wanted} histories"), operations, wanted * 300));
+    let Some(operations) = operations else { return };
+    assert!(score("operations in them", operations.len(), wanted * 300));
 }
 
 #[test]
 #[ignore = "only `cargo xtask full` runs it"]
 fn histories_of_members_that_forward_and_lose_their_power_are_linearizable() {
-    let Some(checker) = checker() else { return };
     let wanted = count(6, 200);
-    let first_seed = seed();
-    let operations = in_lanes(LANES, wanted, async |number| {
-        let seed = first_seed + number as u64;
-        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let operations = check_histories(LANES, wanted, async |seed, mut rng| {
         let gray = GRAY_FAULTS[seed as usize % GRAY_FAULTS.len()];
         let plain = [Fault::Kill, Fault::Cut, Fault::Pause][seed as usize % 3];
         let mut faults = [Fault::PowerFailure, gray, plain];
@@ -147,12 +146,10 @@ fn histories_of_members_that_forward_and_lose_their_power_are_linearizable() {
         for fault in faults {
             cluster.suffer(fault).await;
         }
-        let history = cluster.finish().await;
-        assert_result(checker, &history, "Ok", &format!("the history of CAIRN_SEED={seed}"));
-        Some(history.operations.len())
+        Some(cluster.finish().await)
     });
-    let Some(operations) = operations.into_iter().sum() else { return };
-    assert!(score(&format!("operations in {wanted} histories"), operations, wanted * 300));
+    let Some(operations) = operations else { return };
+    assert!(score("operations in them", operations.len(), wanted * 300));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

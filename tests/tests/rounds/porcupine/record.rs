@@ -39,8 +39,8 @@ pub struct Response {
 #[derive(Clone, Debug)]
 pub struct Operation {
     pub client: usize,
-    /// The number of the member that got the request.
-    pub member: usize,
+    /// The number of the member that got the request, unless a Go client chose it.
+    pub member: Option<usize>,
     pub called: Duration,
     pub returned: Duration,
     pub request: Request,
@@ -58,11 +58,11 @@ pub struct Recorder {
     operations: Mutex<Vec<Operation>>,
 }
 
-/// A client's connection to one member.
+/// A client's connection to one member, or to a Go client.
 #[derive(Clone)]
 pub struct Session {
     pub number: usize,
-    pub member: usize,
+    pub member: Option<usize>,
     pub client: Client,
 }
 

@@ -32,10 +32,26 @@ const LEASES_USED: usize = 4;
 /// The cluster grants no shorter lease.
 pub const SHORT_TTL_S: i64 = 1;
 const LONG_TTL_S: i64 = 600;
-/// With the short timeouts a client gives up on writes that still take effect.
-const TIMEOUTS_MS: [u64; 8] = [1, 50, 400, 400, 2000, 2000, 2000, 2000];
-/// A client rests after some requests and after each failure, so that the history stays short.
-const REST_MAX: Duration = Duration::from_millis(60);
+
+/// How the clients of a history behave.
+pub struct ClientProfile {
+    timeouts_ms: &'static [u64],
+    /// A client rests after some requests and after each failure, so that the history stays short.
+    rest_max: Duration,
+    uses_leases: bool,
+}
+
+impl ClientProfile {
+    /// With the short timeouts a client gives up on writes that still take effect.
+    pub const HASTY: ClientProfile = ClientProfile {
+        timeouts_ms: &[1, 50, 400, 400, 2000, 2000, 2000, 2000],
+        rest_max: Duration::from_millis(60),
+        uses_leases: true,
+    };
+    /// The timeout only ends a call that hangs after the fault.
+    pub const PATIENT: ClientProfile =
+        ClientProfile { timeouts_ms: &[60_000], rest_max: Duration::from_secs(2), uses_leases: false };
+}
 
 /// What the clients of one history share.
 pub struct Workload {
@@ -46,6 +62,7 @@ pub struct Workload {
     /// Whether each transaction has a write. etcd answers an empty one as a serializable read (TXN-30), and 3.5.1
     /// panics if a client cancels one that only reads.
     pub writes_in_each_txn: bool,
+    pub profile: ClientProfile,
     next_id: AtomicI64,
     leases: Mutex<Vec<i64>>,
 }
@@ -57,6 +74,7 @@ impl Workload {
             revision: AtomicI64::new(1),
             is_done: AtomicBool::new(false),
             writes_in_each_txn: false,
+            profile: ClientProfile::HASTY,
             next_id: AtomicI64::new(1),
             leases: Mutex::default(),
         }
@@ -76,10 +94,11 @@ pub async fn run_client(workload: Arc<Workload>, session: Session, rng: ChaCha8R
     let mut generator = RequestGenerator { workload: &workload, rng, seen: BTreeMap::new() };
     while !workload.is_done.load(Ordering::Relaxed) {
         let request = generator.request();
-        let timeout = Duration::from_millis(*TIMEOUTS_MS.choose(&mut generator.rng).expect("there are some"));
+        let timeout_ms = workload.profile.timeouts_ms.choose(&mut generator.rng).expect("there are some");
+        let timeout = Duration::from_millis(*timeout_ms);
         let response = workload.recorder.call(&session, request.clone(), timeout).await;
         if response.is_none() || generator.rng.random_ratio(1, 3) {
-            tokio::time::sleep(generator.rng.random_range(Duration::ZERO..REST_MAX)).await;
+            tokio::time::sleep(generator.rng.random_range(Duration::ZERO..workload.profile.rest_max)).await;
         }
         let Some(response) = response else { continue };
         if let Request::Grant(grant) = &request {
@@ -109,7 +128,7 @@ impl RequestGenerator<'_> {
             60..64 => Request::Single(delete(key, "")),
             64..65 => Request::Single(delete(key, KEYS_END)),
             65..96 => Request::Txn(self.txn()),
-            96..99 => {
+            96..99 if self.workload.profile.uses_leases => {
                 let ttl = if self.rng.random() { SHORT_TTL_S } else { LONG_TTL_S };
                 Request::Grant(pb::LeaseGrantRequest { id: self.workload.unique_id(), ttl })
             }

@@ -113,6 +113,16 @@ pub(super) const FIXTURES: &[Fixture] = &[
         ..PLAIN
     },
     Fixture {
+        name: "go-relay",
+        what: "go: passes calls through etcd's client",
+        groups: PROCESS,
+        packages: &["go"],
+        inputs: &["tests/clients/go", "tests/clients/relay"],
+        path: "relay",
+        recipe: r#"go_build "$ROOT/tests/clients/go" relay "$ROOT/tests/clients/relay/main.go""#,
+        ..PLAIN
+    },
+    Fixture {
         name: "python-client",
         what: "pip: aetcd and grpcio",
         groups: PROCESS,
