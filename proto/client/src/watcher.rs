@@ -6,11 +6,11 @@
 //! Never     continues after a member has cancelled the watch for a permanent reason, or in a cluster that is below a
 //!           revision that the watch has seen.
 
-use crate::{Backoff, Channel, TransportError, queue::read_one, retry};
+use crate::{Backoff, Channel, TransportError, retry};
 use bytes::Bytes;
 use cairn_proto::{
     errors,
-    etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion},
+    etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion},
 };
 use futures_util::{Stream, StreamExt as _, stream};
 use std::{fmt, sync::Arc, time::Duration};
@@ -201,7 +201,8 @@ impl ResumingWatcher {
             if self.create.key.is_empty() { Bytes::from_static(b"\0") } else { self.create.key.clone() };
         self.opening.spawn(async move {
             let read = pb::RangeRequest { key, count_only: true, ..Default::default() };
-            let (_, header) = read_one(&channel, read).await?;
+            let send = || async { KvClient::new(channel.clone()).range(read.clone()).await };
+            let header = channel.repeat_if_hung(send).await?.into_inner().header.unwrap_or_default();
             if header.revision < newest {
                 return Err(Status::out_of_range(format!(
                     "cairn: the cluster went back from revision {newest} to {}, as after a restore: \
