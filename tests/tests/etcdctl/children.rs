@@ -174,3 +174,17 @@ async fn a_second_signal_ends_a_lock_that_cannot_reach_its_cluster() {
     }
     assert!(holder.stderr().contains("the key stays until its lease expires"), "{}", holder.stderr());
 }
+
+#[tokio::test]
+async fn a_watch_ends_when_its_cluster_has_gone_back() {
+    let Some(mut fixture) = Fixture::start().await else { return };
+    let deadline = Instant::now() + HUNG;
+    let revision = fixture.put("k").await;
+    let watch = fixture.shell(&fixture.tools[2], &format!("ctl watch k --rev={revision}"));
+    watch.printed("PUT", deadline).await.expect("it watches");
+    fixture.server.kill();
+    std::fs::remove_dir_all(fixture.server.data_dir()).expect("it is the test's own");
+    fixture.server.restart().await;
+    assert_eq!(watch.ended(deadline).await.expect("it ends"), 5);
+    assert!(watch.stderr().contains("went back from revision 2 to 1"), "{}", watch.stderr());
+}
