@@ -11,7 +11,7 @@
 use crate::{
     config::Observer,
     scheduling::{
-        disk_reads::{DiskReadPool, run_blocking},
+        disk_reads::DiskReadPool,
         hashing::{HashRequest, HashScheduler},
         scans::ScanScheduler,
     },
@@ -21,6 +21,7 @@ use crate::{
 };
 use cairn_core::{RpcError, admission::ClientId, convert, etcd::SaveError, repair, state::FatalError};
 use cairn_engine::{Error as EngineError, internal::rechecking, io};
+use cairn_host::internal::run_blocking;
 use cairn_mvcc::{
     HashDone, Op, OpDone, OpError, Pairs, RangeEnd, RangeOp, RangeParts, Reader, SortTarget, TxnDone, TxnOp,
 };

@@ -10,6 +10,7 @@ use super::fair_semaphore::FairSemaphore;
 use crate::types::MemberClock;
 use cairn_core::admission::ClientId;
 use cairn_engine::io;
+use cairn_host::internal::run_blocking;
 
 /// Most short reads that wait for the disk at a time. A disk serves about this many in parallel.
 const DISK_READS_MAX: usize = 48;
@@ -41,15 +42,5 @@ impl DiskReadPool {
             io::waiting(clock.now_ms(), None, read)
         })
         .await
-    }
-}
-
-/// Runs `work` on a thread that may block, and passes its panic on.
-pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
-        Ok(done) => done,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime ends, and drops this task next.
-        Err(Err(_)) => std::future::pending().await,
     }
 }
