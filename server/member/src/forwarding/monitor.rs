@@ -19,7 +19,7 @@ use std::{
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// These times are in heartbeat intervals. Requests wait this long for the first search.
+/// These times are in heartbeat intervals. While the disk is only behind, requests wait this long for the first search.
 const SEARCH_HOLD: u32 = 2;
 /// Each search opens connections, so the pause between two grows up to this.
 const SEARCH_PAUSE_MAX: u32 = 10;
@@ -52,7 +52,10 @@ async fn forward_until_healthy(shared: &SharedState) {
         } else {
             failures = SEARCH_PAUSE_MAX.min(failures + 1);
         }
-        shared.cluster.routing.set(Route::Local);
+        // After the loss of a peer, no write must slip through before the next search holds it.
+        if failures > 0 || shared.raft.health() != Health::DiskHung {
+            shared.cluster.routing.set(Route::Local);
+        }
         if failures > 0 {
             sleep(failures * heartbeat(shared)).await;
         }
@@ -62,6 +65,10 @@ async fn forward_until_healthy(shared: &SharedState) {
 async fn search_holding_requests(shared: &SharedState) -> Option<Upstream> {
     let mut search = pin!(search(shared));
     shared.cluster.routing.set(Route::Searching);
+    // A member whose disk hangs could not answer the writes that it would otherwise take meanwhile.
+    if shared.raft.health() == Health::DiskHung {
+        return search.await;
+    }
     if let Ok(found) = timeout(SEARCH_HOLD * heartbeat(shared), &mut search).await {
         return found;
     }

@@ -15,7 +15,7 @@ use crate::{
 use http::Response;
 use http_body_util::BodyExt as _;
 use std::sync::{Arc, atomic::AtomicBool};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Status, body::Body};
 
 /// Forwards for the client of a handle.
@@ -61,14 +61,10 @@ impl Forwarder<'_> {
         is_repeatable: bool,
     ) -> Result<Response<Body>, ForwardError> {
         let routing = &self.0.shared().cluster.routing;
-        let upstream = routing.upstream_after_search().await.ok_or(ForwardError::NotExecuted)?;
         let request_timeout = self.0.shared().options.request_timeout();
-        let permit = tokio::select! {
-            biased;
-            permit = routing.call_permits.acquire(self.0.client.id) => permit,
-            () = sleep(request_timeout) => return Err(ForwardError::Busy),
-            () = routing.wait_until_left(upstream.clone()) => return Err(ForwardError::NotExecuted),
-        };
+        let turn = timeout(request_timeout, routing.call_permits.acquire(self.0.client.id));
+        let permit = turn.await.map_err(|_| ForwardError::Busy)?;
+        let upstream = routing.upstream_after_search().await.ok_or(ForwardError::NotExecuted)?;
         let given_up = async {
             routing.wait_until_left(upstream.clone()).await;
             if !is_repeatable {
