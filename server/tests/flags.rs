@@ -556,7 +556,7 @@ fn retention_is_hours_revisions_or_a_duration() {
         ("periodic", "1500us", Periodic { period_ms: 2 }),
         ("revision", "0", Off),
         ("revision", "1000", Revision { retention: 1000 }),
-        ("revision", "1h", Revision { retention: 3_600_000_000_000 }),
+        ("revision", "1h", Periodic { period_ms: 3_600_000 }),
     ] {
         let flags =
             [format!("--auto-compaction-mode={mode}"), format!("--auto-compaction-retention={retention}")];

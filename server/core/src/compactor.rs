@@ -3,7 +3,8 @@
 //!
 //! Owns      the samples of the revision for the periodic mode.
 //! Holds     1. the compactor asks for a revision at most once (AUTOC-6, AUTOC-7);
-//!           2. a member that does not lead keeps sampling, but asks for no compaction (AUTOC-3).
+//!           2. a member that does not lead keeps sampling, but asks for no compaction (AUTOC-3);
+//!           3. the periodic mode never asks for a revision that was current less than a period ago.
 //! Never     reads a clock: the caller passes the time in milliseconds.
 
 use std::collections::VecDeque;
@@ -50,13 +51,10 @@ struct PeriodicCompactor {
     sample_ms: u64,
     /// Samples that span one period.
     window: usize,
-    period_ms: u64,
     samples: VecDeque<i64>,
     next_sample_ms: u64,
-    /// When the last compaction succeeded. At the start it is set so that the first one is due after a whole period.
-    last_ms: u64,
-    started_ms: u64,
-    compacted_once: bool,
+    /// When the last compaction succeeded. The first one is due as soon as the samples span a period.
+    last_ms: Option<u64>,
 }
 
 impl Compactor {
@@ -71,13 +69,10 @@ impl Compactor {
                 CompactorMode::Periodic(PeriodicCompactor {
                     interval_ms,
                     sample_ms,
-                    window: usize::try_from(period_ms / sample_ms).unwrap_or(usize::MAX - 1) + 1,
-                    period_ms,
+                    window: usize::try_from(period_ms.div_ceil(sample_ms)).unwrap_or(usize::MAX - 1) + 1,
                     samples: VecDeque::from([revision]),
                     next_sample_ms: now_ms + sample_ms,
-                    last_ms: now_ms,
-                    started_ms: now_ms,
-                    compacted_once: false,
+                    last_ms: None,
                 })
             }
             AutoCompaction::Revision { retention: 0 } => CompactorMode::Off,
@@ -118,8 +113,7 @@ impl Compactor {
     pub fn succeeded(&mut self, now_ms: u64, revision: i64) {
         self.done = Some(revision);
         if let CompactorMode::Periodic(p) = &mut self.mode {
-            p.last_ms = now_ms;
-            p.compacted_once = true;
+            p.last_ms = Some(now_ms);
         }
     }
 }
@@ -134,18 +128,47 @@ impl PeriodicCompactor {
         while self.samples.len() > self.window {
             self.samples.pop_front();
         }
-        let due = if self.compacted_once {
-            now_ms - self.last_ms >= self.interval_ms
-        } else {
-            now_ms - self.started_ms >= self.period_ms
-        };
+        let due = self.last_ms.is_none_or(|last_ms| now_ms - last_ms >= self.interval_ms);
         if due && self.samples.len() == self.window { self.samples.front().copied() } else { None }
+    }
+}
+
+pub(crate) mod resumed {
+    use super::{Compactor, CompactorMode};
+    use crate::timeline::Timeline;
+
+    /// Gives a new compactor the samples that it would have taken before it was made, so that a restart does not begin
+    /// the period again. `wall_s` is the Unix time.
+    ///
+    /// The samples count back from the newest recorded write. So a clock that has jumped ahead costs no history, and
+    /// neither does a downtime, after which watchers need the history to resume.
+    pub fn add_past_samples(compactor: &mut Compactor, timeline: &Timeline, wall_s: i64) {
+        let CompactorMode::Periodic(periodic) = &mut compactor.mode else { return };
+        let Some(newest_s) = timeline.newest_second() else { return };
+        let end_s = newest_s.min(wall_s);
+        while periodic.samples.len() < periodic.window {
+            let age_ms = periodic.sample_ms.saturating_mul(periodic.samples.len() as u64);
+            let second = end_s.saturating_sub_unsigned(age_ms.div_ceil(1000));
+            let Some(revision) = revision_before(timeline, second) else { return };
+            periodic.samples.push_front(revision);
+        }
+    }
+
+    /// Returns the newest revision that is known to have been written before `second`.
+    fn revision_before(timeline: &Timeline, second: i64) -> Option<i64> {
+        let mut marks = timeline.from_second(second);
+        let earlier = marks.next().filter(|mark| mark.second < second)?;
+        match marks.next() {
+            Some(next) if earlier.is_exact => Some(next.revision),
+            _ => Some(earlier.revision),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::timeline::Timeline;
 
     const MINUTE: u64 = 60_000;
 
@@ -175,6 +198,28 @@ mod tests {
     fn a_short_period_is_its_own_interval() {
         let asked = run(AutoCompaction::Periodic { period_ms: 10 * MINUTE }, 31, |_| true);
         assert_eq!(asked, [(10, 0), (20, 10), (30, 20)]);
+    }
+
+    /// Returns what a member with a retention of ten minutes asks for in its first minute. Before its start, one
+    /// revision was written in each minute, up to `newest_minute`.
+    fn first_request(newest_minute: i64, wall_minute: i64) -> Option<i64> {
+        let mut timeline = Timeline::default();
+        for minute in 1..=newest_minute {
+            timeline.note_stamp(60 * minute - 30, minute - 1);
+        }
+        let mut compactor =
+            Compactor::new(AutoCompaction::Periodic { period_ms: 10 * MINUTE }, 0, newest_minute);
+        resumed::add_past_samples(&mut compactor, &timeline, 60 * wall_minute);
+        compactor.tick(MINUTE, newest_minute, true)
+    }
+
+    // rule: AUTOC-5
+    #[test]
+    fn the_period_continues_over_a_restart() {
+        assert_eq!(first_request(30, 30), Some(20));
+        assert_eq!(first_request(5, 5), None, "no revision is old enough");
+        assert_eq!(first_request(30, 9000), Some(20), "a downtime or a clock that is ahead does not count");
+        assert_eq!(first_request(30, 15), Some(6), "times in the future do not count");
     }
 
     // rule: AUTOC-7

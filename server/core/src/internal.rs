@@ -6,6 +6,7 @@
 
 pub use crate::boot::error::BootError;
 pub use crate::boot::open::{boot, derive_founders, first_log};
+pub use crate::compactor::resumed::add_past_samples;
 pub use crate::etcd::hash::{DatabaseHashes, hash_change, hash_database, hash_revisions};
 pub use crate::etcd::preflight::EtcdTables;
 pub use crate::etcd::roster::Roster;

@@ -154,6 +154,9 @@ fn compare_config(read: &FlagReader<'_>, gates: FeatureGates) -> Result<CompareC
     })
 }
 
+const DURATION_IN_REVISION_MODE: &str =
+    "the retention is a duration, so compaction is periodic despite --auto-compaction-mode=revision";
+
 /// Reads the settings of automatic compaction (AUTOC-1, AUTOC-2, FL-10).
 fn auto_compaction(
     read: &FlagReader<'_>,
@@ -170,9 +173,16 @@ fn auto_compaction(
             "--auto-compaction-retention={retention} cannot be read: error parsing it: {advice}"
         ))
     };
+    // etcd takes the nanoseconds of a duration for a number of revisions, and so never compacts.
+    let is_duration = parse_int(retention).is_none() && parse_duration_ns(retention).is_some();
+    let mode = if mode == "revision" && is_duration {
+        warnings.push(warn(DURATION_IN_REVISION_MODE, "auto-compaction-retention", retention));
+        "periodic"
+    } else {
+        mode
+    };
     match mode {
-        // A duration is accepted too, as in etcd: its nanoseconds are the number of revisions.
-        "revision" => match parse_int(retention).or_else(|| parse_duration_ns(retention)).ok_or_else(bad)? {
+        "revision" => match parse_int(retention).ok_or_else(bad)? {
             0 => Ok(AutoCompaction::Off),
             n if n < 0 => refuse(format!("--auto-compaction-retention={retention} must not be negative")),
             retention => Ok(AutoCompaction::Revision { retention }),

@@ -19,6 +19,7 @@ use crate::{
     shared::SharedState,
     stages::RequestStage,
     state::{LocalProposal, ReadWaiter, ReplyTo, StateMessage, wake_all},
+    types::wall_s,
 };
 use cairn_core::internal::StateExt as _;
 use cairn_core::{
@@ -26,7 +27,7 @@ use cairn_core::{
     admission::{PACE_INTERVAL_MS, Permit},
     buffers::{append_moving, clear_for_reuse},
     compactor::Compactor,
-    internal::{Input, LessorExt as _},
+    internal::{Input, LessorExt as _, add_past_samples},
     leaders::{LeaderEvent, LeaderTracker},
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
     repair::is_of_store,
@@ -137,9 +138,17 @@ enum PurgeState {
     Waiting,
 }
 
+fn new_compactor(compaction: AutoCompaction, shared: &SharedState, state: &State) -> Compactor {
+    let mut compactor = Compactor::new(compaction, shared.now_ms(), revision(shared));
+    let timeline = state.timeline();
+    let timeline = timeline.lock().expect("a failure under this lock ends the member");
+    add_past_samples(&mut compactor, &timeline, wall_s().cast_signed());
+    compactor
+}
+
 pub(crate) fn start(shared: &Arc<SharedState>, state: State) {
     let compaction = shared.cluster.settings.compaction();
-    let compactor = Compactor::new(compaction, shared.now_ms(), revision(shared));
+    let compactor = new_compactor(compaction, shared, &state);
     let history = ReaderHistory::new(shared.reads.reader.clone());
     let stage = StateStage {
         shared: shared.clone(),
@@ -408,12 +417,12 @@ impl StateStage {
         );
     }
 
-    /// Begins a new period of the auto-compaction if its setting has changed.
+    /// Replaces the compactor if its setting has changed.
     fn follow_retention(&mut self) {
         let compaction = self.shared.cluster.settings.compaction();
         if compaction != self.compaction {
             self.compaction = compaction;
-            self.compactor = Compactor::new(compaction, self.shared.now_ms(), revision(&self.shared));
+            self.compactor = new_compactor(compaction, &self.shared, &self.state);
         }
     }
 
