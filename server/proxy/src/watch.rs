@@ -174,6 +174,7 @@ impl WatchStream {
         let subject = WatchSpec { caller: self.caller.clone(), create };
         let (mut created, watcher) =
             ClientWatcher::open(self.feeds.clone(), subject, start_revision, self.memory.clone()).await?;
+        self.check_token(&created)?;
         if let Some(watcher) = watcher {
             created.watch_id = if requested_id == 0 { self.free_id() } else { requested_id };
             self.header = created.header.unwrap_or_default();
@@ -189,6 +190,18 @@ impl WatchStream {
                 .insert(created.watch_id, WatcherTask { task, progress_wanted, fragments, _memory: memory });
         }
         self.ready.push_back(created);
+        Ok(())
+    }
+
+    /// Ends a stream whose token was good, and is now refused. A stream cannot change its token, but etcd's Go client
+    /// logs in again to resume one that ends as unavailable.
+    fn check_token(&self, response: &WatchResponse) -> Result<(), Status> {
+        let refusals = [errors::CANCEL_INVALID_AUTH_TOKEN.text, errors::CANCEL_AUTH_OLD_REVISION.text];
+        if !self.watchers.is_empty() && refusals.contains(&response.cancel_reason.as_str()) {
+            return Err(Status::unavailable(
+                "cairn: the token of this watch stream is outdated: log in again, and resume the watches",
+            ));
+        }
         Ok(())
     }
 
@@ -218,6 +231,7 @@ impl WatchStream {
             return Ok(());
         };
         let (mut response, _memory) = response?;
+        self.check_token(&response)?;
         self.header = response.header.unwrap_or(self.header);
         if response.canceled {
             self.end(WatchResponse { watch_id, ..response });

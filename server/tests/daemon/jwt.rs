@@ -6,13 +6,14 @@
 
 use crate::{
     certs::files,
+    proxies::{self, Watch, create},
     support::{Daemon, assert_hidden, run, run_to_end, until},
 };
 use cairn_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use cairn_tests::request::with_token;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::path::Path;
-use tonic::transport::Channel;
+use tonic::{Code, transport::Channel};
 
 /// Writes a key pair. Returns the options for the private and the public key.
 fn keys(dir: &Path) -> (String, String) {
@@ -83,6 +84,46 @@ fn a_token_is_good_until_rights_change_or_it_ends_and_over_a_restart() {
             told.is_err().then_some(())
         })
         .await;
+    });
+}
+
+// rule: WATCH-11
+#[test]
+#[ignore = "slow: `cargo xtask test` runs it"]
+fn a_watch_stream_whose_token_is_outdated_takes_new_watchers_or_ends_as_unavailable() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (private, _) = keys(dir.path());
+    let daemon =
+        Daemon::start(&["--bcrypt-cost=4", &format!("--auth-token=jwt,sign-method=ES256,{private},ttl=4s")]);
+    let proxy = proxies::start("grpc-proxy", &["--endpoints", &daemon.url()]);
+    run(async {
+        let mut auth = AuthClient::new(daemon.channel().await);
+        enable(&mut auth).await;
+        let token = log_in(&mut auth).await.expect("logged in");
+        let mut direct = Watch::open(&daemon, &token).await;
+        let mut proxied = Watch::open(&proxy, &token).await;
+        for stream in [&mut direct, &mut proxied] {
+            assert!(!stream.ask(create("first", 0)).await.canceled);
+        }
+        until(async || put(&daemon, &token).await.err()).await;
+        assert!(!direct.ask(create("second", 0)).await.canceled);
+        assert_eq!(proxied.ends_at(create("second", 0)).await, Code::Unavailable);
+        for server in [&daemon, &proxy] {
+            let refusal = Watch::open(server, &token).await.ask(create("first", 0)).await;
+            assert!(
+                refusal.cancel_reason.ends_with(INVALID),
+                "a new stream needs a valid token: {refusal:?}"
+            );
+        }
+
+        let fresh = log_in(&mut auth).await.expect("logged in again");
+        let change = pb::AuthUserChangePasswordRequest {
+            name: "root".into(),
+            password: "q".into(),
+            ..Default::default()
+        };
+        auth.user_change_password(with_token(&fresh, change)).await.expect("changed");
+        assert_eq!(direct.ends_at(create("third", 0)).await, Code::Unavailable);
     });
 }
 

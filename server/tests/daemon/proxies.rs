@@ -50,7 +50,7 @@ async fn keys(of: &Daemon) -> Vec<bytes::Bytes> {
         .collect()
 }
 
-fn create(key: &'static str, start_revision: i64) -> RequestUnion {
+pub fn create(key: &'static str, start_revision: i64) -> RequestUnion {
     RequestUnion::CreateRequest(pb::WatchCreateRequest {
         key: key.into(),
         start_revision,
@@ -58,13 +58,13 @@ fn create(key: &'static str, start_revision: i64) -> RequestUnion {
     })
 }
 
-struct Watch {
+pub struct Watch {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
     responses: tonic::Streaming<pb::WatchResponse>,
 }
 
 impl Watch {
-    async fn open(at: &Daemon, token: &str) -> Watch {
+    pub async fn open(at: &Daemon, token: &str) -> Watch {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let stream = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = at.watch().await.max_decoding_message_size(usize::MAX);
@@ -80,9 +80,15 @@ impl Watch {
         watch
     }
 
-    async fn ask(&mut self, request: RequestUnion) -> pb::WatchResponse {
+    pub async fn ask(&mut self, request: RequestUnion) -> pb::WatchResponse {
         self.requests.send(pb::WatchRequest { request_union: Some(request) }).expect("it is open");
         self.next().await
+    }
+
+    /// Sends a request that ends the stream, and returns the status code.
+    pub async fn ends_at(&mut self, request: RequestUnion) -> tonic::Code {
+        self.requests.send(pb::WatchRequest { request_union: Some(request) }).expect("it is open");
+        self.responses.message().await.expect_err("the stream ends").code()
     }
 
     async fn next(&mut self) -> pb::WatchResponse {

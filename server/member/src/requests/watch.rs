@@ -16,8 +16,8 @@ use crate::{
 };
 use cairn_core::{
     RpcError,
-    auth::needs,
-    internal::MovedStream,
+    auth::{Identity, needs},
+    internal::{HubExt as _, MovedStream},
     watch::{Hub, Outbox, OutboxItem, StreamId},
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
@@ -35,6 +35,13 @@ use tokio::time::{sleep, timeout_at};
 const ATTACH_ATTEMPTS: u32 = 25;
 const ATTACH_PAUSE: Duration = Duration::from_millis(10);
 
+/// etcd's Go client then logs in, and resumes all its watchers on a new stream.
+const OUTDATED_TOKEN: RpcError = RpcError {
+    symbol: "OutdatedToken",
+    code: errors::STOPPED.code,
+    text: "cairn: the token of this watch stream is outdated: log in again, and resume the watches",
+};
+
 /// The server's half of one Watch stream. One task may send requests while another takes the responses.
 pub struct WatchStream {
     shared: Arc<SharedState>,
@@ -44,6 +51,8 @@ pub struct WatchStream {
     unsent: Mutex<VecDeque<serve::WatchResponse>>,
     /// Why the stream ended, unless the member stopped.
     failure: OnceLock<RpcError>,
+    /// The caller, as of the last time that its token was valid.
+    last_identity: Mutex<Option<Identity>>,
 }
 
 impl WatchStream {
@@ -58,7 +67,15 @@ impl WatchStream {
         if shared.life.is_ended() {
             outbox.close();
         }
-        WatchStream { shared, client, id, outbox, unsent: Mutex::default(), failure: OnceLock::new() }
+        WatchStream {
+            shared,
+            client,
+            id,
+            outbox,
+            unsent: Mutex::default(),
+            failure: OnceLock::new(),
+            last_identity: Mutex::default(),
+        }
     }
 
     /// Handles one request of the client. The answer comes out of [`WatchStream::next`].
@@ -97,15 +114,8 @@ impl WatchStream {
     /// so if the right ends later, the watcher is already there to be ended.
     async fn create(&self, client: &ClientContext, create: &pb::WatchCreateRequest) {
         let auth = &self.shared.auth.users;
-        let by = if create.start_revision < 0 { Ok(None) } else { self.shared.auth.identity(client).await };
-        // The token may be good, but the member could not catch up to find it. Clients give up a watcher that is
-        // refused, and resume those of a stream that ends as unavailable.
-        if let Err(error) = by
-            && error.code == errors::STOPPED.code
-        {
-            self.failure.get_or_init(|| error);
-            return self.outbox.close();
-        }
+        let by = if create.start_revision < 0 { Ok(None) } else { self.identify(client).await };
+        let mut failure = None;
         self.with_hub(|hub, now| {
             let checked = by.and_then(|by| {
                 if auth.enabled() && create.start_revision >= 0 {
@@ -113,15 +123,39 @@ impl WatchStream {
                 }
                 Ok(by.map(|by| by.user))
             });
+            // Clients give up a watcher that is refused, and resume those of a stream that ends as unavailable.
             match checked {
                 Ok(owner) => hub.create_for(owner, self.id, create, now),
+                // The token may be good, but the member could not catch up to find it.
+                Err(error) if error.code == errors::STOPPED.code => failure = Some(error),
+                // A stream cannot change its token. The next one has no watchers, so a bad token is refused there.
+                Err(errors::INVALID_AUTH_TOKEN | errors::AUTH_OLD_REVISION) if hub.has_watchers(self.id) => {
+                    failure = Some(OUTDATED_TOKEN);
+                }
                 Err(error) => hub.refuse(self.id, cancel_reason(error), now),
             }
         });
+        if let Some(error) = failure {
+            self.failure.get_or_init(|| error);
+            self.outbox.close();
+        }
     }
 
-    /// Waits for the next response. Returns `None` once the member has stopped, or could not look up the caller's
-    /// token. The caller may drop this future while it waits.
+    /// Returns the caller. A token that has expired on this stream still names its user, until users or roles change.
+    /// That reveals nothing new: the stream could have created the same watcher while the token was valid.
+    async fn identify(&self, client: &ClientContext) -> Result<Option<Identity>, RpcError> {
+        let identified = self.shared.auth.identity(client).await;
+        let mut last_identity = self.last_identity.lock();
+        match identified {
+            Ok(identity) => last_identity.clone_from(&identity),
+            Err(errors::INVALID_AUTH_TOKEN) if last_identity.is_some() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(last_identity.clone())
+    }
+
+    /// Waits for the next response. Returns `None` once the member has stopped, or the caller must come back
+    /// with its token or a new one. The caller may drop this future while it waits.
     pub async fn next(&self) -> Option<serve::WatchResponse> {
         if let Some(message) = self.unsent.lock().pop_front() {
             return Some(message);
