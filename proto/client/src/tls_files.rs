@@ -6,12 +6,7 @@
 
 use cairn_tls::{TrustStore, certified_key};
 use parking_lot::Mutex;
-use rustls::{
-    ClientConfig,
-    crypto::aws_lc_rs,
-    pki_types::{CertificateDer, pem::PemObject as _},
-    sign::SingleCertAndKey,
-};
+use rustls::{ClientConfig, crypto::aws_lc_rs, pki_types::CertificateDer, sign::SingleCertAndKey};
 use std::{
     fmt::Display,
     fs,
@@ -73,10 +68,7 @@ impl TlsFiles {
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Status> {
-    match CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-        Ok(found) if found.is_empty() => Err(unusable(file, "it has no PEM certificate")),
-        found => found.map_err(|error| unusable(file, error)),
-    }
+    cairn_tls::internal::read_certificates(file).map_err(|error| unusable(file, error))
 }
 
 fn unusable(file: &Path, cause: impl Display) -> Status {

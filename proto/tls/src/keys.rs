@@ -114,7 +114,7 @@ pub fn explain_unusable_private_key(pem: &[u8]) -> String {
         |kind: &str| format!("the key is of a kind that is not known here: {kind}; give an RSA or EC one");
     let rsa = |der: &[u8]| inside(der).nth(1).and_then(|modulus| too_short(length(&modulus)));
     let reason = match PrivateKeyDer::from_pem_slice(pem) {
-        Err(reason) => return format!("no private key in PEM: {reason}"),
+        Err(error) => return format!("no private key in PEM: {}", crate::pem::describe(&error)),
         Ok(PrivateKeyDer::Pkcs1(key)) => rsa(key.secret_pkcs1_der()),
         Ok(PrivateKeyDer::Sec1(key)) => {
             // The curve follows the private number.

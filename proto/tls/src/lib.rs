@@ -4,12 +4,15 @@
 //! Owns      which chains are trusted, which keys can be used, and the error messages, which match Go's.
 //! Holds     a chain gets the verdict of Go's `crypto/x509`. The tests in `server/host/src/security/tls/table.rs` list the
 //!           exceptions.
-//! Never     reads a file, opens a socket, or knows a flag.
+//! Never     opens a socket, knows a flag, or puts the content of a file into an error.
 
 mod authorities;
 mod chain;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 mod keys;
+mod pem;
 mod reasons;
 mod servers;
 mod signatures;

@@ -17,3 +17,4 @@ pub use crate::process::recovery_request::{
 };
 pub use crate::process::signals::restart::{end_if_signalled, install_across_reexec};
 pub use crate::security::pki::ca_files::{CaFiles, ca_chain, is_ca_key_missing};
+pub use crate::security::tls::policy::revocation_of;

@@ -35,7 +35,7 @@ fn directory(lines: &[&str]) -> TempDir {
 fn start(dir: TempDir) -> Daemon {
     let flags = "--listen-client-urls=https://127.0.0.1:0 --listen-metrics-urls=http://127.0.0.1:0 \
                  --cert-file=certs/m.pem --key-file=certs/m.key --trusted-ca-file=certs/ca.pem \
-                 --client-crl-file=certs/ca.crl --client-cert-auth";
+                 --client-cert-auth";
     Daemon::start_in(dir, &flags.split(' ').collect::<Vec<_>>())
 }
 
@@ -122,6 +122,28 @@ fn a_host_that_no_caller_can_match_is_refused_with_the_form_that_works() {
         assert!(status == Some(2) && errors.contains(&format!("not {host:?}{advice}\n")), "{errors}");
     }
     cert(dir.path(), "issue server m --hosts=*.peers.svc,db_1,::1,10.0.0.1");
+}
+
+// rule: TL-3
+#[test]
+fn a_crl_that_arrives_beside_the_trusted_ca_applies_without_a_flag() {
+    let dir = directory(&["init", SERVER, "issue client alice", "issue client bob"]);
+    fs::remove_file(dir.path().join("certs/ca.crl")).expect("removed");
+    let daemon = start(dir);
+    run(async {
+        assert!(enters(&daemon, "certs", "alice").await);
+        cert(daemon.path(), "revoke alice");
+        assert!(!enters(&daemon, "certs", "alice").await);
+        assert!(enters(&daemon, "certs", "bob").await);
+    });
+}
+
+#[test]
+fn a_directory_of_a_member_takes_no_revocation_that_the_cluster_would_miss() {
+    let dir = directory(&["init", "issue client alice"]);
+    fs::write(dir.path().join("certs").join(cairn::security::pki::SETTINGS_FILE), "{}").expect("written");
+    let (status, _, errors) = try_cert(dir.path(), "revoke alice");
+    assert!(status == Some(1) && errors.contains("cairnctl certificate"), "{errors}");
 }
 
 // rule: TL-3

@@ -320,12 +320,11 @@ fn a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it() {
     run(async {
         let mut trio = Trio::start();
         check_one_store(&trio.members).await;
-        let before = term(&trio.members, 0).await;
         trio.files().put(LIST, trio.authority.revoke(&[0xA2]));
-        check_one_store(&trio.members).await;
-        assert_eq!(term(&trio.members, 0).await, before, "connections that stand are not touched");
+        // It dials again, because the revocation has closed its connections.
+        block_in_place(|| trio.members.member(0).wait_for("rejected connection on peer endpoint"));
         let refused = RejectionLines {
-            dialling: "transport: certificate serial a2 revoked: it is in --peer-crl-file: issue another one, if its \
+            dialling: "transport: certificate serial a2 revoked: it is in the CRL for peers: issue another one, if its \
                        holder is a member",
             listening: "transport: certificate serial a2 revoked",
             told: "remote error: tls: unknown certificate: it does not take the certificate",

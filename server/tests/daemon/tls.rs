@@ -450,6 +450,7 @@ fn a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_lis
     run(async {
         let stands = bad.channel(&grpc).await.expect("not revoked yet");
         put(stands.clone(), "k").await.expect("put");
+        let kept = good.channel(&grpc).await.expect("never revoked");
         files(secured.dir.path()).put("list.crl", secured.authority.revoke(&[0x7777, 0xABCD]));
         for client in [&good, &bad] {
             let expected = std::ptr::eq(client, &good);
@@ -458,7 +459,8 @@ fn a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_lis
             assert_eq!(client.get(&http, "/health", &["http/1.1"]).await.is_ok(), expected, "ALPN http/1.1");
             assert_eq!(client.get(&peer, "/version", &[]).await.is_ok(), expected, "peers");
         }
-        put(stands, "k").await.expect("a connection that stands is not touched");
+        put(stands, "k").await.expect_err("the revocation has closed its connection");
+        put(kept, "k").await.expect("other connections stay");
         files(secured.dir.path()).put("list.crl", "not a list");
         assert!(!enters(&bad, &grpc).await, "the list that could be read stays in force");
         assert!(enters(&good, &grpc).await);

@@ -54,8 +54,9 @@ impl RunningServerArgs {
         let Some((cert, key)) = self.cert.as_deref().zip(self.key.as_deref()) else {
             return endpoint.with_tls(cas, None);
         };
-        let key =
-            PrivateKeyDer::from_pem_file(key).context(format_args!("the private key {}", key.display()))?;
+        let key = PrivateKeyDer::from_pem_file(key)
+            .map_err(without_content)
+            .context(format_args!("the private key {}", key.display()))?;
         endpoint.with_tls(cas, Some((read_certificates(cert)?, key)))
     }
 }
@@ -71,7 +72,15 @@ fn parse_urls(text: &str) -> Result<EndpointUrls> {
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let some = all.and_then(|all| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) });
-    some.context(format_args!("the certificates in {}", path.display()))
+    some.map_err(without_content).context(format_args!("the certificates in {}", path.display()))
+}
+
+/// The library's other errors quote the file, which may hold a private key.
+fn without_content(error: pem::Error) -> String {
+    match error {
+        pem::Error::Io(_) | pem::Error::NoItemsFound => error.to_string(),
+        _ => "not PEM: check that the file is complete, and has kept its line breaks".to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::security::tls::accept;
 use crate::security::tls::accept::{AcceptedTls, HANDSHAKE_LIMIT};
 use crate::security::tls::gather::BatchingTlsStream;
 use crate::security::tls::handshake_error::HandshakeError;
-use cairn_host::internal::Http2Acceptor;
+use cairn_host::internal::{Http2Acceptor, revocation_of};
 use cairn_host::net::dormant::Dormant;
 use cairn_http2::budget::ListenerDebt;
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
@@ -105,6 +105,8 @@ struct NegotiatedStream {
     stream: MaybeTlsStream,
     remote: RemoteClient,
     certificate: Option<CallerCertificate>,
+    /// It ends when a CRL names the caller's certificate.
+    revocation: Option<BoxFuture<'static, ()>>,
 }
 
 /// Waits for the first byte, and does the TLS handshake if the connection needs one. Returns `None` if that fails or
@@ -137,14 +139,19 @@ async fn negotiate(
     };
     if plain {
         let remote = RemoteClient::new(address, None, false);
-        return Some(NegotiatedStream { stream: MaybeTlsStream::Plain(socket), remote, certificate: None });
+        let stream = MaybeTlsStream::Plain(socket);
+        return Some(NegotiatedStream { stream, remote, certificate: None, revocation: None });
     }
     match accept::in_time(Box::pin(handshake(socket, api, role))).await.transpose()? {
-        Ok(accepted) => Some(NegotiatedStream {
-            certificate: accepted.stream.get_ref().1.peer_certificates().and_then(CallerCertificate::of),
-            stream: MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
-            remote: RemoteClient::new(address, accepted.user, true),
-        }),
+        Ok(accepted) => {
+            let chain = accepted.stream.get_ref().1.peer_certificates();
+            Some(NegotiatedStream {
+                certificate: chain.and_then(CallerCertificate::of),
+                revocation: api.tls_of(role).zip(chain).map(|(tls, chain)| revocation_of(tls, chain)),
+                stream: MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
+                remote: RemoteClient::new(address, accepted.user, true),
+            })
+        }
         Err(refused) => {
             refused.log_rejection(role == ListenerRole::Peer, &address);
             None
@@ -197,7 +204,7 @@ pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
 }
 
 async fn serve_stream(
-    NegotiatedStream { stream, remote, certificate }: NegotiatedStream,
+    NegotiatedStream { stream, remote, certificate, revocation }: NegotiatedStream,
     api: Arc<ApiState>,
     role: ListenerRole,
     debts: Option<Arc<ListenerDebt>>,
@@ -249,6 +256,7 @@ async fn serve_stream(
         // So a request that arrives after a revocation finds its refusal.
         biased;
         Some(()) = OptionFuture::from(supervised) => Ok(()),
+        Some(()) = OptionFuture::from(revocation.map(Dormant::new)) => Ok(()),
         result = served => result,
     };
     if role != ListenerRole::Peer && traffic.was_abused(result.is_err()) {

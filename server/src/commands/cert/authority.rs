@@ -23,6 +23,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_syntax::UnknownName;
+use cairn_tls::internal::explain_unusable_private_key;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::{
@@ -152,10 +153,13 @@ impl CertificateAuthority {
         check_not_writable_by_others(dir, OTHERS)?;
         let (cert, key) = paths(dir, NAME);
         let pem = read(&cert)?;
-        let pair = KeyPair::from_pem(&read(&key)?)
-            .map_err(|error| TlsError::Content { file: key.clone(), why: error.to_string() })?;
+        let key_pem = read(&key)?;
+        let pair = KeyPair::from_pem(&key_pem).map_err(|_| TlsError::Content {
+            file: key,
+            why: explain_unusable_private_key(key_pem.as_bytes()),
+        })?;
         let issuer = Issuer::from_ca_cert_pem(&pem, pair)
-            .map_err(|error| TlsError::Content { file: cert.clone(), why: error.to_string() })?;
+            .map_err(|_| TlsError::Content { file: cert.clone(), why: "no CA certificate in PEM".into() })?;
         let own = read_info(&cert)?;
         let revoked = RevocationList::open(dir, &own.subject)?;
         Ok(CertificateAuthority { dir: dir.to_path_buf(), issuer, own, revoked })

@@ -41,9 +41,9 @@ issue   creates NAME.pem and NAME.key. server and peer need --hosts: the host
 renew   renews every certificate that expires within the given number of days,
         with the same name and SANs. Running members reload it automatically
 revoke  adds the certificates with these names to the CRL, ca.crl, including
-        those from before a renewal. Start members with
-        --client-crl-file=certs/ca.crl and --peer-crl-file=certs/ca.crl; they
-        reload the CRL when it changes. A revoked name can be issued again
+        those from before a renewal. A running member reads the CRL beside its
+        ca.pem, and closes their connections. Copy ca.crl to each member that
+        has a copy of ca.pem. A revoked name can be issued again
 secrets runs in a pod of the Helm chart. It creates a CA in the Kubernetes
         secret NAME-ca, and keeps NAME-server, NAME-peer and NAME-root valid
 --json  prints JSON lines instead of a table
@@ -260,7 +260,7 @@ fn host_advice(text: &str) -> String {
 fn execute(options: &CertOptions) -> Result<String, CertError> {
     let CertOptions { command, dir, days, json } = options;
     if dir.join(crate::security::pki::SETTINGS_FILE).exists() {
-        if matches!(command, CertCommand::Rotate { .. }) {
+        if matches!(command, CertCommand::Rotate { .. } | CertCommand::Revoke { .. }) {
             return Err(TlsError::Unusable(format!("{}: {OF_MEMBER}", dir.display())).into());
         }
         eprintln!("Warning: {}: {OF_MEMBER}", dir.display());
@@ -307,6 +307,12 @@ fn execute(options: &CertOptions) -> Result<String, CertError> {
             authority.revoke(names)?;
             let mut all = authority.list()?;
             all.retain(|found| names.contains(&found.name));
+            eprintln!(
+                "Note: a member that does not read {0} still accepts what is revoked there. Copy {0} beside its \
+                 trusted CA file, with that file's name and the extension .crl, or over its --client-crl-file and \
+                 --peer-crl-file.",
+                dir.join(revoked::CRL_FILE).display()
+            );
             print(dir, all, |_| "revoked", *json)
         }
         CertCommand::Secrets(secrets) => match secrets.keep_current(*days)? {},

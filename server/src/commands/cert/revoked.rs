@@ -19,6 +19,8 @@ use std::{
 };
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
+pub const CRL_FILE: &str = "ca.crl";
+
 /// The CRL of one directory.
 pub struct RevocationList {
     file: PathBuf,
@@ -35,7 +37,7 @@ impl RevocationList {
     /// # Errors
     /// If it cannot be read.
     pub fn open(dir: &Path, subject: &[u8]) -> Result<RevocationList, TlsError> {
-        let file = dir.join("ca.crl");
+        let file = dir.join(CRL_FILE);
         let mut revoked =
             RevocationList { file: file.clone(), number: 0, since_s: BTreeMap::new(), foreign: Vec::new() };
         let bytes = match fs::read(&file) {

@@ -644,7 +644,6 @@ const _: () = { fn f<S>(x0: tokio_rustls::TlsStream<S>) -> cairn::tls::gather::G
 const _: () = { fn f<S>(x0: &cairn::tls::gather::Gather<S>) -> bool { <cairn::tls::gather::Gather<S>>::shows_certificate(x0) } };
 use cairn::tls::load as _;
 const _: () = { fn f(x: cairn::tls::load::Dialling) { match x { cairn::tls::load::Dialling { config, .. } => { is::<std::sync::Arc<rustls::ClientConfig>>(&config); } } } };
-const _: () = { fn f(x: cairn::tls::load::Loaded) { match x { cairn::tls::load::Loaded { h2, bare, own } => { is::<std::sync::Arc<rustls::ServerConfig>>(&h2); is::<std::sync::Arc<rustls::ServerConfig>>(&bare); is::<cairn::tls::x509::Facts>(&own); } } } };
 const _: () = { fn f(x: cairn::tls::load::TlsError) { { use cairn::tls::load::TlsError::{Read, Content, Write, Unusable}; } match x { cairn::tls::load::TlsError::Read { file, source } => { is::<std::path::PathBuf>(&file); is::<std::io::Error>(&source); } cairn::tls::load::TlsError::Content { file, why } => { is::<std::path::PathBuf>(&file); is::<String>(&why); } cairn::tls::load::TlsError::Write { file, source } => { is::<std::path::PathBuf>(&file); is::<std::io::Error>(&source); } cairn::tls::load::TlsError::Unusable(x0) => { is::<String>(&x0); } } } };
 const _: fn(&std::path::Path) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, cairn::tls::load::TlsError> = cairn::tls::load::certificates;
 use cairn::tls::made as _;

@@ -673,7 +673,6 @@ use cairn::security::tls::load as _;
 const _: () = { fn f(x: cairn::security::tls::load::Dialling) { is::<cairn::tls::load::LoadedDialTls>(&x) } };
 const _: () = { fn f(x: cairn::security::tls::load::Loaded) { is::<cairn::tls::load::LoadedListenerTls>(&x) } };
 const _: () = { fn f(x: cairn::tls::load::LoadedDialTls) { match x { cairn::security::tls::load::LoadedDialTls { config, .. } => { is::<std::sync::Arc<rustls::ClientConfig>>(&config); } } } };
-const _: () = { fn f(x: cairn::tls::load::LoadedListenerTls) { match x { cairn::security::tls::load::LoadedListenerTls { h2, bare, own } => { is::<std::sync::Arc<rustls::ServerConfig>>(&h2); is::<std::sync::Arc<rustls::ServerConfig>>(&bare); is::<cairn_tls::x509::CertificateInfo>(&own); } } } };
 const _: () = { fn f(x: cairn::tls::load::TlsError) { { use cairn::security::tls::load::TlsError::{Read, Content, Write, Unusable}; } match x { cairn::security::tls::load::TlsError::Read { file, source } => { is::<std::path::PathBuf>(&file); is::<std::io::Error>(&source); } cairn::security::tls::load::TlsError::Content { file, why } => { is::<std::path::PathBuf>(&file); is::<String>(&why); } cairn::security::tls::load::TlsError::Write { file, source } => { is::<std::path::PathBuf>(&file); is::<std::io::Error>(&source); } cairn::security::tls::load::TlsError::Unusable(x0) => { is::<String>(&x0); } } } };
 const _: fn(&std::path::Path) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, cairn::tls::load::TlsError> = cairn::security::tls::load::certificates;
 use cairn::security::tls::made as _;
@@ -773,7 +772,6 @@ const _: fn(&std::io::Error) -> Option<&rustls::Error> = cairn::tls::handshake_e
 const _: () = { fn f(x: cairn::tls::load::Dialling) { is::<cairn::tls::load::LoadedDialTls>(&x) } };
 const _: () = { fn f(x: cairn::tls::load::Loaded) { is::<cairn::tls::load::LoadedListenerTls>(&x) } };
 const _: () = { fn f(x: cairn::tls::load::LoadedDialTls) { match x { cairn::tls::load::LoadedDialTls { config, .. } => { is::<std::sync::Arc<rustls::ClientConfig>>(&config); } } } };
-const _: () = { fn f(x: cairn::tls::load::LoadedListenerTls) { match x { cairn::tls::load::LoadedListenerTls { h2, bare, own } => { is::<std::sync::Arc<rustls::ServerConfig>>(&h2); is::<std::sync::Arc<rustls::ServerConfig>>(&bare); is::<cairn_tls::x509::CertificateInfo>(&own); } } } };
 const _: () = { fn f(x: cairn::tls::refused::HandshakeError) { match x { cairn::tls::refused::HandshakeError { error, quiet, .. } => { is::<String>(&error); is::<bool>(&quiet); } } } };
 const _: fn(&cairn::tls::refused::HandshakeError, &cairn::log::Log, bool, &str) = cairn::tls::refused::HandshakeError::log;
 const _: fn(cairn::tls::refused::HandshakeError, &str) -> cairn::tls::refused::HandshakeError = cairn::tls::refused::HandshakeError::asked_for;

@@ -6,17 +6,17 @@
 //! Never     accepts a certificate that no file names.
 
 use crate::error::{BackupError, Result};
-use cairn_tls::{TrustStore, x509};
+use cairn_tls::{
+    TrustStore,
+    internal::{PemError, read_certificates},
+    x509,
+};
 use object_store::{
     ClientConfigKey, ClientOptions,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
     client::{HttpClient, HttpConnector},
 };
-use rustls::{
-    ClientConfig,
-    crypto::aws_lc_rs,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
+use rustls::{ClientConfig, crypto::aws_lc_rs, pki_types::CertificateDer};
 use std::{path::Path, sync::Arc, time::Duration};
 
 /// As in `object_store`.
@@ -49,8 +49,8 @@ pub fn apply(builder: AmazonS3Builder, bundle: Option<&Path>, is_plain: bool) ->
 }
 
 fn read_bundle(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let reason = match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-        Ok(found) if found.is_empty() => "it holds no certificate".to_owned(),
+    let reason = match read_certificates(path) {
+        Err(PemError::NoCertificate) => "it holds no certificate".to_owned(),
         Ok(found) => return Ok(found),
         Err(error) => error.to_string(),
     };

@@ -11,13 +11,16 @@ use crate::{
     flags::FlagValues,
     program::stands_in,
 };
-use cairn_tls::{AcceptAnyServer, IdentityError, TrustStore, certified_key};
+use cairn_tls::{
+    AcceptAnyServer, IdentityError, TrustStore, certified_key,
+    internal::{PemError, read_certificates},
+};
 use parking_lot::Mutex;
 use rustls::{
     ClientConfig,
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{CryptoProvider, aws_lc_rs},
-    pki_types::{CertificateDer, pem::PemObject as _},
+    pki_types::CertificateDer,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use std::{
@@ -166,13 +169,10 @@ fn unusable(file: &str, error: &dyn std::error::Error) -> Failure {
 }
 
 fn certificates(file: &str) -> Outcome<Vec<CertificateDer<'static>>> {
-    let found =
-        CertificateDer::pem_file_iter(Path::new(file)).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match found {
-        Ok(found) if found.is_empty() => Err(Failure::arguments(format!("{file} holds no certificate"))),
-        Ok(found) => Ok(found),
-        Err(error) => Err(unusable(file, &error)),
-    }
+    read_certificates(Path::new(file)).map_err(|error| match error {
+        PemError::NoCertificate => Failure::arguments(format!("{file} holds no certificate")),
+        error => unusable(file, &error),
+    })
 }
 
 /// Trusts the certificates of `--cacert`, or else those of the system.

@@ -14,6 +14,7 @@ pub mod token;
 use super::tls::load::{TlsError, certificates};
 use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
 use cairn_insight::MembersFile;
+use cairn_tls::internal::explain_unusable_private_key;
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -160,8 +161,11 @@ impl PkiDir {
 
     fn key(&self, name: &str) -> Result<KeyPair, TlsError> {
         let name = format!("{name}.key");
-        KeyPair::from_pem(&self.read(&name)?)
-            .map_err(|error| TlsError::Content { file: self.file(&name), why: error.to_string() })
+        let pem = self.read(&name)?;
+        KeyPair::from_pem(&pem).map_err(|_| TlsError::Content {
+            file: self.file(&name),
+            why: explain_unusable_private_key(pem.as_bytes()),
+        })
     }
 }
 

@@ -179,9 +179,9 @@ fn advice(cause: HandshakeCause, end: HandshakeSide) -> &'static str {
         (HandshakeCause::Purpose, _) => {
             "issue it for both ends, cairn cert issue peer, or give --peer-client-cert-file too"
         }
-        (HandshakeCause::Revoked, HandshakeSide::Clients) => "it is in --client-crl-file",
+        (HandshakeCause::Revoked, HandshakeSide::Clients) => "it is in the CRL for clients",
         (HandshakeCause::Revoked, _) => {
-            "it is in --peer-crl-file: issue another one, if its holder is a member"
+            "it is in the CRL for peers: issue another one, if its holder is a member"
         }
         (HandshakeCause::NotAllowed, HandshakeSide::Clients) => {
             "it is for no host of --client-cert-allowed-hostname"
@@ -369,7 +369,7 @@ mod tests {
         let revoked = || PolicyViolation::Revoked("ab".into()).into();
         assert_eq!(
             line(revoked(), HandshakeSide::Peers),
-            "transport: certificate serial ab revoked: it is in --peer-crl-file: issue another one, if its holder is a \
+            "transport: certificate serial ab revoked: it is in the CRL for peers: issue another one, if its holder is a \
              member"
         );
         let other = Error::General("odd".into());

@@ -15,16 +15,18 @@ use super::{
 };
 use cairn_tls::{
     AcceptAnyServer, ChainCertificate, ConnectionSide, IdentityError, TrustStore, certified_key,
+    internal::parse_certificates,
 };
 use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{CryptoProvider, aws_lc_rs},
-    pki_types::{CertificateDer, pem::PemObject},
+    pki_types::CertificateDer,
     server::NoServerSessionStorage,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -62,6 +64,8 @@ pub struct LoadedListenerTls {
     pub bare: Arc<ServerConfig>,
     /// The details of the listener's server certificate.
     pub own: CertificateInfo,
+    /// The serial numbers in the CRL.
+    pub(super) revoked: BTreeSet<Vec<u8>>,
 }
 
 pub const NOT_REVOCATION_LISTS: &str =
@@ -111,8 +115,10 @@ impl TlsSource for ListenerTlsSettings {
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&self.protocol.versions())
             .map_err(impossible)?;
-        let builder = match &self.authorities {
-            Some(file) => builder.with_client_cert_verifier(Arc::new(clients(self, file, provider)?)),
+        let verifier = self.authorities.as_ref().map(|file| clients(self, file, provider)).transpose()?;
+        let revoked = verifier.as_ref().map(|verifier| verifier.policy.revoked.clone()).unwrap_or_default();
+        let builder = match verifier {
+            Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
             None => builder.with_no_client_auth(),
         };
         let mut bare = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
@@ -122,7 +128,7 @@ impl TlsSource for ListenerTlsSettings {
         bare.ignore_client_order = true;
         let mut h2 = bare.clone();
         h2.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Arc::new(LoadedListenerTls { h2: Arc::new(h2), bare: Arc::new(bare), own }))
+        Ok(Arc::new(LoadedListenerTls { h2: Arc::new(h2), bare: Arc::new(bare), own, revoked }))
     }
 }
 
@@ -209,7 +215,7 @@ fn clients(
     file: &Path,
     provider: Arc<CryptoProvider>,
 ) -> Result<ClientVerifier, TlsError> {
-    let policy = load_policy(settings.revoked.as_deref(), &settings.allowed)?;
+    let policy = load_policy(file, settings.revoked.as_deref(), &settings.allowed)?;
     let members_only = members_only(&settings.allowed)?;
     Ok(ClientVerifier { authorities: authorities(file, provider)?, policy, members_only })
 }
@@ -236,7 +242,7 @@ fn servers(
     Ok(match trust {
         ServerTrust::Anyone => Arc::new(AcceptAnyServer(provider.signature_verification_algorithms)),
         ServerTrust::Authorities { file, revoked, allowed } => {
-            let policy = load_policy(revoked.as_deref(), allowed)?;
+            let policy = load_policy(file, revoked.as_deref(), allowed)?;
             Arc::new(ServerVerifier { authorities: authorities(file, provider)?, policy })
         }
     })
@@ -246,24 +252,28 @@ fn authorities(file: &Path, provider: Arc<CryptoProvider>) -> Result<TrustStore,
     TrustStore::new(certificates(file)?, provider).map_err(|why| content(file, why))
 }
 
-fn load_policy(revoked: Option<&Path>, allowed: &AllowedSubjects) -> Result<CertificatePolicy, TlsError> {
-    let revoked = match revoked {
-        None => Default::default(),
-        Some(file) => x509::revoked(&read(file)?).ok_or_else(|| content(file, NOT_REVOCATION_LISTS))?,
+/// Returns the CRL that applies if no flag names one: `ca.crl` beside `ca.pem`, where `cairn cert` writes it.
+pub(super) fn default_crl_file(trusted_file: &Path) -> PathBuf {
+    trusted_file.with_extension("crl")
+}
+
+fn load_policy(
+    trusted_file: &Path,
+    named_crl_file: Option<&Path>,
+    allowed: &AllowedSubjects,
+) -> Result<CertificatePolicy, TlsError> {
+    let file = named_crl_file.map_or_else(|| default_crl_file(trusted_file), Path::to_owned);
+    let revoked = if named_crl_file.is_some() || file.exists() {
+        x509::revoked(&read(&file)?).ok_or_else(|| content(&file, NOT_REVOCATION_LISTS))?
+    } else {
+        BTreeSet::new()
     };
     Ok(CertificatePolicy { revoked, allowed: allowed.clone() })
 }
 
 /// Returns the certificates of a PEM file, at least one.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = read(file)?;
-    let found: Vec<_> = CertificateDer::pem_slice_iter(&pem)
-        .collect::<Result<_, _>>()
-        .map_err(|why| content(file, format!("not PEM: {why}")))?;
-    if found.is_empty() {
-        return Err(content(file, "no certificate in PEM"));
-    }
-    Ok(found)
+    parse_certificates(&read(file)?).map_err(|error| content(file, error))
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, TlsError> {

@@ -5,7 +5,7 @@
 //!           and reload them when a file has changed.
 //! Holds     1. a handshake uses the current content of the files (TL-3). If the files do not belong together, the
 //!              last good content stays in force, and a log line says so;
-//!           2. a change does not affect existing connections.
+//!           2. a change affects an existing connection only if it revokes the caller's certificate.
 //! Never     writes a key, except into the file that was asked for.
 
 pub mod accept;
@@ -16,7 +16,7 @@ pub mod gather;
 pub mod handshake_error;
 #[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 pub mod load;
-mod policy;
+pub(crate) mod policy;
 mod reverse;
 #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub mod self_signed;
@@ -40,6 +40,7 @@ use load::TlsError;
 use parking_lot::Mutex;
 use settings::{DialTlsSettings, ListenerTlsSettings};
 use std::{path::Path, time::SystemTime};
+use tokio::sync::watch;
 use tracing::{info, warn};
 use x509::CertificateInfo;
 
@@ -83,14 +84,17 @@ pub trait TlsSource {
 /// Loaded settings that are reloaded when their files change.
 pub struct ReloadingTls<S: TlsSource> {
     settings: S,
-    state: Mutex<TlsState<S::Loaded>>,
+    state: Mutex<TlsState>,
+    /// Unlike `state`, it is never locked while a file is read.
+    loaded: Mutex<S::Loaded>,
+    /// Announces each change of `loaded`.
+    reloads: watch::Sender<()>,
     clients: Mutex<ClientExpiries>,
 }
 
-struct TlsState<L> {
+struct TlsState {
     /// The state of every file, taken before it was read.
     stamps: FileStamps,
-    loaded: L,
     /// The loaded CA that expires first.
     authority: Option<CertificateExpiry>,
 }
@@ -106,8 +110,14 @@ impl<S: TlsSource> ReloadingTls<S> {
         if let Some(warning) = settings.remark() {
             warn!("{warning}");
         }
-        let state = Mutex::new(TlsState { stamps, loaded, authority });
-        Ok(ReloadingTls { settings, state, clients: Mutex::default() })
+        let state = Mutex::new(TlsState { stamps, authority });
+        Ok(ReloadingTls {
+            settings,
+            state,
+            loaded: Mutex::new(loaded),
+            reloads: watch::Sender::new(()),
+            clients: Mutex::default(),
+        })
     }
 
     pub fn settings(&self) -> &S {
@@ -124,8 +134,10 @@ impl<S: TlsSource> ReloadingTls<S> {
             let files = self.settings.files();
             let files = json(Vec::from_iter(files.iter().map(|file| file.display().to_string())));
             match load_with_authority(&self.settings) {
-                Ok(loaded) => {
-                    (state.loaded, state.authority) = loaded;
+                Ok((loaded, authority)) => {
+                    *self.loaded.lock() = loaded;
+                    self.reloads.send_replace(());
+                    state.authority = authority;
                     info!(files, "loaded changed TLS files");
                 }
                 Err(error) => {
@@ -133,7 +145,7 @@ impl<S: TlsSource> ReloadingTls<S> {
                 }
             }
         }
-        state.loaded.clone()
+        self.loaded.lock().clone()
     }
 
     /// Returns the loaded CA that expires first. It may wait for a thread that loads the files.
@@ -159,5 +171,7 @@ fn load_with_authority<S: TlsSource>(
 }
 
 fn stamps(settings: &impl TlsSource) -> FileStamps {
-    FileStamps::read(settings.files().into_iter())
+    // The default CRL is watched also while it is missing, so that it applies as soon as it is copied there.
+    let default_crl_file = settings.trusted_file().map(load::default_crl_file);
+    FileStamps::read(settings.files().into_iter().chain(default_crl_file.as_deref()))
 }

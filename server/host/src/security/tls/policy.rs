@@ -5,8 +5,9 @@
 //! Holds     the checks run in the handshake, so a refused caller cannot send a request.
 //! Never     reads a file.
 
-use super::{settings::AllowedSubjects, x509};
+use super::{ListenerTls, settings::AllowedSubjects, x509};
 use cairn_tls::check_host;
+use futures_util::future::BoxFuture;
 use rustls::{
     CertificateError, Error, OtherError,
     pki_types::{CertificateDer, ServerName},
@@ -37,6 +38,19 @@ impl From<PolicyViolation> for Error {
     fn from(violation: PolicyViolation) -> Error {
         Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(violation))))
     }
+}
+
+/// Returns a future that ends when the listener has loaded a CRL with a certificate of this chain.
+pub fn revocation_of(tls: &Arc<ListenerTls>, chain: &[CertificateDer<'_>]) -> BoxFuture<'static, ()> {
+    let serials = Vec::from_iter(chain.iter().filter_map(|der| x509::read(der)).map(|info| info.serial));
+    let mut reloads = tls.reloads.subscribe();
+    let tls = tls.clone();
+    Box::pin(async move {
+        let is_revoked = |serial: &Vec<u8>| tls.loaded.lock().revoked.contains(serial);
+        while !serials.iter().any(is_revoked) {
+            reloads.changed().await.expect("this future keeps the sender alive");
+        }
+    })
 }
 
 impl CertificatePolicy {

@@ -19,6 +19,7 @@ use cairn_core::registry::{KEY_REVOKED, authority_id};
 use cairn_engine::internal::{FileAccess, ReplaceOptions, replace_file};
 use cairn_insight::{SignRequest, SignResponse, message};
 use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_tls::internal::explain_unusable_private_key;
 use rcgen::{KeyPair, PublicKeyData as _};
 use std::{
     fs::{self, DirBuilder},
@@ -53,8 +54,11 @@ pub async fn add_user(call: &Invocation, client: &Client, user: pb::AuthUserAddR
     );
     let [authority_file, certificate_file, key_file] =
         ["ca.pem", "client.pem", "client.key"].map(|file| dir.join(file));
-    let key = read(&key_file)?.map_or_else(KeyPair::generate, |pem| KeyPair::from_pem(&pem));
-    let key = key.map_err(|error| Failure::error(error.to_string()).at(key_file.display()))?;
+    let key = match read(&key_file)? {
+        Some(pem) => KeyPair::from_pem(&pem).map_err(|_| explain_unusable_private_key(pem.as_bytes())),
+        None => KeyPair::generate().map_err(|error| error.to_string()),
+    };
+    let key = key.map_err(|reason| Failure::error(reason).at(key_file.display()))?;
     // The cluster records each certificate, so all that can be refused is refused before.
     if has_password
         && client.soon(client.auth().user_get(pb::AuthUserGetRequest { name: name.clone() })).await.is_ok()
