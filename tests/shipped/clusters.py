@@ -12,6 +12,8 @@ from reader import Shell, machines
 from typist import Fill, Job
 
 HEALTHY = "Healthy: all 3 members are up, and 1 voter may fail."
+# The verdict on a cluster with http peer URLs. Any other finding would come before it.
+HEALTHY_BUT_OPEN = "Warning: every caller has full access at the"
 
 
 def token_in(output: str) -> Fill:

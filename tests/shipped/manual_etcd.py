@@ -3,7 +3,7 @@
 
 import re
 
-from clusters import HEALTHY, bare_machines, flags_of, join, revision, start_members, stop_members
+from clusters import HEALTHY_BUT_OPEN, bare_machines, flags_of, join, revision, start_members, stop_members
 from reader import Shell, destroy, machines
 from typist import Job, section
 
@@ -19,7 +19,7 @@ def start_on_new_machines(source: Shell) -> list[Job]:
         shell.run("rm -rf moved.etcd")
         source.copy_to(shell, f"m{number}.etcd", "moved.etcd")
         jobs.append(shell.start(f"cairn {flags_of(shell, [shell])} --name=m{number} --data-dir=moved.etcd"))
-    new[0].until("cairnctl status", HEALTHY)
+    new[0].until("cairnctl status", HEALTHY_BUT_OPEN)
     new[0].says("cairnctl get /app/host", "db1")
     return jobs
 

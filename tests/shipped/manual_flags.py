@@ -3,7 +3,7 @@
 
 import re
 
-from clusters import HEALTHY, bare_machines, flags_of, start_members, stop_members
+from clusters import HEALTHY_BUT_OPEN, bare_machines, flags_of, start_members, stop_members
 from reader import Shell
 from typist import Job, section
 
@@ -29,7 +29,7 @@ with section("cluster.md#replace-a-member") as steps:
     flags = replacement.prints(r"empty data directory with: (.*)\n.*or your own: (.*)\n")
     newcomer = m4.start(f"cairn {flags[1]} {flags[2]}")
     endpoints = re.findall(r"these endpoints: (\S+)", replacement.ends())[0]
-    m1.says(steps.take("cairnctl ctx set"), HEALTHY, {"NAME": "main", "ENDPOINTS": endpoints})
+    m1.until(steps.take("cairnctl ctx set"), HEALTHY_BUT_OPEN, {"NAME": "main", "ENDPOINTS": endpoints})
     jobs.pop().ends(None)
 
 with section("recovery.md#recover-from-quorum-loss-with-etcds-flags") as steps:
@@ -46,7 +46,7 @@ with section("recovery.md#recover-from-quorum-loss-with-etcds-flags") as steps:
         shell.start(f"cairn {flags_of(shell, [shell])} --name={name} --data-dir=new-{name}.etcd")
         for name, shell in survivors.items()
     ]
-    m5.until("cairnctl status", HEALTHY)
+    m5.until("cairnctl status", HEALTHY_BUT_OPEN)
     m5.says("cairnctl get /app/host", "db1")
     stop_members(jobs)
 
@@ -83,7 +83,7 @@ with section("security-setup.md#change-an-existing-cluster-from-http-to-https") 
         new = f"https://{shell.host.address}"
         urls = f"--listen-peer-urls={new}:2480 --initial-advertise-peer-urls={new}:2480"
         urls += f" --listen-client-urls={new}:2479 --advertise-client-urls={new}:2479"
-        jobs[place] = restart_with(shell, jobs[place], f"{tls} {urls} --client-crl-file=certs/ca.crl")
+        jobs[place] = restart_with(shell, jobs[place], f"{tls} {urls}")
 
 with section("security-setup.md#renewing-and-revoking-certificates") as steps:
     before = m1.path("certs/bob.pem").read_text()

@@ -1,7 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """The manual's takeover of a real etcd, its undo, the way back, and the conversion to `cairn init`."""
 
-from clusters import HEALTHY, bare_machines, flags_of, join, revision, start_members, stop_members, token_in
+from clusters import (
+    HEALTHY,
+    HEALTHY_BUT_OPEN,
+    bare_machines,
+    flags_of,
+    join,
+    revision,
+    start_members,
+    stop_members,
+    token_in,
+)
 from reader import Shell
 from typist import Fill, section
 
@@ -35,7 +45,7 @@ with section("replacing.md#the-procedure") as steps:
             shell.until(readiness, "ok\n", {"10.0.0.1": shell.host.address})
         for job in jobs:
             job.prints("takeover from etcd is complete: its files may be removed")
-        m1.until("cairnctl status", HEALTHY)
+        m1.until("cairnctl status", HEALTHY_BUT_OPEN)
         m3.says("etcdctl get /app/host", "db1")
 
     take_over()

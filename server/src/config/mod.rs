@@ -180,6 +180,7 @@ impl DaemonOptions {
         options.auth = auth::auth_config(&read, &mut warnings)?;
         options.initial_cluster = cluster::initial_cluster(&options, raw.text("initial-cluster"))?;
         options.others_named = cluster::others_named(&options, &options.initial_cluster_given);
+        tls::check_cert_auth(&options)?;
         Ok((options, warnings))
     }
 

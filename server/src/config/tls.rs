@@ -6,9 +6,9 @@
 //!           its flags ask for, and no member is dialled over TLS unless the flags name a CA.
 //! Never     reads a file.
 
-use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
+use super::{ConfigError, DaemonOptions, FlagReader, raw::ConfigWarning, refuse, warn};
 use crate::{
-    net::urls::ListenUrl,
+    net::urls::{ListenAddress, ListenHost, ListenUrl},
     security::tls::{
         self_signed,
         settings::{
@@ -252,6 +252,73 @@ fn check_schemes(
     Ok(())
 }
 
+/// Refuses a new member that would check no certificate although a flag asks for that. One with data must still start,
+/// for an upgrade or a takeover, so `doctor` reports it instead.
+pub(super) fn check_cert_auth(options: &DaemonOptions) -> Result<(), ConfigError> {
+    for port in [ListenPort::of_clients(options), ListenPort::of_peers(options)] {
+        if port.ignores_cert_auth() && !options.has_member() {
+            let TlsFlagNames { client_auth, kind, .. } = port.names;
+            return refuse(format!(
+                "--{client_auth} has no effect without TLS, so every caller would be served: use https in \
+                 --listen-{kind}-urls, or remove the flag"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The listeners for clients, or those for peers.
+pub(crate) struct ListenPort<'a> {
+    names: &'static TlsFlagNames,
+    urls: Vec<&'a ListenUrl>,
+    tls: Option<&'a TlsConfig>,
+    wants_certificates: bool,
+}
+
+impl<'a> ListenPort<'a> {
+    pub fn of_clients(options: &'a DaemonOptions) -> ListenPort<'a> {
+        ListenPort {
+            names: &CLIENT,
+            urls: options.listen_client.iter().chain(&options.listen_client_http).collect(),
+            tls: options.client_tls.as_ref(),
+            wants_certificates: options.flags.client_cert_auth,
+        }
+    }
+
+    pub fn of_peers(options: &'a DaemonOptions) -> ListenPort<'a> {
+        ListenPort {
+            names: &PEER,
+            urls: options.listen_peer.iter().collect(),
+            tls: options.peer_tls.as_ref(),
+            wants_certificates: options.flags.peer_cert_auth,
+        }
+    }
+
+    /// Returns the URLs that serve callers without a certificate. One that only this machine can reach counts only if
+    /// the operator has asked for certificates in vain.
+    pub fn open_urls(&self) -> Vec<String> {
+        let has_trusted_ca = self.tls.is_some_and(|tls| tls.settings.authorities.is_some());
+        let unchecked = self.urls.iter().filter(|url| !(url.secure && has_trusted_ca));
+        unchecked
+            .filter(|url| is_on_network(url) || self.ignores_cert_auth())
+            .map(ToString::to_string)
+            .collect()
+    }
+
+    fn ignores_cert_auth(&self) -> bool {
+        self.wants_certificates && self.tls.is_none()
+    }
+}
+
+fn is_on_network(url: &ListenUrl) -> bool {
+    match url.place {
+        ListenAddress::Tcp { host: ListenHost::Address(address), .. } => {
+            !address.to_canonical().is_loopback()
+        }
+        ListenAddress::Tcp { host: ListenHost::Localhost, .. } | ListenAddress::Unix(_) => false,
+    }
+}
+
 fn path(read: &FlagReader<'_>, name: &str) -> Option<PathBuf> {
     Some(read.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
 }
@@ -354,5 +421,38 @@ fn years(read: &FlagReader<'_>) -> Result<u32, ConfigError> {
             "--self-signed-cert-validity={} must be from 1 to 100 years",
             read.text("self-signed-cert-validity")
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_open_if_it_is_on_the_network_and_asks_for_no_certificate() {
+        let texts =
+            ["http://0.0.0.0:1", "https://[::]:2", "http://localhost:3", "http://[::1]:4", "unix://a:5"];
+        let urls = texts.map(|text| text.parse::<ListenUrl>().expect("a URL"));
+        let open_urls = |authorities: Option<&str>| {
+            let settings = ListenerTlsSettings {
+                cert: "m.pem".into(),
+                key: "m.key".into(),
+                authorities: authorities.map(PathBuf::from),
+                revoked: None,
+                allowed: AllowedSubjects::Any,
+                names_users: false,
+                protocol: TlsProtocol::default(),
+            };
+            let tls = TlsConfig { settings, make: None };
+            ListenPort {
+                names: &CLIENT,
+                urls: urls.iter().collect(),
+                tls: Some(&tls),
+                wants_certificates: false,
+            }
+            .open_urls()
+        };
+        assert_eq!(open_urls(None), texts[..2]);
+        assert_eq!(open_urls(Some("ca.pem")), texts[..1]);
     }
 }

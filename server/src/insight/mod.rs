@@ -20,7 +20,7 @@ pub(crate) use load::{CallLoad, LoadTracker};
 
 use crate::{
     audit::AuditLog,
-    config::DaemonOptions,
+    config::{DaemonOptions, tls::ListenPort},
     member::{FairSemaphore, Member, MemberId, printable},
     process::protections,
     telemetry::metrics::{CertificateRole, Metrics},
@@ -54,6 +54,9 @@ pub(crate) struct Insight {
     metrics: Arc<Metrics>,
     /// The kinds of connections that have a certificate.
     certified: Vec<CertificateRole>,
+    /// The listen URLs that serve callers without a certificate.
+    open_client_urls: Vec<String>,
+    open_peer_urls: Vec<String>,
     collector: cluster::FactsCollector,
     usage_permits: FairSemaphore,
 }
@@ -74,6 +77,8 @@ impl Insight {
             history: Default::default(),
             metrics,
             certified: CertificateRole::ALL.into_iter().filter(|role| role.is_used_by(options)).collect(),
+            open_client_urls: ListenPort::of_clients(options).open_urls(),
+            open_peer_urls: ListenPort::of_peers(options).open_urls(),
             collector: Default::default(),
             usage_permits: FairSemaphore::new(usage::SCANS_MAX, usage::SPARE_SCANS),
         }
@@ -146,6 +151,10 @@ impl Insight {
         facts.slow_requests = self.slow_requests.list();
         facts.history = self.history.list();
         facts.missing_protections = protections::list();
+        if !member.auth_enabled() {
+            facts.open_client_urls.clone_from(&self.open_client_urls);
+        }
+        facts.open_peer_urls.clone_from(&self.open_peer_urls);
         facts.time_ms = unix_ms();
         Some(facts)
     }

@@ -16,6 +16,7 @@ mod divergence;
 mod dos;
 mod election;
 mod expiry;
+mod exposure;
 mod failover;
 mod force;
 mod frames;

@@ -9,6 +9,7 @@
 mod certificates;
 mod clients;
 mod members;
+mod ports;
 mod protections;
 mod settings;
 mod storage;
@@ -136,6 +137,9 @@ impl Diagnosis {
         findings.extend(facts.members.iter().filter_map(clients::dropped_audit_lines));
         findings.extend(facts.members.iter().filter_map(clients::closed_audit_log));
         findings.extend(protections::missing(facts));
+        // An open port may last for years, so it must not hide another warning.
+        findings.extend(ports::open_to_clients(facts));
+        findings.extend(ports::open_to_peers(facts));
         let (notices, findings) =
             findings.into_iter().partition(|finding| finding.severity == Severity::Healthy);
         Diagnosis { notices, ..Diagnosis::new(findings, describe_healthy(facts)) }

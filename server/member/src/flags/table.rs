@@ -283,9 +283,10 @@ flag_table! {
     flag("client-key-file", Security, Text, "", "client-transport-security.client-key-file", NoEffect("the member never calls its own client port"),
         "key belonging to client-cert-file; default key-file"),
     flag("client-cert-auth", Security, Bool, "false", "client-transport-security.client-cert-auth", Maps("needs a trusted CA file; the system's CAs are not trusted"),
-        "require and verify client certificates (mTLS); with auth on the CommonName acts as user name"),
+        "require and verify client certificates (mTLS); with auth on the CommonName acts as user name")
+        => client_cert_auth: bool,
     flag("client-crl-file", Security, Text, "", "ClientTLSInfo.CRLFile", AsEtcd,
-        "certificate revocation list (CRL) for client certificates; as in etcd, its config file key is the name of the Go struct field"),
+        "certificate revocation list (CRL) for client certificates; default trusted-ca-file with the extension .crl, if that exists; as in etcd, its config file key is the name of the Go struct field"),
     flag("client-cert-allowed-hostname", Security, List, "", "client-transport-security.allowed-hostname", AsEtcd,
         "SAN host names accepted in client certificates"),
     flag("client-cert-allowed-cn", Security, List, "", "client-transport-security.allowed-cn", Own,
@@ -305,7 +306,8 @@ flag_table! {
     flag("peer-key-file", Security, Text, "", "peer-transport-security.key-file", AsEtcd,
         "key for peer traffic"),
     flag("peer-client-cert-auth", Security, Bool, "false", "peer-transport-security.client-cert-auth", Maps("needs a trusted CA file; the system's CAs are not trusted"),
-        "require and verify peer certificates (mTLS)"),
+        "require and verify peer certificates (mTLS)")
+        => peer_cert_auth: bool,
     flag("peer-client-cert-file", Security, Text, "", "peer-transport-security.client-cert-file", AsEtcd,
         "certificate for outgoing peer calls; default peer-cert-file"),
     flag("peer-client-key-file", Security, Text, "", "peer-transport-security.client-key-file", AsEtcd,
@@ -321,7 +323,7 @@ flag_table! {
     flag("peer-auto-tls", Security, Bool, "false", "peer-transport-security.auto-tls", AsEtcd,
         "peer traffic uses a self-signed certificate generated at startup"),
     flag("peer-crl-file", Security, Text, "", "PeerTLSInfo.CRLFile", AsEtcd,
-        "certificate revocation list (CRL) for peer certificates; as in etcd, its config file key is the name of the Go struct field"),
+        "certificate revocation list (CRL) for peer certificates; default peer-trusted-ca-file with the extension .crl, if that exists; as in etcd, its config file key is the name of the Go struct field"),
     flag("peer-skip-client-san-verification", Security, Bool, "false", "peer-transport-security.skip-client-san-verification", AsEtcd,
         "do not compare the SAN of peer client certificates with the remote address")
         => peer_skip_address: bool,
