@@ -18,6 +18,7 @@ use crate::{
     },
 };
 use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io};
+use cairn_core::{RETRY_ELSEWHERE, RpcError};
 use cairn_proto::{
     errors,
     etcdserverpb::{
@@ -186,6 +187,38 @@ impl Forwarder {
         let mut headers = HeaderMap::new();
         self.mark(&mut headers);
         Request::from_parts(MetadataMap::from_headers(headers), Extensions::new(), message)
+    }
+
+    /// Requires a login if authentication is on, as etcd does for its member list. Only the other members know the
+    /// tokens. They check one in a serializable read, which needs no quorum.
+    pub async fn check_login(
+        &self,
+        headers: &HeaderMap,
+        certified_user: Option<&str>,
+    ) -> Result<(), RpcError> {
+        if !self.auth_enabled() {
+            return Ok(());
+        }
+        let Some(token) = headers.get("token").or_else(|| headers.get("authorization")) else {
+            let is_certified = certified_user.is_some_and(|user| !user.is_empty());
+            return if is_certified { Ok(()) } else { Err(errors::USER_EMPTY) };
+        };
+        let token = token.as_bytes().try_into().map_err(|_| errors::INVALID_AUTH_TOKEN)?;
+        let mut read =
+            self.marked(pb::RangeRequest { key: vec![0].into(), serializable: true, ..Default::default() });
+        read.metadata_mut().insert("token", token);
+        let response = timeout(self.probe_timeout, KvClient::new(self.channel()).range(read)).await;
+        match response.map_err(|_| RETRY_ELSEWHERE)? {
+            Ok(_) => Ok(()),
+            Err(status) if status.message() == errors::PERMISSION_DENIED.text => Ok(()),
+            Err(status) => {
+                let refusals = [errors::INVALID_AUTH_TOKEN, errors::AUTH_OLD_REVISION, errors::USER_EMPTY];
+                Err(refusals
+                    .into_iter()
+                    .find(|error| error.text == status.message())
+                    .unwrap_or(RETRY_ELSEWHERE))
+            }
+        }
     }
 
     pub(super) fn is_holding(&self) -> bool {

@@ -47,10 +47,13 @@ pub(super) async fn serve(
     let Some(route) = routes::find(request.uri().path()) else {
         return super::unknown_path_error(request.uri().path()).response();
     };
-    if route.rpc == Rpc::Facts {
-        return respond_with(&takeover.facts());
-    }
     let forwarder = &takeover.forwarder;
+    if route.rpc == Rpc::Facts {
+        return match forwarder.check_login(request.headers(), remote.user.as_deref()).await {
+            Ok(()) => respond_with(&takeover.facts()),
+            Err(error) => RpcStatus::from(error).response(),
+        };
+    }
     let has_token = ["token", "authorization"].iter().any(|name| request.headers().contains_key(*name));
     // No other member would know the user that only a certificate names.
     let needs_certificate = forwarder.auth_enabled() && remote.user.is_some() && !has_token;

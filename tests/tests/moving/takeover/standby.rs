@@ -121,6 +121,15 @@ async fn a_standby_lends_no_permissions_when_authentication_begins_and_serves_wh
         format!("--endpoints={} --cacert={dir}/ca.pem --cert={dir}/guest.pem --key={dir}/guest.key", urls[0]);
     let read = || run(&etcd.etcdctl, &format!("{guest} --command-timeout=1s get secret"));
     until("the standby has noticed", async || read().1.contains("no connection available")).await;
+    let status = |line: &str| run(&tools::cairnctl(), &format!("--endpoints={} {line}", servers[0].url())).1;
+    for line in ["status", "status --auth-jwt-token=wrong.1"] {
+        let refusal = status(line);
+        assert!(refusal.contains("etcdserver: ") && !refusal.contains("phase"), "{refusal}");
+    }
+    for line in ["status --user=root:secret", "status --user=ann:first"] {
+        until("a user sees the phase", async || status(line).contains("phase 1 of 3")).await;
+    }
+    assert!(run(&tools::cairnctl(), &format!("{guest} status")).1.contains("phase 1 of 3"));
     let login = format!(
         r#"-s --cacert {dir}/ca.pem --cert {dir}/guest.pem --key {dir}/guest.key {}/v3/auth/authenticate -d {}"#,
         urls[0], r#"{"name":"root","password":"secret"}"#
