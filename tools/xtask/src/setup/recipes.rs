@@ -239,6 +239,14 @@ pub(super) const FIXTURES: &[Fixture] = &[
         ..PLAIN
     },
     Fixture {
+        name: "release-0.4",
+        what: "cargo: Cairn 0.4.0, for mixed clusters",
+        path: "cairn",
+        variable: Some("CAIRN_0_4_BIN"),
+        recipe: "release d1d229be",
+        ..PLAIN
+    },
+    Fixture {
         name: "last-release",
         what: "cargo: Cairn 0.3.0",
         path: "cairn",
