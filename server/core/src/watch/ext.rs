@@ -4,10 +4,7 @@
 //! Owns      the limit on the old values of one revision, and the end of watchers whose history is corrupt.
 //! Never     lets a watcher miss an event without telling it.
 
-use super::{
-    StreamId,
-    hub::{Hub, WatcherState},
-};
+use super::hub::{Hub, WatcherState};
 
 pub(super) const TOO_MANY_OLD_VALUES: &str = "etcdserver: the old values of one revision need more memory than one \
     response may take: watch fewer keys, leave out prev_kv, or raise --memory-budget-bytes";
@@ -22,8 +19,6 @@ pub trait HubExt {
     /// corrupt part, so they get another plan. Without a `reason` the whole stream ends, and its client resumes
     /// elsewhere.
     fn fail_plan(&mut self, reason: Option<&'static str>);
-
-    fn has_watchers(&self, stream: StreamId) -> bool;
 }
 
 impl HubExt for Hub {
@@ -46,9 +41,5 @@ impl HubExt for Hub {
             Some(reason) => self.end_watcher(key, reason),
             None => self.close_stream(stream),
         }
-    }
-
-    fn has_watchers(&self, stream: StreamId) -> bool {
-        self.stream(stream).is_some_and(|stream| !stream.watchers.is_empty())
     }
 }

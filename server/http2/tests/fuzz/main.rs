@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Any bytes may arrive: they are handled or refused, in bounded time and memory.
 
+#![allow(clippy::disallowed_methods, reason = "a test may block")]
+
 #[path = "../client/mod.rs"]
 mod client;
 #[path = "../../../../engine/tests/fuzz/harness.rs"]
