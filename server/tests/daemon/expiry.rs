@@ -139,6 +139,21 @@ fn a_crl_that_arrives_beside_the_trusted_ca_applies_without_a_flag() {
 }
 
 #[test]
+fn a_revocation_by_root_leaves_the_crl_to_the_user_of_the_member() {
+    use std::os::unix::fs::{MetadataExt as _, chown};
+    let dir = directory(&["init", "issue client alice"]);
+    let crl = dir.path().join("certs/ca.crl");
+    // Only root can give a file away. Any other user must stay its owner.
+    if rustix::process::geteuid().is_root() {
+        chown(&crl, Some(65534), None).expect("given away");
+    }
+    let owner = || fs::metadata(&crl).expect("it exists").uid();
+    let before = owner();
+    cert(dir.path(), "revoke alice");
+    assert_eq!(owner(), before);
+}
+
+#[test]
 fn a_directory_of_a_member_takes_no_revocation_that_the_cluster_would_miss() {
     let dir = directory(&["init", "issue client alice"]);
     fs::write(dir.path().join("certs").join(cairn::security::pki::SETTINGS_FILE), "{}").expect("written");

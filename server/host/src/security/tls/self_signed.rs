@@ -6,7 +6,7 @@
 //! Never     generates a certificate unless `--auto-tls` or `--peer-auto-tls` is set.
 
 use super::load::TlsError;
-use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
+use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P521_SHA512,
@@ -62,9 +62,14 @@ fn make(hosts: &[String], years: u32) -> Result<(String, Zeroizing<String>), rcg
 }
 
 /// Writes a file that only its owner can read. After a crash the file is whole, or missing. It is durable once this
-/// returns.
+/// returns. Root keeps the file's owner, because a member that runs as that user must still be able to read it.
 pub fn put(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace_file(file, bytes, ReplaceOptions { temp_name: TempName::Extension("new"), ..Default::default() })
+    let options = ReplaceOptions {
+        temp_name: TempName::Extension("new"),
+        access: FileAccess::PrivateToPreviousOwner,
+        ..Default::default()
+    };
+    replace_file(file, bytes, options)
 }
 
 #[cfg(test)]
