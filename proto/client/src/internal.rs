@@ -9,4 +9,5 @@ pub use crate::cluster_id::check_one_cluster;
 pub use crate::connection::with_balanced_endpoints;
 pub use crate::lock::wait_until_lost;
 pub use crate::race::resolved::{Resolver, connect_resolved, set_resolver};
+pub use crate::retry::outdated_stream_token;
 pub use crate::tls_dialer::TlsDialer;

@@ -96,6 +96,15 @@ pub fn is_over_rate_limit(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message().contains("\" is over its limit of ")
 }
 
+/// Returns the status with which a server ends a watch stream of etcd's Go client, if it has refused a further watcher
+/// for this reason. A stream cannot change its token. That client logs in again and resumes its watchers after such an
+/// end, whereas other libraries would lose them.
+pub fn outdated_stream_token(cancel_reason: &str) -> Option<Status> {
+    let reasons = [errors::CANCEL_INVALID_AUTH_TOKEN.text, errors::CANCEL_AUTH_OLD_REVISION.text];
+    let text = "cairn: the token of this watch stream is outdated: log in again, and resume the watches";
+    reasons.contains(&cancel_reason).then(|| Status::unavailable(text))
+}
+
 pub fn to_status(error: WireError) -> Status {
     Status::new(Code::from(error.code as i32), error.text)
 }

@@ -14,6 +14,7 @@ use crate::{
     watcher::ClientWatcher,
 };
 use bytes::Bytes;
+use cairn_client::internal::outdated_stream_token;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, WatchResponse, watch_request::RequestUnion},
@@ -64,6 +65,7 @@ struct WatchStream {
     feeds: Arc<SharedWatches>,
     namespace: Namespace,
     caller: Caller,
+    is_go_client: bool,
     memory: Arc<dyn MemoryShare>,
     watchers: HashMap<i64, WatcherTask>,
     next_id: i64,
@@ -110,6 +112,7 @@ pub fn serve(
         feeds,
         namespace,
         caller,
+        is_go_client: metadata.contains_key("client-api-version"),
         memory,
         watchers: HashMap::new(),
         next_id: 0,
@@ -193,14 +196,13 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Ends a stream whose token was good, and is now refused. A stream cannot change its token, but etcd's Go client
-    /// logs in again to resume one that ends as unavailable.
+    /// Ends a stream whose token was good and is now refused, if its client then resumes it.
     fn check_token(&self, response: &WatchResponse) -> Result<(), Status> {
-        let refusals = [errors::CANCEL_INVALID_AUTH_TOKEN.text, errors::CANCEL_AUTH_OLD_REVISION.text];
-        if !self.watchers.is_empty() && refusals.contains(&response.cancel_reason.as_str()) {
-            return Err(Status::unavailable(
-                "cairn: the token of this watch stream is outdated: log in again, and resume the watches",
-            ));
+        if self.is_go_client
+            && !self.watchers.is_empty()
+            && let Some(status) = outdated_stream_token(&response.cancel_reason)
+        {
+            return Err(status);
         }
         Ok(())
     }

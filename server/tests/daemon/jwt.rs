@@ -100,16 +100,19 @@ fn a_watch_stream_whose_token_is_outdated_takes_new_watchers_or_ends_as_unavaila
         let mut auth = AuthClient::new(daemon.channel().await);
         enable(&mut auth).await;
         let token = log_in(&mut auth).await.expect("logged in");
-        let mut direct = Watch::open(&daemon, &token).await;
-        let mut proxied = Watch::open(&proxy, &token).await;
-        for stream in [&mut direct, &mut proxied] {
+        let go_client = [("client-api-version", "3.7")];
+        let mut direct = Watch::open_with(&daemon, &token, &go_client).await;
+        let mut proxied = Watch::open_with(&proxy, &token, &go_client).await;
+        let mut other_library = Watch::open(&daemon, &token).await;
+        let mut other_proxied = Watch::open(&proxy, &token).await;
+        for stream in [&mut direct, &mut proxied, &mut other_library, &mut other_proxied] {
             assert!(!stream.ask(create("first", 0)).await.canceled);
         }
         until(async || put(&daemon, &token).await.err()).await;
         assert!(!direct.ask(create("second", 0)).await.canceled);
         assert_eq!(proxied.ends_at(create("second", 0)).await, Code::Unavailable);
         for server in [&daemon, &proxy] {
-            let refusal = Watch::open(server, &token).await.ask(create("first", 0)).await;
+            let refusal = Watch::open_with(server, &token, &go_client).await.ask(create("first", 0)).await;
             assert!(
                 refusal.cancel_reason.ends_with(INVALID),
                 "a new stream needs a valid token: {refusal:?}"
@@ -124,6 +127,9 @@ fn a_watch_stream_whose_token_is_outdated_takes_new_watchers_or_ends_as_unavaila
         };
         auth.user_change_password(with_token(&fresh, change)).await.expect("changed");
         assert_eq!(direct.ends_at(create("third", 0)).await, Code::Unavailable);
+        for stream in [&mut other_library, &mut other_proxied] {
+            assert!(stream.ask(create("third", 0)).await.canceled, "it would not resume its first watcher");
+        }
     });
 }
 

@@ -65,13 +65,18 @@ pub struct Watch {
 
 impl Watch {
     pub async fn open(at: &Daemon, token: &str) -> Watch {
+        Watch::open_with(at, token, &[]).await
+    }
+
+    pub async fn open_with(at: &Daemon, token: &str, headers: &[(&'static str, &str)]) -> Watch {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let stream = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = at.watch().await.max_decoding_message_size(usize::MAX);
-        Watch {
-            requests,
-            responses: client.watch(with_token(token, stream)).await.expect("a stream").into_inner(),
+        let mut request = with_token(token, stream);
+        for (name, value) in headers {
+            request.metadata_mut().insert(*name, value.parse().expect("it is ASCII"));
         }
+        Watch { requests, responses: client.watch(request).await.expect("a stream").into_inner() }
     }
 
     async fn of_k(at: &Daemon, start_revision: i64) -> Watch {

@@ -17,7 +17,7 @@ use crate::{
 use cairn_core::{
     RpcError,
     auth::{Identity, needs},
-    internal::{HubExt as _, MovedStream},
+    internal::MovedStream,
     watch::{Hub, Outbox, OutboxItem, StreamId},
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
@@ -34,13 +34,6 @@ use tokio::time::{sleep, timeout_at};
 /// Watchers from another member wait this often, and this long each time, for this one to catch up.
 const ATTACH_ATTEMPTS: u32 = 25;
 const ATTACH_PAUSE: Duration = Duration::from_millis(10);
-
-/// etcd's Go client then logs in, and resumes all its watchers on a new stream.
-const OUTDATED_TOKEN: RpcError = RpcError {
-    symbol: "OutdatedToken",
-    code: errors::STOPPED.code,
-    text: "cairn: the token of this watch stream is outdated: log in again, and resume the watches",
-};
 
 /// The server's half of one Watch stream. One task may send requests while another takes the responses.
 pub struct WatchStream {
@@ -115,7 +108,14 @@ impl WatchStream {
     async fn create(&self, client: &ClientContext, create: &pb::WatchCreateRequest) {
         let auth = &self.shared.auth.users;
         let by = if create.start_revision < 0 { Ok(None) } else { self.identify(client).await };
-        let mut failure = None;
+        // The token may be good, but the member could not catch up to find it. Clients give up a watcher that is
+        // refused, and resume those of a stream that ends as unavailable.
+        if let Err(error) = by
+            && error.code == errors::STOPPED.code
+        {
+            self.failure.get_or_init(|| error);
+            return self.outbox.close();
+        }
         self.with_hub(|hub, now| {
             let checked = by.and_then(|by| {
                 if auth.enabled() && create.start_revision >= 0 {
@@ -123,22 +123,11 @@ impl WatchStream {
                 }
                 Ok(by.map(|by| by.user))
             });
-            // Clients give up a watcher that is refused, and resume those of a stream that ends as unavailable.
             match checked {
                 Ok(owner) => hub.create_for(owner, self.id, create, now),
-                // The token may be good, but the member could not catch up to find it.
-                Err(error) if error.code == errors::STOPPED.code => failure = Some(error),
-                // A stream cannot change its token. The next one has no watchers, so a bad token is refused there.
-                Err(errors::INVALID_AUTH_TOKEN | errors::AUTH_OLD_REVISION) if hub.has_watchers(self.id) => {
-                    failure = Some(OUTDATED_TOKEN);
-                }
                 Err(error) => hub.refuse(self.id, cancel_reason(error), now),
             }
         });
-        if let Some(error) = failure {
-            self.failure.get_or_init(|| error);
-            self.outbox.close();
-        }
     }
 
     /// Returns the caller. A token that has expired on this stream still names its user, until users or roles change.
@@ -154,8 +143,8 @@ impl WatchStream {
         Ok(last_identity.clone())
     }
 
-    /// Waits for the next response. Returns `None` once the member has stopped, or the caller must come back
-    /// with its token or a new one. The caller may drop this future while it waits.
+    /// Waits for the next response. Returns `None` once the member has stopped, or could not look up the caller's
+    /// token. The caller may drop this future while it waits.
     pub async fn next(&self) -> Option<serve::WatchResponse> {
         if let Some(message) = self.unsent.lock().pop_front() {
             return Some(message);

@@ -90,6 +90,8 @@ pub struct GrpcCall {
     encoding: MessageEncoding,
     deadline: Option<Instant>,
     requires_leader: bool,
+    /// Only etcd's Go client names its version, also through a proxy.
+    names_version: bool,
     /// The member was unhealthy when the call began, and the client would retry at another one.
     may_redirect: bool,
     /// The refusal of a stream that this member cannot serve, if its client has logged in at another.
@@ -306,6 +308,7 @@ impl GrpcCall {
             encoding: if metadata.accepts_gzip() { encoding } else { MessageEncoding::Identity },
             deadline,
             requires_leader,
+            names_version: client_version.is_some(),
             may_redirect,
             misplaced,
             is_from_peer: false,

@@ -14,6 +14,7 @@ use super::{
     watcher_memory::{NO_MEMORY, WatcherMemory},
 };
 use crate::process::failpoints::pass;
+use cairn_client::internal::outdated_stream_token;
 use cairn_member::internal::{MovableWatch, WatchEvent, WatchInput};
 use cairn_proto::{
     etcdserverpb::{WatchRequest, watch_request::RequestUnion},
@@ -43,6 +44,7 @@ struct WatchSession {
     forwarded_revision: ForwardedRevision,
     /// A watcher that starts at the current revision must not start before this one, which its client has seen.
     start_revision_min: i64,
+    is_go_client: bool,
 }
 
 enum SessionEvent {
@@ -69,6 +71,7 @@ pub fn stream(
         request: None,
         forwarded_revision: call.remote.forwarded_revision.clone(),
         start_revision_min: 0,
+        is_go_client: call.names_version,
     };
     stream::unfold(Some(session), |session| async move {
         let mut session = session?;
@@ -90,6 +93,14 @@ impl WatchSession {
         let revision = response.header.map_or(0, |header| header.revision);
         if response.created && !response.canceled && revision < self.start_revision_min {
             return Err(MEMBER_IS_BEHIND.into());
+        }
+        // The next stream has no watchers yet, so a token that is simply wrong is refused there.
+        if response.canceled
+            && self.is_go_client
+            && self.memory.has_watchers()
+            && let Some(status) = outdated_stream_token(&response.cancel_reason)
+        {
+            return Err(RpcStatus::from_tonic(&status));
         }
         self.memory.observe(&response);
         if let Some(audit) = &mut self.audit {

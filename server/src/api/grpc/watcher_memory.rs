@@ -43,6 +43,10 @@ impl WatcherMemory {
         fits
     }
 
+    pub fn has_watchers(&self) -> bool {
+        !self.created.is_empty()
+    }
+
     /// Follows a response on its way to the client.
     pub fn observe(&mut self, response: &WatchResponse) {
         let freed = match (response.created, response.canceled) {
