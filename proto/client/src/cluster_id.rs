@@ -83,8 +83,10 @@ async fn fetch_cluster_id(
     request: &impl Message,
 ) -> Option<u64> {
     let mut response = call_at(channel, endpoint, token, path, request).await;
-    // Another cluster refuses the token. After a migration it accepts the password.
-    if response.as_ref().is_err_and(|status| retry::is_error(status, errors::INVALID_AUTH_TOKEN))
+    // The token is from another cluster, or missing because that one has authentication off. After a migration, this
+    // cluster accepts the same password.
+    let refusals = [errors::INVALID_AUTH_TOKEN, errors::USER_EMPTY];
+    if response.as_ref().is_err_and(|status| refusals.into_iter().any(|error| retry::is_error(status, error)))
         && let Credentials::Password { user, password } = &channel.tokens.credentials
     {
         let login = pb::AuthenticateRequest { name: user.clone(), password: password.clone() };
