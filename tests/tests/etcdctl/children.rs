@@ -89,7 +89,7 @@ async fn a_command_and_its_descendants_end_when_the_lock_is_lost() {
     let Some(fixture) = Fixture::start().await else { return };
     for (trap, loss) in [("", "lease revoke ${ETCD_LOCK_KEY#L/}"), (r#"trap "" TERM;"#, "del $ETCD_LOCK_KEY")]
     {
-        let command = format!(r#"{trap} sleep 600 & "$CTL" {loss} >/dev/null; wait"#);
+        let command = format!(r#"{trap} (sleep 600 &); sleep 600 & "$CTL" {loss} >/dev/null; wait"#);
         let script = format!("{{ ctl lock --ttl=600 L -- sh -c '{command}'; echo $?; }} | cat");
         fixture.check(&fixture.tools[2..], &script, "1\n").await;
     }

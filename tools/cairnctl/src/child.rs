@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The child processes that a command runs: for each event of a watch, or while a lock is held.
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::{
+    io::retry_on_intr,
+    process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait},
+};
 use std::{
     ffi::OsString,
     fs, io,
     os::unix::{ffi::OsStringExt as _, process::ExitStatusExt as _},
-    process::{Command, ExitStatus, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -27,67 +30,93 @@ pub async fn run(
     command: &[String],
     environment: impl IntoIterator<Item = Variable>,
 ) -> io::Result<ExitStatus> {
-    let status = run_until(command, environment, std::future::pending()).await?;
-    Ok(status.expect("nothing stops it"))
+    let mut child = spawn(command, environment).await?;
+    spawn_blocking(move || child.wait()).await?
 }
 
-/// Like [`run`]. If `stop` ends first, it terminates the program with its descendants, and returns `None`.
+/// How a program has ended that may be stopped.
+pub enum ChildEnd {
+    Exited(ExitStatus),
+    /// It was terminated with its descendants, apart from those that this user may not signal.
+    Terminated {
+        survivors: Vec<Pid>,
+    },
+}
+
+/// Like [`run`], but terminates the program with its descendants if `stop` ends first.
 pub async fn run_until(
     command: &[String],
     environment: impl IntoIterator<Item = Variable>,
     stop: impl Future<Output = ()>,
-) -> io::Result<Option<ExitStatus>> {
-    let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let mut child = Command::new(program);
-    child.args(arguments.iter().map(|word| OsString::from_vec(crate::raw::bytes(word)))).envs(environment);
-    child.stdin(Stdio::null());
-    let mut child = spawn_blocking(move || child.spawn()).await??;
-    let pid = Pid::from_child(&child);
+) -> io::Result<ChildEnd> {
+    // A descendant whose parent ends then becomes a child of this process, and so can still be found.
+    set_child_subreaper(Some(getpid()))?;
+    // A shell that has executed this command may have left children behind.
+    let strangers = descendants(&[]);
+    let pid = Pid::from_child(&spawn(command, environment).await?);
     tokio::select! {
         biased;
-        status = spawn_blocking(move || child.wait()) => Ok(Some(status??)),
+        status = spawn_blocking(move || reap_until(pid)) => Ok(ChildEnd::Exited(status??)),
         () = stop => {
-            spawn_blocking(move || terminate(pid)).await?;
-            Ok(None)
+            let survivors = spawn_blocking(move || terminate(pid, &strangers)).await?;
+            Ok(ChildEnd::Terminated { survivors })
         }
     }
 }
 
-/// Ends a process and its descendants, because a shell does not pass a signal on. A process group would be simpler, but
-/// would cut the program off from the terminal and its Ctrl-C.
-fn terminate(root: Pid) {
-    let deadline = Instant::now() + GRACE_PERIOD;
-    let mut processes = with_descendants(vec![root]);
-    signal_all(&processes, Signal::TERM);
-    while !processes.is_empty() && Instant::now() < deadline {
-        thread::sleep(POLL_INTERVAL);
-        processes = with_descendants(processes);
-    }
-    signal_all(&processes, Signal::KILL);
+async fn spawn(command: &[String], environment: impl IntoIterator<Item = Variable>) -> io::Result<Child> {
+    let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut child = Command::new(program);
+    child.args(arguments.iter().map(|word| OsString::from_vec(crate::raw::bytes(word)))).envs(environment);
+    child.stdin(Stdio::null());
+    spawn_blocking(move || child.spawn()).await?
 }
 
-fn signal_all(processes: &[Pid], signal: Signal) {
-    for pid in processes {
-        // It may have just ended, or belong to another user.
-        kill_process(*pid, signal).ok();
+/// Waits for one child. Adopted ones that end meanwhile must not pile up as zombies.
+fn reap_until(child: Pid) -> io::Result<ExitStatus> {
+    loop {
+        match retry_on_intr(|| wait(WaitOptions::empty()))? {
+            Some((pid, status)) if pid == child => return Ok(ExitStatus::from_raw(status.as_raw())),
+            _ => {}
+        }
     }
 }
 
-/// Returns those of `processes` that still run, and their descendants. Without `/proc` it returns `processes`.
-fn with_descendants(mut processes: Vec<Pid>) -> Vec<Pid> {
+/// Ends a child and all descendants, because a shell does not pass a signal on. Returns those that still run. A process
+/// group would be simpler, but would cut the program off from the terminal and its Ctrl-C.
+fn terminate(child: Pid, strangers: &[Pid]) -> Vec<Pid> {
+    let mut running = descendants(strangers);
+    // Without `/proc`, only the child is known.
+    if running.is_empty() {
+        kill_process(child, Signal::KILL).ok();
+    }
+    for signal in [Signal::TERM, Signal::KILL] {
+        for pid in &running {
+            // It may have just ended, or belong to another user.
+            kill_process(*pid, signal).ok();
+        }
+        let deadline = Instant::now() + GRACE_PERIOD;
+        while !running.is_empty() && Instant::now() < deadline {
+            thread::sleep(POLL_INTERVAL);
+            running = descendants(strangers);
+        }
+    }
+    running
+}
+
+/// Returns the running descendants of this process, without `strangers` and theirs.
+fn descendants(strangers: &[Pid]) -> Vec<Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    let pids = pids.filter(|pid| !strangers.contains(pid));
     let running: Vec<(Pid, Pid)> = pids.filter_map(|pid| Some((pid, parent_of(pid)?))).collect();
-    if running.is_empty() {
-        return processes;
-    }
-    processes.retain(|known| running.iter().any(|(pid, _)| pid == known));
+    let mut family = vec![getpid()];
     while let Some((child, _)) =
-        running.iter().find(|(pid, parent)| processes.contains(parent) && !processes.contains(pid))
+        running.iter().find(|(pid, parent)| family.contains(parent) && !family.contains(pid))
     {
-        processes.push(*child);
+        family.push(*child);
     }
-    processes
+    family.split_off(1)
 }
 
 /// Returns `None` for a process that has ended.

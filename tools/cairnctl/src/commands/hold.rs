@@ -7,7 +7,7 @@
 
 use super::{Invocation, kv};
 use crate::{
-    child,
+    child::{self, ChildEnd},
     connect::Client,
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, number, switch},
@@ -22,6 +22,7 @@ use cairn_client::{
     queue::{self, QueueHead},
 };
 use cairn_proto::etcdserverpb as pb;
+use rustix::process::Pid;
 
 pub const LOCK: &[FlagSpec] = &[number("ttl", "10", "timeout for session").in_seconds()];
 pub const ELECT: &[FlagSpec] = &[switch("listen", "observation mode").short('l')];
@@ -104,6 +105,15 @@ async fn hold(
     held.and(released.map(drop))
 }
 
+fn lost_lock(program: &str, survivors: &[Pid]) -> Failure {
+    if survivors.is_empty() {
+        let advice = "if the cluster was unreachable, raise --ttl";
+        return Failure::error(format!("the lock was lost, so {program} was terminated: {advice}"));
+    }
+    let pids = Vec::from_iter(survivors.iter().map(|pid| pid.as_raw_nonzero().to_string())).join(", ");
+    Failure::error(format!("the lock was lost, but a part of {program} still runs: end the processes {pids}"))
+}
+
 pub async fn lock(call: Invocation) -> Outcome {
     let Some((name, command)) = call.arguments.split_first() else {
         return Err(Failure::arguments("lock takes a lock name argument and an optional command to execute"));
@@ -124,11 +134,11 @@ pub async fn lock(call: Invocation) -> Outcome {
         }
         wait_until_lost(&mut session, &ownership).await;
     };
-    let Some(ran) = child::run_until(command, environment, lost).await.transpose() else {
+    let ran = match child::run_until(command, environment, lost).await {
+        Ok(ChildEnd::Exited(status)) => Ok(status),
         // The cluster may be out of reach, so what is left of the lease expires by itself.
-        return Err(Failure::error(format!(
-            "the lock was lost, so {program} was terminated: if the cluster was unreachable, raise --ttl"
-        )));
+        Ok(ChildEnd::Terminated { survivors }) => return Err(lost_lock(program, &survivors)),
+        Err(error) => Err(error),
     };
     let released = release(session).await;
     let status = ran.map_err(|error| Failure::new(FailureCode::Error, format!("{program}: {error}")))?;
