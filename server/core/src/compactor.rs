@@ -140,28 +140,32 @@ pub(crate) mod resumed {
     /// Gives a new compactor the samples that it would have taken before it was made, so that a restart does not begin
     /// the period again. `wall_s` is the Unix time.
     ///
-    /// The samples count back from the newest recorded write. So a clock that has jumped ahead costs no history, and
-    /// neither does a downtime, after which watchers need the history to resume.
+    /// The samples count back from the newest recorded write, and a longer pause between two writes counts as one sample.
+    /// It may be a clock that has jumped ahead, or a downtime after which watchers need the history to resume.
     pub fn add_past_samples(compactor: &mut Compactor, timeline: &Timeline, wall_s: i64) {
         let CompactorMode::Periodic(periodic) = &mut compactor.mode else { return };
         let Some(newest_s) = timeline.newest_second() else { return };
-        let end_s = newest_s.min(wall_s);
+        let sample_s = periodic.sample_ms.div_ceil(1000);
+        let mut second = newest_s.min(wall_s);
         while periodic.samples.len() < periodic.window {
-            let age_ms = periodic.sample_ms.saturating_mul(periodic.samples.len() as u64);
-            let second = end_s.saturating_sub_unsigned(age_ms.div_ceil(1000));
-            let Some(revision) = revision_before(timeline, second) else { return };
+            second = second.saturating_sub_unsigned(sample_s);
+            let Some((written_s, revision)) = write_before(timeline, second) else { return };
             periodic.samples.push_front(revision);
+            if second.abs_diff(written_s) > sample_s {
+                second = written_s;
+            }
         }
     }
 
-    /// Returns the newest revision that is known to have been written before `second`.
-    fn revision_before(timeline: &Timeline, second: i64) -> Option<i64> {
+    /// Returns the newest revision that is known to have been written before `second`, after the second of its mark.
+    fn write_before(timeline: &Timeline, second: i64) -> Option<(i64, i64)> {
         let mut marks = timeline.from_second(second);
         let earlier = marks.next().filter(|mark| mark.second < second)?;
-        match marks.next() {
-            Some(next) if earlier.is_exact => Some(next.revision),
-            _ => Some(earlier.revision),
-        }
+        let revision = match marks.next() {
+            Some(next) if earlier.is_exact => next.revision,
+            _ => earlier.revision,
+        };
+        Some((earlier.second, revision))
     }
 }
 
@@ -211,6 +215,17 @@ mod tests {
             Compactor::new(AutoCompaction::Periodic { period_ms: 10 * MINUTE }, 0, newest_minute);
         resumed::add_past_samples(&mut compactor, &timeline, 60 * wall_minute);
         compactor.tick(MINUTE, newest_minute, true)
+    }
+
+    #[test]
+    fn a_clock_that_has_jumped_ahead_costs_no_history_after_a_restart() {
+        let mut timeline = Timeline::default();
+        for (second, revision) in [(100, 1), (101, 2), (7_300, 3)] {
+            timeline.note_stamp(second, revision);
+        }
+        let mut compactor = Compactor::new(AutoCompaction::Periodic { period_ms: 10 * MINUTE }, 0, 4);
+        resumed::add_past_samples(&mut compactor, &timeline, 7_301);
+        assert_eq!(compactor.tick(MINUTE, 4, true), None);
     }
 
     // rule: AUTOC-5
