@@ -137,11 +137,6 @@ fn check_dialable(
     }
 }
 
-/// Returns true if the URLs are the same text, or share an address once their names are resolved. It blocks the thread.
-pub fn same_url(a: &str, b: &str) -> bool {
-    a == b || wait_for_same_url(&[b.to_owned()], a)
-}
-
 /// Like [`has_same_url`], for the configuration, which is read before there is a runtime.
 fn wait_for_same_url(urls: &[String], url: &str) -> bool {
     let compare = || {
@@ -230,7 +225,7 @@ mod tests {
             [("http://127.0.0.1:1", true), ("https://127.0.0.1:1", false), ("http://127.0.0.1:2", false)]
         {
             assert_eq!(has_same_url(&[url.to_owned()], "http://localhost:1").await, is_same, "{url}");
-            assert_eq!(same_url(url, "http://localhost:1"), is_same, "{url}");
+            assert_eq!(wait_for_same_url(&[url.to_owned()], "http://localhost:1"), is_same, "{url}");
         }
     }
 

@@ -33,7 +33,6 @@ pub use crate::{
 };
 #[doc(inline)]
 pub use cairn_member::internal::{DEFAULT_NAME, DEFAULT_PEER_URL};
-pub use cluster::same_url;
 pub(crate) use cluster::{default_host, has_same_urls, parse_members, position_by_urls};
 pub use gates::FeatureGates;
 pub(crate) use member::{flag_values, own_settings};

@@ -69,7 +69,6 @@ const _: fn(&cairn::config::old::Old, &str) -> Vec<(&'static str, String)> = cai
 const _: fn(&cairn::config::old::Old) -> cairn::config::flags::Kind = cairn::config::old::Old::kind;
 const _: fn(&str) -> Option<&'static cairn::config::old::Old> = cairn::config::old::flag;
 const _: fn(&str) -> Option<&'static cairn::config::old::Old> = cairn::config::old::key;
-const _: fn(&str, &str) -> bool = cairn::config::same_url;
 use cairn::config::tls as _;
 const _: () = { fn f(x: cairn::config::tls::Make) { match x { cairn::config::tls::Make { dir, hosts, years } => { is::<std::path::PathBuf>(&dir); is::<Vec<String>>(&hosts); is::<u32>(&years); } } } };
 const _: () = { fn f(x: cairn::config::tls::TlsConfig) { match x { cairn::config::tls::TlsConfig { settings, make } => { is::<cairn::tls::settings::Settings>(&settings); is::<Option<cairn::config::tls::Make>>(&make); } } } };
