@@ -44,6 +44,8 @@ impl WriteOutcome {
             return WriteOutcome::Applied;
         }
         let is_refusal = match status.code() {
+            // etcd's Lock and Election services send a timeout without its code.
+            Code::Unknown => !TIMEOUTS.iter().any(|timeout| timeout.text == status.message()),
             Code::Unavailable => UNAVAILABLE_REFUSALS.iter().any(|error| error.text == status.message()),
             // A member of 0.4.0 sends `DeadlineExceeded` also for a write that is in its Raft log.
             Code::DeadlineExceeded | Code::Cancelled | Code::Internal => false,

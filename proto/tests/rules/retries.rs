@@ -91,6 +91,7 @@ fn a_relay_keeps_a_refusal_and_corrects_the_statuses_of_older_members() {
     let timeout = Status::unavailable(errors::TIMEOUT.text);
     for (sent, expected) in [
         (Status::deadline_exceeded(errors::CONTEXT_DEADLINE_EXCEEDED.text), Some(timeout.clone())),
+        (Status::unknown(errors::TIMEOUT.text), Some(timeout.clone())),
         (Status::cancelled("operation was canceled"), Some(timeout.clone())),
         (Status::unavailable(errors::STOPPED.text), Some(timeout)),
         (Status::resource_exhausted(scanned), Some(Status::data_loss(scanned))),

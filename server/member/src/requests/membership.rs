@@ -9,7 +9,7 @@
 //! Never     adds or removes a member on its own.
 
 use crate::{
-    access::{Authorizer, Linearizer, Proposer},
+    access::{Authorizer, Linearizer, PendingWrite, Proposer},
     options::MemberOptions,
     peer_client::{hashes::other_members, members, progress::is_left_behind},
     state::{ClusterState, Lifecycle, ReplicaMessage, ThreadQueues},
@@ -27,6 +27,7 @@ use cairn_host::net::urls::{printed, validate_url};
 use cairn_proto::{
     errors, etcdserverpb as pb,
     membershippb::{self, Member as Record, RaftAttributes},
+    outcome::WriteOutcome,
 };
 use futures_util::future::join_all;
 use std::{
@@ -210,6 +211,8 @@ impl MembershipHandler {
             let timeout = self.options.peer_timeouts().silence();
             let request =
                 members::request_promotion_within(dialer, &url, Some(identity), id.0, token, timeout);
+            // Without a clear answer, the leader may have promoted the learner. A later refusal then proves nothing.
+            let write = PendingWrite::begin();
             let response = match request.await {
                 Ok(response) => response,
                 Err(error) => {
@@ -218,19 +221,20 @@ impl MembershipHandler {
                 }
             };
             let text = String::from_utf8_lossy(&response.body);
-            match response.status {
-                StatusCode::OK => {
-                    if let Some(members) = members::parse(&response.body) {
-                        return Some(Ok(members));
-                    }
-                }
-                StatusCode::NOT_FOUND => return Some(Err(errors::MEMBER_NOT_FOUND)),
+            let result = match response.status {
+                StatusCode::OK => match members::parse(&response.body) {
+                    Some(members) => Ok(members),
+                    None => continue,
+                },
+                StatusCode::NOT_FOUND => Err(errors::MEMBER_NOT_FOUND),
                 StatusCode::PRECONDITION_FAILED if text.contains(errors::LEARNER_NOT_READY.text) => {
-                    return Some(Err(errors::LEARNER_NOT_READY));
+                    Err(errors::LEARNER_NOT_READY)
                 }
-                StatusCode::PRECONDITION_FAILED => return Some(Err(errors::MEMBER_NOT_LEARNER)),
-                _ => {}
-            }
+                StatusCode::PRECONDITION_FAILED => Err(errors::MEMBER_NOT_LEARNER),
+                _ => continue,
+            };
+            write.finish(if result.is_ok() { WriteOutcome::Applied } else { WriteOutcome::NotApplied });
+            return Some(result);
         }
         None
     }

@@ -7,7 +7,7 @@
 use crate::net::transport::body::ResponseBody;
 pub use crate::telemetry::metrics::CODES;
 use cairn_core::limits::rate::RateExceeded;
-use cairn_proto::errors::WireError;
+use cairn_proto::errors::{self, WireError};
 use http::Response;
 use std::borrow::Cow;
 
@@ -55,11 +55,12 @@ impl RpcStatus {
         RpcStatus::new(status.code() as u32, status.message().to_owned())
     }
 
-    /// Removes the code and keeps the text, as lock and election do (LOCK-11). A stop stays Unavailable.
+    /// Removes the code and keeps the text, as lock and election do (LOCK-11). A stop stays Unavailable, and so does
+    /// a timeout, after which the key may still be created.
     pub fn without_code(self) -> RpcStatus {
         match self.code {
             CANCELED | DEADLINE_EXCEEDED => self,
-            _ if self.is_caused_by_stop() => self,
+            _ if self.is_caused_by_stop() || self.message.starts_with(errors::TIMEOUT.text) => self,
             _ => RpcStatus { code: UNKNOWN, message: self.message },
         }
     }
@@ -73,7 +74,6 @@ impl RpcStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_proto::errors;
 
     #[test]
     fn texts_and_codes_reach_the_headers() {
@@ -90,12 +90,13 @@ mod tests {
 
     // rule: LOCK-11
     #[test]
-    fn only_the_callers_own_end_keeps_its_code() {
+    fn only_a_timeout_keeps_its_code() {
         assert_eq!(
             RpcStatus::from(errors::LEASE_NOT_FOUND).without_code(),
             RpcStatus::from(errors::LOCK_LEASE_NOT_FOUND)
         );
-        let late = RpcStatus::from(errors::CONTEXT_DEADLINE_EXCEEDED);
-        assert_eq!(late.clone().without_code(), late);
+        for late in [errors::CONTEXT_DEADLINE_EXCEEDED, errors::TIMEOUT].map(RpcStatus::from) {
+            assert_eq!(late.clone().without_code(), late);
+        }
     }
 }

@@ -31,7 +31,7 @@ use http_body_util::{BodyExt as _, Limited, StreamBody};
 use prost::Message;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
-use tonic::{Status, body::Body};
+use tonic::{Code, Status, body::Body};
 use tower::ServiceExt as _;
 use tracing::warn;
 
@@ -131,12 +131,19 @@ async fn forward(
     }
 }
 
-/// Passes on the response to a write. A server that fails a unary call sends its status among the headers.
+/// Passes on the response to a write. Its status is among the headers, or from etcd under TLS in the trailers.
 fn relay_write(response: Response<Body>) -> Result<Response<ResponseBody>, RpcStatus> {
-    match Status::from_header_map(response.headers()) {
-        Some(status) => Err(RpcStatus::from_tonic(&WriteOutcome::relay(status))),
-        None => Ok(response.map(|body| ResponseBody::from(body).pausable())),
+    let failure = |headers: &HeaderMap| {
+        Status::from_header_map(headers).filter(|status| status.code() != Code::Ok).map(WriteOutcome::relay)
+    };
+    if let Some(status) = failure(response.headers()) {
+        return Err(RpcStatus::from_tonic(&status));
     }
+    let relay = move |frame: Frame<Bytes>| match frame.trailers_ref().and_then(failure) {
+        Some(status) => trailers(&status),
+        None => frame,
+    };
+    Ok(response.map(|body| ResponseBody::from(Body::new(body.map_frame(relay))).pausable()))
 }
 
 /// Answers `Status` with the cluster's state under this member's id. Tools would otherwise see two leaders.
