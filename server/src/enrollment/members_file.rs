@@ -52,7 +52,7 @@ enum AdmissionError {
     List(#[from] ListError),
     #[error(transparent)]
     Change(#[from] RpcError),
-    #[error("a member runs at that URL")]
+    #[error("a member with that name or URL is running")]
     Runs,
     #[error("the listed members belong to two clusters")]
     TwoClusters,
@@ -183,15 +183,12 @@ impl MembersFile {
         let peer_urls = self.list.read_with(name).await?.remove(name).expect("it is listed");
         let members = member.member_list(pb::MemberListRequest { linearizable: true }).await?.members;
         // The old id may have voted and acknowledged entries. A member that has forgotten that must not use it (R27).
-        let runs = |id: u64| id == member.member_id().0 || member.is_connected_to(MemberId(id));
-        match members.iter().find(|old| is_entry_of(old, &members, name, &peer_urls)) {
-            Some(old) if !runs(old.id) => {
-                member.member_remove(pb::MemberRemoveRequest { id: old.id }).await?;
-                warn!(name, "member-id" = %MemberId(old.id), "removed a listed member that has lost its data");
+        if let Some(old) = members.iter().find(|old| is_entry_of(old, &members, name, &peer_urls)) {
+            if old.id == member.member_id().0 || member.is_connected_to(MemberId(old.id)) {
+                return Err(AdmissionError::Runs);
             }
-            Some(old) if has_urls(old, &peer_urls) => return Err(AdmissionError::Runs),
-            // The name moves to another URL. The member that runs at the old one is no longer listed afterwards.
-            Some(_) | None => {}
+            member.member_remove(pb::MemberRemoveRequest { id: old.id }).await?;
+            warn!(name, "member-id" = %MemberId(old.id), "removed a listed member that has lost its data");
         }
         let added = member.member_add(pb::MemberAddRequest { peer_urls, is_learner: true }).await?;
         info!(name, "added a listed member as a learner");

@@ -135,6 +135,26 @@ async fn listed_members_found_one_cluster_replace_a_lost_directory_and_remove_th
 }
 
 #[tokio::test]
+async fn a_name_moves_to_another_url_only_after_its_member_has_stopped() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("members");
+    let mut servers = three(&file).await;
+    let before = voters(&servers[0]).await;
+    let copy = Server::idle(servers[2].program().clone());
+    let mut original = std::mem::replace(&mut servers[2], copy);
+    list(&file, &servers);
+
+    servers[2].begin();
+    let refusal = "a member with that name or URL is running";
+    until("the copy is refused", async || servers[2].log().contains(refusal)).await;
+    assert_eq!(voters(&servers[0]).await, before);
+
+    original.kill();
+    let has_new_id = async || voters(&servers[0]).await.get("m2").is_some_and(|id| *id != before["m2"]);
+    until("the copy votes with another id", has_new_id).await;
+}
+
+#[tokio::test]
 async fn a_member_that_was_forced_to_go_on_alone_is_not_ready_beside_its_old_peers() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut servers = three(&dir.path().join("members")).await;
