@@ -4,7 +4,7 @@
 //! Owns      the list of these items.
 //! Never     has code.
 
-pub use crate::access::{PendingWrite, track_writes};
+pub use crate::access::{PendingWrite, track_writes, untracked};
 pub use crate::cluster_settings::{
     audit_levels::{AuditLevel, AuditLevels, LevelError},
     origin::ClusterOrigin,

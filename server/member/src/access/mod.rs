@@ -13,8 +13,7 @@ mod reads;
 
 pub(crate) use authorizer::{AuthContext, Authorizer, cancel_reason, fingerprint};
 pub(crate) use linearizer::Linearizer;
-pub(crate) use outcome::untracked;
-pub use outcome::{PendingWrite, track_writes};
+pub use outcome::{PendingWrite, track_writes, untracked};
 pub(crate) use preloader::Preloader;
 pub(crate) use proposer::Proposer;
 pub use reads::TxnResult;

@@ -43,7 +43,7 @@ impl PendingWrite {
 }
 
 /// Runs a proposal that is no write of the caller, such as the alarm behind a refusal.
-pub(crate) async fn untracked<F: Future>(proposal: F) -> F::Output {
+pub async fn untracked<F: Future>(proposal: F) -> F::Output {
     OUTCOME.scope(Cell::new(WriteOutcome::NotApplied), proposal).await
 }
 

@@ -73,8 +73,8 @@ impl VersionHandler {
                 // Apply decides in the order of the log whether a downgrade is under way.
                 if let Err(error) = self.set_downgrade(client.id, None).await {
                     error!(error = error.text, "failed to cancel downgrade");
-                    // The caller must not take a downgrade for cancelled because this member stops.
-                    if matches!(error, errors::STOPPED | cairn_core::RETRY_ELSEWHERE) {
+                    // The caller must not take a downgrade for cancelled after a stop or a timeout.
+                    if [errors::TIMEOUT.code, errors::CONTEXT_DEADLINE_EXCEEDED.code].contains(&error.code) {
                         return Err(error);
                     }
                 }

@@ -21,11 +21,13 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_insight::audit::AuditOperation;
+use cairn_member::internal::{PendingWrite, untracked};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion},
     keys::end_of_prefix,
     mvccpb::{Event, event::EventType},
+    outcome::WriteOutcome,
     serve::{LeaderResponse, TxnResponse, election_server},
     v3electionpb::*,
 };
@@ -142,13 +144,21 @@ async fn replace_value(call: &GrpcCall, leader: &LeaderKey, value: Bytes) -> Res
         success: vec![put(&leader.key, &value, leader.lease)],
         failure: Vec::new(),
     };
-    let response = call.txn_step(txn).await?;
+    // A transaction whose comparison fails is applied, but for the caller that is a refusal.
+    let write = PendingWrite::begin();
+    let result = untracked(call.txn_step(txn)).await;
+    write.finish(match &result {
+        Ok(response) if response.succeeded => WriteOutcome::Applied,
+        Ok(_) => WriteOutcome::NotApplied,
+        Err(status) => WriteOutcome::from_status(&status.clone().into()),
+    });
+    let response = result?;
     if response.succeeded { Ok(response) } else { Err(errors::ELECTION_NOT_LEADER.into()) }
 }
 
 async fn proclaim(call: &GrpcCall, request: ProclaimRequest) -> Result<ProclaimResponse, RpcStatus> {
     let mut leader = request.leader.ok_or(errors::MISSING_LEADER_KEY)?;
-    leader.lease = ensure_lease(call, leader.lease).await?;
+    leader.lease = untracked(ensure_lease(call, leader.lease)).await?;
     Ok(ProclaimResponse { header: replace_value(call, &leader, request.value).await?.header })
 }
 
