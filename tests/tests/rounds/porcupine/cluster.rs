@@ -228,7 +228,8 @@ impl Cluster {
     }
 
     fn begin_puts(&mut self, sessions: &[Session]) {
-        for session in sessions.iter().cloned() {
+        for session in sessions {
+            let session = session.clone();
             let workload = self.workload.clone();
             self.clients.spawn(async move {
                 let put = Request::Single(workload.unique_put("k0", 0));
