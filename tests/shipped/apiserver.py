@@ -26,11 +26,12 @@ def write_kubeconfig() -> None:
 
 
 class ApiServer:
-    def __init__(self, program: str, endpoints: str, certs: str) -> None:
+    def __init__(self, program: str, endpoints: str, certs: str | None = None) -> None:
         sh("test -e sa.key || openssl genrsa -out sa.key; echo test,admin,1,system:masters >tokens")
+        tls = f"--etcd-cafile={certs}/ca.pem --etcd-certfile={certs}/client.pem --etcd-keyfile={certs}/client.key"
         self.process = start(
-            f"{program} --etcd-servers={endpoints} --etcd-cafile={certs}/ca.pem --etcd-certfile={certs}/client.pem"
-            f" --etcd-keyfile={certs}/client.key --service-account-key-file=sa.key --service-account-issuer=test"
+            f"{program} --etcd-servers={endpoints} {tls if certs else ''}"
+            " --service-account-key-file=sa.key --service-account-issuer=test"
             " --service-account-signing-key-file=sa.key --token-auth-file=tokens --cert-dir=. --bind-address=127.0.0.1"
             " --advertise-address=198.18.0.254",
             "apiserver",

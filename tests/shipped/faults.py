@@ -74,10 +74,16 @@ class Member:
         return get(f"http://{self.address}:2381/{path}")
 
     def drop_packets(self, peers: list["Member"], condition: str = "") -> None:
-        """Drops at the receiver, so that the sender's kernel learns nothing."""
         for sender, receiver in [(self, peer) for peer in peers] + [(peer, self) for peer in peers]:
-            rule = f"type filter hook input priority 0; ip saddr {sender.address} {condition} drop;"
-            sh(f"{receiver.enter} nft 'table ip fault {{ chain {sender.name} {{ {rule} }}; }}'")
+            receiver.drop_packets_from(sender, condition)
+
+    def drop_packets_from(self, sender: "Member", condition: str = "") -> None:
+        """Drops at the receiver, so that the sender's kernel learns nothing."""
+        rule = f"type filter hook input priority 0; ip saddr {sender.address} {condition} drop;"
+        sh(f"{self.enter} nft 'table ip fault {{ chain {sender.name} {{ {rule} }}; }}'")
+
+    def accept_packets(self) -> None:
+        sh(f"{self.enter} nft delete table ip fault")
 
 
 @contextlib.contextmanager

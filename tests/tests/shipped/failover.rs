@@ -4,14 +4,15 @@
 //! Owns      the setups and faults, the order of their runs, and the medians. `CAIRN_RUNS` sets the runs of each, and
 //!           `CAIRN_ONLY` selects those whose `SETUP/FAULT` contains it.
 //! Holds     each run of Cairn is next to the same run of etcd.
-//! Never     fails for a time. It fails for a missed watch event, and for a lease that a working member could have kept.
+//! Never     fails for a time. It fails for a missed watch event, for a lease that a working member could have kept,
+//!           and for an object that kube-apiserver creates twice.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairn_tests::{scale, tools};
 
-use super::{fixture_of_row, has_packages, output_of, runs};
+use super::{fixture_of_row, has_packages, kubernetes, output_of, output_within, runs};
 
 const SETUPS: [&str; 5] = ["three-members", "mtls-and-auth", "five-members", "one-endpoint", LISTED_SETUP];
 /// It has only the DNS fault. etcd has no members file, and runs with `--initial-cluster`.
@@ -39,6 +40,10 @@ const RUNS: usize = 5;
 const LANES: usize = 2;
 /// These runs are nearly idle, and need about 600 MB each.
 const APP_LANES: usize = 7;
+const PARTITIONS: u32 = 50;
+/// A partition takes about 12 s with the follower's return.
+const PARTITION_LIMIT_S: u32 = 60;
+const START_LIMIT_S: u32 = 300;
 
 type Figures = BTreeMap<String, f64>;
 
@@ -124,4 +129,26 @@ fn real_leaders_keep_their_roles_through_five_minutes_of_each_fault() {
         println!("| {fault} | {cairn} | {etcd} |");
     }
     assert!(results.iter().all(|(_, [cairn, _])| cairn.is_empty()));
+}
+
+/// `CAIRN_PARTITIONS` sets the number of partitions.
+#[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn kube_apiserver_creates_no_object_twice_through_partitions() {
+    if !runs() || !has_packages("type nft", "nftables") {
+        return;
+    }
+    let partitions = std::env::var("CAIRN_PARTITIONS")
+        .map_or(PARTITIONS, |text| text.parse().expect("CAIRN_PARTITIONS is a number"));
+    let arguments = [
+        tools::cairn(),
+        tools::cairn(),
+        tools::cairnctl(),
+        "three-members".into(),
+        "follower-cut-off".into(),
+        kubernetes(),
+        partitions.to_string().into(),
+    ];
+    let limit_s = START_LIMIT_S + partitions * PARTITION_LIMIT_S;
+    output_within(limit_s, "creating_once.py", &arguments.each_ref().map(PathBuf::as_path));
 }
