@@ -139,18 +139,19 @@ fn a_crl_that_arrives_beside_the_trusted_ca_applies_without_a_flag() {
 }
 
 #[test]
-fn a_revocation_by_root_leaves_the_crl_to_the_user_of_the_member() {
-    use std::os::unix::fs::{MetadataExt as _, chown};
+fn a_revocation_keeps_the_crl_readable_for_the_user_of_the_member() {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
     let dir = directory(&["init", "issue client alice"]);
     let crl = dir.path().join("certs/ca.crl");
     // Only root can give a file away. Any other user must stay its owner.
     if rustix::process::geteuid().is_root() {
         chown(&crl, Some(65534), None).expect("given away");
     }
-    let owner = || fs::metadata(&crl).expect("it exists").uid();
-    let before = owner();
+    fs::set_permissions(&crl, fs::Permissions::from_mode(0o640)).expect("it is ours");
+    let access = || fs::metadata(&crl).map(|file| (file.uid(), file.gid(), file.mode())).expect("it exists");
+    let before = access();
     cert(dir.path(), "revoke alice");
-    assert_eq!(owner(), before);
+    assert_eq!(access(), before);
 }
 
 #[test]

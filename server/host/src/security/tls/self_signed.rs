@@ -61,14 +61,14 @@ fn make(hosts: &[String], years: u32) -> Result<(String, Zeroizing<String>), rcg
     Ok((cert.pem(), Zeroizing::new(key.serialize_pem())))
 }
 
-/// Writes a file that only its owner can read. After a crash the file is whole, or missing. It is durable once this
-/// returns. Root keeps the file's owner, because a member that runs as that user must still be able to read it.
+/// Writes a file durably. After a crash the file is whole, or missing.
+///
+/// Only its owner can read a new file. One that is replaced keeps its owner and mode, because a member that runs as
+/// another user must still be able to read it.
 pub fn put(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let options = ReplaceOptions {
-        temp_name: TempName::Extension("new"),
-        access: FileAccess::PrivateToPreviousOwner,
-        ..Default::default()
-    };
+    let is_replaced = file.symlink_metadata().is_ok_and(|old| old.is_file());
+    let access = if is_replaced { FileAccess::Preserved } else { FileAccess::PrivateToDirectoryOwner };
+    let options = ReplaceOptions { temp_name: TempName::Extension("new"), access, ..Default::default() };
     replace_file(file, bytes, options)
 }
 
