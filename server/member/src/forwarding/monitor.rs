@@ -60,6 +60,8 @@ async fn forward_until_healthy(shared: &SharedState) {
             sleep(failures * heartbeat(shared)).await;
         }
     }
+    // The disk may have recovered just after the route was kept for another search.
+    shared.cluster.routing.set(Route::Local);
 }
 
 async fn search_holding_requests(shared: &SharedState) -> Option<Upstream> {
